@@ -1,14 +1,16 @@
-"""Evaluation of a Cedar policy for a grant request, with the same result on every machine.
+"""Deterministic evaluation of Cedar policies for grant requests.
 
-A provider's node decides with it, and an auditor repeats the decision. A policy sees the consumer
-(`Department`), the dataset with its classification (`Dataset`) and the terms (the context). It sees
-no state and no time, so the same document and request always give the same decision. Cedar has no
-loops: evaluation ends, and the limits here keep it short.
+A provider's node uses this module to decide requests automatically, and an auditor uses it to
+replay those decisions. A policy can read the consumer (`Department`), the dataset with its
+classification (`Dataset`) and the requested terms (the context). It cannot read ledger state or the
+time, so the same document and request always yield the same decision. Cedar has no loops, so
+evaluation terminates, and the limits below keep it fast.
 
-    permit, and no forbid   the request is approved        at least one forbid   it is refused
-    neither                 a steward decides
+    a permit and no forbid   the request is approved
+    at least one forbid      the request is refused
+    neither                  a steward decides
 
-No policy decides that persons do not see the exchanges for a while: a steward does.
+A request for deferred disclosure always goes to a steward.
 """
 
 import re
@@ -25,7 +27,7 @@ from contracts.grants import GrantRequest
 from contracts.policies import POLICY_BYTES_MAX
 
 ENGINE = f"cedarpy/{version('cedarpy')}"
-"""The engine that decides here. A citation names the engine that decided."""
+"""Name and version of the policy engine, recorded in the citation of each automatic decision."""
 
 SCHEMA = """
 entity Department;
@@ -45,165 +47,176 @@ action read appliesTo {
 _PARSED_SCHEMA = cedarpy.Schema.from_str(SCHEMA)
 
 NESTING_MAX = 64
-"""Limit of nested brackets. The engine parses by recursion, and some 600 levels crash it."""
+"""Maximum bracket nesting depth. The engine's recursive parser crashes at about 600 levels."""
 
 PATH_MAX = 8
-"""Limit of names in a path such as `a.b.c`. With `has`, the engine copies its operand for each."""
+"""Maximum names in an attribute path (`a.b.c`). `has` copies its operand once per name."""
 
 TOKENS_MAX = 8_000
-"""Limit of words, strings and signs. The engine holds the interpreter while it lists errors."""
+"""Maximum tokens in a document. The engine holds the GIL while it collects errors."""
 
 DAY_MS = 86_400_000
 
 
 @dataclass(frozen=True, slots=True)
 class PolicyResult:
-    """The result of a policy. policies: the @id of each deciding one, sorted."""
+    """The outcome of evaluating a policy document.
+
+    Attributes:
+        policies: The sorted `@id` annotations of the policies that determined the verdict.
+    """
 
     verdict: Literal["permit", "forbid", "steward"]
     policies: tuple[str, ...] = ()
 
 
-def faults(text: str) -> list[str]:
-    """List the errors of a policy document with their lines. Empty if it may be published."""
+def validate_policy(text: str) -> list[str]:
+    """Return a policy document's errors with line numbers, or an empty list if it is valid."""
     if len(text.encode()) > POLICY_BYTES_MAX:
-        return [f"a policy has at most {POLICY_BYTES_MAX} bytes"]
-    if excess := _excess(text):
-        return [excess]
+        return [f"a policy must not exceed {POLICY_BYTES_MAX} bytes"]
+    if limit_error := _check_complexity(text):
+        return [limit_error]
     result = cedarpy.validate_policies(text, SCHEMA)
     if result.validation_passed:
         return []
-    statements = list(_statements(text))
+    statements = list(_split_statements(text))
     for line, statement in statements:
         try:
             cedarpy.policies_to_json_str(statement)
         except ValueError as error:
-            return [f"{_place_of(str(error), statement, line)}: {error}"]
-    found = [_placed(str(getattr(error, "error", error)), statements) for error in result.errors]
-    return found or ["it does not fit the schema"]
+            return [f"{_locate_error(str(error), statement, line)}: {error}"]
+    errors = [
+        _add_location(str(getattr(error, "error", error)), statements) for error in result.errors
+    ]
+    return errors or ["the policy does not match the schema"]
 
 
-_SILENT = r'"(?:[^"\\]|\\.)*+"?|//[^\n\r]*'
-"""A string or a comment, as the engine reads them. It reads nothing after an open string."""
+_STRING_OR_COMMENT = r'"(?:[^"\\]|\\.)*+"?|//[^\n\r]*'
+"""Matches a string or a comment as the engine does. An unterminated string runs to the end."""
 
-_PIECE = re.compile(_SILENT + "|;|.", re.DOTALL)
-_TOKEN = re.compile(_SILENT + r"|[A-Za-z_]\w*|\d+|&&|\|\||\S", re.DOTALL)
-_BETWEEN_OPERANDS = ("&&", "||", ",", ";", "if", "then", "else")
+_SPLITTER = re.compile(_STRING_OR_COMMENT + "|;|.", re.DOTALL)
+_TOKEN = re.compile(_STRING_OR_COMMENT + r"|[A-Za-z_]\w*|\d+|&&|\|\||\S", re.DOTALL)
+_OPERAND_SEPARATORS = ("&&", "||", ",", ";", "if", "then", "else")
 _LONG_PATH = re.compile(rf"(?:\.\s*\w+\s*){{{PATH_MAX}}}")
 
 
-def _excess(text: str) -> str:
-    """Tell what in a document exceeds the engine's limits. Returns "" if nothing does.
+def _check_complexity(text: str) -> str:
+    """Return an error message if a document exceeds a complexity limit, otherwise "".
 
-    The engine copies the operand before `is` and `has`. If that may hold these operators again, its
-    work doubles with each level.
+    The engine copies the left operand of `is` and `has`. If that operand could contain these
+    operators too, the cost would double with each level of nesting.
     """
-    tokens = [each for each in _TOKEN.finditer(text) if not each[0].startswith("//")]
-    opened: list[tuple[bool, bool]] = []  # both flags as they were before each open bracket
-    in_brackets = False  # `is` or `has` stood within the innermost open brackets
-    in_operand = False  # one of them stood within brackets of the current operand
+    tokens = [match for match in _TOKEN.finditer(text) if not match[0].startswith("//")]
+    stack: list[tuple[bool, bool]] = []  # both flags as they were before each open bracket
+    in_brackets = False  # `is` or `has` occurred inside the innermost open brackets
+    in_operand = False  # `is` or `has` occurred inside brackets of the current operand
     previous = ""
     for token in tokens:
-        fault = ""
+        message = ""
         if token[0] in ("(", "[", "{"):
-            opened.append((in_operand, in_brackets))
+            stack.append((in_operand, in_brackets))
             in_operand = in_brackets = False
-            if len(opened) > NESTING_MAX:
-                fault = f"more than {NESTING_MAX} brackets within each other"
-        elif token[0] in (")", "]", "}") and opened:
-            operand_before, brackets_before = opened.pop()
+            if len(stack) > NESTING_MAX:
+                message = f"brackets are nested more than {NESTING_MAX} deep"
+        elif token[0] in (")", "]", "}") and stack:
+            operand_before, brackets_before = stack.pop()
             in_operand = operand_before or in_brackets
             in_brackets = brackets_before or in_brackets
         elif token[0] in ("is", "has"):
             if in_operand:
-                fault = f"the operand before `{token[0]}` must not use `is` or `has` itself"
+                message = f"the operand before `{token[0]}` must not use `is` or `has` itself"
             in_brackets = True
-        elif token[0] in _BETWEEN_OPERANDS and previous not in (".", ":"):
+        elif token[0] in _OPERAND_SEPARATORS and previous not in (".", ":"):
             in_operand = False
         previous = token[0]
-        if fault:
-            return f"line {1 + text.count(chr(10), 0, token.start())}: {fault}"
-    if path := _LONG_PATH.search(re.sub(_SILENT, " ", text, flags=re.DOTALL)):
-        return f"more than {PATH_MAX} names in a row: {''.join(path[0].split())[:40]}…"
+        if message:
+            return f"line {1 + text.count(chr(10), 0, token.start())}: {message}"
+    if path := _LONG_PATH.search(re.sub(_STRING_OR_COMMENT, " ", text, flags=re.DOTALL)):
+        return f"more than {PATH_MAX} names in an attribute path: {''.join(path[0].split())[:40]}…"
     if len(tokens) > TOKENS_MAX:
-        return f"a policy has at most {TOKENS_MAX} words and signs"
+        return f"a policy must not exceed {TOKENS_MAX} tokens"
     return ""
 
 
 @lru_cache(maxsize=16)
-def _parsed(text: str) -> cedarpy.PolicySet:
-    """Parse a document. Raises ValueError.
+def _parse(text: str) -> cedarpy.PolicySet:
+    """Parse a document, or raise ValueError.
 
-    The result is cached, because parsing takes five times as long as deciding.
+    The result is cached because parsing takes five times as long as evaluation.
     """
-    if excess := _excess(text):
-        raise ValueError(excess)
+    if limit_error := _check_complexity(text):
+        raise ValueError(limit_error)
     return cedarpy.PolicySet.from_str(text)
 
 
-def _statements(text: str) -> Iterator[tuple[int, str]]:
-    """Yield each policy of a document, and the line on which it begins, from 1.
+def _split_statements(text: str) -> Iterator[tuple[int, str]]:
+    """Yield the first line number (1-based) and the text of each policy in a document.
 
-    The engine tells no places. A semicolon in a string or a comment ends no policy.
+    The engine does not report source positions, so they are computed here. Semicolons inside
+    strings and comments are ignored.
     """
     start, line = 0, 1
-    for piece in _PIECE.finditer(text):
-        if piece[0] == ";":
-            yield _begun(text[start : piece.end()], line)
-            line += text.count("\n", start, piece.end())
-            start = piece.end()
+    for match in _SPLITTER.finditer(text):
+        if match[0] == ";":
+            yield _strip_leading_space(text[start : match.end()], line)
+            line += text.count("\n", start, match.end())
+            start = match.end()
     if text[start:].strip():
-        yield _begun(text[start:], line)
+        yield _strip_leading_space(text[start:], line)
 
 
-def _begun(statement: str, line: int) -> tuple[int, str]:
-    begun = statement.lstrip()
-    return line + statement.count("\n", 0, len(statement) - len(begun)), begun
+def _strip_leading_space(statement: str, line: int) -> tuple[int, str]:
+    stripped = statement.lstrip()
+    return line + statement.count("\n", 0, len(statement) - len(stripped)), stripped
 
 
-def _placed(fault: str, statements: list[tuple[int, str]]) -> str:
-    """Add the line to an error that names its policy by number."""
-    named = re.search(r"policy `policy(\d+)`", fault)
-    if named is None or int(named[1]) >= len(statements):
-        return fault
-    line, statement = statements[int(named[1])]
-    return f"{_place_of(fault[named.end() :], statement, line)}: {fault}"
+def _add_location(message: str, statements: list[tuple[int, str]]) -> str:
+    """Prefix a line number to an error message that refers to a policy by its number."""
+    match = re.search(r"policy `policy(\d+)`", message)
+    if match is None or int(match[1]) >= len(statements):
+        return message
+    line, statement = statements[int(match[1])]
+    return f"{_locate_error(message[match.end() :], statement, line)}: {message}"
 
 
-def _place_of(fault: str, statement: str, line: int) -> str:
-    """Return a policy's faulty line: its end if it ends too early, or that of the last word that
-    the error quotes and the policy has only once. Otherwise return where it begins.
+def _locate_error(message: str, statement: str, line: int) -> str:
+    """Guess which line of a policy an error refers to.
+
+    This is the last line for an unexpected end of input, otherwise the line of the last quoted word
+    that occurs exactly once in the policy. The fallback is the policy's first line.
     """
-    if "unexpected end" in fault:
+    if "unexpected end" in message:
         return f"line {line + statement.rstrip().count(chr(10))}"
-    for word in reversed(re.findall(r"`([^`]+)`", fault)):
+    for word in reversed(re.findall(r"`([^`]+)`", message)):
         if statement.count(word) == 1:
             return f"line {line + statement.count(chr(10), 0, statement.index(word))}"
-    return f"the policy from line {line} on"
+    return f"policy starting at line {line}"
 
 
-def decide(text: str, *, consumer: str, request: GrantRequest, offered: Dataset) -> PolicyResult:
-    """Decide a request by a policy. If the policy fails, a steward has to decide."""
+def evaluate_policy(
+    text: str, *, consumer: str, request: GrantRequest, dataset: Dataset
+) -> PolicyResult:
+    """Evaluate a policy document for a request. On any error the verdict is `steward`."""
     if request.disclosure == "deferred":
         return PolicyResult("steward")
-    where = f"{request.provider}/{request.dataset}"
+    dataset_id = f"{request.provider}/{request.dataset}"
     entities: list[dict[str, Any]] = [
         {"uid": {"type": "Department", "id": consumer}, "attrs": {}, "parents": []},
         {
-            "uid": {"type": "Dataset", "id": where},
+            "uid": {"type": "Dataset", "id": dataset_id},
             "attrs": {
-                "classification": offered.offer.classification,
-                "sharing": offered.offer.sharing,
-                "authoritative": offered.offer.authoritative,
+                "classification": dataset.offer.classification,
+                "sharing": dataset.offer.sharing,
+                "authoritative": dataset.offer.authoritative,
             },
             "parents": [],
         },
     ]
     limits = request.limits
-    asked = {
+    cedar_request = {
         "principal": {"type": "Department", "id": consumer},
         "action": {"type": "Action", "id": "read"},
-        "resource": {"type": "Dataset", "id": where},
+        "resource": {"type": "Dataset", "id": dataset_id},
         "context": {
             "purpose": request.purpose,
             "legal_basis": request.legal_basis,
@@ -218,13 +231,19 @@ def decide(text: str, *, consumer: str, request: GrantRequest, offered: Dataset)
         },
     }
     try:
-        result = cedarpy.is_authorized(asked, _parsed(text), entities, _PARSED_SCHEMA)
+        result = cedarpy.is_authorized(cedar_request, _parse(text), entities, _PARSED_SCHEMA)
     except ValueError:
         return PolicyResult("steward")
-    found = result.diagnostics
-    if found.errors or not found.reasons or result.decision == cedarpy.Decision.NoDecision:
+    diagnostics = result.diagnostics
+    if (
+        diagnostics.errors
+        or not diagnostics.reasons
+        or result.decision == cedarpy.Decision.NoDecision
+    ):
         return PolicyResult("steward")
-    names = {found.id_annotations_by_reason.get(each) or each for each in found.reasons}
+    names = {
+        diagnostics.id_annotations_by_reason.get(reason) or reason for reason in diagnostics.reasons
+    }
     policies = tuple(sorted(names))[:32]
     allowed = result.decision == cedarpy.Decision.Allow
     return PolicyResult("permit" if allowed else "forbid", policies)

@@ -1,20 +1,20 @@
-"""A ledger as static files: C2SP tlog-tiles, and the files that full verification needs.
+"""Ledger export: a ledger as static files in the C2SP tlog-tiles layout.
 
     checkpoint                    the newest certificate as a signed note
-    tile/<level>/<index>          hashes (c2sp.org/tlog-tiles), partial ones with .p/<width>
-    tile/entries/<index>          leaves, likewise
+    tile/<level>/<index>          hash tiles (c2sp.org/tlog-tiles); partial tiles end in .p/<width>
+    tile/entries/<index>          entry bundles with the leaves, named the same way
     genesis.json                  the genesis file
-    certificates/<height>         every kept certificate up to that, in its own bytes
-    attached/<leaf index>         attachments that fit their records, as far as they are held
+    certificates/<height>         every retained certificate, in its native encoding
+    attached/<leaf index>         the available attachments that match their records
 
-Any web server can serve it. The tiles are made from the leaves, and nothing is written unless they
-lead to the certified root.
+The last three are additions that full verification needs. Any web server can serve an export. The
+tiles are computed from the leaves, and the export fails unless they hash to the certified root.
 """
 
 from collections.abc import Iterator
 
 from audit.evidence.forks import KeyValueReader, iter_all_leaves
-from audit.ledger_reader import attachment
+from audit.ledger_reader import read_attachment
 from ledger import store_keys
 from ledger.blocks import BlockHeader, parse_any_leaf
 from ledger.checkpoints import Certificate, parse_certificate
@@ -35,27 +35,32 @@ from ledger.tree import (
 from ledger.types import Height, LeafIndex, TreeSize
 
 
-class Unexportable(Exception):
-    """The ledger cannot be exported. remedy: what to do now."""
+class ExportError(Exception):
+    """The ledger cannot be exported. `remedy` tells the user what to do."""
 
-    def __init__(self, text: str, remedy: str) -> None:
-        super().__init__(text)
+    def __init__(self, message: str, remedy: str) -> None:
+        super().__init__(message)
         self.remedy = remedy
 
 
-def exported(source: KeyValueReader, genesis: GenesisFile) -> Iterator[tuple[str, bytes]]:
-    """Yield paths and contents of files, the checkpoint last.
+def export_ledger(source: KeyValueReader, genesis: GenesisFile) -> Iterator[tuple[str, bytes]]:
+    """Yield the path and content of each file of a ledger export, with the checkpoint last.
 
-    Raises Unexportable, SourceUnreadable, and Malformed if a leaf is missing.
+    Raises:
+        ExportError: No block is certified, or the genesis file or the root does not match.
+        SourceUnreadable: The source cannot be read.
+        Malformed: A leaf is missing.
     """
-    certificates = list(_certificates(source))
+    certificates = list(_iter_certificates(source))
     if not certificates:
-        raise Unexportable("no block is certified", "Wait until enough voters have signed one.")
+        raise ExportError("no block is certified", "Wait until enough voters have signed one.")
     newest = certificates[-1]
     if newest.ledger_id != genesis.ledger_id:
-        raise Unexportable("it is another ledger than this genesis'", "Give the ledger's genesis.")
+        raise ExportError(
+            "the genesis file belongs to another ledger", "Pass this ledger's genesis file."
+        )
     yield "genesis.json", genesis.to_json()
-    yield from _tree(source, newest)
+    yield from _iter_tiles(source, newest)
     for certificate in certificates:
         yield f"certificates/{certificate.height}", certificate.to_bytes()
     stop = store_keys.attached_key(LeafIndex(newest.tree_size))
@@ -64,14 +69,14 @@ def exported(source: KeyValueReader, genesis: GenesisFile) -> Iterator[tuple[str
         leaf = source.get(store_keys.leaf_key(LeafIndex(index)))
         if leaf is None or isinstance(parse_any_leaf(leaf), BlockHeader):
             continue
-        attached = attachment(source, index, parse_leaf(leaf))
+        attached = read_attachment(source, index, parse_leaf(leaf))
         if attached is not None:
             yield f"attached/{index_path(index)}", attached
     yield "checkpoint", newest.to_note().to_bytes()
 
 
-def _certificates(source: KeyValueReader) -> Iterator[Certificate]:
-    """Yield the certificates that the leaves cover."""
+def _iter_certificates(source: KeyValueReader) -> Iterator[Certificate]:
+    """Yield the stored certificates whose leaves are all present."""
     size = sum(1 for _ in iter_all_leaves(source))
     for _, value in source.scan(
         store_keys.certificate_key(Height(0)), bytes([store_keys.CERTIFICATE[0] + 1])
@@ -84,7 +89,7 @@ def _certificates(source: KeyValueReader) -> Iterator[Certificate]:
             yield certificate
 
 
-def _tree(source: KeyValueReader, certificate: Certificate) -> Iterator[tuple[str, bytes]]:
+def _iter_tiles(source: KeyValueReader, certificate: Certificate) -> Iterator[tuple[str, bytes]]:
     edge = RightEdge(TreeSize(0), [])
     tree = CompactRange()
     bundle: list[bytes] = []
@@ -93,7 +98,7 @@ def _tree(source: KeyValueReader, certificate: Certificate) -> Iterator[tuple[st
         bundle.append(leaf)
         if len(bundle) < TILE_WIDTH:
             continue
-        tree, files = _full(edge, tree, bundle)
+        tree, files = _append_full_bundle(edge, tree, bundle)
         yield from files
         yield entries_path(index=index), encode_entries(bundle)
         bundle = []
@@ -102,21 +107,21 @@ def _tree(source: KeyValueReader, certificate: Certificate) -> Iterator[tuple[st
     tree = tree.extend(hashes)
     edge.extend(hashes)
     if tree.root() != certificate.root:
-        raise Unexportable(
-            "its leaves do not lead to the certified root",
-            "Run `concordat audit verify` on it; it names what is damaged.",
+        raise ExportError(
+            "its leaves do not hash to the certified root",
+            "Run `concordat audit verify` on it to find the damage.",
         )
     if bundle:
         yield entries_path(index=index, width=len(bundle)), encode_entries(bundle)
     for level in range(LEVELS_MAX):
         partial = edge.partial(level)
         if partial:
-            number = certificate.tree_size >> (8 * (level + 1))
+            tile_index = certificate.tree_size >> (8 * (level + 1))
             width = len(partial) // 32
-            yield tile_path(level=level, index=number, width=width), partial
+            yield tile_path(level=level, index=tile_index, width=width), partial
 
 
-def _full(
+def _append_full_bundle(
     edge: RightEdge, tree: CompactRange, bundle: list[bytes]
 ) -> tuple[CompactRange, list[tuple[str, bytes]]]:
     hashes = [leaf_hash(leaf) for leaf in bundle]

@@ -1,4 +1,4 @@
-"""Search for ids by their beginning. Tables show only 16 characters, and people copy these."""
+"""Resolves abbreviated ids. Tables show only the first 16 characters, which users copy."""
 
 from itertools import islice
 
@@ -6,21 +6,24 @@ from audit.evidence.forks import KeyValueReader
 from contracts.state import grant_key, proposal_key, record_key_key
 from ledger import store_keys
 
-SHORT_MIN = 8
-"""Least number of characters to search for."""
+PREFIX_LENGTH_MIN = 8
+"""Minimum length of an id prefix, in hexadecimal digits."""
 
-KEYS = {
+KEY_PREFIXES = {
     "grant": store_keys.state_key(grant_key(b"")),
     "proposal": store_keys.state_key(proposal_key(b"")),
     "record key": store_keys.state_key(record_key_key(b"")),
     "record": store_keys.record_key(b""),
 }
-"""The store's key prefix of each kind of id."""
+"""The store key prefix for each kind of id."""
 
 
-def ids_of(source: KeyValueReader, text: str, *, what: str) -> list[str]:
-    """Return at most two ids of this kind that begin with `text`, lower-case hexadecimal."""
-    prefix, half = KEYS[what], len(text) % 2
-    first, last = (prefix + bytes.fromhex(text + half * digit) for digit in "0f")
-    found = source.scan(first, last + b"\xff" * 32)
-    return [key[len(prefix) :].hex() for key, _ in islice(found, 2)]
+def find_ids(source: KeyValueReader, hex_prefix: str, *, kind: str) -> list[str]:
+    """Return up to two ids that start with a lower-case hexadecimal prefix.
+
+    Two are enough to show that the prefix is ambiguous. `kind` is a key of `KEY_PREFIXES`.
+    """
+    prefix, padding = KEY_PREFIXES[kind], len(hex_prefix) % 2
+    first, last = (prefix + bytes.fromhex(hex_prefix + padding * digit) for digit in "0f")
+    entries = source.scan(first, last + b"\xff" * 32)
+    return [key[len(prefix) :].hex() for key, _ in islice(entries, 2)]

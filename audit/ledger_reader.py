@@ -1,7 +1,7 @@
-"""A ledger's records, block by block, and the items of its exchanges. Pure.
+"""Iterates over a ledger's blocks, records and exchange items.
 
-Items are attachments, which a source may withhold. So each reader of items has to report how
-many were missing.
+Items are stored in attachments, which a source may withhold. Any report that reads items must
+therefore state how many were missing.
 """
 
 from collections.abc import Iterator, Sequence
@@ -31,18 +31,18 @@ from ledger.errors import Malformed
 from ledger.records import Record, parse_leaf
 from ledger.types import LeafIndex
 
-ITEM_OF: dict[str, type[Item]] = {
+ITEM_TYPES: dict[str, type[Item]] = {
     "exchange.receipts": Receipt,
     "exchange.acknowledgements": Acknowledgement,
     "exchange.voids": Void,
     "exchange.denials": Denial,
 }
-"""The item of each kind of record. The contracts check authors by the kind, but no items."""
+"""The item type for each record kind. The contracts authorize by kind and do not parse items."""
 
 
 @dataclass(frozen=True, slots=True)
-class ItemPlace:
-    """The place of an item in the ledger."""
+class ItemLocation:
+    """The record, grant and block that an exchange item belongs to."""
 
     record_id: bytes
     grant_id: bytes
@@ -50,7 +50,7 @@ class ItemPlace:
     time_ms: int
 
 
-_LEARNT = (
+_TRACKED_KINDS = (
     "dataset.publish",
     "grant.request",
     "emergency.start",
@@ -60,38 +60,38 @@ _LEARNT = (
 )
 
 
-class Grants:
-    """The requests for each grant, by version, and the keys of its subject tags."""
+class GrantTracker:
+    """Tracks the versions and subject tag keys of every grant while a ledger is read in order."""
 
     def __init__(self) -> None:
         self._consumers: dict[bytes, str] = {}
         self._versions: dict[bytes, list[GrantRequest]] = {}
-        self._keys: dict[tuple[bytes, int], bytes] = {}
-        self._elsewhere: set[tuple[str, str]] = set()
+        self._tag_keys: dict[tuple[bytes, int], bytes] = {}
+        self._external_datasets: set[tuple[str, str]] = set()
 
-    def learn(self, record: Record) -> None:
-        """Take a record of the ledger. Only publications, requests for a version, approvals of a
-        part, and keys of subject tags count.
+    def apply(self, record: Record) -> None:
+        """Update the tracker with the next record. Irrelevant kinds are ignored.
 
-        A receipt follows the last approval of its version, so earlier ones are judged in full.
+        A partial approval narrows its version in place. That is safe because receipts for a version
+        only appear after its last approval.
         """
         kind = record.header.kind
-        if kind not in _LEARNT:
+        if kind not in _TRACKED_KINDS:
             return
         body = CONTRACTS[kind].body.decode(bytes(record.header.body))
         if kind == "dataset.publish":
             if body.delivery == "external":
-                self._elsewhere.add((record.header.department, body.name))
+                self._external_datasets.add((record.header.department, body.name))
             return
         if kind == "subjects.key":
-            self._keys[body.grant_id, body.epoch] = body.key
+            self._tag_keys[body.grant_id, body.epoch] = body.key
             return
         if kind == "grant.approve":
             versions = self._versions.get(body.grant_id, [])
             if body.part is not None and 1 <= body.version <= len(versions):
-                left = intersect_approval(versions[body.version - 1], body.part)
-                if not isinstance(left, str):
-                    versions[body.version - 1] = left
+                narrowed = intersect_approval(versions[body.version - 1], body.part)
+                if not isinstance(narrowed, str):
+                    versions[body.version - 1] = narrowed
             return
         if kind == "grant.amend":
             self._versions.setdefault(body.grant_id, []).append(body.request)
@@ -99,42 +99,44 @@ class Grants:
         self._consumers[record.record_id] = record.header.department
         self._versions[record.record_id] = [body if kind == "grant.request" else body.request]
 
-    def of(self, grant_id: bytes) -> tuple[str, str]:
-        """Return consumer and provider, each "?" if unknown."""
+    def get_parties(self, grant_id: bytes) -> tuple[str, str]:
+        """Return a grant's consumer and provider, or "?" for each if the grant is unknown."""
         versions = self._versions.get(grant_id)
         return self._consumers.get(grant_id, "?"), versions[0].provider if versions else "?"
 
-    def version(self, grant_id: bytes, version: int) -> GrantRequest | None:
-        """Return the request for a version of a grant, or None."""
+    def get_version(self, grant_id: bytes, version: int) -> GrantRequest | None:
+        """Return the terms of a grant version (1-based), or None if it does not exist."""
         versions = self._versions.get(grant_id, [])
         return versions[version - 1] if 1 <= version <= len(versions) else None
 
-    def subjects_key(self, line: ReceiptLine) -> bytes | None:
-        """Return the public key of a line's subject tags, or None."""
-        return self._keys.get((line.grant_id, line.subjects_epoch))
+    def get_subject_tag_key(self, line: ReceiptLine) -> bytes | None:
+        """Return the public key for a receipt line's subject tags, or None."""
+        return self._tag_keys.get((line.grant_id, line.subjects_epoch))
 
     def limits_subjects(self, grant_id: bytes) -> bool:
-        """Return True if any version of a grant limits data subjects or requires their names."""
+        """Return True if any version of a grant limits data subjects or requires naming them."""
         limits = [version.limits for version in self._versions.get(grant_id, ())]
-        return any(each.subjects_max or each.subjects_named for each in limits)
+        return any(limit.subjects_max or limit.subjects_named for limit in limits)
 
-    def limits(self, line: ReceiptLine) -> Limits:
-        """Return the limits of the version that a line names, or no limits if there is none.
+    def get_limits(self, line: ReceiptLine) -> Limits:
+        """Return the limits of a receipt line's grant version, or no limits if it is unknown.
 
-        They have no hours if the data is carried elsewhere: the ledger does not judge them.
+        Permitted hours are dropped for datasets with external delivery, because the ledger does not
+        enforce them there.
         """
-        version = self.version(line.grant_id, line.version)
+        version = self.get_version(line.grant_id, line.version)
         if version is None:
             return Limits()
-        if (version.provider, version.dataset) in self._elsewhere:
+        if (version.provider, version.dataset) in self._external_datasets:
             return msgspec.structs.replace(version.limits, hours=None)
         return version.limits
 
 
-def blocks(source: KeyValueReader) -> Iterator[tuple[BlockHeader, list[tuple[int, Record]]]]:
-    """Yield each block's header and its records with their leaf indexes, in the ledger's order.
+def iter_blocks(source: KeyValueReader) -> Iterator[tuple[BlockHeader, list[tuple[int, Record]]]]:
+    """Yield each block's header and its (leaf index, record) pairs, in ledger order.
 
-    Raises Malformed if the ledger lacks a block.
+    Raises:
+        Malformed: A block is missing.
     """
     records: list[tuple[int, Record]] = []
     for index, data in enumerate(iter_all_leaves(source)):
@@ -146,54 +148,57 @@ def blocks(source: KeyValueReader) -> Iterator[tuple[BlockHeader, list[tuple[int
             records.append((index, parse_leaf(data)))
 
 
-def whole_blocks(source: KeyValueReader) -> Iterator[tuple[BlockHeader, list[Record]]]:
-    """Yield each block's header and its records, with the attachments that the ledger has.
+def iter_blocks_with_attachments(
+    source: KeyValueReader,
+) -> Iterator[tuple[BlockHeader, list[Record]]]:
+    """Yield each block's header and its records, including any available attachments.
 
-    Raises Malformed if the ledger lacks a block.
+    Raises:
+        Malformed: A block is missing.
     """
-    for header, records in blocks(source):
-        whole = []
+    for header, records in iter_blocks(source):
+        full_records = []
         for index, record in records:
             attached = source.get(store_keys.attached_key(LeafIndex(index)))
-            whole.append(record if attached is None else with_attachment(record, attached))
-        yield header, whole
+            full_records.append(record if attached is None else with_attachment(record, attached))
+        yield header, full_records
 
 
 def read_item(data: bytes) -> Item | None:
-    """Read an item. Returns None for anything else: contracts read no items."""
+    """Parse an item, or return None if it is malformed. The contracts do not validate items."""
     try:
         return parse_item(data)
     except Malformed:
         return None
 
 
-def lines(record: Record) -> Sequence[ReceiptLine | Line]:
-    """Return the lines of a record of exchanges."""
+def get_lines(record: Record) -> Sequence[ReceiptLine | Line]:
+    """Return the per-grant lines of an exchange record."""
     body = CONTRACTS[record.header.kind].body.decode(bytes(record.header.body))
-    found: Sequence[ReceiptLine | Line] = body.lines
-    return found
+    lines: Sequence[ReceiptLine | Line] = body.lines
+    return lines
 
 
-def attachment(source: KeyValueReader, index: int, record: Record) -> bytes | None:
+def read_attachment(source: KeyValueReader, index: int, record: Record) -> bytes | None:
     """Return a record's attachment, or None if it is missing or does not match its header."""
     attached = source.get(store_keys.attached_key(LeafIndex(index)))
-    announced = record.header.attached
-    if attached is None or announced is None or attachment_error(announced, attached) is not None:
+    declared = record.header.attached
+    if attached is None or declared is None or attachment_error(declared, attached) is not None:
         return None
     return attached
 
 
-def items_of(
+def read_items_by_line(
     source: KeyValueReader, index: int, record: Record
 ) -> list[tuple[ReceiptLine | Line, Sequence[bytes]]] | None:
-    """Return the record's items by line, or None if they are missing or do not match its header."""
-    attached = attachment(source, index, record)
+    """Group a record's items by line. Return None if the attachment is missing or invalid."""
+    attached = read_attachment(source, index, record)
     if attached is None:
         return None
     items = parse_items(attached)
-    parts: list[tuple[ReceiptLine | Line, Sequence[bytes]]] = []
+    groups: list[tuple[ReceiptLine | Line, Sequence[bytes]]] = []
     start = 0
-    for line in lines(record):
-        parts.append((line, items[start : start + line.count]))
+    for line in get_lines(record):
+        groups.append((line, items[start : start + line.count]))
         start += line.count
-    return parts
+    return groups

@@ -1,11 +1,13 @@
-"""Openings: the content of receipts' commitments, which a provider shows to an auditor.
+"""Openings of receipt commitments, which a provider discloses to an auditor.
 
-They come as one JSON object a line. A receipt commits to its data subjects (a root over blinded
-tags) and to the request (a commitment to fields and query). An opening shows the tags and their
-blinding. If the auditor may see people's identifiers, it also shows the query, with the proofs of
-the tags of the persons whom it names. A tag has no name in it, but it can help somebody to guess
-the person: it shows if two exchanges under one grant were about the same one. Any exchange software
-can write this format, a node's or a department's own (docs/reference/formats.md, "Openings").
+The format is JSON Lines. A receipt commits to its data subjects (a Merkle root over blinded tags)
+and to the request (a commitment to the fields and the query). An opening reveals the tags and their
+blinding. If the auditor may see personal identifiers, it also reveals the query, with a tag proof
+for each data subject that the query names.
+
+Tags are pseudonymous but linkable: they show whether two exchanges under one grant concerned the
+same person, which can help to re-identify that person. Any exchange software can write this format,
+including a department's own (docs/reference/formats.md, "Openings").
 """
 
 from collections.abc import Iterable, Iterator
@@ -18,16 +20,18 @@ from audit.proofs.format import HexId, JsonObject
 from ledger.errors import Malformed
 
 OPENING_BYTES_MAX = 16 * 1024 * 1024
-"""Limit of one line, in bytes."""
+"""Maximum length of one line."""
 
 
 HexProof = Annotated[str, Meta(pattern=r"\A[0-9a-f]{160}\Z")]
 
 
-class Asked(JsonObject, frozen=True):
-    """The request, as its commitment contains it.
+class RequestOpening(JsonObject, frozen=True):
+    """The opening of a receipt's request commitment.
 
-    proofs: of the tags of the subjects whom the query names, by identifier (`contracts.subjects`).
+    Attributes:
+        proofs: The tag proof for each data subject that the query names, by identifier
+            (`contracts.subjects`).
     """
 
     fields: list[str]
@@ -37,37 +41,40 @@ class Asked(JsonObject, frozen=True):
 
 
 class Opening(JsonObject, frozen=True):
-    """One exchange of the provider that shows it.
+    """The opening of one exchange, disclosed by its provider.
 
-    tags: each once, in any order. blinding: of the receipt's tags.
+    Attributes:
+        tags: The subject tags, without duplicates, in any order.
+        blinding: The blinding of the receipt's tags.
+        request: The opened request, if the auditor may see personal identifiers.
     """
 
     exchange_id: HexId
     grant_id: HexId
     tags: list[Annotated[str, Meta(pattern=r"\A[0-9a-f]{64}\Z")]]
     blinding: HexId
-    asked: Asked | None = None
+    request: RequestOpening | None = None
 
     def to_line(self) -> bytes:
-        """Return the opening as a line with its line feed."""
+        """Encode the opening as one JSON line, including the newline."""
         return msgspec.json.encode(self) + b"\n"
 
 
-_OPENING = msgspec.json.Decoder(Opening)
+_DECODER = msgspec.json.Decoder(Opening)
 
 
 def parse_opening(line: bytes) -> Opening:
-    """Parse an opening from its line. Raises Malformed."""
+    """Parse one JSON line, or raise Malformed."""
     if len(line) > OPENING_BYTES_MAX:
         raise Malformed("opening", f"more than {OPENING_BYTES_MAX} bytes in a line")
     try:
-        return _OPENING.decode(line)
+        return _DECODER.decode(line)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise Malformed("opening", str(error)) from None
 
 
 def parse_openings(lines: Iterable[bytes]) -> Iterator[Opening]:
-    """Parse openings from lines, without empty ones. Raises Malformed with the line's number."""
+    """Parse JSON lines, skipping blank ones. Raises Malformed with the line number."""
     for number, line in enumerate(lines, start=1):
         if not line.strip():
             continue

@@ -1,18 +1,23 @@
-"""The index of a provider's uses, made from the ledger and from opened tags. Pure.
+"""Builds a provider's usage index from the ledger and the opened subject tags. Performs no I/O.
 
-The provider makes it to publish its root (`contracts.usage_index`). Another department makes it
-again, and finds a use that was left out. Each has it in a store of its own, beside the ledger's,
-and adds the receipts since the last time:
+The index is a Merkle tree that maps a grant id and subject tag to the list of accesses to that
+person's data. An access is encoded as a record id and a receipt's position in the record.
 
-| key            | value                                                               |
-|----------------|---------------------------------------------------------------------|
-| `g` grant id   | number of the grant's lines of receipts that are in it, 8 bytes ‖   |
-|                | number of receipts of the next line that are in it, 8 bytes ‖       |
-|                | newest epoch of their tags, 8 bytes                                 |
-| `i` key, number| one item of the list of uses at a key                               |
-| `p` path       | page of the tree (`ledger.state_tree`)                              |
-| `u` place      | IndexEntry  of the key at this place                                |
-| `n`            | number of receipts whose tags could not be shown, 8 bytes           |
+The provider builds the index to publish its root (`contracts.usage_index`). Another department
+recounts it to detect omitted accesses. Each keeps the index in a separate key-value store and
+extends it incrementally with new receipts:
+
+| key             | value                                                              |
+|-----------------|--------------------------------------------------------------------|
+| `g` grant id    | progress: number of the grant's receipt lines indexed, 8 bytes ‖   |
+|                 | number of receipts of the next line indexed, 8 bytes ‖             |
+|                 | newest tag epoch, 8 bytes                                          |
+| `i` key, number | one item of the access list at a key                               |
+| `p` path        | a page of the tree (`ledger.state_tree`)                           |
+| `u` key hash    | the key's `IndexEntry`                                             |
+| `n`             | number of receipts whose tags could not be opened, 8 bytes         |
+
+Throughout this module, `ledger` reads the ledger's store and `store` reads the index's store.
 """
 
 from collections.abc import Iterator, Sequence
@@ -75,24 +80,26 @@ from ledger.types import HASH_BYTES, Hash, Natural
 from ledger.vrf import PROOF_BYTES, VrfKey
 
 SUBJECTS_MAX = 1_000_000
-"""Limit of the persons whom one receipt is about."""
+"""Maximum number of data subjects in one receipt."""
 
 RECEIPTS_MAX = 1_000
-"""Limit of the receipts that enter an index at once."""
+"""Maximum number of receipts in one batch."""
 
-USES_MAX = 1_000_000
-"""Limit of the uses at one key that are proven at once."""
+ACCESSES_MAX = 1_000_000
+"""Maximum number of accesses in one proof."""
 
-ITEMS_SHOWN = 10_000
-"""Limit of the items of a list that one answer has."""
+RESPONSE_ITEMS_MAX = 10_000
+"""Maximum number of list items in one response."""
 
-_GRANT, _ITEM, _PAGE, _USES, _UNOPENED = b"g", b"i", b"p", b"u", b"n"
+_GRANT, _ITEM, _PAGE, _ENTRY, _UNOPENED = b"g", b"i", b"p", b"u", b"n"
 
 
 class OpenedTags(Format, frozen=True):
-    """The data with which a provider shows whom a receipt is about, without their identities.
+    """The opening of a receipt's subject tags. It reveals no identities.
 
-    blinding: the receipt's. tags: sorted, each once.
+    Attributes:
+        blinding: The blinding of the receipt's tags.
+        tags: The tags, sorted and without duplicates.
     """
 
     blinding: Hash
@@ -100,310 +107,369 @@ class OpenedTags(Format, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Due:
-    """The next receipts of one line that an index has to cover and does not cover yet.
+class ReceiptBatch:
+    """The next receipts of one receipt line that have yet to be indexed.
 
-    number: of the line among those of its grant, from 0. receipts: each with its use. They are
-    about SUBJECTS_MAX persons at most, or there is one. covered: receipts of the line that the
-    index has with these, 0 if it then has them all. epoch: of their tags.
+    Attributes:
+        line_number: Zero-based position of the line among its grant's lines.
+        receipts: (access, receipt) pairs. Unless there is only one, they concern at most
+            SUBJECTS_MAX data subjects in total.
+        next_offset: Number of the line's receipts that are indexed after this batch, or 0 if the
+            batch completes the line.
+        epoch: The epoch of the receipts' tags.
     """
 
     ledger_id: bytes
     grant_id: bytes
-    number: int
+    line_number: int
     receipts: Sequence[tuple[bytes, Receipt]]
-    covered: int = 0
+    next_offset: int = 0
     epoch: int = 0
 
 
-def due(ledger: Get, view: View, store: Get, *, provider: str, until_ms: int) -> Iterator[Due]:
-    """Yield the receipts that a provider's index up to a moment needs and a store's index lacks.
+def iter_pending_batches(
+    ledger: Get, view: View, store: Get, *, provider: str, until_ms: int
+) -> Iterator[ReceiptBatch]:
+    """Yield the provider's receipts from before `until_ms` that are not yet in the index.
 
-    ledger: of the ledger's store. view: the state as of a block after that moment. store: of the
-    index. Raises Malformed if the ledger lacks a record's items.
+    Args:
+        view: The state as of a block after `until_ms`.
+
+    Raises:
+        Malformed: A record's items are missing from the ledger.
     """
-    for known in _grants(ledger, view, provider):
-        if not is_disclosed(known, until_ms):
+    for grant in _iter_personal_data_grants(ledger, view, provider):
+        if not is_disclosed(grant, until_ms):
             continue
-        grant_id = known.grant_id
-        reached = store(_GRANT + grant_id) or bytes(24)
-        covered = read_number(reached[8:16])
-        for number in range(read_number(reached[:8]), known.receipts.count):
+        grant_id = grant.grant_id
+        progress = store(_GRANT + grant_id) or bytes(24)
+        offset = read_number(progress[8:16])
+        for number in range(read_number(progress[:8]), grant.receipts.count):
             key = list_item_key(hash_key(receipts_list(grant_id)), number=number)
             item = ledger(key)
-            assert item is not None, "a list has as many items as its head says"
-            found = _line(ledger, item, until_ms)
-            if found is None:
+            assert item is not None, "a list has as many items as its head counts"
+            line = _read_line(ledger, item, until_ms)
+            if line is None:
                 break
-            ledger_id, epoch, receipts = found
-            for start, stop in _portions(receipts, covered):
-                after = stop if stop < len(receipts) else 0
-                yield Due(ledger_id, grant_id, number, receipts[start:stop], after, epoch)
-            covered = 0
+            ledger_id, epoch, receipts = line
+            for start, stop in _split_batches(receipts, offset):
+                next_offset = stop if stop < len(receipts) else 0
+                yield ReceiptBatch(
+                    ledger_id, grant_id, number, receipts[start:stop], next_offset, epoch
+                )
+            offset = 0
 
 
-def _grants(ledger: Get, view: View, provider: str) -> Iterator[Grant]:
-    """Yield the grants on a provider's datasets that name persons."""
-    for name in (each.decode("ascii") for each in _items(ledger, datasets_list(provider))):
-        offered = get_dataset(view, provider, name)
-        if offered is None or offered.subject_field is None:
+def _iter_personal_data_grants(ledger: Get, view: View, provider: str) -> Iterator[Grant]:
+    """Yield the grants on those of a provider's datasets that have a subject field."""
+    for name in (
+        item.decode("ascii") for item in _iter_state_list(ledger, datasets_list(provider))
+    ):
+        dataset = get_dataset(view, provider, name)
+        if dataset is None or dataset.subject_field is None:
             continue
-        for grant_id in _items(ledger, grants_list(provider, name)):
-            known = get_grant(view, grant_id)
-            assert known is not None, "a listed grant is in the state"
-            yield known
+        for grant_id in _iter_state_list(ledger, grants_list(provider, name)):
+            grant = get_grant(view, grant_id)
+            assert grant is not None, "a listed grant is in the state"
+            yield grant
 
 
-def _portions(receipts: Sequence[tuple[bytes, Receipt]], start: int) -> Iterator[tuple[int, int]]:
-    """Divide a line's receipts from one on, so that the tags of each part fit into memory."""
-    people = 0
+def _split_batches(
+    receipts: Sequence[tuple[bytes, Receipt]], start: int
+) -> Iterator[tuple[int, int]]:
+    """Split `receipts[start:]` into (start, stop) ranges whose tags fit in memory."""
+    subjects = 0
     for stop in range(start, len(receipts)):
-        people += receipts[stop][1].subjects
-        if stop > start and (people > SUBJECTS_MAX or stop - start == RECEIPTS_MAX):
+        subjects += receipts[stop][1].subjects
+        if stop > start and (subjects > SUBJECTS_MAX or stop - start == RECEIPTS_MAX):
             yield start, stop
-            start, people = stop, receipts[stop][1].subjects
+            start, subjects = stop, receipts[stop][1].subjects
     yield start, len(receipts)
 
 
-def _line(
+def _read_line(
     ledger: Get, item: bytes, until_ms: int
 ) -> tuple[bytes, int, list[tuple[bytes, Receipt]]] | None:
-    """Return the ledger's id, the tags' epoch and the receipts of a line.
+    """Return the ledger id, tag epoch and receipts of a receipt line.
 
-    Returns None if its block is too late.
+    Returns None if the line's block time is `until_ms` or later.
     """
-    place = find_record(ledger, item[:32])
-    assert place is not None, "a record of a list is on the ledger"
-    header_at = find_header(ledger, place.height)
-    assert header_at is not None, "a record has its block"
-    if parse_block_header(read_leaf(ledger, header_at)).time_ms >= until_ms:
+    location = find_record(ledger, item[:32])
+    assert location is not None, "a listed record is on the ledger"
+    header_index = find_header(ledger, location.height)
+    assert header_index is not None, "every record belongs to a block"
+    if parse_block_header(read_leaf(ledger, header_index)).time_ms >= until_ms:
         return None
-    record = parse_leaf(read_leaf(ledger, place.leaf_index))
+    record = parse_leaf(read_leaf(ledger, location.leaf_index))
     body = CONTRACTS["exchange.receipts"].body.decode(bytes(record.header.body))
     assert isinstance(body, Receipts)
     line = int.from_bytes(item[32:], "big")
-    attached = ledger(attached_key(place.leaf_index))
+    attached = ledger(attached_key(location.leaf_index))
     if attached is None:
         raise Malformed("ledger", f"the items of record {record.record_id.hex()} are missing")
-    first = sum(each.count for each in body.lines[:line])
+    first = sum(earlier.count for earlier in body.lines[:line])
     items = parse_items(attached)[first : first + body.lines[line].count]
     return (
         record.header.ledger_id,
         body.lines[line].subjects_epoch,
         [
-            (encode_access_item(record.record_id, first + at), receipt)
-            for at, receipt in enumerate(map(read_item, items))
+            (encode_access_item(record.record_id, first + offset), receipt)
+            for offset, receipt in enumerate(map(read_item, items))
             if isinstance(receipt, Receipt)
         ],
     )
 
 
-def receipt_of(ledger: Get, use: bytes) -> tuple[bytes, Receipt]:
-    """Return the ledger's id and the receipt of a use that an index has. Raises Malformed."""
-    place = find_record(ledger, use[:HASH_BYTES])
-    attached = None if place is None else ledger(attached_key(place.leaf_index))
-    if place is None or attached is None:
-        raise Malformed("ledger", f"the items of record {use[:HASH_BYTES].hex()} are missing")
-    receipt = read_item(parse_items(attached)[int.from_bytes(use[HASH_BYTES:], "big")])
-    assert isinstance(receipt, Receipt), "an index has receipts alone"
-    return parse_leaf(read_leaf(ledger, place.leaf_index)).header.ledger_id, receipt
+def read_receipt(ledger: Get, access: bytes) -> tuple[bytes, Receipt]:
+    """Return the ledger id and the receipt for an indexed access, or raise Malformed."""
+    location = find_record(ledger, access[:HASH_BYTES])
+    attached = None if location is None else ledger(attached_key(location.leaf_index))
+    if location is None or attached is None:
+        raise Malformed("ledger", f"the items of record {access[:HASH_BYTES].hex()} are missing")
+    receipt = read_item(parse_items(attached)[int.from_bytes(access[HASH_BYTES:], "big")])
+    assert isinstance(receipt, Receipt), "an index contains only receipts"
+    return parse_leaf(read_leaf(ledger, location.leaf_index)).header.ledger_id, receipt
 
 
-def opened_tags(
-    ledger_id: bytes, receipt: Receipt, shown: OpenedTags | None
+def verify_opened_tags(
+    ledger_id: bytes, receipt: Receipt, opening: OpenedTags | None
 ) -> Sequence[bytes] | None:
-    """Return the tags that a provider shows, or None if the receipt does not commit to them."""
-    if shown is None or receipt.subjects != round_up_count(len(shown.tags)):
+    """Return the opened tags, or None if they are absent or do not match the receipt."""
+    if opening is None or receipt.subjects != round_up_count(len(opening.tags)):
         return None
-    root = subjects_root(ledger_id, shown.blinding, shown.tags, count=receipt.subjects)
-    fits = root == receipt.subjects_root and len(set(shown.tags)) == len(shown.tags)
-    return shown.tags if fits else None
+    root = subjects_root(ledger_id, opening.blinding, opening.tags, count=receipt.subjects)
+    is_valid = root == receipt.subjects_root and len(set(opening.tags)) == len(opening.tags)
+    return opening.tags if is_valid else None
 
 
-def extended(store: Get, line: Due, shown: Sequence[OpenedTags | None]) -> dict[bytes, bytes]:
-    """Return what a store gets, at once, when its index covers further receipts of a line.
+def index_batch(
+    store: Get, batch: ReceiptBatch, openings: Sequence[OpenedTags | None]
+) -> dict[bytes, bytes]:
+    """Return the store writes that add a batch to the index. They must be applied atomically.
 
-    shown: for each of them, None if its provider shows nothing.
+    Args:
+        openings: One per receipt, or None where the provider cannot open the tags.
     """
     added: dict[bytes, list[bytes]] = {}
     unopened = 0
-    for (use, receipt), each in zip(line.receipts, shown, strict=True):
-        tags = opened_tags(line.ledger_id, receipt, each)
+    for (access, receipt), opening in zip(batch.receipts, openings, strict=True):
+        tags = verify_opened_tags(batch.ledger_id, receipt, opening)
         unopened += tags is None
-        keys = [line.grant_id + tag for tag in tags or ()]
+        keys = [batch.grant_id + tag for tag in tags or ()]
         if tags is None and receipt.subjects:
-            keys = [untagged_key(line.grant_id, use)]
+            keys = [untagged_key(batch.grant_id, access)]
         for key in keys:
-            added.setdefault(key, []).append(use)
-    number = line.number if line.covered else line.number + 1
-    writes = {_GRANT + line.grant_id: b"".join(map(_bytes, (number, line.covered, line.epoch)))}
+            added.setdefault(key, []).append(access)
+    number = batch.line_number if batch.next_offset else batch.line_number + 1
+    writes = {
+        _GRANT + batch.grant_id: b"".join(
+            map(_encode_u64, (number, batch.next_offset, batch.epoch))
+        )
+    }
     if unopened:
-        writes[_UNOPENED] = _bytes(_number(store, _UNOPENED) + unopened)
+        writes[_UNOPENED] = _encode_u64(_read_counter(store, _UNOPENED) + unopened)
     values: dict[bytes, bytes] = {}
     for key, items in added.items():
-        before = uses_of(store, key)
+        before = get_index_entry(store, key)
         for number, item in enumerate(items, before.accesses.count):
-            writes[_ITEM + key + _bytes(number)] = item
+            writes[_ITEM + key + _encode_u64(number)] = item
         values[key] = encode(IndexEntry(key, before.accesses.append(items)))
-        writes[_USES + hash_key(key)] = values[key]
-    pages = _tree(store).update(values).pages
+        writes[_ENTRY + hash_key(key)] = values[key]
+    pages = _open_tree(store).update(values).pages
     return writes | {_PAGE + path: page for path, page in pages.items()}
 
 
-def completed(ledger: Get, view: View, store: Get, provider: str) -> dict[bytes, bytes]:
-    """Return what a store gets once its index has all that is due: the list of its grants."""
+def finalize_index(ledger: Get, view: View, store: Get, provider: str) -> dict[bytes, bytes]:
+    """Return the store writes that record the list of covered grants, after the last batch."""
     items = []
-    for grant_id in sorted(known.grant_id for known in _grants(ledger, view, provider)):
-        reached = store(_GRANT + grant_id) or bytes(24)
-        for epoch in range(1, read_number(reached[16:]) + 1):
+    for grant_id in sorted(
+        grant.grant_id for grant in _iter_personal_data_grants(ledger, view, provider)
+    ):
+        progress = store(_GRANT + grant_id) or bytes(24)
+        for epoch in range(1, read_number(progress[16:]) + 1):
             key = get_subject_tag_key(view, grant_id, epoch)
-            assert key is not None, "a receipt's epoch has begun"
-            items.append(grant_id + _bytes(epoch) + key)
+            assert key is not None, "a receipt's epoch has a key"
+            items.append(grant_id + _encode_u64(epoch) + key)
     value = IndexEntry(COVERED_GRANTS_KEY, EMPTY_LIST.append(items))
-    if value == uses_of(store, COVERED_GRANTS_KEY):
+    if value == get_index_entry(store, COVERED_GRANTS_KEY):
         return {}
-    writes = {_ITEM + COVERED_GRANTS_KEY + _bytes(at): item for at, item in enumerate(items)}
-    writes[_USES + hash_key(COVERED_GRANTS_KEY)] = encode(value)
-    pages = _tree(store).update({COVERED_GRANTS_KEY: encode(value)}).pages
+    writes = {
+        _ITEM + COVERED_GRANTS_KEY + _encode_u64(position): item
+        for position, item in enumerate(items)
+    }
+    writes[_ENTRY + hash_key(COVERED_GRANTS_KEY)] = encode(value)
+    pages = _open_tree(store).update({COVERED_GRANTS_KEY: encode(value)}).pages
     return writes | {_PAGE + path: page for path, page in pages.items()}
 
 
-def result(store: Get) -> tuple[bytes, int]:
-    """Return the root of a store's index, and the number of receipts without shown tags."""
-    return _tree(store).root(), _number(store, _UNOPENED)
+def get_index_summary(store: Get) -> tuple[bytes, int]:
+    """Return the index root and the number of receipts whose tags were not opened."""
+    return _open_tree(store).root(), _read_counter(store, _UNOPENED)
 
 
-def uses_of(store: Get, key: bytes) -> IndexEntry:
-    """Return the uses at a key, or an empty list if there are none."""
-    value = store(_USES + hash_key(key))
+def get_index_entry(store: Get, key: bytes) -> IndexEntry:
+    """Return the index entry at a key. Its access list is empty if the key is absent."""
+    value = store(_ENTRY + hash_key(key))
     return IndexEntry(key, EMPTY_LIST) if value is None else parse_index_entry(value)
 
 
-class ProvenUses(Format, frozen=True):
-    """All uses at a key of an index, or that there are none, with the path to an index's root.
+class AccessListProof(Format, frozen=True):
+    """The complete access list at an index key, with a Merkle proof of presence or absence.
 
-    uses: items of the list, in order (`contracts.usage_index.IndexEntry`).
+    Attributes:
+        accesses: The list items, in order (`contracts.usage_index.IndexEntry`).
     """
 
     key: IndexKey
-    uses: Annotated[tuple[bytes, ...], Meta(max_length=USES_MAX)]
+    accesses: Annotated[tuple[bytes, ...], Meta(max_length=ACCESSES_MAX)]
     proof: StateProof
 
     def check(self, root: bytes) -> None:
-        """Check that the index with this root has exactly these uses. Raises ProofMismatch."""
-        if not self.uses:
+        """Verify that the index has exactly these accesses, or raise ProofMismatch."""
+        if not self.accesses:
             check_absence(root, self.key, self.proof)
             return
-        value = IndexEntry(self.key, EMPTY_LIST.append(self.uses))
+        value = IndexEntry(self.key, EMPTY_LIST.append(self.accesses))
         check_presence(root, self.key, encode(value), self.proof)
 
 
-class PersonsUses(Format, frozen=True):
-    """All uses of a person's data under one grant, in one epoch of its subject tags.
+class SubjectAccessProof(Format, frozen=True):
+    """Proof of all accesses to one person's data under one grant, in one tag epoch.
 
-    tag_proof: shows that the tag is the person's (`contracts.subjects`).
+    Attributes:
+        tag_proof: Proves that the tag belongs to the person (`contracts.subjects`).
+        access_list: The accesses at the grant id and tag.
     """
 
     grant_id: Hash
     epoch: Natural
     tag_proof: Annotated[bytes, Meta(min_length=PROOF_BYTES, max_length=PROOF_BYTES)]
-    shown: ProvenUses
+    access_list: AccessListProof
 
     def check(self, identifier: str, *, key: bytes, root: bytes) -> None:
-        """Check that these are all uses that an index has. Raises ProofMismatch.
+        """Verify that these are all of the person's accesses in the index.
 
-        identifier: the person's. key: of the grant's tags in this epoch. root: of the provider's
-        index. Both are on the ledger.
+        Args:
+            identifier: The person's identifier.
+            key: The grant's public tag key for this epoch, taken from the ledger.
+            root: The root of the provider's index, taken from the ledger.
+
+        Raises:
+            ProofMismatch: The tag or the access list does not verify.
         """
         tag = verify_tag_proof(key, self.grant_id, identifier, self.tag_proof)
-        if tag is None or self.shown.key != self.grant_id + tag:
-            raise ProofMismatch("uses", "the tag is not this person's")
-        self.shown.check(root)
+        if tag is None or self.access_list.key != self.grant_id + tag:
+            raise ProofMismatch("uses", "the tag does not belong to this person")
+        self.access_list.check(root)
 
 
-def persons_uses(
+def prove_subject_accesses(
     store: Get, prover: VrfKey, grant_id: bytes, epoch: int, identifier: str
-) -> PersonsUses:
-    """Prove all uses of a person's data under a grant. prover: the key of the grant's tags."""
+) -> SubjectAccessProof:
+    """Prove all accesses to a person's data under a grant, using the grant's private tag key."""
     proof = tag_proof(prover, grant_id, identifier)
-    return PersonsUses(grant_id, epoch, proof, proven_uses(store, grant_id + tag_from_proof(proof)))
+    return SubjectAccessProof(
+        grant_id, epoch, proof, prove_access_list(store, grant_id + tag_from_proof(proof))
+    )
 
 
-class UnderGrant(Format, frozen=True):
-    """All uses of a person's data under one grant, in one epoch of its subject tags.
+class GrantAccesses(Format, frozen=True):
+    """A person's proven accesses under one grant and tag epoch, with details from the provider.
 
-    fields: for each use those that were asked for, as the provider says; empty if it does not know.
-    named: for each use whether its query named the person, so that the consumer knows about her.
+    Attributes:
+        fields: For each access, the requested fields according to the provider; empty if unknown.
+        named: For each access, whether the query named the person, in which case the consumer knows
+            the person's identity.
     """
 
-    proven: PersonsUses
-    fields: Annotated[tuple[tuple[FieldName, ...], ...], Meta(max_length=USES_MAX)]
-    named: Annotated[tuple[bool, ...], Meta(max_length=USES_MAX)]
+    proven: SubjectAccessProof
+    fields: Annotated[tuple[tuple[FieldName, ...], ...], Meta(max_length=ACCESSES_MAX)]
+    named: Annotated[tuple[bool, ...], Meta(max_length=ACCESSES_MAX)]
 
 
-class ShownUses(Format, frozen=True):
-    """All uses of a person's data that a provider's index has, for her to check.
+class VerifiableAccessLog(Format, frozen=True):
+    """All accesses to a person's data in one provider's index, in a form the person can verify.
 
-    until_ms: of the index. covered: the list of its grants. identifiers: the person's, today's
-    first. uses: for each identifier those under each covered grant and epoch, except epochs whose
-    private key is lost.
+    Attributes:
+        until_ms: The end of the period that the index covers.
+        covered: The index's list of covered grants.
+        identifiers: The person's identifiers, the current one first.
+        accesses: For each identifier, the accesses under each covered grant and epoch, except for
+            epochs whose private key was lost.
     """
 
     until_ms: Natural
-    covered: ProvenUses
+    covered: AccessListProof
     identifiers: tuple[str, ...]
-    uses: tuple[tuple[UnderGrant, ...], ...]
+    accesses: tuple[tuple[GrantAccesses, ...], ...]
 
-    def check(self, identifiers: Sequence[str], known: IndexState | None) -> set[tuple[bytes, int]]:
-        """Check that these are all uses of this person's data. Raises ProofMismatch.
+    def check(
+        self, identifiers: Sequence[str], published: IndexState | None
+    ) -> set[tuple[bytes, int]]:
+        """Verify that this is the person's complete access log.
 
-        known: the index up to `until_ms`, as it is on the ledger. Returns grants and epochs for
-        which nothing is shown: the ledger has to show that their keys were lost.
+        Args:
+            published: The index up to `until_ms`, as recorded on the ledger.
+
+        Returns:
+            The (grant id, epoch) pairs that have no proof. The caller must confirm on the ledger
+            that their keys were lost.
+
+        Raises:
+            ProofMismatch: The log is inconsistent or does not match the index.
         """
         if (
-            known is None
+            published is None
             or self.covered.key != COVERED_GRANTS_KEY
             or self.identifiers != tuple(identifiers)
         ):
-            raise ProofMismatch("uses", "they are of no index on the ledger, or another person's")
-        root = known.index.root
+            raise ProofMismatch(
+                "uses", "the index is not on the ledger or the person does not match"
+            )
+        root = published.index.root
         self.covered.check(root)
-        fits = len(self.uses) == len(identifiers) and all(map(_is_whole, chain(*self.uses)))
-        if not fits or any(len(item) != COVERED_GRANT_BYTES for item in self.covered.uses):
-            raise ProofMismatch("uses", "they are not as many as they should be")
-        keys = {(item[:32], read_number(item[32:40])): item[40:] for item in self.covered.uses}
+        is_consistent = len(self.accesses) == len(identifiers) and all(
+            map(_has_matching_lengths, chain(*self.accesses))
+        )
+        if not is_consistent or any(
+            len(item) != COVERED_GRANT_BYTES for item in self.covered.accesses
+        ):
+            raise ProofMismatch("uses", "the lists have inconsistent lengths")
+        keys = {(item[:32], read_number(item[32:40])): item[40:] for item in self.covered.accesses}
         missing = set()
-        for identifier, shown in zip(identifiers, self.uses, strict=True):
-            found = {(each.proven.grant_id, each.proven.epoch): each.proven for each in shown}
-            if len(found) < len(shown) or not found.keys() <= keys.keys():
-                raise ProofMismatch("uses", "they are under grants that the index lacks")
-            for place, proven in found.items():
-                proven.check(identifier, key=keys[place], root=root)
-            missing |= keys.keys() - found.keys()
+        for identifier, entries in zip(identifiers, self.accesses, strict=True):
+            proofs = {
+                (entry.proven.grant_id, entry.proven.epoch): entry.proven for entry in entries
+            }
+            if len(proofs) < len(entries) or not proofs.keys() <= keys.keys():
+                raise ProofMismatch("uses", "a grant is repeated or not covered by the index")
+            for grant_epoch, proven in proofs.items():
+                proven.check(identifier, key=keys[grant_epoch], root=root)
+            missing |= keys.keys() - proofs.keys()
         return missing
 
 
-def _is_whole(shown: UnderGrant) -> bool:
-    return len(shown.fields) == len(shown.named) == len(shown.proven.shown.uses)
+def _has_matching_lengths(entry: GrantAccesses) -> bool:
+    return len(entry.fields) == len(entry.named) == len(entry.proven.access_list.accesses)
 
 
-class LedgerUse(NamedTuple):
-    """A use as the ledger has it. receipt: None if the item is not a valid receipt."""
+class RecordedAccess(NamedTuple):
+    """An access as recorded on the ledger. `receipt` is None if the item is missing or invalid."""
 
     time_ms: int
     line: ReceiptLine
     receipt: Receipt | None
 
 
-def use_at(ledger: Get, grant_id: bytes, use: bytes) -> LedgerUse:
-    """Return a use that an index has under a grant. Raises Malformed if the ledger has none."""
-    record_id, number = use[:HASH_BYTES], int.from_bytes(use[HASH_BYTES:], "big")
-    place = find_record(ledger, record_id)
-    header_at = None if place is None else find_header(ledger, place.height)
-    if place is None or header_at is None:
+def read_access(ledger: Get, grant_id: bytes, access: bytes) -> RecordedAccess:
+    """Look up an indexed access on the ledger, or raise Malformed if it does not exist."""
+    record_id, number = access[:HASH_BYTES], int.from_bytes(access[HASH_BYTES:], "big")
+    location = find_record(ledger, record_id)
+    header_index = None if location is None else find_header(ledger, location.height)
+    if location is None or header_index is None:
         raise Malformed("use", f"there is no record {record_id.hex()}")
     body = CONTRACTS["exchange.receipts"].body.decode(
-        bytes(parse_leaf(read_leaf(ledger, place.leaf_index)).header.body)
+        bytes(parse_leaf(read_leaf(ledger, location.leaf_index)).header.body)
     )
     first = 0
     for line in body.lines:
@@ -411,144 +477,167 @@ def use_at(ledger: Get, grant_id: bytes, use: bytes) -> LedgerUse:
             break
         first += line.count
     else:
-        raise Malformed("use", f"record {record_id.hex()} has none under this grant")
-    attached = ledger(attached_key(place.leaf_index))
+        raise Malformed("use", f"record {record_id.hex()} has no such receipt under this grant")
+    attached = ledger(attached_key(location.leaf_index))
     item = None if attached is None else read_item(parse_items(attached)[number])
-    time_ms = parse_block_header(read_leaf(ledger, header_at)).time_ms
-    return LedgerUse(time_ms, line, item if isinstance(item, Receipt) else None)
+    time_ms = parse_block_header(read_leaf(ledger, header_index)).time_ms
+    return RecordedAccess(time_ms, line, item if isinstance(item, Receipt) else None)
 
 
-def proven_uses(store: Get, key: bytes) -> ProvenUses:
-    """Prove what the index in a store has at a key.
+def prove_access_list(store: Get, key: bytes) -> AccessListProof:
+    """Prove the access list at a key.
 
-    Raises Malformed if the store has no index. Another node may answer for it.
+    Raises:
+        Malformed: The store contains no index. Another node may have it.
     """
-    return ProvenUses(key, tuple(_listed(store, key)), _tree(store).prove(key))
+    return AccessListProof(key, tuple(_iter_index_list(store, key)), _open_tree(store).prove(key))
 
 
-class LeftOut(NamedTuple):
-    """A use that a provider's index lacks.
+class OmittedAccess(NamedTuple):
+    """Proof that a provider's index omits an access.
 
-    tagged, untagged: all that the index has at the grant's id ‖ tag, and at `untagged_key`.
+    Attributes:
+        tagged: The provider's access list at grant id ‖ tag.
+        untagged: The provider's access list at `untagged_key`.
     """
 
-    use: bytes
-    tagged: ProvenUses
-    untagged: ProvenUses
+    access: bytes
+    tagged: AccessListProof
+    untagged: AccessListProof
 
 
-def left_out(store: Get, theirs: Get, root: bytes, *, seed: int = 0) -> LeftOut | None:
-    """Find a use that the index in a store has, and that its provider's index lacks.
+def find_omitted_access(
+    store: Get, remote: Get, root: bytes, *, seed: int = 0
+) -> OmittedAccess | None:
+    """Find an access that is in the local index but missing from the provider's.
 
-    theirs: `shown_value` of the provider's store. It may answer what it likes: the proof holds by
-    itself. root: as the provider recorded it. seed: of the order in which it looks, so that a look
-    that was cut short is followed by another one. Returns None if there is no such use, or if the
-    provider's answers do not prove it. Uses whose tags are not shown do not count, in neither
-    index. Raises Malformed if the answers are no pages.
+    Accesses whose tags were not opened are ignored in both indexes.
+
+    Args:
+        remote: Calls `read_for_peer` on the provider's store. It need not be trusted, because the
+            resulting proof is verified against `root`.
+        root: The root that the provider published.
+        seed: Randomizes the search order, so that a retry after an interruption takes another path.
+
+    Returns:
+        The omission, or None if there is none or the provider's responses do not prove one.
+
+    Raises:
+        Malformed: The provider returned an invalid page.
     """
-    mix = Random(seed)  # noqa: S311 - no secret
-    pages = Pages(lambda path: theirs(_PAGE + path), CACHED_PAGES_MAX)
+    rng = Random(seed)  # noqa: S311 - no secret
+    pages = Pages(lambda path: remote(_PAGE + path), CACHED_PAGES_MAX)
     tree = StateTree(pages.get)
-    for place in _differing(store, pages, mix):
-        key = parse_index_entry(store(_USES + place) or b"").key
+    for key_hash in _diff_trees(store, pages, rng):
+        key = parse_index_entry(store(_ENTRY + key_hash) or b"").key
         grant_id = key[:HASH_BYTES]
-        own = [use for use in _listed(store, key) if untagged_key(grant_id, use) != key]
-        if key == COVERED_GRANTS_KEY or not own:
+        local_accesses = [
+            access
+            for access in _iter_index_list(store, key)
+            if untagged_key(grant_id, access) != key
+        ]
+        if key == COVERED_GRANTS_KEY or not local_accesses:
             continue
         try:
-            tagged = _shown_uses(store, theirs, tree, key)
+            tagged = _fetch_access_list(store, remote, tree, key)
             tagged.check(root)
         except LedgerError:
             continue
-        known = {*tagged.uses}
-        missing = [use for use in own if use not in known]
-        for use in mix.sample(missing, len(missing)):
-            other = untagged_key(grant_id, use)
+        remote_accesses = {*tagged.accesses}
+        missing = [access for access in local_accesses if access not in remote_accesses]
+        for access in rng.sample(missing, len(missing)):
+            fallback_key = untagged_key(grant_id, access)
             with suppress(LedgerError):
-                untagged = ProvenUses(other, (), tree.prove(other))
+                untagged = AccessListProof(fallback_key, (), tree.prove(fallback_key))
                 untagged.check(root)
-                return LeftOut(use, tagged, untagged)
+                return OmittedAccess(access, tagged, untagged)
     return None
 
 
-def _shown_uses(store: Get, theirs: Get, tree: StateTree, key: bytes) -> ProvenUses:
-    """Return what a provider's index has at a key. tree: of that index. Raises Malformed.
+def _fetch_access_list(store: Get, remote: Get, tree: StateTree, key: bytes) -> AccessListProof:
+    """Fetch the provider's access list at a key and prove it in the provider's `tree`.
 
-    The provider need not send a list that the own store has, too.
+    The list is read locally if both indexes have the same entry. Raises Malformed.
     """
-    listed = _listed(store if uses_of(store, key) == uses_of(theirs, key) else theirs, key)
-    return ProvenUses(key, tuple(listed), tree.prove(key))
+    accesses = _iter_index_list(
+        store if get_index_entry(store, key) == get_index_entry(remote, key) else remote, key
+    )
+    return AccessListProof(key, tuple(accesses), tree.prove(key))
 
 
-def _differing(
+def _diff_trees(
     store: Get,
-    theirs: Pages,
-    mix: Random,
-    place: bytes = bytes(32),
+    remote: Pages,
+    rng: Random,
+    prefix: bytes = bytes(32),
     depth: int = 0,
-    alone: bytes | None = None,
+    remote_leaf: bytes | None = None,
 ) -> Iterator[bytes]:
-    """Yield the places of the own tree's leaves that another one lacks or has otherwise.
+    """Yield the key hashes of local leaves that are missing or different in the remote tree.
 
-    mix: of the order. place, depth: of the page to begin with. alone: the other tree's only leaf
-    there, empty if it has none; None if it has a page, too.
+    Args:
+        prefix: A key hash that, with `depth`, identifies the page to start from.
+        remote_leaf: The remote tree's only leaf under that prefix, empty if there is none, or None
+            if the remote tree also has a page there.
     """
-    path = path_of(place, depth)
-    if alone is None:
-        others = parse_page(theirs.get(path))
+    path = path_of(prefix, depth)
+    if remote_leaf is None:
+        remote_slots = parse_page(remote.get(path))
     else:
-        others = {nibble(alone, depth): alone} if alone else {}
+        remote_slots = {nibble(remote_leaf, depth): remote_leaf} if remote_leaf else {}
     slots = parse_page(store(_PAGE + path) or bytes(4))
-    for number in mix.sample(list(slots), len(slots)):
-        slot, other = slots[number], others.get(number, b"")
-        if slot == other:
+    for number in rng.sample(list(slots), len(slots)):
+        slot, remote_slot = slots[number], remote_slots.get(number, b"")
+        if slot == remote_slot:
             continue
         if len(slot) == 2 * HASH_BYTES:
             yield slot[:HASH_BYTES]
             continue
-        below = bytearray(place)
-        below[depth >> 1] |= number if depth & 1 else number << 4
-        left = None if len(other) == HASH_BYTES else other
-        yield from _differing(store, theirs, mix, bytes(below), depth + 1, left)
+        child_prefix = bytearray(prefix)
+        child_prefix[depth >> 1] |= number if depth & 1 else number << 4
+        child_leaf = None if len(remote_slot) == HASH_BYTES else remote_slot
+        yield from _diff_trees(store, remote, rng, bytes(child_prefix), depth + 1, child_leaf)
 
 
-def shown_value(store: Get, key: bytes) -> bytes | None:
-    """Return what a store has at a key. After an item of a list come the next ones, joined."""
+def read_for_peer(store: Get, key: bytes) -> bytes | None:
+    """Read a key for a recounting peer. A list item is concatenated with those that follow it."""
     value = store(key)
     if value is None or not key.startswith(_ITEM):
         return value
     first, items = read_number(key[-8:]), [value]
-    while len(items) < ITEMS_SHOWN and (item := store(key[:-8] + _bytes(first + len(items)))):
+    while len(items) < RESPONSE_ITEMS_MAX and (
+        item := store(key[:-8] + _encode_u64(first + len(items)))
+    ):
         items.append(item)
     return b"".join(items)
 
 
-def _listed(store: Get, key: bytes) -> Iterator[bytes]:
-    """Yield the uses at a key, up to USES_MAX. The store may be another node's (`shown_value`)."""
+def _iter_index_list(store: Get, key: bytes) -> Iterator[bytes]:
+    """Yield up to ACCESSES_MAX list items at a key. The store may be remote (`read_for_peer`)."""
     size = COVERED_GRANT_BYTES if key == COVERED_GRANTS_KEY else ACCESS_ITEM_BYTES
-    number, count = 0, min(uses_of(store, key).accesses.count, USES_MAX)
-    while number < count and (joined := store(_ITEM + key + _bytes(number))):
-        for at in range(0, min(len(joined), size * (count - number)), size):
-            yield joined[at : at + size]
+    number, count = 0, min(get_index_entry(store, key).accesses.count, ACCESSES_MAX)
+    while number < count and (joined := store(_ITEM + key + _encode_u64(number))):
+        for offset in range(0, min(len(joined), size * (count - number)), size):
+            yield joined[offset : offset + size]
             number += 1
 
 
-def _tree(store: Get) -> StateTree:
+def _open_tree(store: Get) -> StateTree:
     return StateTree(lambda path: store(_PAGE + path))
 
 
-def _items(ledger: Get, list_key: bytes) -> Iterator[bytes]:
-    """Yield the items of a list in the state, in order."""
-    place, number = hash_key(list_key), 0
-    while (item := ledger(list_item_key(place, number=number))) is not None:
+def _iter_state_list(ledger: Get, list_key: bytes) -> Iterator[bytes]:
+    """Yield the items of a list in the ledger state, in order."""
+    key_hash, number = hash_key(list_key), 0
+    while (item := ledger(list_item_key(key_hash, number=number))) is not None:
         yield item
         number += 1
 
 
-def _number(store: Get, key: bytes) -> int:
+def _read_counter(store: Get, key: bytes) -> int:
     value = store(key)
     return 0 if value is None else read_number(value)
 
 
-def _bytes(number: int) -> bytes:
+def _encode_u64(number: int) -> bytes:
     return number.to_bytes(8, "big")

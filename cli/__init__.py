@@ -1,9 +1,12 @@
-"""`concordat`: the command line for people, over HTTP with a node and on ledger files.
+"""The `concordat` command line tool. It talks to a node over HTTP, or reads ledger files.
 
-    main        names the module of each command     groups   loads that module when it is needed
-    client      HTTP with a node, and its problems   faults   explains all other errors
-    show        tables and JSON
+Start at `main`, which maps each command to its module. The shared modules are:
 
-Exit codes: 0 done, and for `audit verify` everything holds · 1 refused, failed or found something ·
-2 wrong usage · 3 the node cannot be reached.
+    client          HTTP client and connection options
+    write_options   options and output of commands that write a record
+    output          tables, JSON and `CommandError`
+    errors          conversion of other exceptions to `CommandError`
+    lazy_group      lazy loading of command modules
+
+Exit codes: 0 success; 1 refusal, failure or audit finding; 2 usage error; 3 node unreachable.
 """

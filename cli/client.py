@@ -1,4 +1,4 @@
-"""HTTP client for a node, which turns the node's problems into errors for people."""
+"""HTTP client for a node, and the command line options that configure it."""
 
 import os
 import re
@@ -12,7 +12,7 @@ import httpx2
 from audit.sources.ca_bundle import InvalidCaBundle, get_tls_remedy, load_ca_bundle
 from audit.sources.paths import ExistingFile
 from audit.sources.tokens import InvalidToken, read_token
-from cli.output import Failure
+from cli.output import CommandError
 
 TIMEOUT_S = 60.0
 
@@ -20,15 +20,24 @@ TIMEOUT_S = 60.0
 ReasonOption = click.option(
     "--reason",
     default="",
-    help="Why you look. Every member reads it on the ledger, so name no person.",
+    help=(
+        "Reason for the access. It is logged on the ledger for all members, so omit personal data."
+    ),
 )
 
 
 class Client:
-    """One node's HTTP interface with one token."""
+    """Client for one node's HTTP API, authenticated with a bearer token.
+
+    Request methods raise `CommandError` for network errors and error responses.
+    """
 
     def __init__(self, url: str, token: str) -> None:
-        """Prepare a client. token: printable ASCII. Raises Failure."""
+        """Create a client. The token must be printable ASCII.
+
+        Raises:
+            CommandError: The URL or the CA bundle is invalid.
+        """
         self.url = url.rstrip("/").removesuffix("/v1")
         try:
             self._http = httpx2.Client(
@@ -39,13 +48,15 @@ class Client:
                 verify=load_ca_bundle(url),
             )
         except httpx2.InvalidURL as error:
-            raise Failure(f"{url} is no address: {error}", "Write http://HOST:PORT.") from None
+            raise CommandError(
+                f"{url} is not a valid URL: {error}", "Use http://HOST:PORT."
+            ) from None
         except InvalidCaBundle as error:
-            raise Failure(str(error), error.remedy) from None
+            raise CommandError(str(error), error.remedy) from None
 
     def get(self, path: str, **parameters: Any) -> Any:
-        """Send a GET request. Returns the JSON answer. Raises Failure."""
-        return _value(self.request("GET", path, parameters=parameters))
+        """Send a GET request and return the JSON response."""
+        return _parse_json(self.request("GET", path, parameters=parameters))
 
     def post(
         self,
@@ -55,7 +66,7 @@ class Client:
         headers: dict[str, str] | None = None,
         **parameters: Any,
     ) -> Any:
-        """Send a POST request with a JSON body. Returns the JSON answer. Raises Failure."""
+        """Send a POST request with a JSON body and return the JSON response."""
         return self.write("POST", path, body, headers=headers, **parameters)
 
     def write(
@@ -67,18 +78,22 @@ class Client:
         headers: dict[str, str] | None = None,
         **parameters: Any,
     ) -> Any:
-        """Send a request with a JSON body. Returns the JSON answer. Raises Failure."""
-        return _value(self.request(method, path, parameters=parameters, body=body, headers=headers))
+        """Send a request with a JSON body and return the JSON response."""
+        return _parse_json(
+            self.request(method, path, parameters=parameters, body=body, headers=headers)
+        )
 
-    def send(self, path: str, content: bytes, **parameters: Any) -> Any:
-        """Send a POST request with these bytes. Returns the JSON answer. Raises Failure."""
+    def post_bytes(self, path: str, content: bytes, **parameters: Any) -> Any:
+        """Send a POST request with a binary body and return the JSON response."""
         headers = {"Content-Type": "application/octet-stream"}
-        parts = iter((content,))
-        answer = self.request("POST", path, parameters=parameters, headers=headers, content=parts)
-        return _value(answer)
+        chunks = iter((content,))
+        response = self.request(
+            "POST", path, parameters=parameters, headers=headers, content=chunks
+        )
+        return _parse_json(response)
 
     def put(self, path: str, body: Any, **parameters: Any) -> Any:
-        """Send a PUT request with a JSON body. Returns the JSON answer. Raises Failure."""
+        """Send a PUT request with a JSON body and return the JSON response."""
         return self.write("PUT", path, body, **parameters)
 
     def request(
@@ -91,37 +106,42 @@ class Client:
         headers: dict[str, str] | None = None,
         content: Iterator[bytes] | None = None,
     ) -> httpx2.Response:
-        """Send a request. Returns the answer if its status is 2xx.
+        """Send a request and return its 2xx response.
 
-        content: a stream instead of a body, without a time limit. Raises Failure, or UsageError if
-        a part of the path is empty.
+        Args:
+            content: A stream to send instead of `body`. Disables the timeout.
+
+        Raises:
+            CommandError: The request failed or was refused.
+            click.UsageError: A path segment is empty.
         """
         if "" in path.partition("?")[0].split("/")[1:]:
-            raise click.UsageError("an id or a name is empty: is a variable not set?")
+            raise click.UsageError("an id or a name is empty: is a shell variable unset?")
         try:
             request = self._http.build_request(
                 method,
                 path,
-                params=_given(parameters or {}),
+                params=_drop_none(parameters or {}),
                 json=body,
                 content=content,
                 headers=headers,
                 timeout=TIMEOUT_S if content is None else None,
             )
         except (ValueError, httpx2.InvalidURL) as error:
-            raise Failure(
-                f"this cannot be sent: {error}",
-                "Correct what was given: text is UTF-8, and JSON has neither NaN nor Infinity.",
+            raise CommandError(
+                f"cannot encode the request: {error}",
+                "Correct the input: strings must be UTF-8, and JSON allows neither NaN nor "
+                "Infinity.",
             ) from None
         try:
-            answer = self._http.send(request)
+            response = self._http.send(request)
         except httpx2.HTTPError as error:
-            raise _unreached(self.url, error) from None
-        _check(answer)
-        return answer
+            raise _network_error(self.url, error) from None
+        _raise_for_status(response)
+        return response
 
     def pages(self, path: str, **parameters: Any) -> Iterator[dict[str, Any]]:
-        """Yield every item of a list, page by page."""
+        """Yield every item of a paginated list."""
         cursor: str | None = None
         while True:
             page = self.get(path, cursor=cursor, **parameters)
@@ -131,100 +151,111 @@ class Client:
                 return
 
     def stream(self, path: str, **parameters: Any) -> Iterator[bytes]:
-        """Yield an answer's body in parts, without a time limit. Raises Failure."""
+        """Yield the body of a GET response in chunks, without a timeout."""
         try:
-            with self._http.stream("GET", path, params=_given(parameters), timeout=None) as answer:
-                _check(answer)
-                yield from answer.iter_bytes()
+            with self._http.stream(
+                "GET", path, params=_drop_none(parameters), timeout=None
+            ) as response:
+                _raise_for_status(response)
+                yield from response.iter_bytes()
         except httpx2.HTTPError as error:
-            raise _unreached(self.url, error) from None
+            raise _network_error(self.url, error) from None
 
     def close(self) -> None:
         """Close the connections."""
         self._http.close()
 
 
-def short_name(text: str) -> str:
-    """Return a department's or dataset's short name as it is. Raises Failure if it is none."""
+def validate_short_name(text: str) -> str:
+    """Return a department's or dataset's short name, raising `CommandError` if it is invalid."""
     if not re.fullmatch(r"[a-z0-9-]+", text):
-        raise Failure(f"{text} is no short name", "Short names are like housing or civil-affairs.")
+        raise CommandError(
+            f"{text} is not a valid short name", "Use a name such as housing or civil-affairs."
+        )
     return text
 
 
-def names_of(dataset: str) -> tuple[str, str]:
-    """Return publisher and name of a dataset, which people write as publisher/name.
-
-    Raises Failure.
-    """
+def parse_dataset_name(dataset: str) -> tuple[str, str]:
+    """Split "publisher/name" into its parts, raising `CommandError` if it is invalid."""
     publisher, slash, name = dataset.partition("/")
     if not slash:
-        raise Failure(f"{dataset} names no dataset", "Write publisher/name: health/vaccinations.")
-    return short_name(publisher), short_name(name)
+        raise CommandError(
+            f"{dataset} is not a valid dataset name",
+            "Use publisher/name, as in health/vaccinations.",
+        )
+    return validate_short_name(publisher), validate_short_name(name)
 
 
-def _given(parameters: dict[str, Any]) -> dict[str, Any]:
+def _drop_none(parameters: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in parameters.items() if value is not None}
 
 
-_NO_ANSWER = "Does the node run? If apps reach it elsewhere, give --url or set CONCORDAT_URL."
-_NO_HTTP = "Give --url with https:// if the node has a certificate. If not, give the command again."
+_UNREACHABLE_REMEDY = (
+    "Is the node running? If it listens at another URL, pass --url or set CONCORDAT_URL."
+)
+_TLS_REMEDY = "Pass --url with https:// if the node uses TLS. Otherwise, retry the command."
 
 
-def _unreached(url: str, error: httpx2.HTTPError) -> Failure:
-    is_sent = not isinstance(error, httpx2.ConnectError | httpx2.ConnectTimeout)
-    is_plain, is_cut = url.startswith("http:"), isinstance(error, httpx2.RemoteProtocolError)
-    return Failure(
+def _network_error(url: str, error: httpx2.HTTPError) -> CommandError:
+    may_have_been_sent = not isinstance(error, httpx2.ConnectError | httpx2.ConnectTimeout)
+    is_plain_http, is_protocol_error = (
+        url.startswith("http:"),
+        isinstance(error, httpx2.RemoteProtocolError),
+    )
+    return CommandError(
         f"{url} cannot be reached: {error or type(error).__name__}",
-        get_tls_remedy(error) or (_NO_HTTP if is_plain and is_cut else _NO_ANSWER),
+        get_tls_remedy(error)
+        or (_TLS_REMEDY if is_plain_http and is_protocol_error else _UNREACHABLE_REMEDY),
         exit_code=3,
-        code="no-answer" if is_sent else "",
+        code="no-response" if may_have_been_sent else "",
     )
 
 
-def _check(answer: httpx2.Response) -> None:
-    """Raise Failure if the answer is a refusal, or a web page, which no node sends."""
-    if answer.status_code >= 300 or "html" in answer.headers.get("Content-Type", ""):
-        answer.read()
-        raise _failure(answer)
+def _raise_for_status(response: httpx2.Response) -> None:
+    """Raise `CommandError` for an error status or for HTML, which the API never returns."""
+    if response.status_code >= 300 or "html" in response.headers.get("Content-Type", ""):
+        response.read()
+        raise _response_error(response)
 
 
-def _value(answer: httpx2.Response) -> Any:
+def _parse_json(response: httpx2.Response) -> Any:
     try:
-        return answer.json()
+        return response.json()
     except ValueError:
-        raise _failure(answer) from None
+        raise _response_error(response) from None
 
 
-def _failure(answer: httpx2.Response) -> Failure:
+def _response_error(response: httpx2.Response) -> CommandError:
     try:
-        problem = answer.json()
+        problem = response.json()
         code = problem.get("code", problem["type"].rpartition(":")[2])
         text = f"{code}: {problem['title']} ({problem['detail']})"
-        return Failure(text, problem["remedy"], code=code)
+        return CommandError(text, problem["remedy"], code=code)
     except (ValueError, KeyError, AttributeError):
-        if answer.status_code in (502, 503, 504):
-            text = f"a proxy got no answer from the node (status {answer.status_code})"
-            return Failure(text, _NO_ANSWER, exit_code=3, code="no-answer")
-        return Failure(f"status {answer.status_code} from {answer.url}", "Is this a node?")
+        if response.status_code in (502, 503, 504):
+            text = f"a proxy got no response from the node (status {response.status_code})"
+            return CommandError(text, _UNREACHABLE_REMEDY, exit_code=3, code="no-response")
+        return CommandError(f"status {response.status_code} from {response.url}", "Is this a node?")
 
 
-def _accept(_context: click.Context, _option: click.Parameter, path: Path | None) -> None:
-    """Name the authority where everything looks for it that connects to a node."""
+def _set_ca_file(_context: click.Context, _option: click.Parameter, path: Path | None) -> None:
+    """Export the CA file as SSL_CERT_FILE, which every connection to a node honours."""
     if path is not None:
         os.environ["SSL_CERT_FILE"] = str(path)
 
 
 def node_options(command: Any, *, takes_url: bool = True) -> Any:
-    """Add --url, --token and --ca to a command. All can also come from the environment.
+    """Add --url, --token and --ca to a command. Each has an environment variable too.
 
-    takes_url: whether the command's function gets the URL.
+    Args:
+        takes_url: Whether to pass the URL to the command's function.
     """
     command = click.option(
         "--ca",
         type=ExistingFile,
         expose_value=False,
-        callback=_accept,
-        help="PEM file of the authority that certifies the node's address. [env: SSL_CERT_FILE]",
+        callback=_set_ca_file,
+        help="PEM file of the CA that issued the node's TLS certificate. [env: SSL_CERT_FILE]",
     )(command)
     command = click.option(
         "--url",
@@ -232,26 +263,30 @@ def node_options(command: Any, *, takes_url: bool = True) -> Any:
         envvar="CONCORDAT_URL",
         default="http://127.0.0.1:8400",
         show_default=True,
-        help="The node's HTTP address. [env: CONCORDAT_URL]",
+        help="The node's URL. [env: CONCORDAT_URL]",
     )(command)
     return click.option(
         "--token",
         envvar="CONCORDAT_TOKEN",
         default=None,
-        help="Bearer token, or @file to read it from. [env: CONCORDAT_TOKEN]",
+        help="Bearer token, or @FILE to read it from a file. [env: CONCORDAT_TOKEN]",
     )(command)
 
 
 def target_options(command: Any) -> Any:
-    """Add the same options to a command whose arguments name the nodes. It ignores --url."""
+    """Add the connection options to a command that takes URLs as arguments and ignores --url."""
     return node_options(command, takes_url=False)
 
 
 def connect(url: str, token: str | None) -> Client:
-    """Make a client from the options, which is closed when the command ends. Raises Failure."""
+    """Create a client that is closed when the command ends.
+
+    Raises:
+        CommandError: The token, the URL or the CA bundle is invalid.
+    """
     try:
         client = Client(url, read_token(token))
     except InvalidToken as error:
-        raise Failure(str(error), error.remedy) from None
+        raise CommandError(str(error), error.remedy) from None
     click.get_current_context().call_on_close(client.close)
     return client

@@ -7,19 +7,19 @@ from urllib.parse import quote
 
 import click
 
-from cli.client import connect, names_of, node_options
-from cli.output import Failure, JsonOption, console, emit_json, fields, table
-from cli.write_options import Writer, writes
+from cli.client import connect, node_options, parse_dataset_name
+from cli.output import CommandError, JsonOption, console, emit_json, print_fields, print_table
+from cli.write_options import Writer, write_command
 
 
 @click.group()
 def dataset() -> None:
-    """The catalogue."""
+    """Browse and manage the dataset catalogue."""
 
 
 @dataset.command("list")
 @node_options
-@click.option("--publisher", help="Only this department's.")
+@click.option("--publisher", help="Only datasets published by this department.")
 @JsonOption
 def dataset_list(url: str, token: str | None, publisher: str | None, as_json: bool) -> None:
     """List datasets.
@@ -42,7 +42,9 @@ def dataset_list(url: str, token: str | None, publisher: str | None, as_json: bo
         )
         for item in items
     ]
-    table("datasets", ("dataset", "title", "classification", "sharing", "status", "fields"), rows)
+    print_table(
+        "datasets", ("dataset", "title", "classification", "sharing", "status", "fields"), rows
+    )
 
 
 @dataset.command("show")
@@ -51,17 +53,17 @@ def dataset_list(url: str, token: str | None, publisher: str | None, as_json: bo
 @JsonOption
 def dataset_show(url: str, token: str | None, name: str, as_json: bool) -> None:
     """Show the dataset NAME (publisher/name) with its fields."""
-    names_of(name)
+    parse_dataset_name(name)
     client = connect(url, token)
     value = client.get(f"/v1/datasets/{name}")
-    described = client.get(f"/v1/datasets/{name}/description")
+    description = client.get(f"/v1/datasets/{name}/description")
     if as_json:
-        emit_json(value | {"description": described})
+        emit_json(value | {"description": description})
         return
     value.pop("fields")
-    fields(name, value)
-    rows = [(f["name"], f["type"], f["meaning"]) for f in described["fields"]]
-    table("fields", ("field", "type", "meaning"), rows)
+    print_fields(name, value)
+    rows = [(f["name"], f["type"], f["meaning"]) for f in description["fields"]]
+    print_table("fields", ("field", "type", "meaning"), rows)
 
 
 @dataset.command("propose")
@@ -71,26 +73,28 @@ def dataset_show(url: str, token: str | None, name: str, as_json: bool) -> None:
     "-o",
     "--output",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="File to write, for `dataset publish`; nothing is overwritten.",
+    help="File to create, for `dataset publish`; it must not exist.",
 )
 @JsonOption
 def dataset_propose(
     url: str, token: str | None, name: str, output: Path | None, as_json: bool
 ) -> None:
-    """Draft the dataset NAME from its source, as a file to complete.
+    """Generate a draft description of the dataset NAME from its source.
 
-    `[sources]` in node.toml names the source.
+    The source is configured under `[sources]` in node.toml.
 
     \b
     concordat dataset propose residents -o residents.json
     """
-    value = connect(url, token).get(f"/v1/sources/{name}")
-    offer = value["offer"]
+    draft = connect(url, token).get(f"/v1/sources/{name}")
+    offer = draft["offer"]
     if not offer["fields"]:
-        reasons = "".join(f"\n  {each}" for each in value["skipped_columns"]) or " it has no columns"
-        raise Failure(
-            f"no field can hand over a column of {name}:{reasons}",
-            "Correct the source or its settings in node.toml, then reload the node and ask again.",
+        reasons = (
+            "".join(f"\n  {column}" for column in draft["skipped_columns"]) or " it has no columns"
+        )
+        raise CommandError(
+            f"no column of {name} can be mapped to a field:{reasons}",
+            "Correct the source or its settings in node.toml, then reload the node and retry.",
         )
     if output is not None:
         try:
@@ -98,105 +102,119 @@ def dataset_propose(
                 json.dump(offer, file, ensure_ascii=False, indent=2)
                 file.write("\n")
         except OSError as error:
-            raise Failure(f"{output}: {error.strerror}", "Choose another name.") from None
+            raise CommandError(f"{output}: {error.strerror}", "Choose another name.") from None
     if as_json:
-        emit_json(value)
+        emit_json(draft)
         return
-    table(name, ("field", "type"), [(each["name"], each["type"]) for each in offer["fields"]])
-    for each in value["skipped_columns"]:
-        console.print(f"no field can hand over {each}", markup=False)
-    if value["columns"]:
+    print_table(
+        name, ("field", "type"), [(column["name"], column["type"]) for column in offer["fields"]]
+    )
+    for column in draft["skipped_columns"]:
+        console.print(f"skipped column {column}", markup=False)
+    if draft["columns"]:
         pairs = ", ".join(
-            f"{key} = {json.dumps(each, ensure_ascii=False)}"
-            for key, each in value["columns"].items()
+            f"{key} = {json.dumps(column, ensure_ascii=False)}"
+            for key, column in draft["columns"].items()
         )
         console.print(
             f"first add to the source in node.toml: columns = {{ {pairs} }}", markup=False
         )
-    named = output or "the file that -o writes"
+    file_name = output or "the file that -o writes"
     for line in (
-        f"next: complete {named}. Remove the fields that nobody should get, say what the others",
-        "mean, and decide on classification, sharing and subject_field. Then:",
+        f"next: complete {file_name}. Remove the fields that must not be shared, describe the "
+        "others,",
+        "and set classification, sharing and subject_field. Then run:",
         f"concordat dataset publish {output or 'FILE'}",
     ):
         console.print(line, markup=False)
 
 
-def _offers(command: Any) -> Any:
-    """Add the argument and the options of a command that writes a dataset's description."""
-    unfit = click.option(
-        "--unfit", is_flag=True, help="Offer also fields that the source cannot hand over."
+def _offer_options(command: Any) -> Any:
+    """Add the argument and options shared by `publish` and `change`."""
+    option = click.option(
+        "--skip-source-check", is_flag=True, help="Publish even if the source lacks a field."
     )
-    return click.argument("offer", type=click.File("rb"))(unfit(writes(command)))
+    return click.argument("offer", type=click.File("rb"))(option(write_command(command)))
 
 
 @dataset.command("publish")
-@_offers
-def dataset_publish(writer: Writer, offer: Any, unfit: bool) -> None:
-    """Publish the dataset that the JSON file OFFER describes (- for standard input).
+@_offer_options
+def dataset_publish(writer: Writer, offer: Any, skip_source_check: bool) -> None:
+    """Publish the dataset described by the JSON file OFFER (- for standard input).
 
-    OFFER is the JSON body of `POST /v1/datasets`. The command first reads a sample of the source,
-    and writes nothing if the source cannot hand over a field.
+    OFFER is the body of `POST /v1/datasets`. The command first samples the source, and writes
+    nothing if the source cannot provide a field.
 
     \b
     concordat dataset publish residents.json --idempotency-key residents-1
     """
-    body = _json(offer)
-    if _write_offer(writer, "/v1/datasets", body, unfit=unfit) is not None:
+    body = _load_json(offer)
+    if _write_offer(writer, "/v1/datasets", body, skip_source_check=skip_source_check) is not None:
         name = f"{writer.client.get('/v1/status')['department']}/{body['name']}"
-        console.print(f"next: others ask for it, as `concordat grant request {name} --help` says")
+        console.print(
+            f"next: consumers request access; see `concordat grant request {name} --help`"
+        )
 
 
 @dataset.command("change")
-@_offers
-def dataset_change(writer: Writer, offer: Any, unfit: bool) -> None:
-    """Change this department's dataset to what the JSON file OFFER describes.
+@_offer_options
+def dataset_change(writer: Writer, offer: Any, skip_source_check: bool) -> None:
+    """Update this department's dataset to match the JSON file OFFER.
 
-    Take the file that `dataset publish` had, and change it. Fields may be added, but not removed.
-    Grants do not change. A consumer that needs a new field amends its grant.
+    Edit the file that was passed to `dataset publish`. Fields can be added but not removed.
+    Existing grants are unaffected: a consumer that needs a new field must amend its grant.
 
     \b
     concordat dataset change residents.json
     """
-    body = _json(offer)
+    body = _load_json(offer)
     name = body.get("name") if isinstance(body, dict) else None
     if not isinstance(name, str):
-        raise Failure(f"{offer.name} has no name of a dataset", "Take the file that published it.")
-    _write_offer(writer, f"/v1/datasets/{quote(name, safe='')}", body, unfit=unfit, change=True)
+        raise CommandError(
+            f"{offer.name} has no dataset name", "Start from the file used to publish it."
+        )
+    _write_offer(
+        writer,
+        f"/v1/datasets/{quote(name, safe='')}",
+        body,
+        skip_source_check=skip_source_check,
+        change=True,
+    )
 
 
 def _write_offer(
-    writer: Writer, path: str, body: Any, *, unfit: bool, change: bool = False
+    writer: Writer, path: str, body: Any, *, skip_source_check: bool, change: bool = False
 ) -> Any | None:
-    """Write a dataset's description, unless the source cannot hand over a field of it.
+    """Check a dataset description against its source with a dry run, then submit it.
 
-    Returns the answer for a person who reads on, else None.
+    Returns:
+        The same as `Writer.post`.
     """
-    if not unfit and not writer.dry_run:
-        tried = writer.client.write("PUT" if change else "POST", path, body, dry_run=True)
-        if tried["warnings"]:
-            reasons = "".join(f"\n  {each}" for each in tried["warnings"])
-            raise Failure(
-                f"nothing was written: the source cannot hand over every field:{reasons}",
-                "Correct the source, or the fields in the file. After a change of node.toml: "
-                "`systemctl reload concordat`. --unfit offers them anyway.",
+    if not skip_source_check and not writer.dry_run:
+        dry_run = writer.client.write("PUT" if change else "POST", path, body, dry_run=True)
+        if dry_run["warnings"]:
+            reasons = "".join(f"\n  {warning}" for warning in dry_run["warnings"])
+            raise CommandError(
+                f"nothing was written: the source cannot provide every field:{reasons}",
+                "Correct the source or the fields in the file. After editing node.toml, run "
+                "`systemctl reload concordat`. Use --skip-source-check to publish anyway.",
             )
     return writer.post(path, body, change=change)
 
 
 @dataset.command("withdraw")
 @click.argument("name")
-@click.option("--reason", required=True, help="Why; it goes on the ledger.")
-@writes
+@click.option("--reason", required=True, help="The reason; recorded on the ledger.")
+@write_command
 def dataset_withdraw(writer: Writer, name: str, reason: str) -> None:
-    """End this department's dataset NAME."""
+    """Withdraw this department's dataset NAME."""
     writer.post(f"/v1/datasets/{name}/withdraw", {"reason": reason})
 
 
-def _json(file: Any) -> Any:
+def _load_json(file: Any) -> Any:
     try:
         return json.load(file)
     except ValueError as error:
-        raise Failure(
+        raise CommandError(
             f"{file.name} is not JSON: {error}", "See docs/reference/format-fields.md."
         ) from None

@@ -1,4 +1,4 @@
-"""Explanations for errors of the machine, a ledger or a temporary store."""
+"""Converts operating system, ledger and temporary store errors to `CommandError`."""
 
 import errno
 
@@ -7,22 +7,22 @@ import duckdb
 from audit.sources import leveldb
 from audit.verify.verifier import SourceUnreadable
 from audit.verify.workers import WorkersUnavailable
-from cli.audit.open_ledger import unreadable
-from cli.output import Failure
+from cli.audit.target import unreadable_error
+from cli.output import CommandError
 from ledger.errors import LedgerError
 
-_ABOUT_FILES = "Check the path, who may read and write there, and the space that is left."
+_FILE_REMEDY = "Check the path, its permissions and the free disk space."
 
 
-def explained(error: Exception) -> Failure | None:
-    """Explain an error and what to do, or return None for a defect or a closed output."""
+def to_command_error(error: Exception) -> CommandError | None:
+    """Convert an exception to a `CommandError`, or return None for a bug or a broken pipe."""
     if isinstance(error, SourceUnreadable):
-        return unreadable(error)
+        return unreadable_error(error)
     if isinstance(error, LedgerError | WorkersUnavailable):
-        return Failure(str(error), error.remedy)
+        return CommandError(str(error), error.remedy)
     if isinstance(error, duckdb.Error | leveldb.Error):
-        return Failure(f"a temporary store fails: {error}", _ABOUT_FILES)
+        return CommandError(f"temporary store error: {error}", _FILE_REMEDY)
     if isinstance(error, OSError) and error.errno != errno.EPIPE:
-        where = "" if error.filename is None else f"{error.filename}: "
-        return Failure(where + (error.strerror or str(error)), _ABOUT_FILES)
+        prefix = "" if error.filename is None else f"{error.filename}: "
+        return CommandError(prefix + (error.strerror or str(error)), _FILE_REMEDY)
     return None

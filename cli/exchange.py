@@ -1,4 +1,4 @@
-"""`concordat dataset`, `exchange` and `node`: a node's HTTP interface for people."""
+"""`concordat exchange`: request data under a grant, and find past exchanges."""
 
 import json
 from typing import Any
@@ -7,28 +7,36 @@ import click
 
 from cli.client import Client, ReasonOption, connect, node_options
 from cli.lazy_group import LazyCommands
-from cli.output import Failure, JsonOption, console, emit_json, table
-from cli.write_options import DryOption
+from cli.output import CommandError, JsonOption, console, emit_json, print_table
+from cli.write_options import DryRunOption
 from contracts.catalogue import INTEGER
 from contracts.refusals import format_time
 
 
 @click.group(commands=LazyCommands({"import-xroad": "cli.import_xroad:import_xroad"}))
 def exchange() -> None:
-    """Exchanges of data under grants."""
+    """Exchange data under grants."""
 
 
 @exchange.command("get")
 @node_options
 @click.argument("grant_id")
-@click.option("--purpose", required=True, help="The grant's term.")
-@click.option("--case", required=True, help="Case number; only a commitment enters the ledger.")
-@click.option("--actor", help="The official or service that acts, as a pseudonym.")
-@click.option("--where", multiple=True, help="field=value, each field once; all must hold.")
-@click.option("--query", help='JSON instead of --where: {"where": {"age": {">=": 18}}}.')
-@click.option("--all", "everything", is_flag=True, help="All rows, without a condition.")
-@click.option("--field", "names", multiple=True, help="Fewer fields than the grant names.")
-@DryOption
+@click.option("--purpose", required=True, help="The grant's purpose, as a vocabulary term.")
+@click.option(
+    "--case", required=True, help="Case number. The ledger stores only a commitment to it."
+)
+@click.option("--actor", help="Pseudonym of the acting official or application.")
+@click.option(
+    "--where",
+    multiple=True,
+    help="Filter as field=value. Repeatable, once per field; all must match.",
+)
+@click.option("--query", help='\'JSON query instead of --where: {"where": {"age": {">=": 18}}}.\'')
+@click.option("--all", "all_rows", is_flag=True, help="Request all rows, without a filter.")
+@click.option(
+    "--field", "names", multiple=True, help="Return only this field of the grant; repeatable."
+)
+@DryRunOption
 @JsonOption
 def exchange_get(
     url: str,
@@ -39,12 +47,12 @@ def exchange_get(
     actor: str | None,
     where: tuple[str, ...],
     query: str | None,
-    everything: bool,
+    all_rows: bool,
     names: tuple[str, ...],
     dry_run: bool,
     as_json: bool,
 ) -> None:
-    """Get data under the grant GRANT_ID, with a certified receipt.
+    """Request data under the grant GRANT_ID, with a certified receipt.
 
     \b
     concordat exchange get $GRANT --purpose dpv:RequestedServiceProvision \\
@@ -53,67 +61,67 @@ def exchange_get(
         --case S-3 --query '{"where": {"age": {">=": 18}}, "limit": 10}'
     """
     client = connect(url, token)
-    asked = _query(where, query, everything=everything)
+    query_body = _build_query(where, query, all_rows=all_rows)
     if where:
-        asked = {"where": _typed(client, grant_id, asked["where"])}
+        query_body = {"where": _convert_conditions(client, grant_id, query_body["where"])}
     body = {
         "grant_id": grant_id,
         "purpose": purpose,
         "case": case,
-        "query": asked,
+        "query": query_body,
         "fields": list(names) or None,
         "actor": actor,
     }
-    value = client.post("/v1/exchanges", body, dry_run=dry_run or None)
-    following = value.get("next")
-    while following is not None:
-        page = client.get(f"/v1/exchanges/{value['exchange_id']}/rows", start=following)
-        value["rows"] += page["rows"]
-        following = value["next"] = page["next"]
+    result = client.post("/v1/exchanges", body, dry_run=dry_run or None)
+    next_row = result.get("next")
+    while next_row is not None:
+        page = client.get(f"/v1/exchanges/{result['exchange_id']}/rows", start=next_row)
+        result["rows"] += page["rows"]
+        next_row = result["next"] = page["next"]
     if as_json or dry_run:
-        emit_json(value)
+        emit_json(result)
         return
-    table(f"{len(value['rows'])} rows", value["fields"], value["rows"])
-    console.print(f"receipt: record {value['receipt_record']} at height {value['height']}")
+    print_table(f"{len(result['rows'])} rows", result["fields"], result["rows"])
+    console.print(f"receipt: record {result['receipt_record']} at height {result['height']}")
 
 
 @exchange.command("find")
 @node_options
 @click.argument("case", required=False)
-@click.option("--actor", help="Only those that this official or service asked for; a pseudonym.")
+@click.option("--actor", help="Only exchanges requested by this actor pseudonym.")
 @ReasonOption
 @JsonOption
 def exchange_find(
     url: str, token: str | None, case: str | None, actor: str | None, reason: str, as_json: bool
 ) -> None:
-    """List the exchanges that this node requested under the number CASE, also refused ones.
+    """List the exchanges that this node requested for the case number CASE, including denied ones.
 
-    The ledger has neither case numbers nor the names of those who read. Only the node that asked
-    finds its exchanges by them. It shows nothing before a record of this look is certified, with
-    the reason, but without case and actor.
+    The ledger contains neither case numbers nor actors, so only the requesting node can search by
+    them. The node returns nothing until this lookup is certified on the ledger. That record
+    contains the reason, but not the case or the actor.
 
     \b
     concordat exchange find A-17 --reason "the applicant objects"
     concordat exchange find --actor official-7 --reason "complaint 7"
     """
     if case is None and actor is None:
-        raise click.UsageError("give a CASE, or --actor, or both")
+        raise click.UsageError("specify CASE, --actor, or both")
     items = list(connect(url, token).pages("/v1/exchanges", case=case, actor=actor, reason=reason))
     items.sort(key=lambda item: item["time_ms"])
     if as_json:
         emit_json(items)
         return
-    asked = " ".join(
-        f"{word} {value}" for word, value in (("under case", case), ("by", actor)) if value
+    criteria = " ".join(
+        f"{label} {value}" for label, value in (("under case", case), ("by", actor)) if value
     )
     if not items:
         console.print(
-            f"this node requested nothing {asked}. Is that spelled right? Another node of this "
-            "department keeps its own requests.",
+            f"this node requested nothing {criteria}. Check the spelling. Each node of a "
+            "department stores only its own requests.",
             markup=False,
         )
         return
-    columns = ("exchange", "time", "ended", "dataset", "who", "fields", "query", "grant")
+    columns = ("exchange", "time", "outcome", "dataset", "actor", "fields", "query", "grant")
     rows = [
         (
             item["exchange_id"][:16],
@@ -127,37 +135,45 @@ def exchange_find(
         )
         for item in items
     ]
-    table(f"requested {asked}", columns, rows)
-    for why in dict.fromkeys(tuple(item["failure"].values()) for item in items if item["failure"]):
-        console.print("{}: {}\n  what to do: {}".format(*why), markup=False)
+    print_table(f"requested {criteria}", columns, rows)
+    for failure in dict.fromkeys(
+        tuple(item["failure"].values()) for item in items if item["failure"]
+    ):
+        console.print("{}: {}\n  what to do: {}".format(*failure), markup=False)
 
 
-def _query(where: tuple[str, ...], query: str | None, *, everything: bool) -> Any:
-    if (query is not None) + bool(where) + everything != 1:
-        raise click.UsageError("say which rows: by --where, or by --query, or --all of them")
-    if everything:
+def _build_query(where: tuple[str, ...], query: str | None, *, all_rows: bool) -> Any:
+    if (query is not None) + bool(where) + all_rows != 1:
+        raise click.UsageError("specify exactly one of --where, --query and --all")
+    if all_rows:
         return {"all": True}
     if query is not None:
         try:
             return json.loads(query)
         except ValueError as error:
-            raise Failure(f"--query is not JSON: {error}", "Put it into single quotes.") from None
+            raise CommandError(
+                f"--query is not JSON: {error}", "Enclose it in single quotes."
+            ) from None
     conditions: dict[str, Any] = {}
     for condition in where:
         name, separator, value = condition.partition("=")
         if not separator:
-            raise Failure(f"--where {condition} is not field=value", "Use --query for others.")
+            raise CommandError(
+                f"--where {condition} is not field=value", "Use --query for other filters."
+            )
         if name in conditions:
-            raise click.UsageError(f"--where names {name} twice: write a query with --query")
+            raise click.UsageError(f"--where specifies {name} twice: use --query instead")
         conditions[name] = value
     return {"where": conditions}
 
 
-def _typed(client: Client, grant_id: str, conditions: dict[str, str]) -> dict[str, Any]:
-    """Convert what was typed by the types of the dataset's fields. The node judges the rest."""
-    known = client.get(f"/v1/grants/{grant_id}")
-    described = client.get(f"/v1/datasets/{known['provider']}/{known['dataset']}/description")
-    types = {field["name"]: field["type"] for field in described["fields"]}
+def _convert_conditions(
+    client: Client, grant_id: str, conditions: dict[str, str]
+) -> dict[str, Any]:
+    """Convert filter values to their fields' types. The node validates the remaining ones."""
+    grant = client.get(f"/v1/grants/{grant_id}")
+    description = client.get(f"/v1/datasets/{grant['provider']}/{grant['dataset']}/description")
+    types = {field["name"]: field["type"] for field in description["fields"]}
 
     def convert(name: str, value: str) -> Any:
         if types.get(name) == "integer" and INTEGER.fullmatch(value):

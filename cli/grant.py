@@ -1,4 +1,4 @@
-"""`concordat grant` and `concordat emergency`: requests, decisions and reviews."""
+"""`concordat grant` and `concordat emergency`: request, decide and review grants."""
 
 from collections.abc import Callable
 from functools import partial
@@ -7,52 +7,54 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from cli.client import Client, connect, names_of, node_options
+from cli.client import Client, connect, node_options, parse_dataset_name
 from cli.output import (
-    Failure,
+    CommandError,
     JsonOption,
-    MomentType,
+    TimestampType,
     console,
     emit_json,
-    explain_counts,
-    fields,
-    table,
+    print_fields,
+    print_rounding_note,
+    print_table,
 )
-from cli.write_options import Writer, writes
+from cli.write_options import Writer, write_command
 from contracts.refusals import format_time
 
 DAY_MS = 86_400_000
 HOUR_MS = 3_600_000
 
 VersionOption = click.option(
-    "--version", type=click.IntRange(1), help="The version meant; by default the one that waits."
+    "--version", type=click.IntRange(1), help="The grant version. Default: the pending one."
 )
 
 
-def wanted_options(
-    command: Callable[..., None], *, days: int = 365, unlimited: str = "0 for none"
+def request_options(
+    command: Callable[..., None], *, days: int = 365, unlimited: str = "0 for no limit"
 ) -> Callable[..., None]:
-    """Add the options of a request for a grant to a command.
+    """Add the options of a grant request to a command.
 
-    days: default validity. unlimited: what 0 means as the limit of exchanges.
+    Args:
+        days: Default validity period.
+        unlimited: Help text that explains an exchange limit of 0.
     """
 
-    def limit(name: str, what: str, zero: str = "0 for none") -> Callable[..., Any]:
-        words = f"Limit of {what}; {zero}."
-        return click.option(name, type=click.IntRange(0), default=0, help=words)
+    def limit(name: str, noun: str, zero: str = "0 for no limit") -> Callable[..., Any]:
+        help_text = f"Maximum number of {noun}; {zero}."
+        return click.option(name, type=click.IntRange(0), default=0, help=help_text)
 
     options = (
-        click.option("--field", "names", multiple=True, required=True, help="A field's name."),
+        click.option("--field", "names", multiple=True, required=True, help="Field; repeatable."),
         click.option(
             "--purpose",
             required=True,
-            help="A term of the vocabulary, such as dpv:ServiceProvision.",
+            help="A vocabulary term, such as dpv:ServiceProvision.",
         ),
-        click.option("--description", default="", help="The purpose in words."),
+        click.option("--description", default="", help="Free-text description of the purpose."),
         click.option(
             "--legal-basis",
             required=True,
-            help="A term of the vocabulary, such as dpv:LegalObligation.",
+            help="A vocabulary term, such as dpv:LegalObligation.",
         ),
         click.option("--legal-reference", default="", help="The law and its section."),
         click.option(
@@ -64,19 +66,21 @@ def wanted_options(
         ),
         click.option("--hours", type=click.IntRange(0, 23), default=0, help="Added to --days."),
         limit("--exchanges-max", "exchanges", unlimited),
-        limit("--rows-max", "rows, from 10 on"),
-        limit("--size-bytes-max", "bytes, from 10,000 on"),
-        limit("--subjects-max", "persons over the grant's life"),
-        click.option("--subjects-named", is_flag=True, help="Queries have to name their subjects."),
-        click.option("--onward", is_flag=True, help="Ask for the right to share further."),
+        limit("--rows-max", "rows (10 or more)"),
+        limit("--size-bytes-max", "bytes (10,000 or more)"),
+        limit("--subjects-max", "data subjects over the grant's lifetime"),
         click.option(
-            "--folded", is_flag=True, help="Show persons one line a day, not each exchange."
+            "--subjects-named", is_flag=True, help="Queries must identify their subjects."
+        ),
+        click.option("--onward", is_flag=True, help="Request permission for onward sharing."),
+        click.option(
+            "--folded", is_flag=True, help="Show one access log entry per day, not per exchange."
         ),
         click.option(
             "--deferred-until",
             "deferred_until_ms",
-            type=MomentType(),
-            help="Show persons nothing before this moment, in UTC: 2027-06-30.",
+            type=TimestampType(),
+            help="Hide exchanges from data subjects until this time (UTC), such as 2027-06-30.",
         ),
     )
     for option in reversed(options):
@@ -84,79 +88,85 @@ def wanted_options(
     return command
 
 
-COMMANDS = {
+NEXT_ACTION_COMMANDS = {
     "decide": "grant approve",
     "answer": "grant answer",
     "confirm": "emergency confirm",
     "review": "emergency review",
 }
-"""The command for each action that a grant can wait for."""
+"""The command that performs each possible next action on a grant."""
 
 
-def _write(writer: Writer, path: str, body: Any, grant_id: str | None = None) -> None:
-    """Write a record about a grant, and say how the grant stands and what comes next.
+def _submit(writer: Writer, path: str, body: Any, grant_id: str | None = None) -> None:
+    """Submit a grant record, then print the grant's status and the next step.
 
-    grant_id: None if the record begins the grant.
+    Args:
+        grant_id: None if this record creates the grant.
     """
-    written = writer.post(path, body)
-    if written is None:
+    result = writer.post(path, body)
+    if result is None:
         return
-    value = writer.client.get(f"/v1/grants/{grant_id or written['record_id']}")
-    short, turn = value["grant_id"][:16], value["next_action"]
-    console.print(f"grant {value['grant_id']}: {_standing(value)}", markup=False)
-    if value["original_request"] is not None:
-        console.print(f"less than requested: {', '.join(_less(value))}", markup=False)
-    if turn is not None:
-        console.print(f"next: {_turn(turn)}: concordat {COMMANDS[turn['action']]} {short}")
-        if grant_id is None and _has_policy(writer.client, value):
+    view = writer.client.get(f"/v1/grants/{grant_id or result['record_id']}")
+    short_id, next_action = view["grant_id"][:16], view["next_action"]
+    console.print(f"grant {view['grant_id']}: {_format_status(view)}", markup=False)
+    if view["original_request"] is not None:
+        console.print(f"less than requested: {', '.join(_list_restrictions(view))}", markup=False)
+    if next_action is not None:
+        console.print(
+            f"next: {_format_next_action(next_action)}: concordat "
+            f"{NEXT_ACTION_COMMANDS[next_action['action']]} {short_id}"
+        )
+        if grant_id is None and _has_policy(writer.client, view):
             console.print(
-                f"The dataset's policy may have decided by now: concordat grant show {short}\n"
-                "It approves no second grant with limits. A steward decides that one."
+                f"The dataset's policy may already have decided: concordat grant show {short_id}\n"
+                "A second grant with limits is never approved automatically; a steward decides it."
             )
-    elif value["allows_exchange"]:
-        get = f"concordat exchange get {short} --purpose {value['purpose']} --case CASE"
-        console.print(f"next: {value['consumer']} gets data: {get} --where FIELD=VALUE")
+    elif view["allows_exchange"]:
+        command = f"concordat exchange get {short_id} --purpose {view['purpose']} --case CASE"
+        console.print(f"next: {view['consumer']} gets data: {command} --where FIELD=VALUE")
 
 
-def _has_policy(client: Client, value: dict[str, Any]) -> bool:
+def _has_policy(client: Client, view: dict[str, Any]) -> bool:
     try:
-        client.request("GET", f"/v1/policies/{value['provider']}/{value['dataset']}")
-    except Failure:
+        client.request("GET", f"/v1/policies/{view['provider']}/{view['dataset']}")
+    except CommandError:
         return False
     return True
 
 
-def _less(value: dict[str, Any]) -> list[str]:
-    """Name what a consumer requested and did not get."""
-    wanted = value["original_request"]
-    left_out = [f"no {name}" for name in wanted["fields"] if name not in value["fields"]]
+def _list_restrictions(view: dict[str, Any]) -> list[str]:
+    """List the ways in which the approved grant is narrower than the request."""
+    requested = view["original_request"]
+    omitted = [f"no {name}" for name in requested["fields"] if name not in view["fields"]]
     limits = [
         f"{name} {limit}"
-        for name, limit in value["limits"].items()
-        if limit != wanted["limits"][name]
+        for name, limit in view["limits"].items()
+        if limit != requested["limits"][name]
     ]
-    end = []
-    if value["valid_until_ms"] != wanted["valid_until_ms"]:
-        end.append(f"until {format_time(value['valid_until_ms'])}")
+    expiry = []
+    if view["valid_until_ms"] != requested["valid_until_ms"]:
+        expiry.append(f"until {format_time(view['valid_until_ms'])}")
     return [
-        *left_out,
+        *omitted,
         *limits,
-        *end,
-        *(["not onward"] if wanted["onward"] > value["onward"] else []),
+        *expiry,
+        *(["no onward sharing"] if requested["onward"] > view["onward"] else []),
     ]
 
 
 @click.group()
 def grant() -> None:
-    """Grants: who may read which data, for which purpose."""
+    """Manage grants, which define who may read which data for which purpose."""
 
 
 @grant.command("list")
 @node_options
-@click.option("--consumer", help="Only this department's, as the reader.")
-@click.option("--provider", help="Only this department's, as the publisher.")
+@click.option("--consumer", help="Only grants with this consumer.")
+@click.option("--provider", help="Only grants with this provider.")
 @click.option("--status", help="requested, approved, suspended, refused, revoked or withdrawn.")
-@click.option("--waits-for", help="Whose turn it is: a department, or me for the node's own.")
+@click.option(
+    "--awaiting", help="Only grants awaiting action by this department; `me` for the node's own."
+)
 @JsonOption
 def grant_list(
     url: str,
@@ -164,7 +174,7 @@ def grant_list(
     consumer: str | None,
     provider: str | None,
     status: str | None,
-    waits_for: str | None,
+    awaiting: str | None,
     as_json: bool,
 ) -> None:
     """List grants.
@@ -172,8 +182,8 @@ def grant_list(
     \b
     concordat grant list --provider civil-affairs --status requested
     """
-    wanted = {"consumer": consumer, "provider": provider, "status": status, "awaiting": waits_for}
-    items = list(connect(url, token).pages("/v1/grants", **wanted))
+    filters = {"consumer": consumer, "provider": provider, "status": status, "awaiting": awaiting}
+    items = list(connect(url, token).pages("/v1/grants", **filters))
     if as_json:
         emit_json(items)
         return
@@ -182,16 +192,16 @@ def grant_list(
             item["grant_id"][:16],
             f"{item['provider']}/{item['dataset']}",
             item["consumer"],
-            "overdue" if item["overdue"] else _standing(item),
-            _turn(item["next_action"]),
+            "overdue" if item["overdue"] else _format_status(item),
+            _format_next_action(item["next_action"]),
             item["purpose"],
             item["exchanges"],
             item["denied"],
         )
         for item in items
     ]
-    columns = ("grant", "dataset", "consumer", "standing", "turn", "purpose", "exchanges", "denied")
-    table("grants", columns, rows)
+    columns = ("grant", "dataset", "consumer", "status", "next", "purpose", "exchanges", "denied")
+    print_table("grants", columns, rows)
 
 
 @grant.command("show")
@@ -204,50 +214,50 @@ def grant_show(url: str, token: str | None, grant_id: str, as_json: bool) -> Non
     if as_json:
         emit_json(value)
     else:
-        fields(f"grant {grant_id[:16]}…", value)
-        explain_counts(value)
+        print_fields(f"grant {grant_id[:16]}…", value)
+        print_rounding_note(value)
 
 
 @grant.command("request")
 @click.argument("dataset_name", metavar="PUBLISHER/DATASET")
-@wanted_options
-@writes
+@request_options
+@write_command
 def grant_request(
     writer: Writer,
     dataset_name: str,
-    **wanted: Any,
+    **options: Any,
 ) -> None:
-    """Request a grant. With --json, the answer's record id is the grant's id.
+    """Request a grant. With --json, the response's record id is the grant id.
 
     \b
     concordat grant request civil-affairs/residents --field name \\
         --purpose dpv:RequestedServiceProvision --description "social housing" \\
         --legal-basis dpv:LegalObligation --legal-reference "Housing Act §4"
     """
-    body = _wanted(dataset_name, wanted)
-    _write(writer, "/v1/grants", body)
+    body = _build_request_body(dataset_name, options)
+    _submit(writer, "/v1/grants", body)
 
 
 @grant.command("amend")
 @click.argument("grant_id")
 @click.argument("dataset_name", metavar="PUBLISHER/DATASET")
-@wanted_options
-@writes
+@request_options
+@write_command
 def grant_amend(
     writer: Writer,
     grant_id: str,
     dataset_name: str,
-    **wanted: Any,
+    **options: Any,
 ) -> None:
-    """Request another version of a grant, as the consumer: an amendment or a renewal.
+    """Request an amendment or renewal of a grant, as the consumer.
 
     \b
     concordat grant amend $GRANT civil-affairs/residents --field name \\
         --purpose dpv:RequestedServiceProvision \\
         --legal-basis dpv:LegalObligation --days 730
     """
-    body = _wanted(dataset_name, wanted)
-    _write(writer, f"/v1/grants/{grant_id}/amend", body, grant_id)
+    body = _build_request_body(dataset_name, options)
+    _submit(writer, f"/v1/grants/{grant_id}/amend", body, grant_id)
 
 
 @grant.command("history")
@@ -255,7 +265,7 @@ def grant_amend(
 @click.argument("grant_id")
 @JsonOption
 def grant_history(url: str, token: str | None, grant_id: str, as_json: bool) -> None:
-    """Show every action about a grant, and who took it."""
+    """Show every action on a grant and who took it."""
     items = list(connect(url, token).pages(f"/v1/grants/{grant_id}/history"))
     if as_json:
         emit_json(items)
@@ -266,170 +276,181 @@ def grant_history(url: str, token: str | None, grant_id: str, as_json: bool) -> 
             item["kind"],
             item["department"],
             item["actor"],
-            _words(item["body"]),
+            _extract_comment(item["body"]),
             item["height"],
             item["record_id"][:16],
         )
         for item in items
     ]
-    columns = ("time", "what", "department", "who", "words", "height", "record")
-    table(f"grant {grant_id[:16]}…", columns, rows)
+    columns = ("time", "kind", "department", "actor", "comment", "height", "record")
+    print_table(f"grant {grant_id[:16]}…", columns, rows)
 
 
-def _words(body: dict[str, Any]) -> str:
-    """Return what a person wrote into a record about a grant."""
-    asked = body | body.get("request", {})
+def _extract_comment(body: dict[str, Any]) -> str:
+    """Return the free text of a grant record, or "" if it has none."""
+    merged = body | body.get("request", {})
     names = ("reason", "situation", "findings", "description")
-    return next((str(asked[name]) for name in names if asked.get(name)), "")
+    return next((str(merged[name]) for name in names if merged.get(name)), "")
 
 
 @grant.command("accept")
 @click.argument("grant_id")
 @VersionOption
-@writes
+@write_command
 def grant_accept(writer: Writer, grant_id: str, version: int | None) -> None:
-    """Start to review a request, as the provider."""
-    _write(writer, f"/v1/grants/{grant_id}/accept{_of_version(version)}", None, grant_id)
+    """Start reviewing a request, as the provider."""
+    _submit(writer, f"/v1/grants/{grant_id}/accept{_version_query(version)}", None, grant_id)
 
 
-def _tighter(name: str, what: str) -> Callable[..., Any]:
-    return click.option(name, type=click.IntRange(1), help=f"Allow fewer {what} than requested.")
+def _limit_option(name: str, noun: str) -> Callable[..., Any]:
+    return click.option(name, type=click.IntRange(1), help=f"Allow fewer {noun} than requested.")
 
 
 @grant.command("approve")
 @click.argument("grant_id")
-@click.option("--field", "names", multiple=True, help="Approve only this field; repeat it.")
-@click.option("--until", "until_ms", type=MomentType(), help="An earlier end, in UTC: 2027-06-30.")
-@_tighter("--exchanges-max", "exchanges")
-@_tighter("--rows-max", "rows")
-@_tighter("--size-bytes-max", "bytes")
-@_tighter("--subjects-max", "persons")
-@click.option("--subjects-named", is_flag=True, help="Queries have to name their subjects.")
-@click.option("--per-day", type=click.IntRange(1), help="Allow fewer exchanges a day.")
-@click.option("--not-onward", is_flag=True, help="Forbid to share further.")
+@click.option("--field", "names", multiple=True, help="Approve only this field; repeatable.")
+@click.option(
+    "--until", "until_ms", type=TimestampType(), help="An earlier expiry (UTC), such as 2027-06-30."
+)
+@_limit_option("--exchanges-max", "exchanges")
+@_limit_option("--rows-max", "rows")
+@_limit_option("--size-bytes-max", "bytes")
+@_limit_option("--subjects-max", "data subjects")
+@click.option("--subjects-named", is_flag=True, help="Queries must identify their subjects.")
+@click.option("--per-day", type=click.IntRange(1), help="Allow fewer exchanges per day.")
+@click.option("--no-onward", is_flag=True, help="Forbid onward sharing.")
 @VersionOption
-@writes
+@write_command
 def grant_approve(
     writer: Writer,
     grant_id: str,
     names: tuple[str, ...],
     until_ms: int | None,
     per_day: int | None,
-    not_onward: bool,
+    no_onward: bool,
     version: int | None,
     **limits: Any,
 ) -> None:
-    """Approve a request or a part of it, as the provider or a co-approver.
+    """Approve a request in full or in part, as the provider or a co-approver.
 
-    Everything that no option names is approved as requested. The grant then allows what all
-    approvers allow.
+    Terms that no option restricts are approved as requested. The grant allows only what every
+    approver allows.
 
     \b
     concordat grant approve $GRANT --field name --exchanges-max 500
     """
-    part: dict[str, Any] = {}
+    restrictions: dict[str, Any] = {}
     if names:
-        part["fields"] = list(names)
+        restrictions["fields"] = list(names)
     if until_ms is not None:
-        part["valid_until_ms"] = until_ms
-    if not_onward:
-        part["onward"] = False
+        restrictions["valid_until_ms"] = until_ms
+    if no_onward:
+        restrictions["onward"] = False
     tighter = {name: value for name, value in limits.items() if value}
     if per_day is not None:
         tighter["rate"] = {"exchanges": per_day, "window_ms": DAY_MS}
     if tighter:
-        part["limits"] = tighter
-    path = f"/v1/grants/{grant_id}/approve{_of_version(version)}"
-    _write(writer, path, part or None, grant_id)
+        restrictions["limits"] = tighter
+    path = f"/v1/grants/{grant_id}/approve{_version_query(version)}"
+    _submit(writer, path, restrictions or None, grant_id)
 
 
 @grant.command("defer")
 @click.argument("grant_id")
 @click.option(
-    "--until", "until_ms", type=MomentType(), required=True, help="In UTC, such as 2027-06-30."
+    "--until", "until_ms", type=TimestampType(), required=True, help="In UTC, such as 2027-06-30."
 )
-@click.option("--reason", required=True, help="Every member can read it.")
-@writes
+@click.option("--reason", required=True, help="The reason; visible to all members.")
+@write_command
 def grant_defer(writer: Writer, grant_id: str, until_ms: int, reason: str) -> None:
-    """Move the moment from which persons see a deferred grant's exchanges.
+    """Change when data subjects can first see the exchanges of a deferred grant.
 
-    The provider and the co-approvers may do this, as long as the moment has not come.
+    The provider and the co-approvers can do this until that time has passed.
     """
     body = {"until_ms": until_ms, "reason": reason}
-    _write(writer, f"/v1/grants/{grant_id}/defer", body, grant_id)
+    _submit(writer, f"/v1/grants/{grant_id}/defer", body, grant_id)
 
 
-def _reply(name: str, words: str) -> click.Command:
-    @click.command(name, help=words)
+def _build_reply_command(name: str, help_text: str) -> click.Command:
+    @click.command(name, help=help_text)
     @click.argument("grant_id")
-    @click.option("--reason", required=True, help="Every member can read it.")
+    @click.option("--reason", required=True, help="Visible to all members.")
     @VersionOption
-    @writes
+    @write_command
     def reply(
         writer: Writer,
         grant_id: str,
         reason: str,
         version: int | None,
     ) -> None:
-        path = f"/v1/grants/{grant_id}/{name}{_of_version(version)}"
-        _write(writer, path, {"reason": reason}, grant_id)
+        path = f"/v1/grants/{grant_id}/{name}{_version_query(version)}"
+        _submit(writer, path, {"reason": reason}, grant_id)
 
     return reply
 
 
-def _of_version(version: int | None) -> str:
+def _version_query(version: int | None) -> str:
     return "" if version is None else f"?version={version}"
 
 
-def _decision(name: str, words: str) -> click.Command:
-    @click.command(name, help=words)
+def _build_decision_command(name: str, help_text: str) -> click.Command:
+    @click.command(name, help=help_text)
     @click.argument("grant_id")
-    @click.option("--reason", required=True, help="Why; it goes on the ledger.")
-    @writes
+    @click.option("--reason", required=True, help="The reason; recorded on the ledger.")
+    @write_command
     def decide(writer: Writer, grant_id: str, reason: str) -> None:
         path = f"/v1/grants/{grant_id}/{name}"
-        _write(writer, path, {"reason": reason}, grant_id)
+        _submit(writer, path, {"reason": reason}, grant_id)
 
     return decide
 
 
-grant.add_command(_reply("ask", "Ask the consumer a question before deciding."))
-grant.add_command(_reply("answer", "Answer the question, as the consumer."))
-grant.add_command(_reply("refuse", "Refuse a request, as the provider or a co-approver."))
-grant.add_command(_reply("retract", "Take back a request that is not decided, as the consumer."))
+grant.add_command(_build_reply_command("ask", "Ask the consumer a question before deciding."))
+grant.add_command(_build_reply_command("answer", "Answer an approver's question, as the consumer."))
 grant.add_command(
-    _decision("suspend", "Suspend a grant: no data goes out under it until `resume`.")
+    _build_reply_command("refuse", "Refuse a request, as the provider or a co-approver.")
+)
+grant.add_command(_build_reply_command("retract", "Retract an undecided request, as the consumer."))
+grant.add_command(
+    _build_decision_command(
+        "suspend", "Suspend a grant: no data is released under it until `resume`."
+    )
 )
 grant.add_command(
-    _decision("resume", "End this department's suspension of a grant. Those of others stay.")
+    _build_decision_command(
+        "resume", "Lift this department's suspension of a grant. Other suspensions remain."
+    )
 )
-grant.add_command(_decision("revoke", "Revoke a grant for good, as the provider or a co-approver."))
-grant.add_command(_decision("withdraw", "Give a grant back, as the consumer."))
+grant.add_command(
+    _build_decision_command(
+        "revoke", "Permanently revoke a grant, as the provider or a co-approver."
+    )
+)
+grant.add_command(_build_decision_command("withdraw", "Give up a grant, as the consumer."))
 
 
 @click.group()
 def emergency() -> None:
-    """Emergency grants: two people start one, and it is reviewed afterwards."""
+    """Manage emergency grants, which two people activate and which are reviewed afterwards."""
 
 
 @emergency.command("declare")
 @click.argument("dataset_name", metavar="PUBLISHER/DATASET")
 @click.option(
-    "--situation", required=True, help="Describe the emergency. Every member can read this text."
+    "--situation", required=True, help="Description of the emergency; visible to all members."
 )
-@partial(wanted_options, days=1, unlimited="by default as many as the ledger's settings allow")
-@writes
+@partial(request_options, days=1, unlimited="defaults to the most that the ledger's settings allow")
+@write_command
 def emergency_declare(
     writer: Writer,
     dataset_name: str,
     situation: str,
-    **wanted: Any,
+    **options: Any,
 ) -> None:
-    """Declare an emergency, as the consumer. With --json, the record id is the grant's id.
+    """Declare an emergency, as the consumer. With --json, the record id is the grant id.
 
-    By default the grant lasts one day, or as long as --hours says, with as many exchanges as the
-    ledger's settings allow.
-    If the data is about persons, each query has to name its subjects.
+    By default the grant lasts one day, or --hours if given, and allows as many exchanges as the
+    ledger's settings permit. For personal data, every query must identify its subjects.
 
     \b
     concordat emergency declare health/patients \\
@@ -437,25 +458,25 @@ def emergency_declare(
         --purpose dpv:PublicBenefit --legal-basis dpv:VitalInterest --days 1 \\
         --exchanges-max 200
     """
-    provider, name = names_of(dataset_name)
-    offered = writer.client.get(f"/v1/datasets/{provider}/{name}")
-    wanted["subjects_named"] = offered["subject_field"] is not None
+    provider, name = parse_dataset_name(dataset_name)
+    dataset = writer.client.get(f"/v1/datasets/{provider}/{name}")
+    options["subjects_named"] = dataset["subject_field"] is not None
     source = click.get_current_context().get_parameter_source("days")
-    if wanted["hours"] and source is ParameterSource.DEFAULT:
-        wanted["days"] = 0
-    if not wanted["exchanges_max"]:
+    if options["hours"] and source is ParameterSource.DEFAULT:
+        options["days"] = 0
+    if not options["exchanges_max"]:
         settings = writer.client.get("/v1/consortium")["settings"]
-        wanted["exchanges_max"] = settings["emergency-exchanges-max"]
-    body = _wanted(dataset_name, wanted) | {"situation": situation}
-    _write(writer, "/v1/emergencies", body)
+        options["exchanges_max"] = settings["emergency-exchanges-max"]
+    body = _build_request_body(dataset_name, options) | {"situation": situation}
+    _submit(writer, "/v1/emergencies", body)
 
 
 @emergency.command("confirm")
 @click.argument("grant_id")
-@writes
+@write_command
 def emergency_confirm(writer: Writer, grant_id: str) -> None:
     """Confirm an emergency, as the provider or a co-approver."""
-    _write(writer, f"/v1/emergencies/{grant_id}/confirm", None, grant_id)
+    _submit(writer, f"/v1/emergencies/{grant_id}/confirm", None, grant_id)
 
 
 @emergency.command("review")
@@ -466,8 +487,8 @@ def emergency_confirm(writer: Writer, grant_id: str) -> None:
     required=True,
     help="The result of the review.",
 )
-@click.option("--findings", required=True, help="Every member can read them.")
-@writes
+@click.option("--findings", required=True, help="The findings; visible to all members.")
+@write_command
 def emergency_review(
     writer: Writer,
     grant_id: str,
@@ -476,14 +497,14 @@ def emergency_review(
 ) -> None:
     """Record whether an emergency was justified, as the provider or a co-approver.
 
-    Once that is overdue, any other department may do it. The grant then ends.
+    Once the review is overdue, any other department can submit it. The grant then ends.
 
     \b
     concordat emergency review $GRANT --verdict justified \\
         --findings "two hundred people were found"
     """
     body = {"verdict": verdict, "findings": findings}
-    _write(writer, f"/v1/emergencies/{grant_id}/review", body, grant_id)
+    _submit(writer, f"/v1/emergencies/{grant_id}/review", body, grant_id)
 
 
 @emergency.command("list")
@@ -501,39 +522,39 @@ def emergency_list(url: str, token: str | None, as_json: bool) -> None:
             item["consumer"],
             f"{item['provider']}/{item['dataset']}",
             item["emergency"]["situation"],
-            _standing(item),
+            _format_status(item),
             item["emergency"]["verdict"] or "no review",
             item["exchanges"],
         )
         for item in items
     ]
-    columns = ("grant", "consumer", "dataset", "situation", "standing", "review", "exchanges")
-    table("emergencies", columns, rows)
+    columns = ("grant", "consumer", "dataset", "situation", "status", "review", "exchanges")
+    print_table("emergencies", columns, rows)
 
 
-def _standing(item: dict[str, Any]) -> str:
-    """Tell if a grant allows exchanges, or why not."""
+def _format_status(item: dict[str, Any]) -> str:
+    """Return "active" if the grant allows exchanges, otherwise its status or denial code."""
     return str(item["status"] if item["status"] != "approved" else item["denial_code"] or "active")
 
 
-def _turn(turn: dict[str, Any] | None) -> str:
-    """Tell who has to do what, until when."""
-    if turn is None:
+def _format_next_action(next_action: dict[str, Any] | None) -> str:
+    """Describe who must act next, how, and by when."""
+    if next_action is None:
         return ""
-    words = f"{', '.join(turn['departments'])}: {turn['action']}"
-    if turn["due_ms"] is None:
-        return words
-    return f"{words} by {format_time(turn['due_ms'])}"
+    summary = f"{', '.join(next_action['departments'])}: {next_action['action']}"
+    if next_action["due_ms"] is None:
+        return summary
+    return f"{summary} by {format_time(next_action['due_ms'])}"
 
 
-def _wanted(dataset_name: str, options: dict[str, Any]) -> dict[str, Any]:
-    """Make a request's body from the options of `wanted_options`."""
-    provider, name = names_of(dataset_name)
-    words = ("purpose", "description", "legal_basis", "legal_reference", "onward")
-    limits = ("exchanges_max", "rows_max", "size_bytes_max", "subjects_max", "subjects_named")
+def _build_request_body(dataset_name: str, options: dict[str, Any]) -> dict[str, Any]:
+    """Build a grant request body from the values of `request_options`."""
+    provider, name = parse_dataset_name(dataset_name)
+    plain_keys = ("purpose", "description", "legal_basis", "legal_reference", "onward")
+    limit_keys = ("exchanges_max", "rows_max", "size_bytes_max", "subjects_max", "subjects_named")
     disclosure: dict[str, Any] = {}
     if options["folded"] and options["deferred_until_ms"]:
-        raise click.UsageError("--folded and --deferred-until exclude each other")
+        raise click.UsageError("--folded and --deferred-until are mutually exclusive")
     if options["folded"]:
         disclosure = {"disclosure": "folded"}
     elif options["deferred_until_ms"]:
@@ -544,7 +565,7 @@ def _wanted(dataset_name: str, options: dict[str, Any]) -> dict[str, Any]:
         "dataset": name,
         "fields": list(options["names"]),
         "valid_for_ms": options["days"] * DAY_MS + options["hours"] * HOUR_MS,
-        "limits": {key: options[key] for key in limits},
-        **{key: options[key] for key in words},
+        "limits": {key: options[key] for key in limit_keys},
+        **{key: options[key] for key in plain_keys},
         **disclosure,
     }

@@ -1,4 +1,4 @@
-"""`concordat exchange import-xroad`: imports exchanges of an existing X-Road into the ledger."""
+"""`concordat exchange import-xroad`: record exchanges made over X-Road on the ledger."""
 
 import json
 from collections.abc import Iterator
@@ -9,8 +9,8 @@ import click
 
 from audit.sources.paths import ExistingFile
 from cli.client import connect, node_options
-from cli.output import Failure, JsonOption, console, emit_json
-from cli.xroad import REASONS, Imported, Side, imported, records
+from cli.output import CommandError, JsonOption, console, emit_json
+from cli.xroad import REASONS, ImportResult, Side, convert_records, iter_records
 
 SECRET_BYTES_MIN = 32
 
@@ -23,7 +23,7 @@ ROUTES = {"producer": "/v1/bulk/receipts", "client": "/v1/bulk/acknowledgements"
     "--side",
     type=click.Choice(["producer", "client"]),
     required=True,
-    help="Which half this department was: the producer receipts, the client acknowledges.",
+    help="This department's role. A producer imports receipts, a client acknowledgements.",
 )
 @click.option(
     "--grants",
@@ -36,9 +36,11 @@ ROUTES = {"producer": "/v1/bulk/receipts", "client": "/v1/bulk/acknowledgements"
     "--secret-file",
     type=ExistingFile,
     required=True,
-    help="At least 32 bytes that both departments hold for these imports, and nobody else.",
+    help="A secret of at least 32 bytes, shared only by the two departments for these imports.",
 )
-@click.option("--dry-run", is_flag=True, help="Only read and count; nothing is sent.")
+@click.option(
+    "--dry-run", is_flag=True, help="Parse and count the records without submitting them."
+)
 @node_options
 @JsonOption
 def import_xroad(
@@ -51,15 +53,15 @@ def import_xroad(
     token: str | None,
     as_json: bool,
 ) -> None:
-    """Import X-Road operational-monitoring records from FILES into the ledger, once each.
+    """Import X-Road operational-monitoring records from FILES into the ledger.
 
-    FILES hold JSON: a list of records, an object with `records`, one with `data` and `columns`
-    (X-Road's open data), or one object after another. The command pairs the halves of an exchange
-    by message id, client and service, and imports the half of this department. It says why it left
-    a record out. Importing the same files again adds nothing.
+    FILES contain JSON: a list of records, an object with `iter_records`, an object with `data` and
+    `columns` (X-Road's open data), or concatenated objects. The command pairs the client's and the
+    producer's records by message id, client and service, imports this department's side, and
+    reports why it skipped any record. The import is idempotent.
 
-    The ledger gets commitments to message id, parties and sizes, blinded with the shared secret.
-    X-Road's records hold no content and no number of rows.
+    The ledger stores commitments to the message id, parties and sizes, blinded with the shared
+    secret. X-Road's records contain neither content nor row counts.
 
     \b
     concordat exchange import-xroad monitoring.json --side producer \\
@@ -68,69 +70,78 @@ def import_xroad(
     client = connect(url, token)
     secret = secret_file.read_bytes()
     if len(secret) < SECRET_BYTES_MIN:
-        raise Failure(f"{secret_file} has {len(secret)} bytes", "Draw 32 random bytes at least.")
+        raise CommandError(
+            f"{secret_file} has {len(secret)} bytes", "Use at least 32 random bytes."
+        )
     ledger_id = bytes.fromhex(client.get("/v1/consortium")["ledger_id"])
-    read = imported(
-        _all_records(files),
+    result = convert_records(
+        _read_records(files),
         side=side,
-        grants=_grants(grants_file),
+        grants=_read_grants(grants_file),
         secret=secret,
         ledger_id=ledger_id,
     )
-    answer: dict[str, Any] = {}
+    response: dict[str, Any] = {}
     if not dry_run:
-        answer = client.request(
+        response = client.request(
             "POST",
             ROUTES[side],
-            content=_lines(read.entries),
+            content=_encode_ndjson(result.entries),
             headers={"Content-Type": "application/x-ndjson"},
         ).json()
     if as_json:
-        emit_json(_summary(read) | {"node": answer or None})
+        emit_json(_summarize(result) | {"node": response or None})
     else:
-        _show(read, answer)
+        _print_summary(result, response)
 
 
-def _all_records(files: tuple[Path, ...]) -> Iterator[object]:
+def _read_records(files: tuple[Path, ...]) -> Iterator[object]:
     for file in files:
         try:
-            yield from records(file.read_text(encoding="utf-8"))
+            yield from iter_records(file.read_text(encoding="utf-8"))
         except ValueError as error:
-            raise Failure(f"{file} is not JSON: {error}", "See docs/reference/cli.md.") from None
+            raise CommandError(
+                f"{file} is not JSON: {error}", "See docs/reference/cli.md."
+            ) from None
 
 
-def _grants(file: Path) -> dict[tuple[str, str], str]:
+def _read_grants(file: Path) -> dict[tuple[str, str], str]:
     try:
-        listed = json.loads(file.read_text(encoding="utf-8"))
-        return {(each["client"], each["service"]): each["grant_id"] for each in listed}
+        entries = json.loads(file.read_text(encoding="utf-8"))
+        return {(entry["client"], entry["service"]): entry["grant_id"] for entry in entries}
     except (ValueError, KeyError, TypeError):
-        raise Failure(
-            f"{file} is no list of client, service and grant_id", "See docs/reference/cli.md."
+        raise CommandError(
+            f"{file} is not a list of client, service and grant_id", "See docs/reference/cli.md."
         ) from None
 
 
-def _lines(entries: list[dict[str, Any]]) -> Iterator[bytes]:
+def _encode_ndjson(entries: list[dict[str, Any]]) -> Iterator[bytes]:
     for entry in entries:
         yield json.dumps(entry).encode() + b"\n"
 
 
-def _summary(read: Imported) -> dict[str, Any]:
+def _summarize(result: ImportResult) -> dict[str, Any]:
     return {
-        "read": read.read,
-        "used": read.used,
-        "paired": read.paired,
-        "refused": dict(sorted(read.refused.items())),
+        "read": result.read,
+        "used": result.used,
+        "paired": result.paired,
+        "refused": dict(sorted(result.refused.items())),
     }
 
 
-def _show(read: Imported, answer: dict[str, Any]) -> None:
-    console.print(f"{read.read} records read, {read.used} used, {read.paired} with both halves")
-    for reason, count in sorted(read.refused.items()):
+def _print_summary(result: ImportResult, response: dict[str, Any]) -> None:
+    console.print(
+        f"{result.read} records read, {result.used} used, {result.paired} paired with the other "
+        "side"
+    )
+    for reason, count in sorted(result.refused.items()):
         console.print(f"  {count} refused: {reason}: {REASONS[reason]}", markup=False)
-    if answer:
+    if response:
         console.print(
-            f"the node took {answer['accepted']}, knew {answer['known']}, "
-            f"refused {answer['refused']}"
+            f"the node accepted {response['accepted']}, skipped {response['duplicates']} "
+            f"duplicates, refused {response['refused']}"
         )
-    for each in answer.get("refusals", ()):
-        console.print(f"  entry {each['place']}: {each['code']}: {each['detail']}", markup=False)
+    for refusal in response.get("refusals", ()):
+        console.print(
+            f"  entry {refusal['position']}: {refusal['code']}: {refusal['detail']}", markup=False
+        )

@@ -1,35 +1,38 @@
-"""`concordat question`: questions to the department that can explain something, and answers."""
+"""`concordat inquiry`: ask a department to explain its use of data, and reply."""
 
 import time
 
 import click
 
 from cli.client import connect, node_options
-from cli.output import JsonOption, MomentType, console, emit_json, table
-from cli.write_options import Writer, writes
+from cli.output import JsonOption, TimestampType, console, emit_json, print_table
+from cli.write_options import Writer, write_command
 from contracts.refusals import format_time
 
 
 @click.group()
-def question() -> None:
-    """Questions to other departments about what stood out, and their answers."""
+def inquiry() -> None:
+    """Open and reply to inquiries about anomalous use of data."""
 
 
-@question.command("ask")
+@inquiry.command("open")
 @click.argument("department")
-@click.option("--reason", required=True, help="The question. Every member can read it.")
-@click.option("--grant", "grant_id", help="The grant under which it happened.")
+@click.option("--reason", required=True, help="The inquiry's text; visible to all members.")
+@click.option("--grant", "grant_id", help="The grant that the inquiry concerns.")
 @click.option(
     "--topic",
     default="use",
     show_default=True,
-    help="What stood out, as `GET /v1/alerts` names it.",
+    help="The alert topic, as returned by `GET /v1/alerts`.",
 )
 @click.option(
-    "--since", "since_ms", type=MomentType(), help="When it began, in UTC; now if left out."
+    "--since",
+    "since_ms",
+    type=TimestampType(),
+    help="When the activity began, in UTC. Default: now.",
 )
-@writes
-def question_ask(
+@write_command
+def inquiry_open(
     writer: Writer,
     department: str,
     reason: str,
@@ -37,10 +40,10 @@ def question_ask(
     topic: str,
     since_ms: int | None,
 ) -> None:
-    """Ask a department for an explanation, as an auditor.
+    """Ask DEPARTMENT for an explanation, as an auditor.
 
     \b
-    concordat question ask housing --grant $GRANT --since 2027-01-31 \\
+    concordat inquiry open housing --grant $GRANT --since 2027-01-31 \\
         --reason "Why did you read 400 addresses on Sunday?"
     """
     if grant_id is not None:
@@ -52,30 +55,30 @@ def question_ask(
         "since_ms": since_ms if since_ms is not None else time.time_ns() // 1_000_000,
         "reason": reason,
     }
-    written = writer.post("/v1/inquiries", body)
-    if written is not None:
-        short = written["record_id"][:16]
+    result = writer.post("/v1/inquiries", body)
+    if result is not None:
+        short_id = result["record_id"][:16]
         console.print(
-            f"next: {department} answers: concordat question answer {short} --reason TEXT",
+            f"next: {department} replies: concordat inquiry reply {short_id} --reason TEXT",
             markup=False,
         )
 
 
-@question.command("answer")
+@inquiry.command("reply")
 @click.argument("inquiry_id")
-@click.option("--reason", required=True, help="The answer. Every member can read it.")
-@writes
-def question_answer(writer: Writer, inquiry_id: str, reason: str) -> None:
-    """Answer a question to this department, as a steward."""
+@click.option("--reason", required=True, help="The reply's text; visible to all members.")
+@write_command
+def inquiry_reply(writer: Writer, inquiry_id: str, reason: str) -> None:
+    """Reply to an inquiry addressed to this department, as a steward."""
     writer.post(f"/v1/inquiries/{inquiry_id}/reply", {"reason": reason})
 
 
-@question.command("list")
+@inquiry.command("list")
 @node_options
-@click.option("--open", "is_open", is_flag=True, help="Only those without an answer.")
+@click.option("--open", "is_open", is_flag=True, help="Only inquiries without a reply.")
 @JsonOption
-def question_list(url: str, token: str | None, is_open: bool, as_json: bool) -> None:
-    """List questions and answers."""
+def inquiry_list(url: str, token: str | None, is_open: bool, as_json: bool) -> None:
+    """List inquiries and their replies."""
     answered = False if is_open else None
     items = list(connect(url, token).pages("/v1/inquiries", answered=answered))
     if as_json:
@@ -92,4 +95,4 @@ def question_list(url: str, token: str | None, is_open: bool, as_json: bool) -> 
         )
         for item in items
     ]
-    table("questions", ("question", "time", "from", "to", "question", "answer"), rows)
+    print_table("inquiries", ("inquiry", "time", "from", "to", "text", "reply"), rows)

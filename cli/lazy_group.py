@@ -1,4 +1,4 @@
-"""Groups of commands, which load a command's module on demand and explain its errors."""
+"""Click group helpers for lazy command loading and error handling."""
 
 from collections import UserDict
 from pkgutil import resolve_name
@@ -8,26 +8,26 @@ import click
 
 
 class LazyCommands(UserDict[str, Any]):
-    """A group's commands by name. Each is a command, or the "module:attribute" that holds it."""
+    """Maps names to commands, or to "module:attribute" strings that are imported on access."""
 
     def __getitem__(self, name: str) -> Any:
-        found = super().__getitem__(name)
-        return resolve_name(found) if isinstance(found, str) else found
+        command = super().__getitem__(name)
+        return resolve_name(command) if isinstance(command, str) else command
 
 
 class ErrorHandlingGroup(click.Group):
-    """A group that turns unexpected errors of its commands into advice on what to do."""
+    """A group that converts known exceptions to a `CommandError` with a remedy."""
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the named command. Raises Failure."""
+        """Run the selected subcommand."""
         try:
             return super().invoke(ctx)
         except (click.ClickException, click.Abort, click.exceptions.Exit):
             raise
         except Exception as error:
-            from cli.errors import explained
+            from cli.errors import to_command_error
 
-            failure = explained(error)
+            failure = to_command_error(error)
             if failure is None:
                 raise
             raise failure from None

@@ -1,4 +1,4 @@
-"""`concordat`: the command line for people."""
+"""Entry point of the `concordat` command."""
 
 import signal
 import sys
@@ -18,35 +18,35 @@ from cli.lazy_group import ErrorHandlingGroup, LazyCommands
             "emergency": "cli.grant:emergency",
             "exchange": "cli.exchange:exchange",
             "grant": "cli.grant:grant",
+            "inquiry": "cli.inquiry:inquiry",
             "node": "cli.node:node",
             "policy": "cli.policy:policy",
-            "question": "cli.inquiry:question",
         }
     ),
 )
 @click.version_option(package_name="concordat-ledger")
 def main() -> None:
-    """Data sharing between departments, with a ledger that anyone can check.
+    """Share data between departments, with a ledger that anyone can verify.
 
     Shell completion: `eval "$(_CONCORDAT_COMPLETE=bash_source concordat)"`.
     """
     if not __debug__:
         click.echo("error: python -O strips the checks that this tool relies on", err=True)
         sys.exit(1)
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        if signal.getsignal(number) == signal.SIG_DFL:  # `nohup` ignores one
-            signal.signal(number, _end)
+    for signal_number in (signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(signal_number) == signal.SIG_DFL:  # `nohup` ignores SIGHUP
+            signal.signal(signal_number, _exit_on_signal)
 
 
-def _end(number: int, _: FrameType | None) -> None:
-    """End the command by an exception, so that it removes its temporary files."""
-    sys.exit(128 + number)
+def _exit_on_signal(signal_number: int, _: FrameType | None) -> None:
+    """Exit by raising `SystemExit`, so that temporary files are cleaned up."""
+    sys.exit(128 + signal_number)
 
 
 @main.group(
     commands=LazyCommands(
         {
-            "ask": "cli.audit.ask:ask",
+            "ask": "cli.audit.query:ask",
             "blame": "cli.audit.compare:blame_command",
             "check": "cli.audit.prove:check",
             "clocks": "cli.audit.clocks:clocks",
@@ -54,20 +54,20 @@ def _end(number: int, _: FrameType | None) -> None:
             "consistency": "cli.audit.export:consistency",
             "emergencies": "cli.audit.emergencies:emergencies_command",
             "export": "cli.audit.export:export",
-            "gaps": "cli.audit.reconcile:gaps",
             "graph": "cli.audit.graph:graph",
             "openings": "cli.audit.subjects:openings",
             "policies": "cli.audit.policies:policies_command",
             "prove": "cli.audit.prove:prove",
-            "sql": "cli.audit.ask:sql",
+            "reconcile": "cli.audit.reconcile:reconcile_command",
+            "sql": "cli.audit.query:sql",
             "subjects": "cli.audit.subjects:subjects",
-            "tables": "cli.audit.ask:tables_command",
+            "tables": "cli.audit.query:tables_command",
             "verify": "cli.audit.verify:verify",
         }
     )
 )
 def audit() -> None:
-    """Check ledgers and proofs, trusting no node."""
+    """Verify and query ledgers and proofs without trusting any node."""
 
 
 @main.group(
@@ -90,4 +90,4 @@ def audit() -> None:
     )
 )
 def consortium() -> None:
-    """Found a consortium, and decide together about it."""
+    """Found and govern a consortium."""

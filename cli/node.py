@@ -3,32 +3,32 @@
 import click
 
 from cli.client import connect, node_options
-from cli.output import JsonOption, console, emit_json, fields, table
+from cli.output import JsonOption, console, emit_json, print_fields, print_table
 
 
 @click.group()
 def node() -> None:
-    """State of a node."""
+    """Inspect a node."""
 
 
 @node.command("status")
 @node_options
 @JsonOption
 def node_status(url: str, token: str | None, as_json: bool) -> None:
-    """Show whether a node is healthy, its checks, role, heights and peers.
+    """Show a node's health checks, role, heights and peers.
 
-    The checks are those of `concordat-node doctor`.
+    The checks are the same as those of `concordat-node doctor`.
     """
-    value = connect(url, token).get("/v1/status")
+    status = connect(url, token).get("/v1/status")
     if as_json:
-        emit_json(value)
+        emit_json(status)
         return
-    peers, checks = value.pop("peers"), value.pop("checks")
+    peers, checks = status.pop("peers"), status.pop("checks")
     names = {peer["node_id"]: peer["department"] for peer in peers}
-    names[value["node_id"]] = value["department"]
-    value["leader"] = names.get(value["leader"], value["leader"])
-    fields(f"{value['department']} at {url}", value)
-    table(
+    names[status["node_id"]] = status["department"]
+    status["leader"] = names.get(status["leader"], status["leader"])
+    print_fields(f"{status['department']} at {url}", status)
+    print_table(
         "peers",
         ("department", "node", "connected", "match index"),
         [

@@ -1,45 +1,47 @@
-"""`concordat policy`: policies for automatic decisions."""
+"""`concordat policy`: manage the policies that decide grant requests automatically."""
 
 from typing import BinaryIO
 
 import click
 
-from cli.client import connect, names_of, node_options
-from cli.output import Failure, JsonOption, console, emit_json, table
-from cli.write_options import Writer, writes
+from cli.client import connect, node_options, parse_dataset_name
+from cli.output import CommandError, JsonOption, console, emit_json, print_table
+from cli.write_options import Writer, write_command
 
 
 @click.group()
 def policy() -> None:
-    """Policies in Cedar, by which a provider decides requests without a person."""
+    """Manage Cedar policies, which decide grant requests automatically for a provider."""
 
 
 @policy.command("show")
 @click.argument("dataset_name", metavar="PUBLISHER/DATASET")
 @node_options
 def policy_show(dataset_name: str, url: str, token: str | None) -> None:
-    """Show the policy in force for a dataset."""
-    publisher, name = names_of(dataset_name)
-    answer = connect(url, token).request("GET", f"/v1/policies/{publisher}/{name}")
-    console.print(answer.text, markup=False, end="")
+    """Show a dataset's current policy."""
+    publisher, name = parse_dataset_name(dataset_name)
+    response = connect(url, token).request("GET", f"/v1/policies/{publisher}/{name}")
+    console.print(response.text, markup=False, end="")
 
 
-@policy.command("try")
+@policy.command("simulate")
 @click.argument("dataset")
 @click.argument("file", type=click.File("rb"))
 @node_options
 @JsonOption
-def policy_try(dataset: str, file: BinaryIO, url: str, token: str | None, as_json: bool) -> None:
+def policy_simulate(
+    dataset: str, file: BinaryIO, url: str, token: str | None, as_json: bool
+) -> None:
     """Show how the policy in FILE would have decided past requests for DATASET.
 
-    A steward decides a renewal with limits and a second grant with limits, even if the policy
-    permits them. This policy approves requests for at most 100 rows:
+    A renewal with limits or a second grant with limits always goes to a steward, even if the policy
+    permits it. This policy approves requests for at most 100 rows:
 
     \b
     permit(principal, action, resource)
     when { context.rows_max > 0 && context.rows_max <= 100 };
     """
-    items = connect(url, token).post(f"/v1/policies/{dataset}/simulate", _body(file))
+    items = connect(url, token).post(f"/v1/policies/{dataset}/simulate", _read_policy(file))
     if as_json:
         emit_json(items)
         return
@@ -54,30 +56,30 @@ def policy_try(dataset: str, file: BinaryIO, url: str, token: str | None, as_jso
         )
         for item in items
     ]
-    columns = ("grant", "consumer", "purpose", "status", "policy says", "by")
-    table(f"{len(items)} requests", columns, rows)
+    columns = ("grant", "consumer", "purpose", "status", "verdict", "by")
+    print_table(f"{len(items)} requests", columns, rows)
 
 
 @policy.command("publish")
 @click.argument("dataset")
 @click.argument("file", type=click.File("rb"))
-@writes
+@write_command
 def policy_publish(writer: Writer, dataset: str, file: BinaryIO) -> None:
-    """Decide requests for this department's DATASET by the policy in FILE from now on."""
-    writer.post(f"/v1/policies/{dataset}", _body(file))
+    """Publish the policy in FILE to decide future requests for this department's DATASET."""
+    writer.post(f"/v1/policies/{dataset}", _read_policy(file))
 
 
 @policy.command("withdraw")
 @click.argument("dataset")
-@click.option("--reason", required=True, help="Why; it goes on the ledger.")
-@writes
+@click.option("--reason", required=True, help="The reason; recorded on the ledger.")
+@write_command
 def policy_withdraw(writer: Writer, dataset: str, reason: str) -> None:
-    """Let stewards decide requests for DATASET again."""
+    """Withdraw the policy for DATASET, so that stewards decide its requests again."""
     writer.post(f"/v1/policies/{dataset}/withdraw", {"reason": reason})
 
 
-def _body(file: BinaryIO) -> dict[str, str]:
+def _read_policy(file: BinaryIO) -> dict[str, str]:
     try:
         return {"policy": file.read().decode("utf-8")}
     except UnicodeDecodeError:
-        raise Failure(f"{file.name} is not text in UTF-8", "Save the policy as UTF-8.") from None
+        raise CommandError(f"{file.name} is not valid UTF-8", "Save the policy as UTF-8.") from None

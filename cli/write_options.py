@@ -12,98 +12,113 @@ import click
 
 from audit.sources.paths import ExistingDirectory
 from cli.client import Client, connect, node_options
-from cli.consortium.offline_signer import signed_record
-from cli.output import Failure, JsonOption, console, emit_json
+from cli.consortium.offline_signer import sign_record
+from cli.output import CommandError, JsonOption, console, emit_json
 
-RECORDS = "/v1/records"
+RECORDS_PATH = "/v1/records"
 
-KeyOption = click.option(
+IdempotencyKeyOption = click.option(
     "--idempotency-key",
-    help="A retry with the same key gets the answer of the first try. If an outcome stays unknown, "
-    "the command names the key that it used.",
+    help=(
+        "A retry with the same key returns the first attempt's result. If the outcome is "
+        "unknown, the command prints the key that it used."
+    ),
 )
-DryOption = click.option("--dry-run", is_flag=True, help="Only say whether it would be accepted.")
+DryRunOption = click.option(
+    "--dry-run", is_flag=True, help="Only check whether it would be accepted."
+)
 
 
 @dataclass(frozen=True, slots=True)
 class Writer:
-    """A node, with the options for a write and for its output.
+    """Submits write requests to a node and prints their results.
 
-    keys: folder of the record key that signs what the node would sign otherwise.
+    Attributes:
+        idempotency_key: The user's key, or None to generate one per request.
+        keys: If set, records are signed locally with the record key in this directory, rather than
+            by the node.
     """
 
     client: Client
-    key: str | None
+    idempotency_key: str | None
     dry_run: bool
     as_json: bool
     keys: Path | None = None
 
     def post(self, path: str, body: Any, *, change: bool = False) -> Any | None:
-        """Send a write and show the answer. If a dry run would be refused, exits with code 1.
+        """Send a write request and print the result.
 
-        change: send a PUT request instead. Returns the answer if something was written and a person
-        reads on, else None.
+        Unless the output is JSON, a dry run exits: with 0 if the write would be accepted, otherwise
+        with 1.
+
+        Args:
+            change: Use PUT instead of POST.
+
+        Returns:
+            The response, or None if the output is JSON and the caller must print nothing more.
         """
-        value = self._send(path, body, "PUT" if change else "POST")
+        result = self._send(path, body, "PUT" if change else "POST")
         if self.as_json:
-            emit_json(value)
+            emit_json(result)
             return None
-        for warning in value.get("warnings", ()):
-            console.print(f"warning: the source cannot hand over {warning}")
+        for warning in result.get("warnings", ()):
+            console.print(f"warning: the source cannot provide {warning}")
         if self.dry_run:
-            allowed = value["allowed"]
-            words = "would be accepted" if allowed else f"{value['code']}: {value['detail']}"
-            console.print(words)
+            allowed = result["allowed"]
+            message = "would be accepted" if allowed else f"{result['code']}: {result['detail']}"
+            console.print(message)
             sys.exit(0 if allowed else 1)
         else:
-            place = f"height {value['height']}, leaf {value['leaf_index']}"
-            state = "certified" if value["certified"] else "committed"
-            console.print(f"record {value['record_id']} is {state}: {place}")
-        return value
+            location = f"height {result['height']}, leaf {result['leaf_index']}"
+            state = "certified" if result["certified"] else "committed"
+            console.print(f"record {result['record_id']} is {state}: {location}")
+        return result
 
     def _send(self, path: str, body: Any, method: str) -> Any:
-        """Send a write under a key, so that it can be repeated if its outcome is unknown."""
-        key = self.key or secrets.token_hex(8)
+        """Send the request with an idempotency key, so that an unknown outcome can be retried."""
+        key = self.idempotency_key or secrets.token_hex(8)
         try:
             if self.keys is not None:
-                record = signed_record(self.client, self.keys, path, body, retry_key=key)
-                return self.client.send(RECORDS, record, dry_run=self.dry_run)
+                record = sign_record(self.client, self.keys, path, body, idempotency_key=key)
+                return self.client.post_bytes(RECORDS_PATH, record, dry_run=self.dry_run)
             if self.dry_run:
                 return self.client.write(method, path, body, dry_run=True)
             return self.client.write(method, path, body, headers={"Idempotency-Key": key})
-        except Failure as error:
-            if error.code not in ("unknown-outcome", "no-answer"):
+        except CommandError as error:
+            if error.code not in ("unknown-outcome", "no-response"):
                 raise
-            raise Failure(
-                f"{error.message}{self._obstacle()}",
-                f"Give the same command again with --idempotency-key {key}: it writes only once.",
+            raise CommandError(
+                f"{error.message}{self._describe_not_ready()}",
+                f"Repeat the command with --idempotency-key {key}; it will write at most once.",
                 exit_code=error.exit_code,
                 code=error.code,
             ) from None
 
-    def _obstacle(self) -> str:
-        """Say what the node waits for, if it knows."""
+    def _describe_not_ready(self) -> str:
+        """Return a line that explains why the node is not ready, or "" if there is none."""
         try:
-            waits_for = self.client.get("/v1/status")["not_ready_reason"]
-        except Failure:
+            reason = self.client.get("/v1/status")["not_ready_reason"]
+        except CommandError:
             return ""
-        return f"\n  the node waits: {waits_for}" if waits_for else ""
+        return f"\n  the node is not ready: {reason}" if reason else ""
 
 
-def decides(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options of a command whose record a department without a node signs itself."""
+def governance_command(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Like `write_command`, but also add --keys for signing the record locally."""
     option = click.option(
         "--keys",
         type=ExistingDirectory,
-        help="Sign with record.key in this folder, and not at the node. Any member's node takes "
-        "that, with a token of role `app` or `steward`.",
+        help=(
+            "Sign locally with record.key in this directory. Any member's node accepts the "
+            "record, with a token of role `app` or `steward`."
+        ),
     )
-    made: Callable[..., Any] = option(writes(command))
-    return made
+    decorated: Callable[..., Any] = option(write_command(command))
+    return decorated
 
 
-def writes(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options of a writing command. It gets a `Writer` as its first argument."""
+def write_command(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options of a write command, and pass it a `Writer` as its first argument."""
 
     @wraps(command)
     def run(
@@ -118,5 +133,5 @@ def writes(command: Callable[..., Any]) -> Callable[..., Any]:
         writer = Writer(connect(url, token), idempotency_key, dry_run, as_json, keys)
         return command(writer, **arguments)
 
-    options: Callable[..., Any] = JsonOption(DryOption(KeyOption(node_options(run))))
+    options: Callable[..., Any] = JsonOption(DryRunOption(IdempotencyKeyOption(node_options(run))))
     return options

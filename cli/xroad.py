@@ -1,13 +1,13 @@
-"""Conversion of X-Road operational-monitoring records into entries for the bulk routes. Pure.
+"""Converts X-Road operational-monitoring records to entries for the bulk routes. Performs no I/O.
 
-Every exchange over X-Road leaves two records, one by the client's and one by the producer's
-security server. They may be duplicated, in either order, or lack one half. Some follow time-outs.
-Keys and enumerations are in any case, and "None" means nothing. Each record is used, or refused for
-a reason. The numbers of both add up to the number read.
+Every X-Road exchange produces two records: one from the client's security server and one from the
+producer's. Records may be duplicated, out of order or unpaired, and some describe timeouts. Keys
+and enumerations are case-insensitive, and the string "None" means null. Every record read is
+counted as either used or refused.
 
-A department imports its own side. Commitments are over the values that both halves share. Their
-blindings follow from a secret that both departments hold for this purpose. So both halves carry the
-same bytes, and nobody without the secret can guess names or numbers.
+Each department imports its own side. The commitments cover only values that both records share, and
+their blindings are derived from a secret that the two departments share. Both sides therefore
+produce identical commitments, and nobody without the secret can brute-force the committed values.
 """
 
 import hmac
@@ -24,23 +24,23 @@ from ledger.codec import encode
 Side = Literal["client", "producer"]
 
 REASONS: dict[str, str] = {
-    "no-record": "The value is not an object with the keys of a monitoring record.",
-    "no-side": "It does not say which security server wrote it.",
-    "no-message-id": "It has no message id, so its other half cannot be found.",
-    "no-parties": "It does not say who asked whom for which service.",
-    "no-time": "It has no time of the request.",
-    "failed": "The exchange failed or timed out; no data moved.",
-    "duplicate": "The same record was read before.",
-    "contradiction": "Another record of this half says something else.",
-    "other-side": "It is the other department's half, which that department imports.",
-    "halves-differ": "The two halves name different sizes.",
-    "no-grant": "No grant is given for this client and service.",
+    "no-record": "The value is not a monitoring record object.",
+    "no-side": "The security server type is missing or unknown.",
+    "no-message-id": "The message id is missing, so the record cannot be paired.",
+    "no-parties": "The client or the service is missing.",
+    "no-time": "The request time is missing.",
+    "failed": "The exchange failed or timed out; no data was transferred.",
+    "duplicate": "The same record was already read.",
+    "contradiction": "It conflicts with another record of the same side and exchange.",
+    "other-side": "It is the other department's record, which that department imports.",
+    "size-mismatch": "The client's and the producer's records report different sizes.",
+    "no-grant": "No grant is mapped to this client and service.",
 }
-"""Reasons why a record is not imported, with their meaning."""
+"""Descriptions of the reasons for refusing a record, by code."""
 
 
 @dataclass(frozen=True, slots=True)
-class Half:
+class MonitoringRecord:
     """One security server's record of an exchange. Sizes are in bytes, -1 if unknown."""
 
     side: Side
@@ -54,13 +54,21 @@ class Half:
 
     @property
     def key(self) -> tuple[str, str, str]:
-        """The values that both halves of an exchange share."""
+        """The values that identify the exchange in both sides' records."""
         return self.message_id, self.client, self.service
 
 
 @dataclass(slots=True)
-class Imported:
-    """The result of an import. entries: for the bulk route. read = used + the sum of refused."""
+class ImportResult:
+    """The result of a conversion.
+
+    Attributes:
+        read: Number of records read. Equals `used` plus the total of `refused`.
+        used: Number of records converted to entries.
+        paired: Number of used records whose counterpart was also read.
+        refused: Number of refused records by reason code.
+        entries: The entries for the bulk route.
+    """
 
     read: int = 0
     used: int = 0
@@ -69,26 +77,29 @@ class Imported:
     entries: list[dict[str, Any]] = field(default_factory=list)
 
 
-def records(text: str) -> Iterator[object]:
-    """Yield the records of a file: a JSON list, an object with `records`, or consecutive objects.
+def iter_records(text: str) -> Iterator[object]:
+    """Yield the records in a JSON list, an object with `iter_records`, or concatenated objects.
 
-    An object with `client` and `producer` holds two records. One with `data` and `columns` holds a
-    table of them, as in X-Road's open data. Raises ValueError if the text is not JSON.
+    An object with `client` and `producer` contains two records. One with `data` and `columns`
+    contains a table of records, as in X-Road's open data.
+
+    Raises:
+        ValueError: The text is not JSON.
     """
     decoder = json.JSONDecoder()
-    place = 0
-    while place < len(text):
-        if text[place].isspace():
-            place += 1
+    offset = 0
+    while offset < len(text):
+        if text[offset].isspace():
+            offset += 1
             continue
-        value, place = decoder.raw_decode(text, place)
-        listed = _listed(value)
-        for each in listed if isinstance(listed, list) else [value]:
-            yield from _halves_of(each)
+        value, offset = decoder.raw_decode(text, offset)
+        items = _unwrap_list(value)
+        for item in items if isinstance(items, list) else [value]:
+            yield from _split_pair(item)
 
 
-def _listed(value: object) -> object:
-    """Return the list in a value, or the value itself if it is one record."""
+def _unwrap_list(value: object) -> object:
+    """Return the list of records in a JSON value. Any other result means a single record."""
     if not isinstance(value, dict):
         return value
     columns, rows = value.get("columns"), value.get("data")
@@ -103,7 +114,7 @@ def _listed(value: object) -> object:
     ]
 
 
-def _halves_of(value: object) -> Iterator[object]:
+def _split_pair(value: object) -> Iterator[object]:
     if isinstance(value, dict) and {"client", "producer"} & value.keys():
         for side in ("client", "producer"):
             if value.get(side) is not None:
@@ -112,155 +123,165 @@ def _halves_of(value: object) -> Iterator[object]:
         yield value
 
 
-def half_of(value: object) -> Half | str:
-    """Parse a record. Returns a `Half`, or the reason why the record is of no use."""
+def parse_record(value: object) -> MonitoringRecord | str:
+    """Parse a record, returning a code from `REASONS` if it is unusable."""
     if not isinstance(value, dict):
         return "no-record"
-    told = {
+    values = {
         str(key).lower(): None if content in ("", "None", "null", "-") else content
         for key, content in value.items()
     }
-    side = str(told.get("securityservertype")).strip().lower()
+    side = str(values.get("securityservertype")).strip().lower()
     if side not in ("client", "producer"):
         return "no-side"
-    if _failed(told):
+    if _has_failed(values):
         return "failed"
-    message_id = told.get("messageid")
+    message_id = values.get("messageid")
     if not isinstance(message_id, str):
         return "no-message-id"
-    client = _identifier(told, "client", ("xroadinstance", "memberclass", "membercode"))
-    service = _identifier(told, "service", ("xroadinstance", "memberclass", "membercode", "code"))
+    client = _build_identifier(values, "client", ("xroadinstance", "memberclass", "membercode"))
+    service = _build_identifier(
+        values, "service", ("xroadinstance", "memberclass", "membercode", "code")
+    )
     if client is None or service is None:
         return "no-parties"
-    request_ms = _number(told.get("requestints"))
+    request_ms = _parse_int(values.get("requestints"))
     if request_ms < 0:
         return "no-time"
-    return Half(
+    return MonitoringRecord(
         side="client" if side == "client" else "producer",
         message_id=message_id,
         client=client,
         service=service,
         request_ms=request_ms,
-        request_bytes=_size(told, "request"),
-        response_bytes=_size(told, "response"),
-        issue=str(told.get("messageissue") or message_id)[:200],
+        request_bytes=_parse_size(values, "request"),
+        response_bytes=_parse_size(values, "response"),
+        issue=str(values.get("messageissue") or message_id)[:200],
     )
 
 
-def _failed(told: Mapping[str, Any]) -> bool:
-    """Return True if no answer came: a fault, or a time-out that left no response time."""
-    succeeded = str(told.get("succeeded")).strip().lower()
-    if succeeded in ("false", "0") or told.get("soapfaultcode") is not None:
+def _has_failed(values: Mapping[str, Any]) -> bool:
+    """Return whether the exchange ended in a SOAP fault, another failure or a timeout."""
+    succeeded = str(values.get("succeeded")).strip().lower()
+    if succeeded in ("false", "0") or values.get("soapfaultcode") is not None:
         return True
-    return "responseints" in told and told["responseints"] is None
+    return "responseints" in values and values["responseints"] is None
 
 
-def _identifier(told: Mapping[str, Any], party: str, needed: tuple[str, ...]) -> str | None:
-    """Return instance/class/member/subsystem, and a service's code, as X-Road writes them."""
-    parts = {part: told.get(party + part) for part in (*needed, "subsystemcode")}
-    if any(parts[part] is None for part in needed):
+def _build_identifier(
+    values: Mapping[str, Any], party: str, required: tuple[str, ...]
+) -> str | None:
+    """Return the X-Road identifier instance/class/member[/subsystem][/code], if it is complete."""
+    parts = {part: values.get(party + part) for part in (*required, "subsystemcode")}
+    if any(parts[part] is None for part in required):
         return None
     order = ("xroadinstance", "memberclass", "membercode", "subsystemcode", "code")
     return "/".join(str(parts[part]) for part in order if parts.get(part) is not None)
 
 
-def _number(value: object) -> int:
-    """Parse a number in any spelling. Returns -1 if it is none."""
+def _parse_int(value: object) -> int:
+    """Parse an integer or its string form, returning -1 if it is invalid."""
     try:
         return int(str(value))
     except ValueError:
         return -1
 
 
-def _size(told: Mapping[str, Any], what: str) -> int:
+def _parse_size(values: Mapping[str, Any], direction: str) -> int:
     for measure in ("mimesize", "soapsize", "size"):
-        size = _number(told.get(what + measure))
+        size = _parse_int(values.get(direction + measure))
         if size >= 0:
             return size
     return -1
 
 
-def imported(
+def convert_records(
     values: Iterable[object],
     *,
     side: Side,
     grants: Mapping[tuple[str, str], str],
     secret: bytes,
     ledger_id: bytes,
-) -> Imported:
-    """Make the entries of one side. grants: grant id in hexadecimal by client and service."""
-    found = Imported()
-    halves: dict[tuple[str, str, str], dict[str, Half]] = {}
+) -> ImportResult:
+    """Convert one side's monitoring records to bulk entries.
+
+    Args:
+        grants: Hexadecimal grant ids, keyed by (client, service).
+    """
+    result = ImportResult()
+    pairs: dict[tuple[str, str, str], dict[str, MonitoringRecord]] = {}
     for value in values:
-        found.read += 1
-        half = half_of(value)
-        if isinstance(half, str):
-            found.refused[half] += 1
+        result.read += 1
+        record = parse_record(value)
+        if isinstance(record, str):
+            result.refused[record] += 1
             continue
-        pair = halves.setdefault(half.key, {})
-        known = pair.setdefault(half.side, half)
-        if known is not half:
-            found.refused["duplicate" if known == half else "contradiction"] += 1
-    for pair in halves.values():
-        _pair(found, pair, side=side, grants=grants, secret=secret, ledger_id=ledger_id)
-    assert found.read == found.used + found.refused.total()
-    return found
+        pair = pairs.setdefault(record.key, {})
+        first = pair.setdefault(record.side, record)
+        if first is not record:
+            result.refused["duplicate" if first == record else "contradiction"] += 1
+    for pair in pairs.values():
+        _convert_pair(result, pair, side=side, grants=grants, secret=secret, ledger_id=ledger_id)
+    assert result.read == result.used + result.refused.total()
+    return result
 
 
-def _pair(
-    found: Imported,
-    pair: Mapping[str, Half],
+def _convert_pair(
+    result: ImportResult,
+    pair: Mapping[str, MonitoringRecord],
     *,
     side: Side,
     grants: Mapping[tuple[str, str], str],
     secret: bytes,
     ledger_id: bytes,
 ) -> None:
-    """Use this side's half of an exchange, or count the reason why not."""
+    """Add this side's record of an exchange to the result, or count why it is refused."""
     own = pair.get(side)
     other = pair.get("client" if side == "producer" else "producer")
     if other is not None:
-        found.refused["other-side"] += 1
+        result.refused["other-side"] += 1
     if own is None:
         return
     if other is not None and _sizes(own) != _sizes(other):
-        found.refused["halves-differ"] += 1
+        result.refused["size-mismatch"] += 1
         return
     grant_id = grants.get((own.client, own.service))
     if grant_id is None:
-        found.refused["no-grant"] += 1
+        result.refused["no-grant"] += 1
         return
-    found.used += 1
-    found.paired += other is not None
-    found.entries.append(_entry(own, grant_id, secret, ledger_id))
+    result.used += 1
+    result.paired += other is not None
+    result.entries.append(_build_entry(own, grant_id, secret, ledger_id))
 
 
-def _sizes(half: Half) -> tuple[int, int]:
-    return half.request_bytes, half.response_bytes
+def _sizes(record: MonitoringRecord) -> tuple[int, int]:
+    return record.request_bytes, record.response_bytes
 
 
-def _entry(half: Half, grant_id: str, secret: bytes, ledger_id: bytes) -> dict[str, Any]:
-    """Convert a half for the bulk route. A producer's is a receipt without a row count."""
-    exchange_id = _derived(secret, "exchange", half)
+def _build_entry(
+    record: MonitoringRecord, grant_id: str, secret: bytes, ledger_id: bytes
+) -> dict[str, Any]:
+    """Build a bulk entry: an acknowledgement, or for a producer a receipt without a row count."""
+    exchange_id = _derive_bytes(secret, "exchange", record)
 
     def committed(role: Literal["request", "response", "case"], content: bytes) -> str:
-        blinding = _derived(secret, role, half)
+        blinding = _derive_bytes(secret, role, record)
         return commitment(ledger_id, role=role, blinding=blinding, content=content).hex()
 
     entry = {
         "exchange_id": exchange_id.hex(),
         "grant_id": grant_id,
-        "request": committed("request", encode((*half.key, max(half.request_bytes, 0)))),
-        "response": committed("response", encode((*half.key, max(half.response_bytes, 0)))),
+        "request": committed("request", encode((*record.key, max(record.request_bytes, 0)))),
+        "response": committed("response", encode((*record.key, max(record.response_bytes, 0)))),
     }
-    if half.side == "client":
+    if record.side == "client":
         return entry
     return entry | {
-        "case": committed("case", half.issue.encode()),
-        "size_bytes": max(half.response_bytes, 0),
+        "case": committed("case", record.issue.encode()),
+        "size_bytes": max(record.response_bytes, 0),
     }
 
 
-def _derived(secret: bytes, purpose: str, half: Half) -> bytes:
-    message = b"concordat/x-road/v1\x00" + encode((purpose, *half.key))
+def _derive_bytes(secret: bytes, purpose: str, record: MonitoringRecord) -> bytes:
+    message = b"concordat/x-road/v1\x00" + encode((purpose, *record.key))
     return hmac.new(secret, message, sha256).digest()

@@ -1,17 +1,17 @@
-"""A script that makes `concordat_client/synchronous.py` from `asynchronous.py`.
+"""Generates `concordat_client/synchronous.py` from `asynchronous.py`.
 
-Run it after each change, so that each call is written once: `python client/generate.py`.
+Run `python client/generate.py` after every change to the asyncio client.
 """
 
 import re
 from pathlib import Path
 
-FOLDER = Path(__file__).resolve().parent / "concordat_client"
-SOURCE, TARGET = FOLDER / "asynchronous.py", FOLDER / "synchronous.py"
+PACKAGE_DIR = Path(__file__).resolve().parent / "concordat_client"
+SOURCE, TARGET = PACKAGE_DIR / "asynchronous.py", PACKAGE_DIR / "synchronous.py"
 
-WORDS = {
-    r"for programs with asyncio\. `synchronous\.py` is made from this file\.": (
-        "for programs without asyncio. `client/generate.py` made this file: change the other."
+SUBSTITUTIONS = {
+    r"The asyncio client\. `synchronous\.py` is generated from this file\.": (
+        "The blocking client. Do not edit: `client/generate.py` generates this file."
     ),
     r"from asyncio import Lock, sleep\n": "from threading import Lock\nfrom time import sleep\n",
     r"\basync (?=def|with|for)": "",
@@ -23,15 +23,15 @@ WORDS = {
     r"\b__a(?=enter__|exit__)": "__",
     r"\ba(?=close\b|read\b)": "",
 }
-"""Patterns and their replacements."""
+"""Regular expressions and their replacements."""
 
 
-def synchronous(text: str) -> str:
-    """Convert the module for programs without asyncio."""
-    for pattern, words in WORDS.items():
-        text = re.sub(pattern, words, text)
+def to_synchronous(text: str) -> str:
+    """Convert the source of the asyncio client to that of the blocking client."""
+    for pattern, replacement in SUBSTITUTIONS.items():
+        text = re.sub(pattern, replacement, text)
     return text
 
 
 if __name__ == "__main__":
-    TARGET.write_text(synchronous(SOURCE.read_text(encoding="utf-8")), encoding="utf-8")
+    TARGET.write_text(to_synchronous(SOURCE.read_text(encoding="utf-8")), encoding="utf-8")

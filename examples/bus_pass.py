@@ -1,11 +1,11 @@
-"""An example app that decides who gets a bus pass.
+"""Example application that decides who is eligible for a bus pass.
 
-It asks the registry whether the applicant is registered.
+It queries the registry to check whether each applicant is a registered resident.
 
     URL=… TOKEN=… GRANT=… GENESIS=… python examples/bus_pass.py SYN-0001 SYN-0002
 
-`concordat-node dev` prints these four; docs/guides/building-an-application.md leads there step by
-step.
+`concordat-node dev` prints these four variables. docs/guides/building-an-application.md has the
+full walkthrough.
 """
 
 import os
@@ -14,35 +14,35 @@ import sys
 from concordat_client import Client, ConcordatError
 
 
-def decide(node: Client, grant_id: str, applicant: str) -> str:
-    """Decide on one application. Returns the decision and its receipt as text."""
+def decide(client: Client, grant_id: str, applicant: str) -> str:
+    """Decide one application, and return a line with the decision and its receipt."""
     case = f"bus-pass-{applicant}"
-    answer = node.exchange(
+    result = client.exchange(
         grant_id,
-        purpose=node.grant(grant_id)["purpose"],
+        purpose=client.get_grant(grant_id)["purpose"],
         case=case,
         query={"where": {"id_number": applicant}},
         fields=["registered"],
-        key=case,  # asked twice within ten minutes, it is one exchange with one receipt
+        idempotency_key=case,  # a repeat within ten minutes reuses the exchange and its receipt
     )
-    registered = [row["registered"] for row in node.rows(answer)]
+    registered = [row["registered"] for row in client.iter_rows(result)]
     if not registered:
         decision = "is unknown to the registry: no pass"
     else:
         decision = "gets a pass" if registered[0] else "is not registered here: no pass"
-    return f"{applicant} {decision} (receipt {answer.receipt_record[:16]}…)"
+    return f"{applicant} {decision} (receipt {result.receipt_record[:16]}…)"
 
 
 def main() -> None:
-    """Decide on the applicants that the command line names."""
+    """Decide the application of each person given on the command line."""
     names = ("URL", "TOKEN", "GRANT", "GENESIS")
     if missing := [name for name in names if not os.environ.get(name)]:
-        sys.exit(f"Set {', '.join(missing)}: `concordat-node dev` prints the lines.")
+        sys.exit(f"Set {', '.join(missing)}: `concordat-node dev` prints the values.")
     url, token, grant_id, genesis = (os.environ[name] for name in names)
     try:
-        with Client(url, token, genesis=genesis) as node:
+        with Client(url, token, genesis=genesis) as client:
             for applicant in sys.argv[1:]:
-                print(decide(node, grant_id, applicant))
+                print(decide(client, grant_id, applicant))
     except ConcordatError as error:
         sys.exit(str(error))
 

@@ -1,4 +1,4 @@
-"""Fixtures and settings for all tests."""
+"""Fixtures and settings shared by all tests."""
 
 import gc
 import os
@@ -27,22 +27,22 @@ settings.load_profile("quick")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add `--rewrite`, which updates golden files. Read the difference before committing it."""
+    """Add `--rewrite`, which updates golden files. Review the diff before committing it."""
     parser.addoption("--rewrite", action="store_true", help="rewrite tests/scenarios/*.txt")
 
 
 def pytest_configure() -> None:
-    """Give each process of a parallel run ports of its own.
+    """Give each xdist worker its own port range.
 
-    Otherwise one could take a port that another has found free for a node that is still to start.
+    Otherwise one worker could take a port that another has picked for a node it has yet to start.
     """
-    place = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-    share = len(cluster.PORTS) // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-    cluster.PORTS = cluster.PORTS[place * share :][:share]
+    worker_index = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    ports_per_worker = len(cluster.PORTS) // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+    cluster.PORTS = cluster.PORTS[worker_index * ports_per_worker :][:ports_per_worker]
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Start with the demonstration. It takes the longest, and would otherwise delay one worker."""
+    """Run the demo first: it is the longest test and would otherwise delay the end of the run."""
     items.sort(key=lambda item: item.path.name != "test_demo.py")
 
 
@@ -53,53 +53,53 @@ def pytest_collection_finish() -> None:
 
 
 def pytest_unconfigure() -> None:
-    """Include everything in garbage collection again, for libraries that report leaks."""
+    """Undo `gc.freeze`, for libraries that report leaks at exit."""
     gc.unfreeze()
 
 
 def pytest_runtest_setup() -> None:
-    """Let new files be readable by other users, as usual. `concordat-node` ends that, also here."""
+    """Reset the umask, which `concordat-node` tightens when a test calls it in this process."""
     os.umask(0o022)
 
 
-UNCOUNTED = ("attacks", "exhaustive", "integration", "sim")
-"""Folders whose tests run without coverage, which would slow the longest ones down four times.
+NO_COVERAGE_DIRS = ("attacks", "exhaustive", "integration", "sim")
+"""Test directories that run without coverage, which would make the longest tests 4 times slower.
 
-The tests of each rule have to cover the lines of the cores.
+The remaining tests must cover the cores on their own.
 """
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
-    """Run the tests of these folders without coverage.
+    """Disable tracing for tests in `NO_COVERAGE_DIRS`.
 
-    pytest-cov's own marker stops one measurement, but a worker of xdist has two.
+    pytest-cov's `no_cover` marker stops only one tracer, but an xdist worker has two.
     """
-    if item.path.relative_to(PROJECT / "tests").parts[0] not in UNCOUNTED:
+    if item.path.relative_to(PROJECT / "tests").parts[0] not in NO_COVERAGE_DIRS:
         return (yield)
-    here, elsewhere = sys.gettrace(), threading.gettrace()
+    tracer, thread_tracer = sys.gettrace(), threading.gettrace()
     sys.settrace(None)
     threading.settrace(None)  # type: ignore[arg-type]
     try:
         return (yield)
     finally:
-        sys.settrace(here)
-        threading.settrace(elsewhere)  # type: ignore[arg-type]
+        sys.settrace(tracer)
+        threading.settrace(thread_tracer)  # type: ignore[arg-type]
 
 
 @pytest.fixture(scope="session")
 def seed(pytestconfig: pytest.Config) -> int:
-    """Provide the value of `--hypothesis-seed` (default 0), so one number repeats a whole run."""
+    """Provide `--hypothesis-seed` (default 0), so that one number reproduces a whole run."""
     return int(pytestconfig.getoption("hypothesis_seed") or 0)
 
 
 @pytest.fixture(scope="session")
 def shared() -> Path:
-    """Provide the shared folder of vectors and data beside this checkout. Skips if it is absent."""
-    folder = PROJECT.parent / "shared"
-    if not folder.is_dir():
-        pytest.skip("the folder of shared vectors is not beside this checkout")
-    return folder
+    """Provide the directory of shared test data next to this checkout, or skip the test."""
+    directory = PROJECT.parent / "shared"
+    if not directory.is_dir():
+        pytest.skip("no directory of shared test data next to this checkout")
+    return directory
 
 
 @pytest.fixture(scope="session")

@@ -21,7 +21,7 @@ from ledger.evidence import Evidence
 from node.config import SECTIONS
 from node.exchange.error_codes import FAILURES
 from node.http.problems import PROBLEMS
-from node.peers.frames import PEER_FAULTS
+from node.peers.frames import PEER_ERRORS
 from node.replica.alarms import ALARMS
 from node.replica.rollback_guard import ReplicaStatus
 
@@ -97,7 +97,7 @@ def alarm_codes() -> set[str]:
 def test_every_code_that_is_raised_is_explained_and_no_other_is() -> None:
     general = {"busy", "no-leader"}
     assert exchange_codes() - set(REFUSALS) - general == set(FAILURES)
-    assert peer_codes() == set(PEER_FAULTS)
+    assert peer_codes() == set(PEER_ERRORS)
     assert alarm_codes() == set(ALARMS)
 
 

@@ -46,7 +46,7 @@ from audit.proofs.format import (
 )
 from audit.proofs.timelines import find_grant_line
 from audit.proofs.trust import TrustRoot
-from audit.usage_index import LeftOut, OpenedTags, ProvenUses
+from audit.usage_index import AccessListProof, OmittedAccess, OpenedTags
 from audit.verify.replay import Replay
 from audit.verify.segment_reader import with_attachment
 from contracts.exchanges import Receipt, parse_item, subject_blinding, subject_leaves
@@ -644,20 +644,20 @@ class Prover:
 
     @_as_proof
     def omission(
-        self, provider: str, until_ms: int, missing: LeftOut, opened: OpenedTags
+        self, provider: str, until_ms: int, missing: OmittedAccess, opened: OpenedTags
     ) -> OmissionStatement:
         """Prove that a provider's usage index omits an exchange.
 
         Args:
             opened: The opened subject tags of the exchange's receipt.
         """
-        part = self._record_part(missing.use[:32])
+        part = self._record_part(missing.access[:32])
         record, index = parse_leaf(part.leaf), part.leaf_index
         attached = self._require(
             store_keys.attached_key(LeafIndex(index)), f"items of leaf {index}"
         )
         items = parse_items(attached)
-        receipt = parse_item(items[int.from_bytes(missing.use[32:], "big")])
+        receipt = parse_item(items[int.from_bytes(missing.access[32:], "big")])
         receipt_statement = None
         if isinstance(receipt, Receipt):
             receipt_statement = self._find_receipt(receipt.exchange_id, record, items)
@@ -695,10 +695,10 @@ def _state_part(state: _State, key: bytes) -> StatePart:
     return StatePart(state.get(key), b"".join(proof.siblings), other)
 
 
-def _index_entries_part(proven: ProvenUses) -> ListedUses:
+def _index_entries_part(proven: AccessListProof) -> ListedUses:
     other = proven.proof.other
     return ListedUses(
-        b"".join(proven.uses),
+        b"".join(proven.accesses),
         b"".join(proven.proof.siblings),
         None if other is None else OtherKey(other.key_hash, other.value_hash),
     )

@@ -17,7 +17,7 @@ from audit.proofs.format import (
     OmissionStatement,
     ReceiptStatement,
 )
-from audit.usage_index import ProvenUses
+from audit.usage_index import AccessListProof
 from contracts.exchanges import Receipt, ReceiptLine, commitment
 from contracts.grants import Grant
 from contracts.usage_index import (
@@ -116,7 +116,7 @@ def _verify_entries(key: bytes, listed: ListedUses, root: bytes) -> tuple[bytes,
         tuple(hashes_of(listed.siblings)),
         None if other is None else OtherLeaf(other.key_hash, other.value_hash),
     )
-    ProvenUses(key, uses, proof).check(root)
+    AccessListProof(key, uses, proof).check(root)
     return uses
 
 

@@ -1,11 +1,11 @@
-"""Alerts: what stands out in the tallies of a day, and who can explain it. Pure.
+"""Anomaly detection: raises alerts from the usage statistics of one day. Performs no I/O.
 
-`alerts` compares a local day of each grant with the same hours of past weeks. `RULES` says
-when something stands out, and why the limit is where it is. An alert is no accusation: a department
-that can explain it does so on the ledger (`contracts.inquiries`).
+`detect_alerts` compares each grant's local day with the same hours in previous weeks. `RULES`
+describes each threshold and its rationale. An alert is not an accusation: the responsible
+department can explain it by replying to an inquiry (`contracts.inquiries`).
 
-A grant without a past week has nothing to be compared with. Its provider has just decided what it
-allows. So only the rules about refusals and missing confirmations look at it.
+A grant that is less than a week old has no baseline, and its provider has only just reviewed it.
+The rules that compare with previous weeks skip such a grant.
 """
 
 from collections.abc import Container, Iterable, Mapping, Sequence
@@ -20,85 +20,88 @@ HOUR_MS = 3_600_000
 DAY_HOURS = 24
 WEEK_HOURS = 7 * DAY_HOURS
 
-WEEKS = 4
-"""Past weeks that the last day is compared with."""
+BASELINE_WEEKS = 4
+"""Number of previous weeks that form the baseline."""
 
-TIMES = 5
-"""How many times as much as before stands out."""
+ALERT_FACTOR = 5
+"""Multiple of the baseline that triggers an alert."""
 
 RATE_MIN = 50
-"""Exchanges of an hour that can stand out."""
+"""Minimum exchanges in one hour for a rate alert."""
 
-OPENS, CLOSES = 7, 20
-"""Office hours of a working day: the first hour, and the first one after them."""
+OFFICE_START, OFFICE_END = 7, 20
+"""Office hours on a working day, as a half-open range of local hours."""
 
 PEOPLE_MIN = 20
-"""People of one exchange that can stand out. Each exchange is for one case."""
+"""Minimum data subjects in one exchange for an alert. An exchange serves a single case."""
 
-EARLIER_MIN = 20
-"""Earlier exchanges that show what a department usually asks for."""
+BASELINE_EXCHANGES_MIN = 20
+"""Minimum number of earlier exchanges that establishes a department's usual behaviour."""
 
 DENIED_MIN = 10
-DENIED_PART = 5
-"""Refused requests of a day that stand out: so many, and one in so many of all."""
+DENIED_ONE_IN = 5
+"""A denial alert needs at least DENIED_MIN denials and one in DENIED_ONE_IN requests."""
 
 MISSING_MIN = 5
-MISSING_PART = 20
-"""Answers of a day without confirmation that stand out: so many, and one in so many of all."""
+MISSING_ONE_IN = 20
+"""Likewise for exchanges that were neither acknowledged nor voided."""
 
-SETTLED_HOURS = 2
-"""The present hour and so many before it, less one, have answers that may still be confirmed."""
+GRACE_HOURS = 2
+"""Hours, including the current one, whose exchanges may still be acknowledged."""
 
 Topic = Literal["rate", "office-hours", "new-field", "people", "denials", "unconfirmed"]
 
 
 class Rule(NamedTuple):
-    """says: when something stands out. why: the reason for the limit."""
+    """The user-facing description of an alert rule."""
 
-    says: str
-    why: str
+    condition: str
+    rationale: str
 
 
 RULES: Mapping[Topic, Rule] = {
     "rate": Rule(
-        f"An hour has at least {RATE_MIN} exchanges under a grant, and {TIMES} times as many as "
-        f"this hour, or one beside it, had in any of the past {WEEKS} weeks.",
-        "Work follows the clock and the day of the week, and a nightly job may start a bit late.",
+        f"A grant has at least {RATE_MIN} exchanges in one hour, and {ALERT_FACTOR} times as many "
+        f"as in the same or an adjacent hour in any of the past {BASELINE_WEEKS} weeks.",
+        "Load depends on the time of day and the weekday, and a nightly job may start a little "
+        "late.",
     ),
     "office-hours": Rule(
-        f"Data is read before {OPENS}:00, from {CLOSES}:00 on, or on a day off in the common "
-        f"calendar, and {TIMES} times as often as on this day in any of the past {WEEKS} weeks.",
-        "One look at night can be the whole abuse, while a service that works at night is usual. "
-        "A department that wants no reads at night limits the hours of its grant.",
+        f"Data is accessed before {OFFICE_START}:00, from {OFFICE_END}:00 on, or on a non-working "
+        f"day, and {ALERT_FACTOR} times as often as on the same weekday in any of the past "
+        f"{BASELINE_WEEKS} weeks.",
+        "A single access at night can be misuse, but regular night-time use is normal. To forbid "
+        "access at night, restrict the grant's hours.",
     ),
     "new-field": Rule(
-        f"A field is asked for that at least {EARLIER_MIN} earlier exchanges did without.",
-        "A right that was not needed so far is now used. Only the provider sees this: the ledger "
-        "does not hold which fields were asked for.",
+        f"A field is requested for the first time after at least {BASELINE_EXCHANGES_MIN} "
+        "exchanges without it.",
+        "A previously unneeded permission is now in use. Only the provider sees this alert, "
+        "because the ledger does not record the requested fields.",
     ),
     "people": Rule(
-        f"One exchange, and so one case, is about at least {PEOPLE_MIN} people, and {TIMES} times "
-        f"as many as any in the past {WEEKS} weeks.",
-        "A case is about a family or a house. A comparison of whole registers is usual where it "
-        "happens again and again.",
+        f"A single exchange, which serves one case, covers at least {PEOPLE_MIN} people, and "
+        f"{ALERT_FACTOR} times as many as any exchange in the past {BASELINE_WEEKS} weeks.",
+        "A case usually concerns one family or building. Matching entire registers is normal "
+        "only if it happens regularly.",
     ),
     "denials": Rule(
-        f"At least {DENIED_MIN} requests of a day are refused, and one in {DENIED_PART} of all.",
-        "Single refusals are mistakes. Many show a program that is set up wrongly, or somebody who "
-        "tries what is possible.",
+        f"At least {DENIED_MIN} requests in a day are denied, and at least one in {DENIED_ONE_IN}.",
+        "Occasional denials are mistakes. Frequent denials suggest a misconfigured application "
+        "or an attempt to probe for access.",
     ),
     "unconfirmed": Rule(
-        f"At least {MISSING_MIN} answers of a day, and one in {MISSING_PART} of all, are not "
-        "confirmed after an hour.",
-        "A node confirms each answer within seconds. Without it, nobody knows whether the data "
-        "arrived, or where.",
+        f"At least {MISSING_MIN} exchanges in a day, and at least one in {MISSING_ONE_IN}, are "
+        "still unacknowledged after an hour.",
+        "A node normally acknowledges each exchange within seconds. Without an acknowledgement "
+        "there is no proof that the data arrived, or where.",
     ),
 }
-"""All rules, with their reasons."""
+"""The alert rules by topic."""
 
 
 class NewField(NamedTuple):
-    """A field that was asked for first at `time_ms`. earlier: exchanges that did without it."""
+    """A field first requested at `time_ms`, after `earlier` exchanges that did not request it."""
 
     name: str
     time_ms: int
@@ -106,16 +109,18 @@ class NewField(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Watched:
-    """The tallies of a grant that was used on a day.
+class GrantActivity:
+    """One grant's usage on one day, with its baseline.
 
-    hours: counts of that day by local hour since 1970. past: exchanges of the same hours in past
-    weeks, with an hour more at each end. before: the sum of all days of these weeks.
-    first_ms: block time of the first receipt, None without any. fields: those that are new, if this
-    node knows.
+    Attributes:
+        hours: That day's usage, keyed by local hour since the epoch.
+        past: Exchange counts for the same hours of the baseline weeks, plus one hour at each end.
+        before: Total usage over all days of the baseline weeks.
+        first_ms: Block time of the grant's first receipt, or None if there is none.
+        fields: Newly requested fields, if this node knows them.
     """
 
-    line: GrantNames
+    grant: GrantNames
     hours: Mapping[int, Usage]
     past: Mapping[int, int] = field(default_factory=dict)
     before: Usage = field(default_factory=Usage)
@@ -124,68 +129,84 @@ class Watched:
 
 
 class Alert(NamedTuple):
-    """Something that stands out.
+    """A detected anomaly.
 
-    since_ms: Unix time at which it began. number: how much it is. usual: what it is compared with.
-    of: all requests or answers, of which `number` is a part; 0 for other topics. fields: new ones.
-    last_ms: when the last hour outside office hours began in which data was read, else 0.
+    Attributes:
+        since_ms: Unix time at which the anomaly began.
+        number: The observed value.
+        usual: The baseline or threshold that it was compared with.
+        total: The requests or exchanges of which `number` is a part; 0 for other topics.
+        fields: The newly requested fields.
+        last_ms: Start of the last hour with an access outside office hours; 0 for other topics.
     """
 
     topic: Topic
-    line: GrantNames
+    grant: GrantNames
     since_ms: int
     number: int
     usual: int = 0
-    of: int = 0
+    total: int = 0
     fields: tuple[str, ...] = ()
     last_ms: int = 0
 
     @property
-    def explains(self) -> str:
-        """The department that can explain it: the consumer, or without a grant the provider."""
-        return self.line.consumer or self.line.provider
+    def responsible(self) -> str:
+        """The department that should explain: the consumer or, without a grant, the provider."""
+        return self.grant.consumer or self.grant.provider
 
 
-def alerts(
-    watched: Iterable[Watched], day: int, *, now_ms: int, days: WorkingDays
+def detect_alerts(
+    activities: Iterable[GrantActivity], day: int, *, now_ms: int, days: WorkingDays
 ) -> tuple[Alert, ...]:
-    """Return what stands out on a day, the newest first.
+    """Return the alerts for one day, newest first.
 
-    day: numbered since 1970, at most that of now. days: the consortium's calendar.
+    Args:
+        day: Local day since the epoch, not later than today.
+        days: The consortium's calendar.
     """
     now = (now_ms + days.offset_ms) // HOUR_MS
-    closed = frozenset(
+    off_hours = frozenset(
         hour
-        for week in range(WEEKS + 1)
-        for hour in closed_hours(day - 7 * week, days)
+        for week in range(BASELINE_WEEKS + 1)
+        for hour in list_off_hours(day - 7 * week, days)
         if hour + week * WEEK_HOURS <= now
     )
-    found: list[Alert] = []
-    for each in watched:
-        seen = _Day(each, now, closed, days.offset_ms)
-        for rule in (seen.rate, seen.office_hours, seen.people, seen.denials, seen.unconfirmed):
+    alerts: list[Alert] = []
+    for activity in activities:
+        evaluator = _RuleEvaluator(activity, now, off_hours, days.offset_ms)
+        for rule in (
+            evaluator.check_rate,
+            evaluator.check_office_hours,
+            evaluator.check_people,
+            evaluator.check_denials,
+            evaluator.check_unconfirmed,
+        ):
             alert = rule()
             if alert is not None:
-                found.append(alert)
+                alerts.append(alert)
         new = [
-            one
-            for one in each.fields
-            if one.earlier >= EARLIER_MIN and days.day_of(one.time_ms) == day
+            new_field
+            for new_field in activity.fields
+            if new_field.earlier >= BASELINE_EXCHANGES_MIN and days.day_of(new_field.time_ms) == day
         ]
         if new:
-            since_ms = max(one.time_ms for one in new)
-            usual = min(one.earlier for one in new)
-            names = tuple(one.name for one in new)
-            found.append(Alert("new-field", each.line, since_ms, len(new), usual, fields=names))
-    found.sort(key=lambda alert: (-alert.since_ms, alert))
-    return tuple(found)
+            since_ms = max(new_field.time_ms for new_field in new)
+            usual = min(new_field.earlier for new_field in new)
+            names = tuple(new_field.name for new_field in new)
+            alerts.append(
+                Alert("new-field", activity.grant, since_ms, len(new), usual, fields=names)
+            )
+    alerts.sort(key=lambda alert: (-alert.since_ms, alert))
+    return tuple(alerts)
 
 
-class Group(NamedTuple):
-    """Alerts that one department can explain.
+class AlertGroup(NamedTuple):
+    """The alerts for which one department is responsible.
 
-    main: the newest one of each topic, and of these the largest. others: the same under other
-    grants. days: on how many days there was one.
+    Attributes:
+        main: For each topic, the largest alert of the most recent day.
+        others: Alerts with the same topics under other grants.
+        days: Number of days with at least one alert.
     """
 
     main: tuple[Alert, ...]
@@ -193,8 +214,8 @@ class Group(NamedTuple):
     days: int
 
 
-def grouped(found: Iterable[Alert], days: WorkingDays) -> list[Group]:
-    """Put together what one question can settle. The newest day is first, then the largest."""
+def group_alerts(alerts: Iterable[Alert], days: WorkingDays) -> list[AlertGroup]:
+    """Group alerts by responsible department, ordered by most recent day, then by size."""
 
     def order(alert: Alert) -> tuple[int, int, Alert]:
         return -days.day_of(alert.since_ms), -alert.number, alert
@@ -202,152 +223,190 @@ def grouped(found: Iterable[Alert], days: WorkingDays) -> list[Group]:
     main: dict[str, dict[Topic, Alert]] = {}
     others: dict[str, dict[tuple[Topic, GrantNames], Alert]] = {}
     dates: dict[str, set[int]] = {}
-    for alert in sorted(found, key=order):
-        who = alert.explains
-        dates.setdefault(who, set()).add(days.day_of(alert.since_ms))
-        first = main.setdefault(who, {}).setdefault(alert.topic, alert)
-        if first.line != alert.line:
-            others.setdefault(who, {}).setdefault((alert.topic, alert.line), alert)
+    for alert in sorted(alerts, key=order):
+        department = alert.responsible
+        dates.setdefault(department, set()).add(days.day_of(alert.since_ms))
+        first = main.setdefault(department, {}).setdefault(alert.topic, alert)
+        if first.grant != alert.grant:
+            others.setdefault(department, {}).setdefault((alert.topic, alert.grant), alert)
     return [
-        Group(tuple(each.values()), tuple(others.get(who, {}).values()), len(dates[who]))
-        for who, each in main.items()
+        AlertGroup(
+            tuple(by_topic.values()),
+            tuple(others.get(department, {}).values()),
+            len(dates[department]),
+        )
+        for department, by_topic in main.items()
     ]
 
 
-def closed_hours(day: int, days: WorkingDays) -> list[int]:
-    """Return the local hours of a day that are no office hours. Days and hours since 1970."""
-    works = days.is_working(day)
+def list_off_hours(day: int, days: WorkingDays) -> list[int]:
+    """Return a day's local hours outside office hours. Days and hours count from the epoch."""
+    is_working_day = days.is_working(day)
     hours = range(day * DAY_HOURS, (day + 1) * DAY_HOURS)
-    return [hour for hour in hours if not (works and OPENS <= hour % DAY_HOURS < CLOSES)]
+    return [
+        hour
+        for hour in hours
+        if not (is_working_day and OFFICE_START <= hour % DAY_HOURS < OFFICE_END)
+    ]
 
 
-def new_fields(
+def find_new_fields(
     first: Mapping[str, tuple[int, int]], others: Sequence[tuple[Container[str], int]]
 ) -> tuple[NewField, ...]:
-    """Return each field of a grant with its first request, and the exchanges that did without it.
+    """Return each field of a grant with its first use and the number of exchanges before it.
 
-    first: Unix time of a field's first request, and number of exchanges under the grant before it.
-    others: for each other grant of the consumer on the same data, the fields that it asked for, and
-    the number of its exchanges. These count too, unless they asked for the field.
+    Args:
+        first: For each field, the Unix time of its first request and the number of earlier
+            exchanges under the grant.
+        others: The requested fields and the exchange count of each of the consumer's other grants
+            on the same dataset. Their exchanges count too, unless any of them requested the field.
     """
     return tuple(
         NewField(name, time_ms, number)
-        if any(name in asked for asked, _ in others)
+        if any(name in requested for requested, _ in others)
         else NewField(name, time_ms, number + sum(exchanges for _, exchanges in others))
         for name, (time_ms, number) in first.items()
     )
 
 
-def unasked(found: Iterable[Alert], questions: Iterable[InquiryState], *, own: str) -> list[Alert]:
-    """Return the alerts that no question settles for a department.
+def filter_open_alerts(
+    alerts: Iterable[Alert], inquiries: Iterable[InquiryState], *, own_department: str
+) -> list[Alert]:
+    """Return the alerts that no inquiry covers yet, from one department's point of view.
 
-    A question is about the topic and the grant that it names. Without a grant it is about all that
-    the department can explain. In both cases it is about what began before it.
+    An inquiry with a grant covers that grant and topic. An inquiry without a grant covers all
+    alerts of the addressed department. Either way, it covers only anomalies that began before it.
 
-    own: the department. It has asked itself, or the provider has. Questions of others do not count:
-    those who have to explain it, or their friends, could ask to take it off the page.
+    Only inquiries from `own_department` or the provider count. Otherwise the responsible
+    department, or an ally, could hide an alert by opening an inquiry.
     """
     newest: dict[tuple[str, ...], int] = {}
-    for each in questions:
-        asked = each.body
-        grant = () if asked.grant_id is None else (asked.topic, asked.grant_id.hex())
-        about = each.event.department, asked.department, *grant
-        newest[about] = max(newest.get(about, 0), each.event.time_ms)
+    for inquiry in inquiries:
+        body = inquiry.body
+        grant = () if body.grant_id is None else (body.topic, body.grant_id.hex())
+        key = inquiry.event.department, body.department, *grant
+        newest[key] = max(newest.get(key, 0), inquiry.event.time_ms)
 
     def is_settled(alert: Alert) -> bool:
-        line, who = alert.line, alert.explains
-        askers = {own} if line.provider == who else {own, line.provider}
-        kinds = ((), (alert.topic, line.grant_id))
-        asked_ms = max(newest.get((by, who, *kind), -1) for by in askers for kind in kinds)
-        return asked_ms >= max(alert.since_ms, alert.last_ms)
+        names, department = alert.grant, alert.responsible
+        senders = (
+            {own_department} if names.provider == department else {own_department, names.provider}
+        )
+        kinds = ((), (alert.topic, names.grant_id))
+        opened_ms = max(
+            newest.get((sender, department, *kind), -1) for sender in senders for kind in kinds
+        )
+        return opened_ms >= max(alert.since_ms, alert.last_ms)
 
-    return [alert for alert in found if not is_settled(alert)]
+    return [alert for alert in alerts if not is_settled(alert)]
 
 
-class _Day:
-    """A day of one grant.
+class _RuleEvaluator:
+    """Evaluates the alert rules for one grant and day.
 
-    now: the present local hour. closed: hours of the day outside office hours, and those of the
-    same day in past weeks. offset_ms: how far local time is ahead of UTC.
+    Args:
+        now: The current local hour since the epoch.
+        off_hours: The hours outside office hours on this day and its baseline days.
+        offset_ms: The UTC offset of local time.
     """
 
-    def __init__(self, watched: Watched, now: int, closed: frozenset[int], offset_ms: int) -> None:
-        self._watched, self._now = watched, now
-        self._closed, self._offset_ms = closed, offset_ms
-        self._hours = sorted(watched.hours.items(), key=lambda each: each[0])
-        self._weeks: list[int] = []
-        if self._hours and watched.first_ms is not None:
-            used = self._hours[0][0] - (watched.first_ms + offset_ms) // HOUR_MS
-            self._weeks = [
-                week * WEEK_HOURS for week in range(1, WEEKS + 1) if week * WEEK_HOURS <= used
+    def __init__(
+        self, activity: GrantActivity, now: int, off_hours: frozenset[int], offset_ms: int
+    ) -> None:
+        self._activity, self._now = activity, now
+        self._off_hours, self._offset_ms = off_hours, offset_ms
+        self._hours = sorted(activity.hours.items(), key=lambda entry: entry[0])
+        self._baseline_offsets: list[int] = []
+        if self._hours and activity.first_ms is not None:
+            age_hours = self._hours[0][0] - (activity.first_ms + offset_ms) // HOUR_MS
+            self._baseline_offsets = [
+                week * WEEK_HOURS
+                for week in range(1, BASELINE_WEEKS + 1)
+                if week * WEEK_HOURS <= age_hours
             ]
 
-    def rate(self) -> Alert | None:
-        """Find the busiest hour that is far above the same hour of past weeks."""
-        found = None
+    def check_rate(self) -> Alert | None:
+        """Report the busiest hour that far exceeds the same hour of previous weeks."""
+        alert = None
         for hour, usage in self._hours:
             number = usage.exchanges
-            if not self._weeks or number < max(RATE_MIN, found.number if found else 0):
+            if not self._baseline_offsets or number < max(RATE_MIN, alert.number if alert else 0):
                 continue
-            beside = (hour - 1, hour, hour + 1)
-            usual = max(self._past(at - week) for week in self._weeks for at in beside)
-            if number >= TIMES * usual:
-                found = self._alert("rate", hour, number, usual=usual)
-        return found
+            window = (hour - 1, hour, hour + 1)
+            usual = max(
+                self._past_exchanges(other_hour - week)
+                for week in self._baseline_offsets
+                for other_hour in window
+            )
+            if number >= ALERT_FACTOR * usual:
+                alert = self._build_alert("rate", hour, number, usual=usual)
+        return alert
 
-    def office_hours(self) -> Alert | None:
-        """Find reads outside office hours where there were none, or few."""
-        read = [
+    def check_office_hours(self) -> Alert | None:
+        """Report access outside office hours if the baseline has little or none."""
+        accesses = [
             (hour, usage.exchanges)
             for hour, usage in self._hours
-            if usage.exchanges and hour in self._closed
+            if usage.exchanges and hour in self._off_hours
         ]
-        if not read or not self._weeks:
+        if not accesses or not self._baseline_offsets:
             return None
-        number = sum(exchanges for _, exchanges in read)
-        day = read[0][0] // DAY_HOURS
+        number = sum(exchanges for _, exchanges in accesses)
+        day = accesses[0][0] // DAY_HOURS
         usual = max(
-            sum(self._past(hour) for hour in self._closed if hour // DAY_HOURS == day - week)
-            for week in (hours // DAY_HOURS for hours in self._weeks)
+            sum(
+                self._past_exchanges(hour)
+                for hour in self._off_hours
+                if hour // DAY_HOURS == day - week
+            )
+            for week in (hours // DAY_HOURS for hours in self._baseline_offsets)
         )
-        if number < TIMES * usual:
+        if number < ALERT_FACTOR * usual:
             return None
-        found = self._alert("office-hours", read[0][0], number, usual=usual)
-        return found._replace(last_ms=read[-1][0] * HOUR_MS - self._offset_ms)
+        alert = self._build_alert("office-hours", accesses[0][0], number, usual=usual)
+        return alert._replace(last_ms=accesses[-1][0] * HOUR_MS - self._offset_ms)
 
-    def people(self) -> Alert | None:
-        """Find the exchange that is about far more people than any before."""
-        before = self._watched.before
-        number, hour = max(((usage.people_most, at) for at, usage in self._hours), default=(0, 0))
-        if before.exchanges < EARLIER_MIN or number < max(PEOPLE_MIN, TIMES * before.people_most):
+    def check_people(self) -> Alert | None:
+        """Report an exchange that covers far more data subjects than any in the baseline."""
+        before = self._activity.before
+        number, hour = max(
+            ((usage.people_max, other_hour) for other_hour, usage in self._hours), default=(0, 0)
+        )
+        if before.exchanges < BASELINE_EXCHANGES_MIN or number < max(
+            PEOPLE_MIN, ALERT_FACTOR * before.people_max
+        ):
             return None
-        return self._alert("people", hour, number, usual=before.people_most)
+        return self._build_alert("people", hour, number, usual=before.people_max)
 
-    def denials(self) -> Alert | None:
-        """Find a day on which many requests were refused. Failures of sources are none."""
+    def check_denials(self) -> Alert | None:
+        """Report a high denial rate. Source failures do not count as denials."""
         denied = sum(usage.denied for _, usage in self._hours)
-        asked = denied + sum(usage.exchanges for _, usage in self._hours)
-        if denied < DENIED_MIN or DENIED_PART * denied < asked:
+        requests = denied + sum(usage.exchanges for _, usage in self._hours)
+        if denied < DENIED_MIN or DENIED_ONE_IN * denied < requests:
             return None
         first = next(hour for hour, usage in self._hours if usage.denied)
-        return self._alert("denials", first, denied, usual=DENIED_PART, of=asked)
+        return self._build_alert("denials", first, denied, usual=DENIED_ONE_IN, total=requests)
 
-    def unconfirmed(self) -> Alert | None:
-        """Find answers that their consumer did not confirm, and the provider did not void."""
-        settled = [
+    def check_unconfirmed(self) -> Alert | None:
+        """Report exchanges that were neither acknowledged by the consumer nor voided."""
+        past_grace = [
             (hour, usage)
             for hour, usage in self._hours
-            if usage.exchanges and hour <= self._now - SETTLED_HOURS
+            if usage.exchanges and hour <= self._now - GRACE_HOURS
         ]
-        given = sum(usage.exchanges for _, usage in settled)
-        missing = given - sum(usage.settled for _, usage in settled)
-        if missing < MISSING_MIN or MISSING_PART * missing < given:
+        total = sum(usage.exchanges for _, usage in past_grace)
+        missing = total - sum(usage.settled for _, usage in past_grace)
+        if missing < MISSING_MIN or MISSING_ONE_IN * missing < total:
             return None
-        return self._alert("unconfirmed", settled[0][0], missing, usual=MISSING_PART, of=given)
+        return self._build_alert(
+            "unconfirmed", past_grace[0][0], missing, usual=MISSING_ONE_IN, total=total
+        )
 
-    def _past(self, hour: int) -> int:
-        return self._watched.past.get(hour, 0)
+    def _past_exchanges(self, hour: int) -> int:
+        return self._activity.past.get(hour, 0)
 
-    def _alert(self, topic: Topic, hour: int, number: int, *, usual: int, of: int = 0) -> Alert:
+    def _build_alert(
+        self, topic: Topic, hour: int, number: int, *, usual: int, total: int = 0
+    ) -> Alert:
         since_ms = hour * HOUR_MS - self._offset_ms
-        return Alert(topic, self._watched.line, since_ms, number, usual, of)
+        return Alert(topic, self._activity.grant, since_ms, number, usual, total)

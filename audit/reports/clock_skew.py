@@ -1,11 +1,12 @@
-"""Comparison of each certified block's time with the clocks of the nodes that signed it. Pure.
+"""Measures clock skew between each certified block and the nodes that signed it.
 
-A block's time is its leader's. Voters refuse an entry more than two seconds in their future, until
-it is committed. They cannot refuse one in the past, because an entry may wait for its majority.
-Each cosignature carries its signer's clock. A block time far from their median shows a leader's
-wrong clock, a majority that backdates, or an entry that was committed late. It accuses nobody.
+The leader sets a block's time. Until an entry is committed, voters reject it if its time is more
+than two seconds ahead of their clock. They cannot reject a time in the past, because an entry may
+have to wait for a majority. Each cosignature carries its signer's timestamp. A block time far from
+the median of those indicates a wrong leader clock, a backdating majority or a late commit, so it
+does not prove misbehaviour.
 
-Only kept certificates can be compared: those of voter changes, one of each day, and the newest.
+Only retained certificates can be compared: those for voter changes, one per day, and the newest.
 """
 
 from collections.abc import Iterator
@@ -19,16 +20,18 @@ from ledger.blocks import BlockHeader, parse_any_leaf
 from ledger.checkpoints import Certificate, parse_certificate
 from ledger.errors import Malformed
 
-APART_MS = 60_000
-"""Default of how far a block's time may be from its signers' median clock, in milliseconds."""
+SKEW_TOLERANCE_MS = 60_000
+"""Default tolerance between a block's time and the median of its signers' clocks."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClockSample:
-    """The clocks of one certified block.
+    """The timestamps of one certified block.
 
-    block_ms: its time. median_s: the median of its signers' clocks, Unix seconds. furthest: the
-    signer whose clock is furthest from the median, and by how many seconds.
+    Attributes:
+        block_ms: The block's time.
+        median_s: The median of the signers' timestamps, in Unix seconds.
+        furthest: The signer furthest from the median, and its offset in seconds.
     """
 
     height: int
@@ -38,16 +41,18 @@ class ClockSample:
     furthest: tuple[str, int]
 
     @property
-    def apart_ms(self) -> int:
-        """Milliseconds from the signers' median to the block's time, < 0 if it is earlier."""
+    def skew_ms(self) -> int:
+        """The block's time minus the signers' median; negative if the block's time is earlier."""
         return self.block_ms - 1_000 * self.median_s
 
 
-def readings(source: KeyValueReader, signatories: Signatories) -> Iterator[ClockSample]:
-    """Read the clocks of every kept certificate whose block is present, in order.
+def iter_clock_samples(source: KeyValueReader, signatories: Signatories) -> Iterator[ClockSample]:
+    """Yield a sample for each retained certificate whose block is present, in height order.
 
-    signatories: the known nodes. Signatures of other nodes are skipped. Raises Malformed if the
-    ledger lacks a block.
+    Signatures from nodes that are not in `signatories` are skipped.
+
+    Raises:
+        Malformed: A block is missing.
     """
     certificates: dict[int, Certificate] = {}
     stop = bytes([store_keys.CERTIFICATE[0] + 1])
@@ -60,12 +65,12 @@ def readings(source: KeyValueReader, signatories: Signatories) -> Iterator[Clock
     for data in iter_all_leaves(source):
         leaf = parse_any_leaf(data)
         if isinstance(leaf, BlockHeader) and leaf.height in certificates:
-            found = _reading(leaf, certificates[leaf.height], signatories)
-            if found is not None:
-                yield found
+            sample = _build_sample(leaf, certificates[leaf.height], signatories)
+            if sample is not None:
+                yield sample
 
 
-def _reading(
+def _build_sample(
     header: BlockHeader, certificate: Certificate, signatories: Signatories
 ) -> ClockSample | None:
     clocks = sorted(
@@ -76,7 +81,7 @@ def _reading(
     if not clocks:
         return None
     median_s = median_low(clock_s for _, clock_s in clocks)
-    name, furthest_s = max(clocks, key=lambda each: abs(each[1] - median_s))
+    name, furthest_s = max(clocks, key=lambda clock: abs(clock[1] - median_s))
     return ClockSample(
         height=header.height,
         block_ms=header.time_ms,

@@ -12,25 +12,26 @@ from itertools import islice
 
 import networkx as nx
 
-from audit.reports.lineage import Sharing
+from audit.reports.lineage import Lineage
 
 CYCLE_LENGTH_MAX = 6
-"""Limit of a cycle's length, in departments."""
+"""Maximum length of a reported cycle, in departments."""
 
 CYCLES_MAX = 1_000
-"""Limit of the cycles that are listed."""
+"""Maximum number of reported cycles."""
 
 
-DATASET_WORDS = ("title", "classification", "sharing", "status", "fields")
-GRANT_WORDS = ("purpose", "legal_basis", "fields", "status", "onward", "exchanges", "rows")
+DATASET_COLUMNS = ("title", "classification", "sharing", "status", "fields")
+GRANT_COLUMNS = ("purpose", "legal_basis", "fields", "status", "onward", "exchanges", "rows")
 """Columns of `audit.reports.tables` that become attributes of nodes and edges."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cycle:
-    """Departments that share in a circle: each with the next, the last with the first.
+    """A sharing cycle: each department provides data to the next, and the last to the first.
 
-    data_returns: True if a department received data derived from its own on that way.
+    Attributes:
+        data_returns: Whether a department in the cycle received data derived from its own.
     """
 
     departments: tuple[str, ...]
@@ -39,12 +40,14 @@ class Cycle:
 
 
 @dataclass(frozen=True, slots=True)
-class Dependence:
-    """A provider, and how much other departments depend on it.
+class ProviderDependence:
+    """How much other departments depend on one provider.
 
-    consumers: departments that received from it. only_source_of: those of them that receive from
-    nobody else. cut_off: departments that would be separated from the largest part of the graph
-    without it. share: its part of all exchanges, in thousandths.
+    Attributes:
+        consumers: Number of departments that received data from it.
+        only_source_of: The consumers that have no other provider.
+        cut_off: Departments that its removal would disconnect from the largest component.
+        share: Its share of all exchanges, in thousandths.
     """
 
     department: str
@@ -57,33 +60,37 @@ class Dependence:
     share: int
 
 
-def sharing_graph(sharing: Sharing) -> "nx.MultiDiGraph":
-    """Build the whole graph. Attributes are text and numbers, as GraphML requires.
+def build_sharing_graph(sharing: Lineage) -> "nx.MultiDiGraph":
+    """Build the full graph. Attributes are strings and numbers, as GraphML requires.
 
-    The key of a grant's edge is the grant's id, so each grant is one edge.
+    Grant edges are keyed by grant id, so each grant is a separate edge.
     """
     graph = nx.MultiDiGraph()
     for name in sharing.departments:
         graph.add_node(name, kind="department")
     for name, row in sharing.datasets.items():
-        graph.add_node(name, kind="dataset", **{word: row[word] for word in DATASET_WORDS})
+        graph.add_node(name, kind="dataset", **{column: row[column] for column in DATASET_COLUMNS})
         graph.add_edge(name.split("/")[0], name, key="publishes", kind="publishes")
-        for grant_id in sharing.origins(name):
+        for grant_id in sharing.origin_grants(name):
             origin = sharing.grants[grant_id]["dataset"]
             graph.add_edge(origin, name, key=grant_id, kind="derived")
     for grant_id, grant in sharing.grants.items():
-        told = {word: grant[word] for word in GRANT_WORDS} | {"stands": sharing.stands(grant_id)}
-        graph.add_edge(grant["dataset"], grant["consumer"], key=grant_id, kind="grant", **told)
+        attributes = {column: grant[column] for column in GRANT_COLUMNS} | {
+            "active": sharing.is_active(grant_id)
+        }
+        graph.add_edge(
+            grant["dataset"], grant["consumer"], key=grant_id, kind="grant", **attributes
+        )
     return graph
 
 
-def as_graphml(sharing: Sharing) -> bytes:
-    """Return the graph as GraphML, for graph tools."""
-    lines: Iterator[str] = nx.generate_graphml(sharing_graph(sharing))
+def to_graphml(sharing: Lineage) -> bytes:
+    """Serialize the graph as GraphML."""
+    lines: Iterator[str] = nx.generate_graphml(build_sharing_graph(sharing))
     return ('<?xml version="1.0" encoding="UTF-8"?>\n' + "\n".join(lines) + "\n").encode()
 
 
-def _departments(sharing: Sharing) -> "nx.DiGraph":
+def _build_department_graph(sharing: Lineage) -> "nx.DiGraph":
     """Build a graph of departments, with an edge from each provider to each of its consumers."""
     graph = nx.DiGraph()
     graph.add_nodes_from(sharing.departments)
@@ -95,40 +102,40 @@ def _departments(sharing: Sharing) -> "nx.DiGraph":
     return graph
 
 
-def cycles(sharing: Sharing) -> list[Cycle]:
-    """List cycles of at most CYCLE_LENGTH_MAX departments, short ones first.
+def find_cycles(sharing: Lineage) -> list[Cycle]:
+    """List cycles of at most CYCLE_LENGTH_MAX departments, shortest first.
 
-    Stops after CYCLES_MAX cycles. Each begins with the department that is first in the alphabet.
+    Stops after CYCLES_MAX cycles. Each cycle starts with its alphabetically first department.
     """
-    graph = _departments(sharing)
+    graph = _build_department_graph(sharing)
     returned = {
-        (line.dataset.split("/")[0], line.consumer)
-        for line in sharing.lines
-        if any(name.split("/")[0] == line.consumer for name, _ in line.carried)
+        (flow.dataset.split("/")[0], flow.consumer)
+        for flow in sharing.flows
+        if any(name.split("/")[0] == flow.consumer for name, _ in flow.carried)
     }
-    found: list[Cycle] = []
+    cycles: list[Cycle] = []
     for loop in islice(nx.simple_cycles(graph, length_bound=CYCLE_LENGTH_MAX), CYCLES_MAX):
         start = loop.index(min(loop))
         names = (*loop[start:], *loop[:start])
-        steps = list(zip(names, (*names[1:], names[0]), strict=True))
-        found.append(
+        edges = list(zip(names, (*names[1:], names[0]), strict=True))
+        cycles.append(
             Cycle(
                 names,
-                sum(graph.edges[step]["exchanges"] for step in steps),
-                any(step in returned for step in steps),
+                sum(graph.edges[edge]["exchanges"] for edge in edges),
+                any(edge in returned for edge in edges),
             )
         )
-    return sorted(found, key=lambda cycle: (len(cycle.departments), cycle.departments))
+    return sorted(cycles, key=lambda cycle: (len(cycle.departments), cycle.departments))
 
 
-def providers(sharing: Sharing) -> list[Dependence]:
-    """List every provider, the one on which others depend most first."""
-    graph = _departments(sharing)
-    joined = graph.to_undirected()
-    joined.remove_nodes_from(list(nx.isolates(joined)))
-    cutting = set(nx.articulation_points(joined))
+def rank_providers(sharing: Lineage) -> list[ProviderDependence]:
+    """Rank the providers, starting with the one that others depend on most."""
+    graph = _build_department_graph(sharing)
+    undirected = graph.to_undirected()
+    undirected.remove_nodes_from(list(nx.isolates(undirected)))
+    cut_vertices = set(nx.articulation_points(undirected))
     total = sum(exchanges for _, _, exchanges in graph.edges(data="exchanges"))
-    found: list[Dependence] = []
+    ranking: list[ProviderDependence] = []
     for name in sharing.departments:
         consumers = sorted(graph.successors(name))
         if not consumers:
@@ -137,8 +144,8 @@ def providers(sharing: Sharing) -> list[Dependence]:
             row for dataset, row in sharing.datasets.items() if dataset.split("/")[0] == name
         ]
         exchanges = sum(graph.edges[name, other]["exchanges"] for other in consumers)
-        found.append(
-            Dependence(
+        ranking.append(
+            ProviderDependence(
                 department=name,
                 datasets=len(published),
                 authoritative=sum(row["authoritative"] for row in published),
@@ -146,18 +153,20 @@ def providers(sharing: Sharing) -> list[Dependence]:
                 only_source_of=tuple(
                     other for other in consumers if list(graph.predecessors(other)) == [name]
                 ),
-                cut_off=tuple(_cut_off(joined, name)) if name in cutting else (),
+                cut_off=tuple(_find_disconnected(undirected, name)) if name in cut_vertices else (),
                 exchanges=exchanges,
                 share=1_000 * exchanges // total,
             )
         )
     return sorted(
-        found, key=lambda each: (-len(each.only_source_of), -each.exchanges, each.department)
+        ranking, key=lambda entry: (-len(entry.only_source_of), -entry.exchanges, entry.department)
     )
 
 
-def _cut_off(joined: "nx.Graph", name: str) -> list[str]:
-    """List the joined departments that are outside the largest part once `name` is removed."""
-    left = joined.subgraph(nx.node_connected_component(joined, name) - {name})
-    parts = sorted(nx.connected_components(left), key=lambda part: (-len(part), min(part)))
-    return sorted(other for part in parts[1:] for other in part)
+def _find_disconnected(undirected: "nx.Graph", name: str) -> list[str]:
+    """List the departments outside the largest remaining component once `name` is removed."""
+    remainder = undirected.subgraph(nx.node_connected_component(undirected, name) - {name})
+    components = sorted(
+        nx.connected_components(remainder), key=lambda component: (-len(component), min(component))
+    )
+    return sorted(other for component in components[1:] for other in component)

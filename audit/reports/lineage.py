@@ -1,13 +1,13 @@
-"""Search for departments that can have seen data, also through derived data. Pure.
+"""Data lineage: which departments may have seen data, directly or through derived datasets.
 
-A line of receipts carries the fields of its grant's version. If its dataset is derived, the line
-also carries everything that had been sent by then under the grants from which the dataset is
-derived. The catalogue does not tell which field comes from which origin, so each may come from any.
-Lines are taken in the order of the ledger, so nobody is listed for data that came later.
+Each receipt line carries the fields of its grant version. If the dataset is derived, the line also
+carries everything sent so far under the dataset's origin grants. The catalogue does not map fields
+to origins, so any field may come from any origin. Lines are processed in ledger order, so no
+department is listed for data that only arrived later.
 
-The result is an upper bound of what went through Concordat. A query may ask for fewer fields than
-were granted. An exchange that was taken back counts. A ledger does not show what a department does
-with data beyond what it declares (docs/internals/threat-model.md).
+The result is an upper bound on what passed through Concordat: a query may request fewer fields than
+were granted, and voided exchanges are counted. The ledger cannot show what a department does with
+data beyond what it declares (docs/internals/threat-model.md).
 """
 
 from collections.abc import Iterator
@@ -17,15 +17,15 @@ from typing import Any, Literal
 
 from audit.reports.tables import Tables
 
-FieldOf = tuple[str, str]
-"""A dataset, "publisher/name", and one of its fields."""
+DatasetField = tuple[str, str]
+"""A dataset ("publisher/name") and one of its fields."""
 
-How = Literal["publishes", "read", "derived", "may read", "may derive"]
+ExposureKind = Literal["publishes", "read", "derived", "may read", "may derive"]
 
 
 @dataclass(frozen=True, slots=True)
-class SentData:
-    """The data sent under one grant in one record. carried: the fields that it may have shown."""
+class DataFlow:
+    """The data sent under one grant in one record. `carried` has the fields it may have exposed."""
 
     grant_id: str
     consumer: str
@@ -33,20 +33,21 @@ class SentData:
     time_ms: int
     exchanges: int
     rows: int
-    carried: frozenset[FieldOf]
+    carried: frozenset[DatasetField]
 
 
 @dataclass(frozen=True, slots=True)
 class Exposure:
-    """A department that can have seen something, under one grant.
+    """One department's possible access to some data under one grant.
 
-    how: "publishes" the data; "read" it; read data "derived" from it; or "may read" or "may derive"
-    by a grant in force, although nothing was sent yet. path: the datasets from the origin to the
-    one that was read.
+    Attributes:
+        how: The department "publishes" the data, "read" it, or read data "derived" from it. "may
+            read" and "may derive" mean that an active grant allows it but nothing was sent yet.
+        path: The chain of datasets from the origin to the one that was read.
     """
 
     department: str
-    how: How
+    how: ExposureKind
     grant_id: str
     purpose: str
     legal_basis: str
@@ -59,10 +60,10 @@ class Exposure:
 
 @dataclass(frozen=True, slots=True)
 class HeldData:
-    """The data that a department has of one dataset and could leak. grants: ids, sorted."""
+    """The part of a dataset that a department has and could leak. `grants` has sorted ids."""
 
     dataset: str
-    how: How
+    how: ExposureKind
     classification: str
     fields: tuple[str, ...]
     grants: tuple[str, ...]
@@ -73,10 +74,11 @@ class HeldData:
 
 
 @dataclass(frozen=True, slots=True)
-class Stopped:
-    """A grant that allows nothing any more once another one is revoked.
+class AffectedGrant:
+    """A grant that a revocation would invalidate.
 
-    path: the datasets from the revoked grant's to this one's.
+    Attributes:
+        path: The chain of datasets from the revoked grant's dataset to this grant's.
     """
 
     grant_id: str
@@ -89,13 +91,15 @@ class Stopped:
 
 
 @dataclass(frozen=True, slots=True)
-class Onward:
-    """A case of onward sharing that a person should look into.
+class OnwardSharingIssue:
+    """A case of onward sharing that needs review.
 
-    code: `origin-grant-invalid` is derived data whose origin no longer allows it, so the contracts
-    allow no exchange. `undeclared` is a dataset with fields that its publisher had received before,
-    and that is not offered as derived: a reason to ask. fields: in question. allowed: whether that
-    grant allows onward sharing.
+    Attributes:
+        code: `origin-grant-invalid` marks a derived dataset whose origin grant no longer allows
+            sharing, so the contracts reject its exchanges. `undeclared` marks a dataset that is not
+            declared as derived, although its publisher had received some of its fields before.
+        fields: The affected fields.
+        allowed: Whether the origin grant allows onward sharing.
     """
 
     code: Literal["origin-grant-invalid", "undeclared"]
@@ -107,67 +111,70 @@ class Onward:
     allowed: bool
 
 
-class Sharing:
-    """Data flows between departments, from a ledger's tables.
+class Lineage:
+    """The data flows between departments, computed from a ledger's tables.
 
-    datasets, grants: rows by name or id. versions: the fields of each version of a grant.
+    Attributes:
+        datasets: Dataset rows by name.
+        grants: Grant rows by id.
+        versions: The granted fields by grant id and version.
     """
 
     def __init__(self, tables: Tables) -> None:
         self.time_ms = tables.time_ms
-        self.departments = tuple(row["department"] for row in tables.named("departments"))
+        self.departments = tuple(row["department"] for row in tables.iter_dicts("departments"))
         self.datasets: dict[str, dict[str, Any]] = {
-            row["dataset"]: row for row in tables.named("datasets")
+            row["dataset"]: row for row in tables.iter_dicts("datasets")
         }
         self.grants: dict[str, dict[str, Any]] = {
-            row["grant_id"]: row for row in tables.named("grants")
+            row["grant_id"]: row for row in tables.iter_dicts("grants")
         }
         self.versions: dict[tuple[str, int], frozenset[str]] = {
             (row["grant_id"], row["version"]): frozenset(row["fields"].split(","))
-            for row in tables.named("grant_versions")
+            for row in tables.iter_dicts("grant_versions")
         }
         self._tables = tables
 
-    def origins(self, dataset: str) -> tuple[str, ...]:
+    def origin_grants(self, dataset: str) -> tuple[str, ...]:
         """Return the grants under which the publisher received a derived dataset's origins."""
-        named = self.datasets[dataset]["derived_from"]
-        return tuple(named.split(",")) if named else ()
+        grant_ids = self.datasets[dataset]["derived_from"]
+        return tuple(grant_ids.split(",")) if grant_ids else ()
 
-    def derived(self, grant_id: str) -> list[str]:
-        """List the datasets derived from data that was received under a grant, sorted."""
-        return sorted(name for name in self.datasets if grant_id in self.origins(name))
+    def derived_datasets(self, grant_id: str) -> list[str]:
+        """List the datasets derived from data received under a grant, sorted by name."""
+        return sorted(name for name in self.datasets if grant_id in self.origin_grants(name))
 
-    def stands(self, grant_id: str) -> bool:
-        """Return True if a grant allows exchanges now. Ignores its limits and hours."""
+    def is_active(self, grant_id: str) -> bool:
+        """Return True if a grant currently allows exchanges, ignoring its limits and hours."""
         grant = self.grants[grant_id]
         return (
             grant["status"] == "approved"
             and grant["valid_until_ms"] > self.time_ms
             and self.datasets[grant["dataset"]]["status"] == "offered"
             and all(
-                self.stands(origin) and self.grants[origin]["onward"]
-                for origin in self.origins(grant["dataset"])
+                self.is_active(origin) and self.grants[origin]["onward"]
+                for origin in self.origin_grants(grant["dataset"])
             )
         )
 
     @cached_property
-    def lines(self) -> list[SentData]:
-        """Every line of receipts, in the order of the ledger."""
-        return list(self._flow())
+    def flows(self) -> list[DataFlow]:
+        """One flow per receipt line, in ledger order."""
+        return list(self._iter_flows())
 
-    def _flow(self) -> Iterator[SentData]:
-        gone_out: dict[str, frozenset[FieldOf]] = {}
-        for row in self._tables.named("receipt_lines"):
+    def _iter_flows(self) -> Iterator[DataFlow]:
+        sent_by_grant: dict[str, frozenset[DatasetField]] = {}
+        for row in self._tables.iter_dicts("receipt_lines"):
             grant = self.grants[row["grant_id"]]
             dataset = grant["dataset"]
             fields = self.versions[row["grant_id"], row["version"]]
             carried = frozenset((dataset, name) for name in fields).union(
-                *(gone_out.get(origin, frozenset()) for origin in self.origins(dataset))
+                *(sent_by_grant.get(origin, frozenset()) for origin in self.origin_grants(dataset))
             )
-            known = gone_out.get(row["grant_id"], frozenset())
-            if not carried <= known:
-                gone_out[row["grant_id"]] = known | carried
-            yield SentData(
+            already_sent = sent_by_grant.get(row["grant_id"], frozenset())
+            if not carried <= already_sent:
+                sent_by_grant[row["grant_id"]] = already_sent | carried
+            yield DataFlow(
                 grant_id=row["grant_id"],
                 consumer=grant["consumer"],
                 dataset=dataset,
@@ -177,135 +184,154 @@ class Sharing:
                 carried=carried,
             )
 
-    # Readers.
+    # Exposure.
 
-    def reach(self, dataset: str, field: str | None = None) -> list[Exposure]:
-        """List every department that can have seen a dataset or one of its fields, by department.
+    def find_exposures(self, dataset: str, field: str | None = None) -> list[Exposure]:
+        """List the departments that may have seen a dataset or one of its fields, sorted by name.
 
-        Raises KeyError if the dataset does not exist or never had the field.
+        Raises:
+            KeyError: The dataset does not exist or never had the field.
         """
-        known = self.datasets[dataset]
-        if field is not None and field not in known["fields"].split(","):
+        row = self.datasets[dataset]
+        if field is not None and field not in row["fields"].split(","):
             raise KeyError(f"{dataset} has no field {field}")
-        sights = [Exposure(known["dataset"].split("/")[0], "publishes", "", "", "", (dataset,))]
-        lines: dict[str, list[SentData]] = {}
-        for line in self.lines:
-            if any(name == dataset and field in (None, each) for name, each in line.carried):
-                lines.setdefault(line.grant_id, []).append(line)
-        sights += [
-            self._sight(grant_id, dataset, "derived", "read", found)
-            for grant_id, found in lines.items()
+        exposures = [Exposure(row["dataset"].split("/")[0], "publishes", "", "", "", (dataset,))]
+        flows: dict[str, list[DataFlow]] = {}
+        for flow in self.flows:
+            if any(
+                name == dataset and field in (None, carried_field)
+                for name, carried_field in flow.carried
+            ):
+                flows.setdefault(flow.grant_id, []).append(flow)
+        exposures += [
+            self._build_exposure(grant_id, dataset, "derived", "read", grant_flows)
+            for grant_id, grant_flows in flows.items()
         ]
-        for grant_id in self._allowed(dataset, field, frozenset(lines)):
-            if grant_id not in lines:
-                sights.append(self._sight(grant_id, dataset, "may derive", "may read", []))
-        return sorted(sights, key=lambda sight: (sight.department, sight.how, sight.grant_id))
+        for grant_id in self._find_exposing_grants(dataset, field, frozenset(flows)):
+            if grant_id not in flows:
+                exposures.append(
+                    self._build_exposure(grant_id, dataset, "may derive", "may read", [])
+                )
+        return sorted(
+            exposures, key=lambda exposure: (exposure.department, exposure.how, exposure.grant_id)
+        )
 
-    def _sight(
-        self, grant_id: str, dataset: str, through: How, direct: How, lines: list[SentData]
+    def _build_exposure(
+        self,
+        grant_id: str,
+        dataset: str,
+        indirect: ExposureKind,
+        direct: ExposureKind,
+        flows: list[DataFlow],
     ) -> Exposure:
         grant = self.grants[grant_id]
         return Exposure(
             department=grant["consumer"],
-            how=direct if grant["dataset"] == dataset else through,
+            how=direct if grant["dataset"] == dataset else indirect,
             grant_id=grant_id,
             purpose=grant["purpose"],
             legal_basis=grant["legal_basis"],
-            path=self._path(dataset, grant["dataset"]),
-            exchanges=sum(line.exchanges for line in lines),
-            rows=sum(line.rows for line in lines),
-            first_ms=min((line.time_ms for line in lines), default=None),
-            last_ms=max((line.time_ms for line in lines), default=None),
+            path=self._find_path(dataset, grant["dataset"]),
+            exchanges=sum(flow.exchanges for flow in flows),
+            rows=sum(flow.rows for flow in flows),
+            first_ms=min((flow.time_ms for flow in flows), default=None),
+            last_ms=max((flow.time_ms for flow in flows), default=None),
         )
 
-    def _allowed(self, dataset: str, field: str | None, sources: frozenset[str]) -> set[str]:
-        """Find grants that would show the data now. sources: grants under which it was sent."""
+    def _find_exposing_grants(
+        self, dataset: str, field: str | None, sources: frozenset[str]
+    ) -> set[str]:
+        """Find the active grants that could expose the data.
+
+        `sources` are the grants under which it has already been sent.
+        """
         allowed = {
             grant_id
             for grant_id, grant in self.grants.items()
             if grant["dataset"] == dataset
-            and self.stands(grant_id)
+            and self.is_active(grant_id)
             and (field is None or field in grant["fields"].split(","))
         }
         while True:
-            more = {
+            downstream = {
                 grant_id
                 for grant_id, grant in self.grants.items()
-                if self.stands(grant_id)
+                if self.is_active(grant_id)
                 and any(
                     origin in allowed or origin in sources
-                    for origin in self.origins(grant["dataset"])
+                    for origin in self.origin_grants(grant["dataset"])
                 )
             }
-            if more <= allowed:
+            if downstream <= allowed:
                 return allowed
-            allowed |= more
+            allowed |= downstream
 
-    def _path(self, origin: str, dataset: str) -> tuple[str, ...]:
-        """Return a shortest derivation between two datasets, both included, or () without one."""
+    def _find_path(self, origin: str, dataset: str) -> tuple[str, ...]:
+        """Return a shortest derivation chain, including both ends, or () if there is none."""
         if origin == dataset:
             return (dataset,)
-        found = [
+        paths = [
             (*before, dataset)
-            for grant_id in self.origins(dataset)
-            if (before := self._path(origin, self.grants[grant_id]["dataset"]))
+            for grant_id in self.origin_grants(dataset)
+            if (before := self._find_path(origin, self.grants[grant_id]["dataset"]))
         ]
-        return min(found, key=lambda path: (len(path), path), default=())
+        return min(paths, key=lambda path: (len(path), path), default=())
 
-    # Holdings.
+    # Leak impact.
 
-    def holdings(self, department: str) -> list[HeldData]:
-        """List all data that a leak at a department can expose, by dataset."""
+    def list_held_data(self, department: str) -> list[HeldData]:
+        """List all data that a leak at a department could expose, sorted by dataset."""
         held = [
             HeldData(name, "publishes", row["classification"], tuple(row["fields"].split(",")), ())
             for name, row in self.datasets.items()
             if name.split("/")[0] == department
         ]
-        parts: dict[tuple[str, How], list[SentData]] = {}
-        for line in self.lines:
-            if line.consumer == department:
-                for name in sorted({name for name, _ in line.carried}):
-                    how: How = "read" if name == line.dataset else "derived"
-                    parts.setdefault((name, how), []).append(line)
-        for (name, how), lines in parts.items():
-            fields = {each for line in lines for of, each in line.carried if of == name}
+        groups: dict[tuple[str, ExposureKind], list[DataFlow]] = {}
+        for flow in self.flows:
+            if flow.consumer == department:
+                for name in sorted({name for name, _ in flow.carried}):
+                    how: ExposureKind = "read" if name == flow.dataset else "derived"
+                    groups.setdefault((name, how), []).append(flow)
+        for (name, how), flows in groups.items():
+            fields = {item for flow in flows for origin, item in flow.carried if origin == name}
             held.append(
                 HeldData(
                     dataset=name,
                     how=how,
                     classification=self.datasets[name]["classification"],
                     fields=tuple(sorted(fields)),
-                    grants=tuple(sorted({line.grant_id for line in lines})),
-                    exchanges=sum(line.exchanges for line in lines),
-                    rows=sum(line.rows for line in lines),
-                    first_ms=min(line.time_ms for line in lines),
-                    last_ms=max(line.time_ms for line in lines),
+                    grants=tuple(sorted({flow.grant_id for flow in flows})),
+                    exchanges=sum(flow.exchanges for flow in flows),
+                    rows=sum(flow.rows for flow in flows),
+                    first_ms=min(flow.time_ms for flow in flows),
+                    last_ms=max(flow.time_ms for flow in flows),
                 )
             )
-        return sorted(held, key=lambda each: (each.dataset, each.how))
+        return sorted(held, key=lambda item: (item.dataset, item.how))
 
-    # Revocations.
+    # Revocation impact.
 
-    def stopped_by(self, grant_id: str) -> list[Stopped]:
-        """List the grants in force that would end with this one, including itself.
+    def find_revocation_impact(self, grant_id: str) -> list[AffectedGrant]:
+        """List the active grants that revoking this one would invalidate, including itself.
 
-        Raises KeyError if there is no such grant.
+        Raises:
+            KeyError: The grant does not exist.
         """
         start = self.grants[grant_id]["dataset"]
-        last_ms = {line.grant_id: line.time_ms for line in self.lines}
-        found: dict[str, tuple[str, ...]] = {grant_id: (start,)}
-        wave = [grant_id]
-        while wave:
+        last_ms = {flow.grant_id: flow.time_ms for flow in self.flows}
+        paths: dict[str, tuple[str, ...]] = {grant_id: (start,)}
+        frontier = [grant_id]
+        while frontier:
             reached: list[str] = []
-            for ended in wave:
-                for dataset in self.derived(ended):
+            for revoked in frontier:
+                for dataset in self.derived_datasets(revoked):
                     for other, grant in sorted(self.grants.items()):
-                        if grant["dataset"] == dataset and other not in found:
-                            found[other] = (*found[ended], dataset)
+                        if grant["dataset"] == dataset and other not in paths:
+                            paths[other] = (*paths[revoked], dataset)
                             reached.append(other)
-            wave = reached
+            frontier = reached
         return [
-            Stopped(
+            AffectedGrant(
                 grant_id=other,
                 consumer=self.grants[other]["consumer"],
                 dataset=self.grants[other]["dataset"],
@@ -314,16 +340,16 @@ class Sharing:
                 exchanges=self.grants[other]["exchanges"],
                 last_ms=last_ms.get(other),
             )
-            for other, path in found.items()
-            if self.stands(other)
+            for other, path in paths.items()
+            if self.is_active(other)
         ]
 
     # Onward sharing.
 
-    def onward(self) -> list[Onward]:
-        """List derived data whose origin has ended, and data that may be shared on undeclared."""
-        found = [
-            Onward(
+    def find_onward_sharing_issues(self) -> list[OnwardSharingIssue]:
+        """List derived datasets with an invalid origin grant, and suspected undeclared ones."""
+        issues = [
+            OnwardSharingIssue(
                 code="origin-grant-invalid",
                 department=name.split("/")[0],
                 dataset=name,
@@ -334,34 +360,34 @@ class Sharing:
             )
             for name, row in sorted(self.datasets.items())
             if row["status"] == "offered"
-            for grant_id in self.origins(name)
-            if not (self.stands(grant_id) and self.grants[grant_id]["onward"])
+            for grant_id in self.origin_grants(name)
+            if not (self.is_active(grant_id) and self.grants[grant_id]["onward"])
         ]
-        return found + list(self._undeclared())
+        return issues + list(self._find_undeclared())
 
-    def _undeclared(self) -> Iterator[Onward]:
-        """Find datasets with fields that their publisher had read before about the same persons."""
-        first: dict[str, int] = {}
+    def _find_undeclared(self) -> Iterator[OnwardSharingIssue]:
+        """Find datasets with fields that their publisher had received about the same subjects."""
+        first_received_ms: dict[str, int] = {}
         received: dict[str, set[str]] = {}
-        for line in self.lines:
-            first.setdefault(line.grant_id, line.time_ms)
-            own = (each for of, each in line.carried if of == line.dataset)
-            received.setdefault(line.grant_id, set()).update(own)
+        for flow in self.flows:
+            first_received_ms.setdefault(flow.grant_id, flow.time_ms)
+            direct_fields = (item for origin, item in flow.carried if origin == flow.dataset)
+            received.setdefault(flow.grant_id, set()).update(direct_fields)
         for name, row in sorted(self.datasets.items()):
             if row["status"] != "offered" or row["subject_field"] is None:
                 continue
-            declared = {self.grants[each]["dataset"] for each in self.origins(name)}
+            declared = {self.grants[item]["dataset"] for item in self.origin_grants(name)}
             for grant_id, fields in sorted(received.items()):
                 grant = self.grants[grant_id]
                 common = fields.intersection(row["fields"].split(",")) - {row["subject_field"]}
                 if (
                     grant["consumer"] == name.split("/")[0]
                     and grant["dataset"] not in declared
-                    and first[grant_id] <= row["published_ms"]
+                    and first_received_ms[grant_id] <= row["published_ms"]
                     and self.datasets[grant["dataset"]]["subject_field"] == row["subject_field"]
                     and common
                 ):
-                    yield Onward(
+                    yield OnwardSharingIssue(
                         code="undeclared",
                         department=grant["consumer"],
                         dataset=name,

@@ -1,18 +1,18 @@
-"""A second evaluation of every automatic decision in a ledger, by the policy that it cites.
+"""Re-evaluates every automatic decision in a ledger against the policy that it cites.
 
-The ledger is replayed. At each `grant.permit` and `grant.forbid` the cited document is
-evaluated again (`audit.cedar`), with the pending request and the dataset as they were then. A
-decision that its policy does not support is a finding. The ledger itself is not checked;
-`audit.verify.verifier` does that first.
+The ledger is replayed. At each `grant.permit` and `grant.forbid` record, the cited document is
+evaluated (`audit.cedar`) with the pending request and the dataset as they were at that point. A
+decision that its policy does not support is a finding. This module does not verify the ledger; run
+`audit.verify.verifier` first.
 """
 
 from collections.abc import Mapping
 from dataclasses import dataclass
 from hashlib import sha256
 
-from audit.cedar import PolicyResult, decide
+from audit.cedar import PolicyResult, evaluate_policy
 from audit.evidence.forks import KeyValueReader
-from audit.ledger_reader import whole_blocks
+from audit.ledger_reader import iter_blocks_with_attachments
 from audit.verify.replay import Replay
 from contracts.catalogue import get_dataset
 from contracts.grants import get_grant
@@ -25,44 +25,44 @@ from ledger.genesis import GenesisFile
 from ledger.records import Record
 from ledger.types import Height
 
-KINDS = ("grant.permit", "grant.forbid")
+DECISION_KINDS = ("grant.permit", "grant.forbid")
 
 
 @dataclass(frozen=True, slots=True)
-class Automatic:
-    """One automatic decision. said: its claim. found: the result of the second evaluation."""
+class ReplayedDecision:
+    """One automatic decision, with the recorded result and the re-evaluated one."""
 
     record_id: bytes
     height: int
     grant_id: bytes
     department: str
     engine: str
-    said: PolicyResult
-    found: PolicyResult
+    recorded: PolicyResult
+    evaluated: PolicyResult
 
     @property
     def supported(self) -> bool:
-        """True if the second evaluation gives the same verdict by the same policies."""
-        return self.said == self.found
+        """True if re-evaluation yields the same verdict from the same policies."""
+        return self.recorded == self.evaluated
 
 
-def automatic_decisions(source: KeyValueReader, genesis: GenesisFile) -> list[Automatic]:
-    """Evaluate every automatic decision again, in order. Raises Malformed if a leaf is invalid."""
+def replay_decisions(source: KeyValueReader, genesis: GenesisFile) -> list[ReplayedDecision]:
+    """Re-evaluate all automatic decisions in order. Raises Malformed if a leaf is invalid."""
     replay = Replay(genesis, derive=False)
     documents: dict[bytes, bytes] = {}
-    found: list[Automatic] = []
-    for header, records in whole_blocks(source):
+    decisions: list[ReplayedDecision] = []
+    for header, records in iter_blocks_with_attachments(source):
         for record in records:
             if record.attached is not None and record.header.kind == "policy.publish":
                 documents[sha256(record.attached).digest()] = record.attached
-        if any(record.header.kind in KINDS for record in records):
-            found += _in_block(documents, replay, header, records)
+        if any(record.header.kind in DECISION_KINDS for record in records):
+            decisions += _replay_block(documents, replay, header, records)
         replay.execute(header, records)
-    return found
+    return decisions
 
 
-class _Before:
-    """The state before a record: the state before its block, with the block's writes so far."""
+class _OverlayView:
+    """The state before a record: the previous block's state overlaid with this block's writes."""
 
     def __init__(self, view: View, execution: BlockExecution) -> None:
         self._view = view
@@ -74,13 +74,14 @@ class _Before:
         return self._view.get(key) if written is None else written
 
 
-def _in_block(
+def _replay_block(
     documents: Mapping[bytes, bytes], replay: Replay, header: BlockHeader, records: list[Record]
-) -> list[Automatic]:
-    """Evaluate the automatic decisions of one block, while its records are executed in order.
+) -> list[ReplayedDecision]:
+    """Execute one block's records in order, re-evaluating each automatic decision on the way.
 
-    documents: every policy so far, by digest, from the records that published them. A copy of a
-    running node's ledger has no index of documents.
+    Args:
+        documents: All policies published so far, by digest. They are collected from the records
+            because a copy of a running node's ledger has no document index.
     """
     view = replay.view()
     execution = BlockExecution(
@@ -92,43 +93,46 @@ def _in_block(
         nonce_used=lambda key, nonce: False,
         attachments_may_be_missing=True,
     )
-    found = []
+    decisions = []
     for record in records:
-        if record.header.kind in KINDS:
-            found.append(_again(documents, _Before(view, execution), record, header.height))
+        if record.header.kind in DECISION_KINDS:
+            decisions.append(
+                _replay_decision(documents, _OverlayView(view, execution), record, header.height)
+            )
         execution.execute_record(Candidate(record, "", signature_valid=True))
-    return found
+    return decisions
 
 
-def _again(
+def _replay_decision(
     documents: Mapping[bytes, bytes], before: View, record: Record, height: int
-) -> Automatic:
-    """Evaluate one decision again."""
+) -> ReplayedDecision:
     header = record.header
     body: GrantPermit | GrantForbid = CONTRACTS[header.kind].body.decode(bytes(header.body))
     citation = body.citation
-    said = PolicyResult("permit" if isinstance(body, GrantPermit) else "forbid", citation.policies)
-    return Automatic(
+    recorded = PolicyResult(
+        "permit" if isinstance(body, GrantPermit) else "forbid", citation.policies
+    )
+    return ReplayedDecision(
         record_id=record.record_id,
         height=height,
         grant_id=body.grant_id,
         department=header.department,
         engine=citation.engine,
-        said=said,
-        found=_decision(documents, before, body),
+        recorded=recorded,
+        evaluated=_evaluate(documents, before, body),
     )
 
 
-def _decision(
+def _evaluate(
     documents: Mapping[bytes, bytes], before: View, body: GrantPermit | GrantForbid
 ) -> PolicyResult:
-    known = get_grant(before, body.grant_id)
-    if known is None or known.pending is None:
+    grant = get_grant(before, body.grant_id)
+    if grant is None or grant.pending is None:
         return PolicyResult("steward")
-    asked = known.latest_request
-    offered = get_dataset(before, asked.provider, asked.dataset)
+    request = grant.latest_request
+    dataset = get_dataset(before, request.provider, request.dataset)
     document = documents.get(body.citation.document)
-    if offered is None or document is None:
+    if dataset is None or document is None:
         return PolicyResult("steward")
     text = document.decode("utf-8", "replace")
-    return decide(text, consumer=known.consumer, request=asked, offered=offered)
+    return evaluate_policy(text, consumer=grant.consumer, request=request, dataset=dataset)

@@ -1,7 +1,7 @@
-"""Auditors' questions in SQL over a ledger's tables (`audit.reports.tables`), answered by DuckDB.
+"""Named audit queries, and the DuckDB database that runs SQL over `audit.reports.tables`.
 
-A question is a query with named parameters. The database is made anew from the ledger, in memory or
-in a file of its own. It loads no extension and fetches nothing.
+The database is rebuilt from the ledger each time, in memory or in a dedicated file. It loads no
+extensions and downloads nothing.
 """
 
 import errno
@@ -19,45 +19,48 @@ NO_LIMITS: Mapping[str, str] = {}
 
 
 class QueryError(Exception):
-    """DuckDB refuses the query."""
+    """A query is invalid or DuckDB failed to run it."""
 
 
 @dataclass(frozen=True, slots=True)
 class NamedQuery:
-    """A query with its meaning.
+    """A predefined SQL query with its description.
 
-    parameters: names of the values that a person has to give. period: True if it is about events
-    from $from_ms on and before $to_ms, False if about the current state. listed: True if complete
-    lists can prove its answer (`audit.proofs.completeness`). items: True if it needs all exchange
-    items. denials: True if it needs the items of denials only. beyond: related facts that the
-    ledger does not have, and who has them.
+    Attributes:
+        parameters: Names of the parameters that the user must supply.
+        has_period: True if the query covers events in [$from_ms, $to_ms), False if it covers the
+            current state.
+        is_provable: Whether completeness proofs can back the result (`audit.proofs.completeness`).
+        needs_items: Whether the query needs all exchange items.
+        needs_denials: Whether the query needs only denial items.
+        caveat: Related facts that are not on the ledger, and where to find them.
     """
 
-    meaning: str
+    description: str
     sql: str
     parameters: tuple[str, ...] = ()
-    period: bool = False
-    listed: bool = False
-    items: bool = False
-    denials: bool = False
-    beyond: str = ""
+    has_period: bool = False
+    is_provable: bool = False
+    needs_items: bool = False
+    needs_denials: bool = False
+    caveat: str = ""
 
-    def lack(self, tables: Tables) -> str:
-        """Return a sentence about items that its answer lacks, or nothing."""
-        return tables.lack() if self.items or self.denials else ""
+    def missing_items_warning(self, tables: Tables) -> str:
+        """Return a warning if the result is affected by missing items, otherwise ""."""
+        return tables.missing_items_warning() if self.needs_items or self.needs_denials else ""
 
 
-READS = (
-    "reads of data name nobody on the ledger: `concordat exchange find --actor NAME` finds them at "
-    "the node that asked for the data"
+_ACTOR_HINT = (
+    "the ledger does not record who read data: run `concordat exchange find --actor NAME` at the "
+    "node that requested it"
 )
-"""Where to find what a person read."""
+"""Tells the user where to find an official's data requests."""
 
-ALWAYS = (0, 2**62)
-"""The period without a limit on either side, in milliseconds since 1970."""
+ALL_TIME = (0, 2**62)
+"""An unbounded period, in Unix milliseconds."""
 
 
-QUESTIONS: dict[str, NamedQuery] = {
+NAMED_QUERIES: dict[str, NamedQuery] = {
     "readers": NamedQuery(
         "Who read a dataset, when, under which grant, purpose and legal basis.",
         """SELECT g.consumer, grant_id, l.version, l.purpose, l.legal_basis, v.fields,
@@ -68,8 +71,8 @@ QUESTIONS: dict[str, NamedQuery] = {
            WHERE g.dataset = $dataset AND l.time_ms >= $from_ms AND l.time_ms < $to_ms
            GROUP BY ALL ORDER BY first_ms, grant_id, l.version""",
         ("dataset",),
-        period=True,
-        listed=True,
+        has_period=True,
+        is_provable=True,
     ),
     "field-readers": NamedQuery(
         "Who read a field of a dataset.",
@@ -82,59 +85,59 @@ QUESTIONS: dict[str, NamedQuery] = {
              AND list_contains(string_split(v.fields, ','), $field)
            GROUP BY ALL ORDER BY first_ms, grant_id, l.version""",
         ("dataset", "field"),
-        period=True,
-        listed=True,
+        has_period=True,
+        is_provable=True,
     ),
     "timeline": NamedQuery(
-        "Every record about one grant, in the order of the ledger.",
+        "Every record about one grant, in ledger order.",
         """SELECT r.height, r.time_ms, r.kind, r.department, r.actor, r.record_id
            FROM records r JOIN record_grants USING (record_id)
            WHERE grant_id = $grant AND r.time_ms >= $from_ms AND r.time_ms < $to_ms
            ORDER BY r.leaf_index""",
         ("grant",),
-        period=True,
-        listed=True,
+        has_period=True,
+        is_provable=True,
     ),
     "exchanges": NamedQuery(
-        "Each exchange under one grant: receipt, acknowledgement, void, and how it ended.",
+        "Each exchange under one grant: receipt, acknowledgement, void and outcome.",
         """SELECT *, CASE WHEN void_ms IS NOT NULL THEN 'voided'
                          WHEN acknowledged_ms IS NULL THEN 'not acknowledged'
-                         ELSE 'complete' END AS ended
+                         ELSE 'complete' END AS outcome
            FROM (SELECT exchange_id, r.rows, r.size_bytes, r.time_ms AS receipt_ms,
-                   min(h.time_ms) FILTER (WHERE half = 'acknowledgement') AS acknowledged_ms,
-                   min(h.time_ms) FILTER (WHERE half = 'void') AS void_ms,
-                   min(h.delivered_bytes) AS delivered_bytes,
-                   min(h.code) FILTER (WHERE half = 'void') AS void_reason
-                 FROM receipts r LEFT JOIN halves h USING (grant_id, exchange_id)
+                   min(o.time_ms) FILTER (WHERE kind = 'acknowledgement') AS acknowledged_ms,
+                   min(o.time_ms) FILTER (WHERE kind = 'void') AS void_ms,
+                   min(o.delivered_bytes) AS delivered_bytes,
+                   min(o.code) FILTER (WHERE kind = 'void') AS void_reason
+                 FROM receipts r LEFT JOIN outcomes o USING (grant_id, exchange_id)
                  WHERE r.grant_id = $grant AND r.time_ms >= $from_ms AND r.time_ms < $to_ms
                  GROUP BY ALL) ORDER BY receipt_ms, exchange_id""",
         ("grant",),
-        period=True,
-        items=True,
+        has_period=True,
+        needs_items=True,
     ),
     "activity": NamedQuery(
-        "Everything that one department did.",
+        "Every record that one department wrote.",
         """SELECT height, time_ms, kind, actor, record_id FROM records
            WHERE department = $department AND time_ms >= $from_ms AND time_ms < $to_ms
            ORDER BY leaf_index""",
         ("department",),
-        period=True,
+        has_period=True,
     ),
     "official": NamedQuery(
-        "Requests, decisions and other records under one pseudonymous name.",
+        "Requests, decisions and other records of one pseudonymous actor.",
         """SELECT height, time_ms, kind, department, record_id FROM records
            WHERE actor = $actor AND time_ms >= $from_ms AND time_ms < $to_ms ORDER BY leaf_index""",
         ("actor",),
-        period=True,
-        beyond=READS,
+        has_period=True,
+        caveat=_ACTOR_HINT,
     ),
     "unused": NamedQuery(
-        "Grants that are approved and were never used.",
+        "Approved grants that were never used.",
         """SELECT grant_id, consumer, dataset, purpose, decided_ms, valid_until_ms FROM grants
            WHERE status = 'approved' AND exchanges = 0 ORDER BY decided_ms, grant_id""",
     ),
     "over-used": NamedQuery(
-        "Grants with a limit of which four fifths or more are used.",
+        "Grants that have used at least four fifths of a limit.",
         """SELECT grant_id, consumer, dataset, exchanges_used, exchanges_max, rows_used, rows_max,
                   size_bytes_used, size_bytes_max
            FROM grants
@@ -145,7 +148,7 @@ QUESTIONS: dict[str, NamedQuery] = {
            ORDER BY grant_id""",
     ),
     "expiring": NamedQuery(
-        "Approved grants that end within so many days of the ledger's time.",
+        "Approved grants that expire within the given number of days of the ledger's time.",
         """SELECT grant_id, consumer, dataset, purpose, valid_until_ms FROM grants
            WHERE status = 'approved' AND valid_until_ms > getvariable('now_ms')
              AND valid_until_ms <= getvariable('now_ms') + 86400000 * CAST($days AS BIGINT)
@@ -153,48 +156,49 @@ QUESTIONS: dict[str, NamedQuery] = {
         ("days",),
     ),
     "deferred": NamedQuery(
-        "Grants whose exchanges persons do not see yet, or did not see for a while.",
+        "Grants with deferred disclosure to data subjects, now or in the past.",
         """SELECT grant_id, consumer, dataset, status, disclosed_from_ms,
                   disclosed_from_ms > getvariable('now_ms') AS is_deferred, exchanges
            FROM grants WHERE disclosure = 'deferred' ORDER BY disclosed_from_ms, grant_id""",
     ),
     "indexes": NamedQuery(
-        "Each provider's newest index of uses, and who has counted it again.",
+        "Each provider's newest usage index, and the departments that recounted it.",
         """SELECT provider, until_ms, unopened, confirmed, differing FROM indexes
            QUALIFY row_number() OVER (PARTITION BY provider ORDER BY until_ms DESC) = 1
            ORDER BY provider""",
     ),
     "refused": NamedQuery(
-        "Attempts that were refused: denied exchanges, and grants that were not given.",
-        """SELECT time_ms, 'exchange' AS what, consumer, code AS why,
-                  -- Made-up counts may add up to more than Parquet has whole numbers for.
+        "Denied exchanges and refused grant requests.",
+        """SELECT time_ms, 'exchange' AS request_type, consumer, code AS reason,
+                  -- Forged counts could overflow a 64-bit Parquet integer.
                   least(sum(count), 9223372036854775807)::BIGINT AS attempts, grant_id
-           FROM halves WHERE half = 'denial' AND time_ms >= $from_ms AND time_ms < $to_ms
+           FROM outcomes WHERE kind = 'denial' AND time_ms >= $from_ms AND time_ms < $to_ms
            GROUP BY ALL
            UNION ALL SELECT time_ms, 'grant', consumer, 'refused', 1, grant_id
            FROM (SELECT *, decided_ms AS time_ms FROM grants WHERE status = 'refused')
-           WHERE time_ms >= $from_ms AND time_ms < $to_ms ORDER BY time_ms, grant_id, why""",
-        period=True,
-        denials=True,
+           WHERE time_ms >= $from_ms AND time_ms < $to_ms ORDER BY time_ms, grant_id, reason""",
+        has_period=True,
+        needs_denials=True,
     ),
     "emergencies": NamedQuery(
         "Grants that began as an emergency, and what was read under them.",
         """SELECT grant_id, consumer, dataset, status, requested_ms, exchanges, rows
            FROM (SELECT *, requested_ms AS time_ms FROM grants WHERE emergency)
            WHERE time_ms >= $from_ms AND time_ms < $to_ms ORDER BY requested_ms, grant_id""",
-        period=True,
-        listed=True,
+        has_period=True,
+        is_provable=True,
     ),
-    "node-acts": NamedQuery(
-        "Acts at nodes that others cannot see, such as looks at people's identifiers.",
-        """SELECT height, time_ms, department, actor, act, about, reason, record_id FROM node_acts
+    "admin-events": NamedQuery(
+        "The admin audit log: events at nodes, such as access to personal identifiers.",
+        """SELECT height, time_ms, department, actor, act, about, reason, record_id
+           FROM admin_events
            WHERE time_ms >= $from_ms AND time_ms < $to_ms ORDER BY height, record_id""",
-        period=True,
+        has_period=True,
     ),
     "services": NamedQuery(
-        "Each service, a consumer's purpose in words, and how it is used. The last row has all.",
-        """WITH given AS (
-             SELECT grant_id, sum(exchanges) AS answers,
+        "Usage of each public service (a consumer's stated purpose). The last row is the total.",
+        """WITH served AS (
+             SELECT grant_id, sum(exchanges) AS requests,
                     sum(exchanges * len(string_split(v.fields, ','))) AS filled,
                     sum(exchanges * greatest(0, r.time_ms - r.created_ms)) AS receipt_ms
              FROM receipt_lines l JOIN grant_versions v USING (grant_id, version)
@@ -202,66 +206,67 @@ QUESTIONS: dict[str, NamedQuery] = {
              WHERE l.time_ms >= $from_ms AND l.time_ms < $to_ms GROUP BY grant_id),
            received AS (
              SELECT grant_id, count(*) AS received,
-                    sum(greatest(0, h.time_ms - r.time_ms)) AS received_ms
-             FROM halves h JOIN receipts r USING (grant_id, exchange_id)
-             WHERE half = 'acknowledgement' AND h.time_ms >= $from_ms AND h.time_ms < $to_ms
+                    sum(greatest(0, o.time_ms - r.time_ms)) AS received_ms
+             FROM outcomes o JOIN receipts r USING (grant_id, exchange_id)
+             WHERE kind = 'acknowledgement' AND o.time_ms >= $from_ms AND o.time_ms < $to_ms
              GROUP BY grant_id),
            missed AS (
-             SELECT grant_id, sum(count) AS unanswered
-             FROM halves h JOIN grants g USING (grant_id) JOIN records r USING (record_id)
-             WHERE half IN ('denial', 'void') AND r.department = g.provider
-               AND h.time_ms >= $from_ms AND h.time_ms < $to_ms GROUP BY grant_id)
+             SELECT grant_id, sum(count) AS unserved
+             FROM outcomes o JOIN grants g USING (grant_id) JOIN records r USING (record_id)
+             WHERE o.kind IN ('denial', 'void') AND r.department = g.provider
+               AND o.time_ms >= $from_ms AND o.time_ms < $to_ms GROUP BY grant_id)
            SELECT consumer, service, count(DISTINCT provider) AS providers,
-                  coalesce(sum(answers), 0)::BIGINT AS answers,
+                  coalesce(sum(requests), 0)::BIGINT AS requests,
                   coalesce(sum(filled), 0)::BIGINT AS fields,
-                  least(coalesce(sum(unanswered), 0), 9223372036854775807)::BIGINT AS unanswered,
-                  (sum(receipt_ms) // sum(answers) + coalesce(sum(received_ms) // sum(received), 0)
-                  )::BIGINT AS answer_ms
-           FROM grants LEFT JOIN given USING (grant_id) LEFT JOIN received USING (grant_id)
+                  least(coalesce(sum(unserved), 0), 9223372036854775807)::BIGINT AS unserved,
+                  (sum(receipt_ms) // sum(requests) + coalesce(sum(received_ms) // sum(received), 0)
+                  )::BIGINT AS response_ms
+           FROM grants LEFT JOIN served USING (grant_id) LEFT JOIN received USING (grant_id)
            LEFT JOIN missed USING (grant_id)
-           WHERE answers > 0 OR unanswered > 0
+           WHERE requests > 0 OR unserved > 0
               OR (status = 'approved' AND valid_from_ms < $to_ms AND valid_until_ms > $from_ms)
            GROUP BY GROUPING SETS ((consumer, service), ())
-           ORDER BY grouping(consumer), answers DESC, consumer, service""",
-        period=True,
-        items=True,
+           ORDER BY grouping(consumer), requests DESC, consumer, service""",
+        has_period=True,
+        needs_items=True,
     ),
     "assets": NamedQuery(
-        "Each dataset: how much it serves, the services that rest on it, fields that nobody reads.",
-        """WITH given AS (
-             SELECT dataset, sum(l.exchanges) AS answers,
+        "Usage of each dataset: exchanges, dependent public services and fields that are never "
+        "read.",
+        """WITH served AS (
+             SELECT dataset, sum(l.exchanges) AS requests,
                     count(DISTINCT (consumer, service)) AS services,
                     list_distinct(flatten(list(string_split(v.fields, ',')))) AS seen
              FROM receipt_lines l JOIN grant_versions v USING (grant_id, version)
              JOIN grants USING (grant_id)
              WHERE l.time_ms >= $from_ms AND l.time_ms < $to_ms GROUP BY dataset),
-           about AS (
+           covered AS (
              SELECT dataset, sum(subjects) AS people FROM receipts r JOIN grants USING (grant_id)
              WHERE r.time_ms >= $from_ms AND r.time_ms < $to_ms GROUP BY dataset)
            SELECT dataset, coalesce(people, 0)::BIGINT AS people_at_most,
-                  coalesce(answers, 0)::BIGINT AS answers, coalesce(services, 0) AS services,
+                  coalesce(requests, 0)::BIGINT AS requests, coalesce(services, 0) AS services,
                   array_to_string(list_filter(string_split(fields, ','),
                     lambda name: name IS DISTINCT FROM subject_field
                       AND NOT list_contains(coalesce(seen, []), name)), ',') AS unread
-           FROM datasets LEFT JOIN given USING (dataset) LEFT JOIN about USING (dataset)
-           WHERE (status = 'offered' OR answers > 0) AND dataset NOT LIKE '%/access-log'
-           ORDER BY people_at_most DESC, answers DESC, dataset""",
-        period=True,
-        items=True,
+           FROM datasets LEFT JOIN served USING (dataset) LEFT JOIN covered USING (dataset)
+           WHERE (status = 'offered' OR requests > 0) AND dataset NOT LIKE '%/access-log'
+           ORDER BY people_at_most DESC, requests DESC, dataset""",
+        has_period=True,
+        needs_items=True,
     ),
     "departments": NamedQuery(
-        "Each department: how many answers it gave and got.",
+        "The number of exchanges that each department provided and received.",
         """WITH used AS (
              SELECT provider, consumer, l.exchanges
              FROM receipt_lines l JOIN grants USING (grant_id)
              WHERE time_ms >= $from_ms AND time_ms < $to_ms)
            SELECT department,
                   coalesce((SELECT sum(exchanges) FROM used WHERE provider = department), 0)::BIGINT
-                  AS gave,
+                  AS provided,
                   coalesce((SELECT sum(exchanges) FROM used WHERE consumer = department), 0)::BIGINT
-                  AS got
+                  AS received
            FROM departments WHERE status <> 'retired' ORDER BY department""",
-        period=True,
+        has_period=True,
     ),
     "membership": NamedQuery(
         "Changes of members, nodes, voters, settings and keys.",
@@ -269,12 +274,12 @@ QUESTIONS: dict[str, NamedQuery] = {
            WHERE (kind LIKE 'consortium.%' OR kind LIKE 'key.%')
              AND time_ms >= $from_ms AND time_ms < $to_ms
            ORDER BY leaf_index""",
-        period=True,
+        has_period=True,
     ),
 }
-"""Questions by name, as `concordat audit ask` takes them."""
+"""The queries that `concordat audit ask` accepts, by name."""
 
-NAMED: dict[str, str] = {
+_EXISTENCE_CHECKS: dict[str, str] = {
     "dataset": "SELECT 1 FROM datasets WHERE dataset = $dataset",
     "field": """SELECT 1 FROM grants g JOIN grant_versions v USING (grant_id)
                 WHERE g.dataset = $dataset AND list_contains(string_split(v.fields, ','), $field)
@@ -285,19 +290,19 @@ NAMED: dict[str, str] = {
     "department": "SELECT 1 FROM departments WHERE department = $department",
     "actor": "SELECT 1 FROM records WHERE actor = $actor",
 }
-"""Queries that find a parameter's value, because no rows for an absent one would mislead."""
+"""Existence checks by parameter. An empty result for a mistyped value would be misleading."""
 
 
 @dataclass(frozen=True, slots=True)
-class AnswerTable:
-    """Columns and rows of an answer."""
+class QueryResult:
+    """The columns and rows of a query result."""
 
     columns: tuple[str, ...]
     rows: list[tuple[Any, ...]]
 
 
 class Database:
-    """The tables of one ledger. Use as a context manager, in one thread at a time."""
+    """A DuckDB database with one ledger's tables. A context manager; not thread-safe."""
 
     def __init__(
         self,
@@ -306,7 +311,12 @@ class Database:
         path: Path | None = None,
         limits: Mapping[str, str] = NO_LIMITS,
     ) -> None:
-        """path: a new file instead of memory. limits: DuckDB's "memory_limit" and "threads"."""
+        """Create the database and load `tables` if given.
+
+        Args:
+            path: A new file to use instead of memory.
+            limits: DuckDB's "memory_limit" and "threads" settings.
+        """
         self._db = duckdb.connect(
             ":memory:" if path is None else path,
             config={
@@ -317,10 +327,10 @@ class Database:
         )
         self._db.execute("SET TimeZone = 'UTC'")
         for name, columns in SCHEMA.items():
-            listed = ", ".join(f'"{column}" {form}' for column, form, _ in columns)
-            self._db.execute(f"CREATE TABLE {name} ({listed})")
+            definitions = ", ".join(f'"{column}" {sql_type}' for column, sql_type, _ in columns)
+            self._db.execute(f"CREATE TABLE {name} ({definitions})")
         if tables is not None:
-            self.add(tables.rows)
+            self.insert(tables.rows)
             self.set_time(tables.time_ms)
 
     def __enter__(self) -> "Database":
@@ -330,87 +340,87 @@ class Database:
         self.close()
 
     def close(self) -> None:
-        """Free the memory."""
+        """Close the database and free its memory."""
         self._db.close()
 
     def interrupt(self) -> None:
-        """End the running query with a RuntimeError. Callable from any thread or signal handler."""
+        """Abort the running query with a RuntimeError. Safe in any thread or signal handler."""
         self._db.interrupt()
 
     def set_time(self, time_ms: int) -> None:
-        """Set the ledger's time, which questions about the near future use."""
+        """Set the SQL variable `now_ms` to the ledger's time."""
         self._db.execute(f"SET VARIABLE now_ms = {time_ms}")
 
-    def add(self, rows: Mapping[str, Sequence[Row]]) -> None:
-        """Add rows to tables. Raises QueryError if there are too many."""
-        with tempfile.TemporaryDirectory(prefix="concordat-audit-") as folder:
+    def insert(self, rows: Mapping[str, Sequence[Row]]) -> None:
+        """Bulk-load rows by table name. Raises QueryError if they do not fit."""
+        with tempfile.TemporaryDirectory(prefix="concordat-audit-") as directory:
             for name in SCHEMA:
                 if not rows.get(name):
                     continue
-                path = Path(folder) / f"{name}.csv"
+                path = Path(directory) / f"{name}.csv"
                 with path.open("w", newline="", encoding="utf-8") as file:
-                    file.writelines(map(_line, rows[name]))
+                    file.writelines(map(_to_csv_line, rows[name]))
                 try:
-                    self._db.execute(f"COPY {name} FROM {_quoted(str(path))} ({_FORM})")
+                    self._db.execute(f"COPY {name} FROM {_quote_sql(str(path))} ({_CSV_OPTIONS})")
                 except duckdb.Error as error:
                     raise QueryError(str(error)) from None
 
-    def ask(self, sql: str, parameters: Mapping[str, str | int] | None = None) -> AnswerTable:
+    def query(self, sql: str, parameters: Mapping[str, str | int] | None = None) -> QueryResult:
         """Run a query. Raises QueryError with DuckDB's message."""
         try:
-            self._check_one(sql)
-            found = self._db.execute(sql, parameters or {})
-            columns = tuple(column[0] for column in found.description or ())
-            return AnswerTable(columns, found.fetchall())
+            self._require_single_statement(sql)
+            cursor = self._db.execute(sql, parameters or {})
+            columns = tuple(column[0] for column in cursor.description or ())
+            return QueryResult(columns, cursor.fetchall())
         except duckdb.Error as error:
             raise QueryError(str(error)) from None
 
-    def check_named(self, parameters: dict[str, str | int]) -> None:
-        """Check that the ledger contains each named thing. Raises QueryError if not.
+    def resolve_parameters(self, parameters: dict[str, str | int]) -> None:
+        """Check that each parameter's value exists in the ledger, or raise QueryError.
 
-        A grant may be named by the beginning of its id, which is replaced by the whole id.
+        An abbreviated grant id in `parameters` is replaced in place with the full id.
         """
-        for name, sql in NAMED.items():
+        for name, sql in _EXISTENCE_CHECKS.items():
             if name in parameters:
-                wanted = {key: value for key, value in parameters.items() if f"${key}" in sql}
-                rows = self.ask(sql, wanted).rows
+                arguments = {key: value for key, value in parameters.items() if f"${key}" in sql}
+                rows = self.query(sql, arguments).rows
                 if not rows:
-                    more = f"; {READS}" if name == "actor" else ""
-                    text = f"there is no {name} {parameters[name]} in this ledger{more}"
-                    raise QueryError(text)
+                    hint = f"; {_ACTOR_HINT}" if name == "actor" else ""
+                    message = f"there is no {name} {parameters[name]} in this ledger{hint}"
+                    raise QueryError(message)
                 if name == "grant":
                     if len(rows) > 1:
-                        raise QueryError(f"{parameters[name]} means more than one grant")
+                        raise QueryError(f"{parameters[name]} matches more than one grant")
                     parameters[name] = rows[0][0]
 
-    def seal(self, output: Path | None = None) -> None:
-        """Forbid queries to read or write any file, except an answer saved in `output`."""
-        paths = [] if output is None else [_quoted(str(output))]
+    def restrict_file_access(self, output: Path | None = None) -> None:
+        """Sandbox the database: queries can no longer access any file except `output`."""
+        paths = [] if output is None else [_quote_sql(str(output))]
         self._db.execute(f"SET allowed_paths = [{', '.join(paths)}]")
         self._db.execute("SET enable_external_access = false")
 
-    def _check_one(self, sql: str) -> None:
+    def _require_single_statement(self, sql: str) -> None:
         if len(self._db.extract_statements(sql)) != 1:
-            raise QueryError("a query is one statement of SQL")
+            raise QueryError("a query must be a single SQL statement")
 
-    def save_answer(
+    def save_result(
         self,
         sql: str,
         path: Path,
         *,
         parameters: Mapping[str, str | int],
-        stated: Mapping[str, str],
+        metadata: Mapping[str, str],
     ) -> None:
-        """Save an answer as a Parquet file. stated: metadata. Raises OSError or QueryError."""
-        said = ", ".join(f"{name}: {_quoted(value)}" for name, value in stated.items())
+        """Save a query's result as a Parquet file. Raises OSError or QueryError."""
+        pairs = ", ".join(f"{name}: {_quote_sql(value)}" for name, value in metadata.items())
         try:
-            self._check_one(sql)
-            found = self._db.sql(sql, params=dict(parameters))
-            if found is None:
+            self._require_single_statement(sql)
+            relation = self._db.sql(sql, params=dict(parameters))
+            if relation is None:
                 raise QueryError("this statement has no rows to save")
-            found.create("answer")
+            relation.create("answer")
             self._db.execute(
-                f"COPY answer TO {_quoted(str(path))} (FORMAT parquet, KV_METADATA {{{said}}})"
+                f"COPY answer TO {_quote_sql(str(path))} (FORMAT parquet, KV_METADATA {{{pairs}}})"
             )
             self._db.execute("DROP TABLE answer")
         except duckdb.IOException as error:
@@ -418,32 +428,32 @@ class Database:
         except duckdb.Error as error:
             raise QueryError(str(error)) from None
 
-    def save(self, folder: Path) -> None:
-        """Save every table as a Parquet file in a new folder."""
-        folder.mkdir(parents=True)
+    def save_tables(self, directory: Path) -> None:
+        """Save every table as a Parquet file in a new directory."""
+        directory.mkdir(parents=True)
         for name in SCHEMA:
             self._db.execute(
-                f"COPY {name} TO {_quoted(f'{folder / name}.parquet')} (FORMAT parquet)"
+                f"COPY {name} TO {_quote_sql(f'{directory / name}.parquet')} (FORMAT parquet)"
             )
 
 
-_FORM = (
+_CSV_OPTIONS = (
     "AUTO_DETECT false, HEADER false, DELIMITER ',', QUOTE '\"', ESCAPE '\"', NEW_LINE '\\n', "
     "NULLSTR '', ALLOW_QUOTED_NULLS false, PARALLEL false"
 )
-"""DuckDB's options for reading the output of `_line`. It detects nothing by itself."""
+"""DuckDB's options for reading the output of `_to_csv_line`, with auto-detection disabled."""
 
 
-def _line(row: Row) -> str:
-    """Format a row as CSV. All texts are quoted, so that none is read as NULL."""
-    return ",".join(map(_field, row)) + "\n"
+def _to_csv_line(row: Row) -> str:
+    """Format a row as CSV. Strings are always quoted so that none is read as NULL."""
+    return ",".join(map(_to_csv_field, row)) + "\n"
 
 
-def _field(value: Any) -> str:
+def _to_csv_field(value: Any) -> str:
     if isinstance(value, str):
         return '"' + value.replace('"', '""') + '"'
     return "" if value is None else str(value)
 
 
-def _quoted(text: str) -> str:
+def _quote_sql(text: str) -> str:
     return "'" + text.replace("'", "''") + "'"

@@ -1,25 +1,33 @@
-"""Comparison of both halves of every exchange: receipts, acknowledgements, voids. Pure.
+"""Reconciliation: matches the receipt of every exchange with its acknowledgement or void.
 
-A provider's receipt tells what it sent, a consumer's acknowledgement what it received. Both contain
-the same commitments. So anybody with the ledger's attachments finds every exchange in which they
-differ. Such a difference is a *gap*: a reason to ask both sides, but no proof of guilt.
+The provider's receipt states what it sent, and the consumer's acknowledgement states what it
+received. Both contain the same commitments, so anyone with the ledger's attachments can find the
+exchanges in which they differ. Such a discrepancy is a reason to ask both parties, not proof of
+misconduct.
 
-    receipt ── acknowledgement      complete
-            ── void                 taken back: nothing, or not all of it, was sent
-            ── neither, in time     open
-            ── neither, too late    a gap
+    receipt ── acknowledgement                  complete
+            ── void                             cancelled: the data was not sent, or only in part
+            ── neither, within the grace period open
+            ── neither, after the grace period  a discrepancy
 
-An exchange belongs to its grant. An item with its id under another grant does not count for it.
+Exchanges are keyed by grant and exchange id, so an item under another grant never matches.
 
-Records whose items are missing cannot be compared. They are counted apart, and an exchange
-that one of them might complete is not called a gap.
+Records with missing items cannot be compared and are counted separately. An exchange that such a
+record might complete is not reported as a discrepancy.
 """
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from audit.evidence.forks import KeyValueReader
-from audit.ledger_reader import ITEM_OF, Grants, ItemPlace, blocks, items_of, lines
+from audit.ledger_reader import (
+    ITEM_TYPES,
+    GrantTracker,
+    ItemLocation,
+    get_lines,
+    iter_blocks,
+    read_items_by_line,
+)
 from contracts.exchanges import (
     Acknowledgement,
     Item,
@@ -36,60 +44,68 @@ from ledger.errors import Malformed
 from ledger.records import Record
 
 GRACE_MS = 3_600_000
-"""Default time within which an acknowledgement is expected, in milliseconds of block time."""
+"""Default grace period for an acknowledgement, in block time."""
 
-_ASK = "Ask both sides for what they kept; each holds the blindings that open the commitments."
+_ASK_BOTH = "Ask both parties for their copies; each has the blindings that open the commitments."
 
-GAPS: dict[str, Explanation] = {
+DISCREPANCIES: dict[str, Explanation] = {
     "unacknowledged": Explanation(
-        "The provider wrote a receipt. The consumer did not confirm the exchange in time.", _ASK
+        "The provider wrote a receipt, but the consumer did not acknowledge the exchange in time.",
+        _ASK_BOTH,
     ),
     "without-receipt": Explanation(
-        "The consumer acknowledged it; the ledger has no receipt of it.", _ASK
+        "The consumer acknowledged an exchange that has no receipt on the ledger.", _ASK_BOTH
     ),
-    "other-request": Explanation("Receipt and acknowledgement are of different requests.", _ASK),
-    "other-response": Explanation("Receipt and acknowledgement are of different contents.", _ASK),
-    "other-receipt": Explanation(
-        "The acknowledgement names another record than the receipt's.", _ASK
+    "request-mismatch": Explanation(
+        "The receipt and the acknowledgement commit to different requests.", _ASK_BOTH
     ),
-    "receipted-twice": Explanation("The provider receipted one exchange twice.", _ASK),
-    "acknowledged-twice": Explanation("The consumer acknowledged one exchange twice.", _ASK),
+    "response-mismatch": Explanation(
+        "The receipt and the acknowledgement commit to different responses.", _ASK_BOTH
+    ),
+    "receipt-mismatch": Explanation(
+        "The acknowledgement references a record other than the receipt's.", _ASK_BOTH
+    ),
+    "receipted-twice": Explanation("The provider wrote two receipts for one exchange.", _ASK_BOTH),
+    "acknowledged-twice": Explanation("The consumer acknowledged one exchange twice.", _ASK_BOTH),
     "voided-and-acknowledged": Explanation(
-        "The provider took it back; the consumer acknowledged it.", _ASK
+        "The provider voided an exchange that the consumer acknowledged.", _ASK_BOTH
     ),
     "voided-twice": Explanation(
-        "The provider took one exchange back twice.",
-        "Ask the provider: the grant's counts of what was taken back are too high.",
+        "The provider voided one exchange twice.",
+        "Ask the provider: the grant's voided totals are too high.",
     ),
     "void-without-receipt": Explanation(
-        "The provider took back an exchange that it never receipted.", _ASK
+        "The provider voided an exchange that has no receipt.", _ASK_BOTH
     ),
-    "other-counts": Explanation("A line's rows or bytes are not the sum of its items'.", _ASK),
-    "wrong-item": Explanation(
-        "The record has an item that cannot be read, or that is of the wrong kind.", _ASK
+    "counts-mismatch": Explanation(
+        "A line's row or byte count differs from the sum of its items.", _ASK_BOTH
+    ),
+    "invalid-item": Explanation(
+        "The record contains an item that is malformed or of the wrong type.", _ASK_BOTH
     ),
     "outside-hours": Explanation(
-        "The receipts stand outside the hours that their grant allows.",
-        "Run `concordat audit verify`: no honest majority makes such a block. Ask the provider.",
+        "The receipts were recorded outside the grant's permitted hours.",
+        "Run `concordat audit verify`: an honest majority rejects such a block. Ask the provider.",
     ),
     "too-many-subjects": Explanation(
-        "One exchange was about more data subjects than its grant allows in all.",
-        "Ask the provider: its node should have refused it before the receipt.",
+        "One exchange covered more data subjects than its grant allows in total.",
+        "Ask the provider: its node should have denied the exchange before writing a receipt.",
     ),
-    "subjects-unsaid": Explanation(
-        "Rows under a grant that limits data subjects, and the receipt counts none.",
-        "Ask the provider whom it was about; its limit cannot be checked.",
+    "subjects-unreported": Explanation(
+        "The grant limits data subjects, but the receipt reports rows without any data subject.",
+        "Ask the provider which data subjects were involved; the limit cannot be checked.",
     ),
 }
-"""Codes of gaps, with their meaning."""
+"""The discrepancy codes, with explanations."""
 
 
 @dataclass(frozen=True, slots=True)
-class Gap:
-    """One exchange whose halves do not fit.
+class Discrepancy:
+    """An inconsistency in the records of one exchange or line.
 
-    height: of the record that shows it. exchange_id: 32 bytes, or empty if the gap concerns a line
-    of a record. grant_id: of that line.
+    Attributes:
+        exchange_id: 32 bytes, or empty if the discrepancy concerns a whole line.
+        height: The height of the record that reveals the discrepancy.
     """
 
     code: str
@@ -102,15 +118,17 @@ class Gap:
     detail: str
 
     def __post_init__(self) -> None:
-        assert self.code in GAPS, f"{self.code} is not in the table of gaps"
+        assert self.code in DISCREPANCIES, f"unknown discrepancy code {self.code}"
 
 
 @dataclass(slots=True)
 class Reconciliation:
-    """The result of the comparison, up to the ledger's last block.
+    """The result of reconciling a ledger up to its last block.
 
-    receipts, acknowledgements, voids: items. open: receipts still within their grace. unheld:
-    records whose items are missing. gaps: in the order of the ledger.
+    Attributes:
+        open: Number of receipts that are still within the grace period.
+        incomplete_records: Number of records whose items are missing.
+        discrepancies: In ledger order.
     """
 
     height: int = 0
@@ -120,199 +138,230 @@ class Reconciliation:
     acknowledgements: int = 0
     voids: int = 0
     open: int = 0
-    unheld: int = 0
-    gaps: list[Gap] = field(default_factory=list)
+    incomplete_records: int = 0
+    discrepancies: list[Discrepancy] = field(default_factory=list)
 
 
 @dataclass(slots=True)
 class _Exchange:
-    """The known halves of one exchange."""
+    """The items seen so far for one exchange."""
 
-    receipt: tuple[Receipt, ItemPlace] | None = None
-    acknowledgement: tuple[Acknowledgement, ItemPlace] | None = None
-    void: tuple[Void, ItemPlace] | None = None
+    receipt: tuple[Receipt, ItemLocation] | None = None
+    acknowledgement: tuple[Acknowledgement, ItemLocation] | None = None
+    void: tuple[Void, ItemLocation] | None = None
 
 
 def reconcile(source: KeyValueReader, *, grace_ms: int = GRACE_MS) -> Reconciliation:
-    """Compare both halves of every exchange in a ledger. Raises Malformed if it lacks a block.
+    """Reconcile every exchange in a ledger.
 
-    grace_ms: how long a receipt may wait for its acknowledgement, by the ledger's own time.
+    Args:
+        grace_ms: How long a receipt may remain unacknowledged, in block time.
+
+    Raises:
+        Malformed: A block is missing.
     """
-    found = Reconciliation()
+    result = Reconciliation()
     exchanges: dict[tuple[bytes, bytes], _Exchange] = {}
-    grants = Grants()
-    last_unheld: dict[bytes, int] = {}
-    for header, records in blocks(source):
-        found.height, found.time_ms = header.height, header.time_ms
-        found.tree_size = header.tree_size + header.record_count + 1
+    grants = GrantTracker()
+    last_incomplete: dict[bytes, int] = {}
+    for header, records in iter_blocks(source):
+        result.height, result.time_ms = header.height, header.time_ms
+        result.tree_size = header.tree_size + header.record_count + 1
         for index, record in records:
             kind = record.header.kind
-            grants.learn(record)
-            if kind not in _HALVES:
+            grants.apply(record)
+            if kind not in _RECONCILED_KINDS:
                 continue
-            _check_hours(found, grants, header, record)
-            items = items_of(source, index, record)
+            _check_hours(result, grants, header, record)
+            items = read_items_by_line(source, index, record)
             if items is None:
-                found.unheld += 1
-                for line in lines(record):
-                    last_unheld[line.grant_id] = header.height
+                result.incomplete_records += 1
+                for line in get_lines(record):
+                    last_incomplete[line.grant_id] = header.height
                 continue
-            for line, part in items:
-                place = ItemPlace(record.record_id, line.grant_id, header.height, header.time_ms)
-                _take(found, exchanges, grants, record, place, line, part)
-    for (_, exchange_id), halves in exchanges.items():
-        _judge(found, exchange_id, halves, grants, grace_ms=grace_ms, last_unheld=last_unheld)
-    found.gaps.sort(key=lambda gap: gap.height)
-    return found
+            for line, line_items in items:
+                location = ItemLocation(
+                    record.record_id, line.grant_id, header.height, header.time_ms
+                )
+                _add_line(result, exchanges, grants, record, location, line, line_items)
+    for (_, exchange_id), exchange in exchanges.items():
+        _check_exchange(
+            result,
+            exchange_id,
+            exchange,
+            grants,
+            grace_ms=grace_ms,
+            last_incomplete=last_incomplete,
+        )
+    result.discrepancies.sort(key=lambda discrepancy: discrepancy.height)
+    return result
 
 
 def _check_hours(
-    found: Reconciliation, grants: Grants, header: BlockHeader, record: Record
+    result: Reconciliation, grants: GrantTracker, header: BlockHeader, record: Record
 ) -> None:
-    """Add a gap for receipts outside the hours that their grant allows, by the block's time."""
-    for line in lines(record):
-        hours = grants.limits(line).hours if isinstance(line, ReceiptLine) else None
+    """Report receipt lines whose block time is outside the grant's permitted hours."""
+    for line in get_lines(record):
+        hours = grants.get_limits(line).hours if isinstance(line, ReceiptLine) else None
         if hours is not None and not hours.contains(header.time_ms):
-            place = ItemPlace(record.record_id, line.grant_id, header.height, header.time_ms)
-            found.gaps.append(_gap("outside-hours", b"", place, grants, f"{line.count} receipts"))
+            location = ItemLocation(record.record_id, line.grant_id, header.height, header.time_ms)
+            result.discrepancies.append(
+                _build_discrepancy("outside-hours", b"", location, grants, f"{line.count} receipts")
+            )
 
 
-_HALVES = ITEM_OF.keys() - {"exchange.denials"}
+_RECONCILED_KINDS = ITEM_TYPES.keys() - {"exchange.denials"}
 
 
-def _take(
-    found: Reconciliation,
+def _add_line(
+    result: Reconciliation,
     exchanges: dict[tuple[bytes, bytes], _Exchange],
-    grants: Grants,
+    grants: GrantTracker,
     record: Record,
-    place: ItemPlace,
+    location: ItemLocation,
     line: ReceiptLine | Line,
-    part: Sequence[bytes],
+    line_items: Sequence[bytes],
 ) -> None:
-    """Add one line's items to `exchanges`, which is keyed by grant and exchange id."""
+    """Validate one line's items and add them to `exchanges`, keyed by grant and exchange id."""
 
-    def gap(code: str, exchange_id: bytes, detail: str) -> None:
-        found.gaps.append(_gap(code, exchange_id, place, grants, detail))
+    def report(code: str, exchange_id: bytes, detail: str) -> None:
+        result.discrepancies.append(_build_discrepancy(code, exchange_id, location, grants, detail))
 
     parsed: list[Item] = []
-    for data in part:
+    for data in line_items:
         try:
             item = parse_item(data)
         except Malformed as error:
-            gap("wrong-item", b"", str(error))
+            report("invalid-item", b"", str(error))
             continue
-        if not isinstance(item, ITEM_OF[record.header.kind]):
-            gap("wrong-item", item.exchange_id, f"a {type(item).__name__.lower()}")
+        if not isinstance(item, ITEM_TYPES[record.header.kind]):
+            report("invalid-item", item.exchange_id, f"a {type(item).__name__.lower()}")
             continue
         parsed.append(item)
-        halves = exchanges.setdefault((place.grant_id, item.exchange_id), _Exchange())
+        exchange = exchanges.setdefault((location.grant_id, item.exchange_id), _Exchange())
         match item:
             case Receipt():
-                found.receipts += 1
-                if halves.receipt is not None:
-                    gap("receipted-twice", item.exchange_id, _also(halves.receipt[1]))
+                result.receipts += 1
+                if exchange.receipt is not None:
+                    report(
+                        "receipted-twice", item.exchange_id, _describe_first(exchange.receipt[1])
+                    )
                     continue
-                halves.receipt = (item, place)
+                exchange.receipt = (item, location)
             case Acknowledgement():
-                found.acknowledgements += 1
-                if halves.acknowledgement is not None:
-                    gap("acknowledged-twice", item.exchange_id, _also(halves.acknowledgement[1]))
+                result.acknowledgements += 1
+                if exchange.acknowledgement is not None:
+                    report(
+                        "acknowledged-twice",
+                        item.exchange_id,
+                        _describe_first(exchange.acknowledgement[1]),
+                    )
                     continue
-                halves.acknowledgement = (item, place)
+                exchange.acknowledgement = (item, location)
             case Void():
-                found.voids += 1
-                if halves.void is not None:
-                    gap("voided-twice", item.exchange_id, _also(halves.void[1]))
+                result.voids += 1
+                if exchange.void is not None:
+                    report("voided-twice", item.exchange_id, _describe_first(exchange.void[1]))
                     continue
-                halves.void = (item, place)
+                exchange.void = (item, location)
     if isinstance(line, ReceiptLine):
         receipts = [item for item in parsed if isinstance(item, Receipt)]
-        limits = grants.limits(line)
+        limits = grants.get_limits(line)
         for receipt in receipts:
-            fault = _subjects_fault(receipt, limits)
-            if fault is not None:
-                gap(fault, receipt.exchange_id, f"{receipt.subjects} subjects, {receipt.rows} rows")
+            code = _check_subjects(receipt, limits)
+            if code is not None:
+                detail = f"{receipt.subjects} subjects, {receipt.rows} rows"
+                report(code, receipt.exchange_id, detail)
         rows = sum(item.rows for item in receipts)
         size_bytes = sum(item.size_bytes for item in receipts)
         if (rows, size_bytes) != (line.rows, line.size_bytes):
             detail = (
-                f"the line says {line.rows} rows and {line.size_bytes} bytes, "
-                f"its items {rows} and {size_bytes}"
+                f"the line reports {line.rows} rows and {line.size_bytes} bytes, its items {rows} "
+                f"and {size_bytes}"
             )
-            gap("other-counts", b"", detail)
+            report("counts-mismatch", b"", detail)
 
 
-def _subjects_fault(receipt: Receipt, limits: Limits) -> str | None:
-    """Check a receipt against the limits on data subjects, as far as it states them.
+def _check_subjects(receipt: Receipt, limits: Limits) -> str | None:
+    """Check a receipt against the data subject limits. Return a discrepancy code or None.
 
-    Returns the code of a gap, or None. Only the provider's tags show if several exchanges were
-    about the same subjects.
+    Only one receipt is checked: counting distinct subjects across exchanges needs the provider's
+    tags (`audit.reports.subject_counts`).
     """
     if limits.subjects_max and receipt.subjects > round_up_count(limits.subjects_max):
         return "too-many-subjects"
-    limited = bool(limits.subjects_max or limits.subjects_named)
-    return "subjects-unsaid" if limited and receipt.rows and not receipt.subjects else None
+    is_limited = bool(limits.subjects_max or limits.subjects_named)
+    return "subjects-unreported" if is_limited and receipt.rows and not receipt.subjects else None
 
 
-def _also(place: ItemPlace) -> str:
-    return f"the first one is in record {place.record_id.hex()}, height {place.height}"
+def _describe_first(location: ItemLocation) -> str:
+    return f"the first one is in record {location.record_id.hex()}, height {location.height}"
 
 
-def _judge(
-    found: Reconciliation,
+def _check_exchange(
+    result: Reconciliation,
     exchange_id: bytes,
-    halves: _Exchange,
-    grants: Grants,
+    exchange: _Exchange,
+    grants: GrantTracker,
     *,
     grace_ms: int,
-    last_unheld: dict[bytes, int],
+    last_incomplete: dict[bytes, int],
 ) -> None:
-    """Find the gaps of one exchange once all its halves are known.
+    """Report the discrepancies of one exchange after the whole ledger has been read.
 
-    last_unheld: height of each grant's last record whose items are missing.
+    Args:
+        last_incomplete: For each grant, the height of its last record with missing items.
     """
 
-    def gap(code: str, place: ItemPlace, detail: str) -> None:
-        found.gaps.append(_gap(code, exchange_id, place, grants, detail))
+    def report(code: str, location: ItemLocation, detail: str) -> None:
+        result.discrepancies.append(_build_discrepancy(code, exchange_id, location, grants, detail))
 
-    if halves.receipt is None:
-        if halves.acknowledgement is not None:
-            place = halves.acknowledgement[1]
-            if place.grant_id not in last_unheld:
-                gap("without-receipt", place, "")
-        if halves.void is not None and halves.void[1].grant_id not in last_unheld:
-            gap("void-without-receipt", halves.void[1], "")
+    if exchange.receipt is None:
+        if exchange.acknowledgement is not None:
+            location = exchange.acknowledgement[1]
+            if location.grant_id not in last_incomplete:
+                report("without-receipt", location, "")
+        if exchange.void is not None and exchange.void[1].grant_id not in last_incomplete:
+            report("void-without-receipt", exchange.void[1], "")
         return
-    receipt, place = halves.receipt
-    is_unheld = last_unheld.get(place.grant_id, -1) >= place.height
-    if halves.acknowledgement is None:
-        if halves.void is not None:
+    receipt, location = exchange.receipt
+    may_be_incomplete = last_incomplete.get(location.grant_id, -1) >= location.height
+    if exchange.acknowledgement is None:
+        if exchange.void is not None:
             return
-        waited_ms = found.time_ms - place.time_ms
+        waited_ms = result.time_ms - location.time_ms
         if waited_ms <= grace_ms:
-            found.open += 1
-        elif not is_unheld:
-            gap("unacknowledged", place, f"since {waited_ms // 1000} s")
+            result.open += 1
+        elif not may_be_incomplete:
+            report("unacknowledged", location, f"for {waited_ms // 1000} s")
         return
-    said, where = halves.acknowledgement
-    if halves.void is not None:
-        gap("voided-and-acknowledged", where, f"{halves.void[0].delivered_bytes} bytes went out")
-    if said.receipt_record != place.record_id:
-        gap("other-receipt", where, f"the receipt is in record {place.record_id.hex()}")
-    if said.request != receipt.request:
-        gap("other-request", where, "")
-    if said.response != receipt.response:
-        gap("other-response", where, "")
+    acknowledgement, ack_location = exchange.acknowledgement
+    if exchange.void is not None:
+        report(
+            "voided-and-acknowledged",
+            ack_location,
+            f"{exchange.void[0].delivered_bytes} bytes were sent",
+        )
+    if acknowledgement.receipt_record != location.record_id:
+        report(
+            "receipt-mismatch", ack_location, f"the receipt is in record {location.record_id.hex()}"
+        )
+    if acknowledgement.request != receipt.request:
+        report("request-mismatch", ack_location, "")
+    if acknowledgement.response != receipt.response:
+        report("response-mismatch", ack_location, "")
 
 
-def _gap(code: str, exchange_id: bytes, place: ItemPlace, grants: Grants, detail: str) -> Gap:
-    consumer, provider = grants.of(place.grant_id)
-    return Gap(
+def _build_discrepancy(
+    code: str, exchange_id: bytes, location: ItemLocation, grants: GrantTracker, detail: str
+) -> Discrepancy:
+    consumer, provider = grants.get_parties(location.grant_id)
+    return Discrepancy(
         code=code,
         exchange_id=exchange_id,
-        grant_id=place.grant_id,
-        record_id=place.record_id,
-        height=place.height,
+        grant_id=location.grant_id,
+        record_id=location.record_id,
+        height=location.height,
         provider=provider,
         consumer=consumer,
         detail=detail,

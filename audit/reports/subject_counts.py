@@ -1,9 +1,10 @@
-"""A second count of the data subjects of a grant's exchanges, from the provider's openings. Pure.
+"""Recounts the data subjects of each grant from the provider's openings.
 
-Headers name nobody. So the provider's node has to keep the limits that need content: how many data
-subjects over a grant's life, and that a query names its subjects. Its receipts commit to both. An
-auditor counts again from the openings (`audit.openings`). She accepts an opening only if a receipt
-on the ledger commits to it. The result names receipts without an opening.
+Record headers identify no one, so the contracts cannot enforce limits that depend on content: the
+number of data subjects over a grant's lifetime, and the requirement that queries name their
+subjects. The provider's node enforces both and commits to the facts in its receipts. An auditor
+checks them from the openings (`audit.openings`), accepting an opening only if a receipt on the
+ledger commits to it. Receipts without an opening are reported.
 """
 
 from bisect import bisect_right
@@ -11,8 +12,16 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
 from audit.evidence.forks import KeyValueReader
-from audit.ledger_reader import Grants, ItemPlace, attachment, blocks, items_of, lines, read_item
-from audit.openings import Asked, Opening
+from audit.ledger_reader import (
+    GrantTracker,
+    ItemLocation,
+    get_lines,
+    iter_blocks,
+    read_attachment,
+    read_item,
+    read_items_by_line,
+)
+from audit.openings import Opening, RequestOpening
 from contracts.catalogue import (
     DatasetOffer,
     Description,
@@ -36,71 +45,74 @@ from contracts.subjects import verify_tag_proof
 from ledger.codec import encode
 from ledger.records import Record
 
-SUBJECT_FAULTS: dict[str, Explanation] = {
+SUBJECT_VIOLATIONS: dict[str, Explanation] = {
     "subjects-over-limit": Explanation(
-        "More data subjects over the grant's life than its version allows.",
-        "Ask the provider: its node should have refused the exchange before the receipt.",
+        "The grant has covered more data subjects than its version allows.",
+        "Ask the provider: its node should have denied the exchange before writing a receipt.",
     ),
-    "other-subjects": Explanation(
-        "The tags that are shown are not those that the receipt commits to.",
-        "They are not counted. Ask the provider for what it kept; fetch the openings again.",
+    "subjects-mismatch": Explanation(
+        "The opened tags do not match the receipt's commitment.",
+        "They are not counted. Ask the provider for its copies and fetch the openings again.",
     ),
     "subjects-miscounted": Explanation(
-        "The receipt counts another number of data subjects than its tags.",
-        "Ask the provider which software made the receipt.",
+        "The receipt's data subject count does not match its tags.",
+        "Ask the provider which software wrote the receipt.",
     ),
     "subjects-retagged": Explanation(
-        "The provider replaced the key of the tags, so the count for the grant's limit began anew.",
-        "Ask the provider how it lost the key, and whom it counted twice.",
+        "The provider replaced the tag key, which reset the count towards the grant's limit.",
+        "Ask the provider how it lost the key, and which data subjects were counted twice.",
     ),
     "subjects-unopened": Explanation(
-        "Tags of receipts under a limited grant are not shown.",
-        "Ask the provider for them; if it destroyed them, its limit can no longer be checked.",
+        "Some receipts under a limited grant have no opening.",
+        "Ask the provider for the openings; if they were destroyed, the limit cannot be checked.",
     ),
-    "other-query": Explanation(
-        "The query that is shown is not the one that the receipt commits to.",
-        "Ask the consumer too: it keeps the same query and its blinding.",
+    "query-mismatch": Explanation(
+        "The opened query does not match the receipt's commitment.",
+        "Also ask the consumer, which stores the same query and blinding.",
     ),
     "subjects-unnamed": Explanation(
-        "The grant wants queries to name their subjects; this one does not.",
-        "Ask the provider: its node should have refused the exchange before the receipt.",
+        "The grant requires queries to name their data subjects, but this query does not.",
+        "Ask the provider: its node should have denied the exchange before writing a receipt.",
     ),
-    "beyond-query": Explanation(
-        "The receipt is about data subjects whom its query does not name, or their tags are not "
+    "subjects-outside-query": Explanation(
+        "The receipt covers data subjects that the query does not name, or their tags are not "
         "proved.",
-        "Ask the provider: its node hands over nobody else.",
+        "Ask the provider: its node should release data only about the named subjects.",
     ),
-    "subjects-left-out": Explanation(
+    "subjects-omitted": Explanation(
         "The query names data subjects who have no tag in the receipt.",
-        "Ask the provider: these people cannot find the exchange. Ask the consumer why it took it.",
+        "Ask the provider: these people cannot find the exchange. Ask the consumer why it "
+        "accepted it.",
     ),
 }
-"""Codes of faults, with their meaning."""
+"""The violation codes, with explanations."""
 
-_NOBODY = bytes(32)
+_EMPTY_ROOT = bytes(32)
 
 
 @dataclass(frozen=True, slots=True)
-class SubjectFault:
-    """One exchange with a fault. For a fault of several receipts, it is the first exchange."""
+class SubjectViolation:
+    """A violation in one exchange. If several receipts are affected, this is the first."""
 
     code: str
     exchange_id: bytes
-    place: ItemPlace
+    location: ItemLocation
     provider: str
     consumer: str
     detail: str
 
     def __post_init__(self) -> None:
-        assert self.code in SUBJECT_FAULTS, f"{self.code} is not in the table"
+        assert self.code in SUBJECT_VIOLATIONS, f"unknown violation code {self.code}"
 
 
 @dataclass(slots=True)
-class Counted:
-    """The count for one limited grant.
+class GrantCounts:
+    """The recount of one grant that limits data subjects.
 
-    subjects: distinct tags in valid openings. subjects_max: of the newest version with receipts, 0
-    for no limit. queries: the number shown with subjects' names.
+    Attributes:
+        subjects_max: The limit of the newest version that has receipts, or 0 if unlimited.
+        queries: Number of openings that include the query, and thus personal identifiers.
+        subjects: Number of distinct tags in valid openings.
     """
 
     grant_id: bytes
@@ -115,250 +127,283 @@ class Counted:
 
 @dataclass(slots=True)
 class Recount:
-    """The result of the count, up to the ledger's last block.
+    """The result of the recount, up to the ledger's last block.
 
-    grants: those with a limit on data subjects, in the order of their first receipt. aside:
-    openings of other exchanges, or repeated ones. unheld: records of receipts whose items are
-    missing. undescribed: queries of a dataset whose description is missing.
+    Attributes:
+        ignored: Number of openings that are duplicates or belong to other exchanges.
+        incomplete_records: Number of receipt records whose items are missing.
+        undescribed: Number of queries left unchecked because the dataset description is missing.
+        grants: The grants that limit data subjects, ordered by first receipt.
     """
 
     height: int = 0
     tree_size: int = 0
     time_ms: int = 0
-    aside: int = 0
-    unheld: int = 0
+    ignored: int = 0
+    incomplete_records: int = 0
     undescribed: int = 0
-    grants: list[Counted] = field(default_factory=list)
-    faults: list[SubjectFault] = field(default_factory=list)
+    grants: list[GrantCounts] = field(default_factory=list)
+    violations: list[SubjectViolation] = field(default_factory=list)
 
 
 @dataclass(slots=True)
-class _Receipted:
-    """A receipt under a limited grant. order: its number among all of them in the ledger. key: of
-    its subject tags.
+class _TrackedReceipt:
+    """A receipt under a grant that limits data subjects.
 
-    shown: whether there was an opening. about_nobody: whether that has no tags, as if the query
-    names nobody and no row was found, or the data refused it.
+    Attributes:
+        key: The public key for its subject tags.
+        order: Its sequence number among all such receipts in the ledger.
+        has_no_subjects: Whether its opening has no tags, for example because the query names no one
+            and matched no row, or the request was denied because of the data.
     """
 
     receipt: Receipt
     ledger_id: bytes
-    place: ItemPlace
+    location: ItemLocation
     line: ReceiptLine
     key: bytes | None
-    wanted: GrantRequest
-    described: Description | None
+    terms: GrantRequest
+    description: Description | None
     order: int
-    shown: bool = False
-    about_nobody: bool = False
+    has_opening: bool = False
+    has_no_subjects: bool = False
 
 
-class _Descriptions:
-    """The newest description of each dataset while the ledger is read."""
+class _DescriptionTracker:
+    """Tracks the latest description of each dataset while a ledger is read in order."""
 
     def __init__(self, source: KeyValueReader) -> None:
         self._source = source
-        self._known: dict[tuple[str, str], Description | None] = {}
+        self._latest: dict[tuple[str, str], Description | None] = {}
 
-    def learn(self, index: int, record: Record) -> None:
+    def apply(self, index: int, record: Record) -> None:
         if record.header.kind not in ("dataset.publish", "dataset.change"):
             return
         body = CONTRACTS[record.header.kind].body.decode(bytes(record.header.body))
         assert isinstance(body, DatasetOffer)
-        document = attachment(self._source, index, record)
-        described = None if document is None else parse_description(document)
-        self._known[record.header.department, body.name] = described
+        document = read_attachment(self._source, index, record)
+        description = None if document is None else parse_description(document)
+        self._latest[record.header.department, body.name] = description
 
-    def of(self, wanted: GrantRequest) -> Description | None:
-        return self._known.get((wanted.provider, wanted.dataset))
+    def get(self, terms: GrantRequest) -> Description | None:
+        return self._latest.get((terms.provider, terms.dataset))
 
 
 def recount(source: KeyValueReader, openings: Iterable[Opening]) -> Recount:
-    """Count the data subjects of every limited grant in a ledger again.
+    """Recount the data subjects of every grant that limits them.
 
-    openings: from the providers, in any order, read once. Raises Malformed if one is invalid.
+    Args:
+        openings: The providers' openings, in any order. Iterated once.
+
+    Raises:
+        Malformed: An opening is invalid.
     """
-    found = Recount()
-    grants = Grants()
-    for _, records in blocks(source):
+    result = Recount()
+    grants = GrantTracker()
+    for _, records in iter_blocks(source):
         for _, record in records:
-            grants.learn(record)
+            grants.apply(record)
     receipts = {
-        (each.place.grant_id, each.receipt.exchange_id): each
-        for each in _receipts(source, grants, found)
+        (tracked.location.grant_id, tracked.receipt.exchange_id): tracked
+        for tracked in _iter_limited_receipts(source, grants, result)
     }
-    counted: dict[bytes, Counted] = {}
-    for each in receipts.values():
-        grant_id = each.place.grant_id
-        if grant_id not in counted:
-            consumer, provider = grants.of(grant_id)
-            counted[grant_id] = Counted(grant_id, provider, consumer)
-        counted[grant_id].receipts += 1
-        counted[grant_id].subjects_max = each.wanted.limits.subjects_max
-    found.grants = list(counted.values())
+    counts: dict[bytes, GrantCounts] = {}
+    for tracked in receipts.values():
+        grant_id = tracked.location.grant_id
+        if grant_id not in counts:
+            consumer, provider = grants.get_parties(grant_id)
+            counts[grant_id] = GrantCounts(grant_id, provider, consumer)
+        counts[grant_id].receipts += 1
+        counts[grant_id].subjects_max = tracked.terms.limits.subjects_max
+    result.grants = list(counts.values())
     first_seen: dict[tuple[bytes, int], dict[bytes, int]] = {}
     for opening in openings:
-        known = receipts.get((bytes.fromhex(opening.grant_id), bytes.fromhex(opening.exchange_id)))
-        if known is None or known.shown:
-            found.aside += 1
+        entry = receipts.get((bytes.fromhex(opening.grant_id), bytes.fromhex(opening.exchange_id)))
+        if entry is None or entry.has_opening:
+            result.ignored += 1
             continue
-        known.shown = True
-        grant_id = known.place.grant_id
-        tags = first_seen.setdefault((grant_id, known.line.subjects_epoch), {})
-        _open(found, counted[grant_id], known, opening, tags)
-    by_epoch: dict[tuple[bytes, int], list[_Receipted]] = {}
-    for each in receipts.values():
-        by_epoch.setdefault((each.place.grant_id, each.line.subjects_epoch), []).append(each)
-    for (grant_id, epoch), together in by_epoch.items():
+        entry.has_opening = True
+        grant_id = entry.location.grant_id
+        tags = first_seen.setdefault((grant_id, entry.line.subjects_epoch), {})
+        _check_opening(result, counts[grant_id], entry, opening, tags)
+    by_epoch: dict[tuple[bytes, int], list[_TrackedReceipt]] = {}
+    for tracked in receipts.values():
+        by_epoch.setdefault((tracked.location.grant_id, tracked.line.subjects_epoch), []).append(
+            tracked
+        )
+    for (grant_id, epoch), epoch_receipts in by_epoch.items():
         orders = sorted(first_seen.get((grant_id, epoch), {}).values())
-        _count(found, counted[grant_id], together, orders)
-        if epoch > 1 and together[0].wanted.limits.subjects_max:
-            _fault(found, counted[grant_id], together[0], "subjects-retagged", f"by key {epoch}")
-    found.faults.sort(key=lambda fault: fault.place.height)
-    return found
+        _check_limits(result, counts[grant_id], epoch_receipts, orders)
+        if epoch > 1 and epoch_receipts[0].terms.limits.subjects_max:
+            _report(
+                result, counts[grant_id], epoch_receipts[0], "subjects-retagged", f"by key {epoch}"
+            )
+    result.violations.sort(key=lambda violation: violation.location.height)
+    return result
 
 
-def _receipts(source: KeyValueReader, grants: Grants, found: Recount) -> Iterator[_Receipted]:
+def _iter_limited_receipts(
+    source: KeyValueReader, grants: GrantTracker, result: Recount
+) -> Iterator[_TrackedReceipt]:
     """Yield the receipts under grants that limit data subjects in any version, in order."""
-    descriptions = _Descriptions(source)
+    descriptions = _DescriptionTracker(source)
     order = 0
-    for header, records in blocks(source):
-        found.height, found.time_ms = header.height, header.time_ms
-        found.tree_size = header.tree_size + header.record_count + 1
+    for header, records in iter_blocks(source):
+        result.height, result.time_ms = header.height, header.time_ms
+        result.tree_size = header.tree_size + header.record_count + 1
         for index, record in records:
-            descriptions.learn(index, record)
+            descriptions.apply(index, record)
             if record.header.kind != "exchange.receipts":
                 continue
-            if not any(grants.limits_subjects(line.grant_id) for line in lines(record)):
+            if not any(grants.limits_subjects(line.grant_id) for line in get_lines(record)):
                 continue
-            parts = items_of(source, index, record)
-            found.unheld += parts is None
+            parts = read_items_by_line(source, index, record)
+            result.incomplete_records += parts is None
             for line, items in parts or ():
-                assert isinstance(line, ReceiptLine), "receipts have lines of receipts"
-                wanted = grants.version(line.grant_id, line.version)
-                if wanted is None or not grants.limits_subjects(line.grant_id):
+                assert isinstance(line, ReceiptLine), "a receipts record has receipt lines"
+                terms = grants.get_version(line.grant_id, line.version)
+                if terms is None or not grants.limits_subjects(line.grant_id):
                     continue
-                place = ItemPlace(record.record_id, line.grant_id, header.height, header.time_ms)
+                location = ItemLocation(
+                    record.record_id, line.grant_id, header.height, header.time_ms
+                )
                 for item in items:
                     receipt = read_item(item)
                     if isinstance(receipt, Receipt):
                         order += 1
-                        yield _Receipted(
+                        yield _TrackedReceipt(
                             receipt,
                             record.header.ledger_id,
-                            place,
+                            location,
                             line,
-                            grants.subjects_key(line),
-                            wanted,
-                            descriptions.of(wanted),
+                            grants.get_subject_tag_key(line),
+                            terms,
+                            descriptions.get(terms),
                             order,
                         )
 
 
-def _open(
-    found: Recount,
-    counted: Counted,
-    known: _Receipted,
+def _check_opening(
+    result: Recount,
+    counts: GrantCounts,
+    entry: _TrackedReceipt,
     opening: Opening,
     first_seen: dict[bytes, int],
 ) -> None:
     """Check one exchange's tags and query against its receipt."""
     tags = [bytes.fromhex(tag) for tag in opening.tags]
-    receipt, said = known.receipt, round_up_count(len(tags))
-    root = subjects_root(known.ledger_id, bytes.fromhex(opening.blinding), tags, count=said)
-    if not tags and receipt.subjects_root == _NOBODY:
-        root, said = _NOBODY, 0
+    receipt, expected_count = entry.receipt, round_up_count(len(tags))
+    root = subjects_root(
+        entry.ledger_id, bytes.fromhex(opening.blinding), tags, count=expected_count
+    )
+    if not tags and receipt.subjects_root == _EMPTY_ROOT:
+        root, expected_count = _EMPTY_ROOT, 0
     if root != receipt.subjects_root:
-        _fault(found, counted, known, "other-subjects", f"{len(tags)} tags are shown")
+        _report(result, counts, entry, "subjects-mismatch", f"{len(tags)} tags were opened")
         return
-    counted.opened += 1
-    known.about_nobody = not tags
+    counts.opened += 1
+    entry.has_no_subjects = not tags
     distinct = set(tags)
-    if len(tags) != len(distinct) or receipt.subjects != said:
-        what = f"{receipt.subjects} said, {len(distinct)} distinct tags of {len(tags)}"
-        _fault(found, counted, known, "subjects-miscounted", what)
+    if len(tags) != len(distinct) or receipt.subjects != expected_count:
+        detail = f"{receipt.subjects} reported, {len(distinct)} distinct tags of {len(tags)}"
+        _report(result, counts, entry, "subjects-miscounted", detail)
     for tag in tags:
-        first_seen[tag] = min(known.order, first_seen.get(tag, known.order))
-    if opening.asked is None:
+        first_seen[tag] = min(entry.order, first_seen.get(tag, entry.order))
+    if opening.request is None:
         return
-    counted.queries += 1
-    if _request(known.ledger_id, opening.asked) != receipt.request:
-        _fault(found, counted, known, "other-query", "")
-    elif known.described is None:
-        found.undescribed += 1
+    counts.queries += 1
+    if _commit_to_request(entry.ledger_id, opening.request) != receipt.request:
+        _report(result, counts, entry, "query-mismatch", "")
+    elif entry.description is None:
+        result.undescribed += 1
     else:
-        _check_named(found, counted, known, opening.asked, known.described, distinct)
+        _check_named(result, counts, entry, opening.request, entry.description, distinct)
 
 
 def _check_named(
-    found: Recount,
-    counted: Counted,
-    known: _Receipted,
-    asked: Asked,
-    described: Description,
+    result: Recount,
+    counts: GrantCounts,
+    entry: _TrackedReceipt,
+    request: RequestOpening,
+    description: Description,
     tags: set[bytes],
 ) -> None:
-    """Check that a query names its subjects, and that the receipt is about these alone."""
-    fields = [SourceField(each.name, each.type) for each in described.fields]
+    """Check that a query names its data subjects and that the receipt covers exactly those."""
+    fields = [SourceField(column.name, column.type) for column in description.fields]
     try:
-        query = parse_query(asked.query.encode(), fields)
+        query = parse_query(request.query.encode(), fields)
     except QueryRefused as error:
-        _fault(found, counted, known, "subjects-unnamed", str(error))
+        _report(result, counts, entry, "subjects-unnamed", str(error))
         return
-    named = named_subjects(query, described.subject_field)
+    named = named_subjects(query, description.subject_field)
     if named is None:
-        if known.wanted.limits.subjects_named:
-            _fault(found, counted, known, "subjects-unnamed", "")
+        if entry.terms.limits.subjects_named:
+            _report(result, counts, entry, "subjects-unnamed", "")
         return
-    allowed = _proved(known, asked, named)
-    beyond = len(tags - allowed)
-    if beyond:
-        _fault(found, counted, known, "beyond-query", f"{beyond} of {len(tags)}")
+    allowed = _verify_named_tags(entry, request, named)
+    extra = len(tags - allowed)
+    if extra:
+        _report(result, counts, entry, "subjects-outside-query", f"{extra} of {len(tags)}")
     elif len(tags) < len(named):
-        left_out = f"{len(named) - len(tags)} of {len(named)}"
-        _fault(found, counted, known, "subjects-left-out", left_out)
+        detail = f"{len(named) - len(tags)} of {len(named)}"
+        _report(result, counts, entry, "subjects-omitted", detail)
 
 
-def _proved(known: _Receipted, asked: Asked, named: frozenset[str]) -> set[bytes | None]:
-    """Return the tags of the named subjects, as far as their proofs are shown and valid."""
-    if known.key is None:
+def _verify_named_tags(
+    entry: _TrackedReceipt, request: RequestOpening, named: frozenset[str]
+) -> set[bytes | None]:
+    """Return the tags of the named subjects for which the opening has a valid proof."""
+    if entry.key is None:
         return set()
     return {
-        verify_tag_proof(known.key, known.place.grant_id, each, bytes.fromhex(asked.proofs[each]))
-        for each in named & asked.proofs.keys()
+        verify_tag_proof(
+            entry.key, entry.location.grant_id, subject, bytes.fromhex(request.proofs[subject])
+        )
+        for subject in named & request.proofs.keys()
     }
 
 
-def _request(ledger_id: bytes, asked: Asked) -> bytes:
-    """Compute the commitment to a request, as a receipt contains it."""
-    content = encode((tuple(asked.fields), asked.query.encode()))
-    blinding = bytes.fromhex(asked.request_blinding)
+def _commit_to_request(ledger_id: bytes, request: RequestOpening) -> bytes:
+    """Recompute a receipt's request commitment."""
+    content = encode((tuple(request.fields), request.query.encode()))
+    blinding = bytes.fromhex(request.request_blinding)
     return commitment(ledger_id, role="request", blinding=blinding, content=content)
 
 
-def _count(found: Recount, counted: Counted, together: list[_Receipted], orders: list[int]) -> None:
-    """Check a grant's receipts of one epoch against its limits.
+def _check_limits(
+    result: Recount, counts: GrantCounts, epoch_receipts: list[_TrackedReceipt], orders: list[int]
+) -> None:
+    """Check a grant's receipts from one tag epoch against its limits.
 
-    In another epoch everybody has another tag, so the count begins anew. orders: where each subject
-    is seen first, sorted. Missing openings only lower the count, so an exceeded limit stays
-    exceeded.
+    Tags change with the epoch, so the count restarts in each. Missing openings can only lower the
+    count, so they never cause a false report of an exceeded limit.
+
+    Args:
+        orders: For each subject, the sequence number of its first receipt, sorted.
     """
-    counted.subjects += len(orders)
-    over: set[int] = set()
-    for each in together:
-        limit = each.wanted.limits.subjects_max
-        seen = bisect_right(orders, each.order)
-        version = each.line.version
-        if limit and seen > limit and version not in over and not each.about_nobody:
-            over.add(version)
-            what = f"{seen} by this exchange, {limit} allowed by version {version}"
-            _fault(found, counted, each, "subjects-over-limit", what)
-    unopened = [each for each in together if each.receipt.rows and not each.shown]
+    counts.subjects += len(orders)
+    exceeded_versions: set[int] = set()
+    for entry in epoch_receipts:
+        limit = entry.terms.limits.subjects_max
+        seen = bisect_right(orders, entry.order)
+        version = entry.line.version
+        if (
+            limit
+            and seen > limit
+            and version not in exceeded_versions
+            and not entry.has_no_subjects
+        ):
+            exceeded_versions.add(version)
+            detail = f"{seen} by this exchange, {limit} allowed by version {version}"
+            _report(result, counts, entry, "subjects-over-limit", detail)
+    unopened = [entry for entry in epoch_receipts if entry.receipt.rows and not entry.has_opening]
     if unopened:
-        what = f"{len(unopened)} of {counted.receipts} receipts"
-        _fault(found, counted, unopened[0], "subjects-unopened", what)
+        detail = f"{len(unopened)} of {counts.receipts} receipts"
+        _report(result, counts, unopened[0], "subjects-unopened", detail)
 
 
-def _fault(found: Recount, counted: Counted, known: _Receipted, code: str, detail: str) -> None:
-    exchange_id, sides = known.receipt.exchange_id, (counted.provider, counted.consumer)
-    found.faults.append(SubjectFault(code, exchange_id, known.place, *sides, detail))
+def _report(
+    result: Recount, counts: GrantCounts, entry: _TrackedReceipt, code: str, detail: str
+) -> None:
+    exchange_id, parties = entry.receipt.exchange_id, (counts.provider, counts.consumer)
+    result.violations.append(SubjectViolation(code, exchange_id, entry.location, *parties, detail))

@@ -1,23 +1,21 @@
-"""Tallies: how much was read, by whom and for which purpose, counted from certified blocks. Pure.
+"""Usage statistics: how much data was read, by whom and for what purpose. Performs no I/O.
 
-`UsageCounter` counts whole blocks, minute by minute and grant by grant. A node keeps the counts in
-a file (`node.tasks.usage_stats`) and answers with the shapes below. The tables of
-`concordat audit sql` count the same:
+`UsageCounter` aggregates certified blocks by minute and grant. A node persists the counts
+(`node.tasks.usage_stats`) and returns them in the result types below. They match the tables of
+`concordat audit sql` as follows:
 
-| count                             | table           | how                                      |
+| count                             | table           | aggregation                              |
 |-----------------------------------|-----------------|------------------------------------------|
 | `exchanges`, `rows`, `size_bytes` | `receipt_lines` | sums of the columns with these names     |
 | `people`                          | `receipts`      | sum of `subjects`                        |
-| `people_most`                     | `receipts`      | greatest of `subjects`                   |
+| `people_max`                      | `receipts`      | maximum of `subjects`                    |
 | `fields`                          | `receipt_lines` | `exchanges`, for each field of the grant |
-| `acknowledged`, `voided`          | `halves`        | number of rows                           |
-| `denied`, `failed`                | `halves`        | sum of `count` of the denials, by `code` |
+| `acknowledged`, `voided`          | `outcomes`      | number of rows                           |
+| `denied`, `failed`                | `outcomes`      | sum of `count` of the denials, by `code` |
 
-`settled` has the same exchanges as `acknowledged` and `voided`, each at the time of its receipt.
+`settled` counts the same exchanges as `acknowledged` and `voided`, but at their receipt's time.
 
-A person of two receipts counts as two people: the ledger does not tell persons apart.
-A request is `denied` if a rule of the ledger refused it, and `failed` if the provider could not
-serve it.
+A person who appears in two receipts is counted twice, because the ledger does not identify people.
 """
 
 from collections import Counter
@@ -48,31 +46,36 @@ from ledger.attachments import parse_items
 from ledger.blocks import BlockHeader
 from ledger.records import Record
 
-COUNTED = ("exchange.", "grant.", "emergency.")
-"""Beginnings of the kinds of records that are counted."""
+COUNTED_KINDS = ("exchange.", "grant.", "emergency.")
+"""Prefixes of the record kinds that are counted."""
 
 
 NUMBER_MAX = 10**12
-"""Limit of a number that a single item states. Nobody checks such a number."""
+"""Cap on a number taken from a single item, since the contracts do not validate items."""
 
-OTHER = "other"
-"""The code of denials whose own code is one too many (`node.tasks.usage_stats.CODES_MAX`)."""
+OTHER_CODE = "other"
+"""Replaces a denial's code once there are too many (`node.tasks.usage_stats.CODES_MAX`)."""
 
-TIMES_KEPT = 20_000
-"""Limit of the receipts' records whose times are remembered for their acknowledgements."""
+BLOCK_TIME_CACHE_SIZE = 20_000
+"""Size of the LRU cache of receipt block times, which are used to time acknowledgements."""
 
 
 @dataclass(slots=True)
 class Usage:
-    """Counts of one grant, or of several, in some span of time.
+    """Counters for one or more grants over some period.
 
-    exchanges: receipts. rows, size_bytes, people: as receipts round them up. acknowledged, voided:
-    exchanges. denied: requests that a rule refused. failed: requests that the provider could not
-    serve. receipt_ms: the sum of the times from the making of a receipt to its block, one for each
-    exchange; the ledger does not say when the consumer asked. timed: acknowledgements whose receipt
-    was found. acknowledge_ms: the sum of their times from the receipt's block to their own.
-    people_most: the people of the exchange that was about most. fields: the granted fields of each
-    exchange, together. settled: receipts of this time that were acknowledged or voided since.
+    Attributes:
+        exchanges: Number of receipts.
+        rows: Rows released. Like `size_bytes` and `people`, rounded up in each receipt.
+        denied: Requests that a ledger rule refused.
+        failed: Requests that the provider could not serve.
+        receipt_ms: Total latency from the creation of each receipt to its block. The ledger does
+            not record when the consumer sent the request.
+        timed: Number of acknowledgements whose receipt was found.
+        acknowledge_ms: Their total latency from the receipt's block to their own.
+        people_max: The most data subjects in a single exchange.
+        fields: The number of granted fields, summed over all exchanges.
+        settled: Receipts from this period that have since been acknowledged or voided.
     """
 
     exchanges: int = 0
@@ -86,57 +89,60 @@ class Usage:
     receipt_ms: int = 0
     timed: int = 0
     acknowledge_ms: int = 0
-    people_most: int = 0
+    people_max: int = 0
     fields: int = 0
     settled: int = 0
 
     def values(self) -> tuple[int, ...]:
-        """Return the counts in the order of their fields."""
-        return tuple(getattr(self, name) for name in COUNTS)
+        """Return the counters in field order."""
+        return tuple(getattr(self, name) for name in COUNTER_NAMES)
 
     def plus(self, other: "Usage") -> "Usage":
-        """Return the counts of both together."""
+        """Return the combined counters."""
         total = Usage(*map(sum, zip(self.values(), other.values(), strict=True)))
-        total.people_most = max(self.people_most, other.people_most)
+        total.people_max = max(self.people_max, other.people_max)
         return total
 
     @property
-    def stands_still(self) -> bool:
-        """True if there were requests, and none of them got a receipt."""
+    def is_failing(self) -> bool:
+        """True if there were requests but none was served."""
         return self.exchanges == 0 and self.denied + self.failed > 0
 
     @property
-    def unanswered(self) -> int:
+    def unserved(self) -> int:
         """The number of requests that ended without data."""
         return self.denied + self.failed + self.voided
 
     @property
     def mean_receipt_ms(self) -> int | None:
-        """The mean time to a certified receipt, or None without any."""
+        """The mean latency until a receipt is certified, or None without receipts."""
         return self.receipt_ms // self.exchanges if self.exchanges else None
 
     @property
     def mean_acknowledge_ms(self) -> int | None:
-        """The mean time from a receipt to its acknowledgement, or None without any."""
+        """The mean latency from receipt to acknowledgement, or None without samples."""
         return self.acknowledge_ms // self.timed if self.timed else None
 
     @property
-    def mean_answer_ms(self) -> int | None:
-        """The mean time from the making of a receipt until the consumer has the data, or None
-        without any."""
+    def mean_response_ms(self) -> int | None:
+        """The mean latency from creating a receipt to delivery, or None without receipts."""
         if self.mean_receipt_ms is None:
             return None
         return self.mean_receipt_ms + (self.mean_acknowledge_ms or 0)
 
 
-COUNTS = tuple(each.name for each in fields(Usage))
+COUNTER_NAMES = tuple(each.name for each in fields(Usage))
 
 
 class GrantNames(NamedTuple):
-    """One line between two departments: a grant.
+    """A grant with its parties and dataset, by which statistics are grouped.
 
-    grant_id: in hexadecimal. dataset: publisher/name. A provider's denials under grants that do not
-    exist are one line, with empty texts for all but the provider.
+    A provider's denials under nonexistent grants share one key, in which every string except
+    `provider` is empty.
+
+    Attributes:
+        grant_id: Hexadecimal.
+        dataset: "publisher/name".
     """
 
     grant_id: str
@@ -148,8 +154,11 @@ class GrantNames(NamedTuple):
 class Purpose(NamedTuple):
     """A purpose for which exchanges took place.
 
-    version: of the grant. fields: of that version, separated by commas. first_ms, last_ms: the
-    blocks' times of its first and newest receipts.
+    Attributes:
+        version: The grant version.
+        fields: That version's fields, comma-separated.
+        first_ms: Block time of the first receipt.
+        last_ms: Block time of the latest receipt.
     """
 
     version: int
@@ -160,62 +169,66 @@ class Purpose(NamedTuple):
     last_ms: int
 
 
-# Answers.
+# Query results.
 
 
 @dataclass(frozen=True, slots=True)
-class Use:
-    """The use of one line in a period.
+class GrantUsage:
+    """One grant's usage in a period.
 
-    purposes: of versions that were in use in the period; of the last one before it, if none was.
-    codes: number of denied and failed requests by code.
+    Attributes:
+        purposes: Those of the versions used in the period or, if none was, of the last one before.
+        codes: Number of denied and failed requests by code.
     """
 
-    line: GrantNames
+    grant: GrantNames
     purposes: tuple[Purpose, ...]
-    tally: Usage
+    counts: Usage
     codes: Mapping[str, int]
 
 
 @dataclass(frozen=True, slots=True)
 class UsageAt:
-    """The counts of one minute or day. start_ms: Unix time of its beginning."""
+    """The usage in the minute or day that starts at Unix time `start_ms`."""
 
     start_ms: int
-    tally: Usage
+    counts: Usage
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
-    """One line in two periods. Neither tally is None; one of them may be all zero."""
+class UsageChange:
+    """One grant's usage in two periods. Either may be all zeros."""
 
-    line: GrantNames
+    grant: GrantNames
     before: Usage
     after: Usage
 
 
 @dataclass(frozen=True, slots=True)
-class GrantUse:
-    """A grant in a period in which it could be used, or was. service: the purpose in words."""
+class ServiceUsage:
+    """The usage of a grant that was valid or used in a period. `service` describes its purpose."""
 
-    line: GrantNames
+    grant: GrantNames
     service: str
-    tally: Usage
+    counts: Usage
 
 
 # Counting.
 
 
 @dataclass(slots=True)
-class NewCounts:
-    """The counts since they were taken last, for each minute and line.
+class PendingCounts:
+    """The counts accumulated since the last `UsageCounter.drain`.
 
-    tallies: by minute since 1970. codes: likewise, with the code. purposes: by line, version,
-    purpose, legal basis and fields, with the times of the first and the newest receipt. grants: ids
-    of those that changed.
+    Attributes:
+        usage: Counters by minute since the epoch and grant.
+        codes: Denials by minute, grant and code.
+        purposes: Times of the first and latest receipt, by grant, version, purpose, legal basis and
+            fields.
+        grants: Ids of the grants that changed.
     """
 
-    tallies: dict[tuple[int, GrantNames], Usage] = field(default_factory=dict)
+    usage: dict[tuple[int, GrantNames], Usage] = field(default_factory=dict)
     codes: dict[tuple[int, GrantNames, str], int] = field(default_factory=dict)
     purposes: dict[tuple[GrantNames, int, str, str, str], tuple[int, int]] = field(
         default_factory=dict
@@ -224,139 +237,141 @@ class NewCounts:
 
 
 class UsageCounter:
-    """A counter of certified blocks.
+    """Aggregates the records of certified blocks into usage statistics.
 
-    line_of(grant_id): returns the line of a grant, or None if there is no such grant.
-    time_of(record_id): returns the time of a record's block in milliseconds, or None if the ledger
-    does not have the record. fields_of(grant_id, version): returns the fields of a grant's version.
+    Args:
+        get_names: Returns a grant's names, or None if the grant does not exist.
+        get_block_time: Returns a record's block time in milliseconds, or None if it is unknown.
+        get_fields: Returns the fields of a grant version.
     """
 
     def __init__(
         self,
-        line_of: Callable[[bytes], GrantNames | None],
-        time_of: Callable[[bytes], int | None],
-        fields_of: Callable[[bytes, int], Sequence[str]],
+        get_names: Callable[[bytes], GrantNames | None],
+        get_block_time: Callable[[bytes], int | None],
+        get_fields: Callable[[bytes, int], Sequence[str]],
     ) -> None:
-        self._line_of = line_of
-        self._time_of = time_of
-        self._fields_of = fields_of
-        self._times: LRUCache[bytes, int] = LRUCache(TIMES_KEPT)
-        self._counted = NewCounts()
+        self._get_names = get_names
+        self._get_block_time = get_block_time
+        self._get_fields = get_fields
+        self._block_times: LRUCache[bytes, int] = LRUCache(BLOCK_TIME_CACHE_SIZE)
+        self._pending = PendingCounts()
 
-    def take(self) -> NewCounts:
-        """Return what was counted since the last call."""
-        taken, self._counted = self._counted, NewCounts()
-        return taken
+    def drain(self) -> PendingCounts:
+        """Return the accumulated counts and reset them."""
+        counts, self._pending = self._pending, PendingCounts()
+        return counts
 
-    def record(self, block: BlockHeader, record: Record) -> None:
-        """Count a record of a certified block. attached: its items, if they are held."""
+    def count_record(self, block: BlockHeader, record: Record) -> None:
+        """Count one record of a certified block, including its items if they are attached."""
         kind = record.header.kind
-        if not kind.startswith(COUNTED):
+        if not kind.startswith(COUNTED_KINDS):
             return
         body = CONTRACTS[kind].body.reread(bytes(record.header.body))
         if not kind.startswith("exchange."):
-            self._counted.grants.add(getattr(body, "grant_id", record.record_id))
+            self._pending.grants.add(getattr(body, "grant_id", record.record_id))
             return
         items: Sequence[bytes] = () if record.attached is None else parse_items(record.attached)
         start = 0
         for line in body.lines:
-            own = [read_item(data) for data in items[start : start + line.count]]
+            line_items = [read_item(data) for data in items[start : start + line.count]]
             start += line.count
             match body:
                 case Receipts():
-                    self._receipts(block, record, line, own)
+                    self._count_receipts(block, record, line, line_items)
                 case Acknowledgements():
-                    self._acknowledgements(block, line.grant_id, line.count, own)
-                    self._settled(block, line, own)
+                    self._count_acknowledgements(block, line.grant_id, line.count, line_items)
+                    self._count_settled(block, line, line_items)
                 case Voids():
-                    self._tally(block.time_ms, self._line_of(line.grant_id)).voided += line.count
-                    self._settled(block, line, own)
+                    self._get_bucket(
+                        block.time_ms, self._get_names(line.grant_id)
+                    ).voided += line.count
+                    self._count_settled(block, line, line_items)
                 case Denials():
-                    self._denials(block, record.header.department, line.grant_id, own)
+                    self._count_denials(block, record.header.department, line.grant_id, line_items)
 
-    def _tally(self, time_ms: int, line: GrantNames | None) -> Usage:
-        assert line is not None, "contracts take no receipt without a grant"
-        place = (time_ms // MINUTE_MS, line)
-        return self._counted.tallies.setdefault(place, Usage())
+    def _get_bucket(self, time_ms: int, names: GrantNames | None) -> Usage:
+        assert names is not None, "the contracts accept no receipt without a grant"
+        key = (time_ms // MINUTE_MS, names)
+        return self._pending.usage.setdefault(key, Usage())
 
-    def _receipts(
+    def _count_receipts(
         self, block: BlockHeader, record: Record, line: ReceiptLine, items: Sequence[Item | None]
     ) -> None:
-        known = self._line_of(line.grant_id)
-        tally = self._tally(block.time_ms, known)
-        tally.exchanges += line.count
-        tally.rows += line.rows
-        tally.size_bytes += line.size_bytes
-        people = [min(each.subjects, NUMBER_MAX) for each in items if isinstance(each, Receipt)]
-        tally.people += sum(people)
-        tally.people_most = max(tally.people_most, *people, 0)
-        tally.receipt_ms += line.count * max(0, block.time_ms - record.header.created_ms)
-        self._times[record.record_id] = block.time_ms
-        fields = self._fields_of(line.grant_id, line.version)
-        tally.fields += line.count * len(fields)
-        assert known is not None
-        place = (known, line.version, line.purpose, line.legal_basis, ",".join(fields))
-        first_ms, _ = self._counted.purposes.get(place, (block.time_ms, 0))
-        self._counted.purposes[place] = (first_ms, block.time_ms)
+        names = self._get_names(line.grant_id)
+        usage = self._get_bucket(block.time_ms, names)
+        usage.exchanges += line.count
+        usage.rows += line.rows
+        usage.size_bytes += line.size_bytes
+        people = [min(item.subjects, NUMBER_MAX) for item in items if isinstance(item, Receipt)]
+        usage.people += sum(people)
+        usage.people_max = max(usage.people_max, *people, 0)
+        usage.receipt_ms += line.count * max(0, block.time_ms - record.header.created_ms)
+        self._block_times[record.record_id] = block.time_ms
+        fields = self._get_fields(line.grant_id, line.version)
+        usage.fields += line.count * len(fields)
+        assert names is not None
+        key = (names, line.version, line.purpose, line.legal_basis, ",".join(fields))
+        first_ms, _ = self._pending.purposes.get(key, (block.time_ms, 0))
+        self._pending.purposes[key] = (first_ms, block.time_ms)
 
-    def _acknowledgements(
+    def _count_acknowledgements(
         self, block: BlockHeader, grant_id: bytes, count: int, items: Sequence[Item | None]
     ) -> None:
-        tally = self._tally(block.time_ms, self._line_of(grant_id))
-        tally.acknowledged += count
-        for each in items:
-            if isinstance(each, Acknowledgement):
-                receipt_ms = self._time(each.receipt_record)
+        usage = self._get_bucket(block.time_ms, self._get_names(grant_id))
+        usage.acknowledged += count
+        for item in items:
+            if isinstance(item, Acknowledgement):
+                receipt_ms = self._cached_block_time(item.receipt_record)
                 if receipt_ms is not None:
-                    tally.timed += 1
-                    # An acknowledgement may name any record, also a later one.
-                    tally.acknowledge_ms += max(0, block.time_ms - receipt_ms)
+                    usage.timed += 1
+                    # An acknowledgement can reference any record, even a later one.
+                    usage.acknowledge_ms += max(0, block.time_ms - receipt_ms)
 
-    def _settled(self, block: BlockHeader, line: Line, items: Sequence[Item | None]) -> None:
-        """Count acknowledged or voided exchanges at the time of their receipts, or of this block if
-        a receipt is not found."""
+    def _count_settled(self, block: BlockHeader, line: Line, items: Sequence[Item | None]) -> None:
+        """Count acknowledged or voided exchanges at their receipt's time, or else this block's."""
         times = Counter(
-            min(block.time_ms, self._time(each.receipt_record) or block.time_ms)
-            for each in items
-            if isinstance(each, Acknowledgement | Void)
+            min(block.time_ms, self._cached_block_time(item.receipt_record) or block.time_ms)
+            for item in items
+            if isinstance(item, Acknowledgement | Void)
         )
         times[block.time_ms] += line.count - times.total()
-        known = self._line_of(line.grant_id)
+        names = self._get_names(line.grant_id)
         for time_ms, number in times.items():
-            self._tally(time_ms, known).settled += number
+            self._get_bucket(time_ms, names).settled += number
 
-    def _time(self, record_id: bytes) -> int | None:
-        """Return the time of a record's block. Receipts are usually acknowledged soon."""
-        known = self._times.get(record_id)
-        if known is None:
-            known = self._time_of(record_id)
-            if known is not None:
-                self._times[record_id] = known
-        return known
+    def _cached_block_time(self, record_id: bytes) -> int | None:
+        """Return a record's block time. It is usually cached, as acknowledgements follow soon."""
+        time_ms = self._block_times.get(record_id)
+        if time_ms is None:
+            time_ms = self._get_block_time(record_id)
+            if time_ms is not None:
+                self._block_times[record_id] = time_ms
+        return time_ms
 
-    def _denials(
+    def _count_denials(
         self,
         block: BlockHeader,
         provider: str,
         grant_id: bytes,
         items: Sequence[Item | None],
     ) -> None:
-        """Count denials. Those of another department's grants count as if there were no grant."""
-        line = self._line_of(grant_id)
-        if line is None or line.provider != provider:
-            line = GrantNames("", "", provider, "")
-        found = [(each.code, each.count) for each in items if isinstance(each, Denial)]
-        for code, number in found:
+        """Count denials. A grant of another provider is treated as nonexistent."""
+        names = self._get_names(grant_id)
+        if names is None or names.provider != provider:
+            names = GrantNames("", "", provider, "")
+        denials = [(item.code, item.count) for item in items if isinstance(item, Denial)]
+        for code, number in denials:
             number = min(number, NUMBER_MAX)
-            tally = self._tally(block.time_ms, line)
+            usage = self._get_bucket(block.time_ms, names)
             if code in REFUSALS:
-                tally.denied += number
+                usage.denied += number
             else:
-                tally.failed += number
-            place = (block.time_ms // MINUTE_MS, line, code)
-            self._counted.codes[place] = self._counted.codes.get(place, 0) + number
+                usage.failed += number
+            key = (block.time_ms // MINUTE_MS, names, code)
+            self._pending.codes[key] = self._pending.codes.get(key, 0) + number
 
 
 def day_of(minute: int, offset_ms: int) -> int:
-    """Return the local day of a minute, both numbered since 1970. offset_ms: ahead of UTC."""
+    """Convert a minute since the epoch to a local day since the epoch, given the UTC offset."""
     return (minute * MINUTE_MS + offset_ms) // DAY_MS

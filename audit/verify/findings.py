@@ -91,7 +91,7 @@ FINDINGS: dict[str, Explanation] = {
     ),
     "ledger-superseded": Explanation(
         "An earlier audit verified a successor of this ledger.",
-        "Verify the successor ledger. To read this one anyway, use `audit verify --forget`.",
+        "Verify the successor ledger. To read this one anyway, use `audit verify --no-state`.",
     ),
     "ledger-forked": Explanation(
         "The ledger is inconsistent with the checkpoint that an earlier audit verified.",

@@ -1,6 +1,4 @@
-"""`concordat audit compare` and `find_equivocations`: compare two ledgers, and find nodes that
-signed both.
-"""
+"""`concordat audit compare` and `blame`: detect forks and identify nodes that equivocated."""
 
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
@@ -30,10 +28,10 @@ from audit.evidence.statements import (
 from audit.sources.live import LiveSource
 from audit.sources.open import CheckpointFile, check_ledger, is_live, open_ledger, read_checkpoint
 from audit.verify.verifier import SourceUnreadable
-from cli.audit.open_ledger import unreadable
-from cli.audit.prove import GenesisOption, read_genesis, show_convicted, write_new
+from cli.audit.prove import GenesisOption, print_evidence, read_genesis, write_new_file
+from cli.audit.target import unreadable_error
 from cli.client import target_options
-from cli.output import Failure, JsonOption, console, emit_json
+from cli.output import CommandError, JsonOption, console, emit_json
 from ledger.checkpoints import are_conflicting
 from ledger.errors import Malformed
 from ledger.genesis import GenesisFile
@@ -43,10 +41,10 @@ OtherTokenOption = click.option(
     "--other-token",
     "other_tokens",
     multiple=True,
-    help="Token for the second running node that is named, the third, and so on.",
+    help="Token for the second node URL. Repeat for the third, and so on.",
 )
 
-_WORDS: dict[Relation, str] = {
+_RELATION_LABELS: dict[Relation, str] = {
     "same": "the same",
     "prefix": "one is a prefix of the other",
     "fork": "FORKED",
@@ -67,11 +65,13 @@ def compare_command(
     token: str | None,
     as_json: bool,
 ) -> None:
-    """Compare the ledgers ONE and OTHER: the same, one a prefix of the other, or forked, and where.
+    """Check whether the ledgers ONE and OTHER are equal, one is a prefix, or they have forked.
 
-    Each is a data directory or copy, a running node's URL, or the file of an old checkpoint (a
-    signed note, a certificate, or what `audit verify` remembers). Exit 0 if they are the same or
-    one is a prefix, 1 if they forked or a checkpoint is beyond the end of the other ledger.
+    Each is a data directory or a copy of one, a running node's URL, or a checkpoint file (a signed
+    note, a certificate, or a checkpoint saved by `audit verify`).
+
+    Exits with 0 if they are equal or one is a prefix. Exits with 1 if they have forked (the output
+    shows where) or a checkpoint is beyond the end of the other ledger.
 
     \b
     concordat audit compare old-checkpoint.note https://node.example:8400 \\
@@ -80,23 +80,23 @@ def compare_command(
         --token @a.token --other-token @b.token
     """
     with ExitStack() as stack:
-        sides = _sides((one, other), token, other_tokens, stack)
+        sides = _open_targets((one, other), token, other_tokens, stack)
         ids = [_ledger_id(side) for side in sides]
         if None not in ids and ids[0] != ids[1]:
-            raise Failure(
+            raise CommandError(
                 f"{one} and {other} are different ledgers", "Compare two copies of one ledger."
             )
         try:
-            facts = _compared(sides)
+            facts = _compare(sides)
         except Malformed as error:
-            raise Failure(
+            raise CommandError(
                 f"{one} and {other} cannot be compared: {error}",
                 "Run `concordat audit verify` on each; it names what is missing.",
             ) from None
     if as_json:
         emit_json({"one": one, "other": other, **facts})
     else:
-        console.print(f"{one} and {other}: {_WORDS[facts['relation']]}", markup=False)
+        console.print(f"{one} and {other}: {_RELATION_LABELS[facts['relation']]}", markup=False)
         for name, value in facts.items():
             if name != "relation" and value is not None:
                 console.print(f"  {name.replace('_', ' '):18} {value}", markup=False)
@@ -106,17 +106,18 @@ def compare_command(
         raise SystemExit(1)
 
 
-def _sides(
+def _open_targets(
     targets: Sequence[str],
     token: str | None,
     other_tokens: Sequence[str],
     stack: ExitStack,
     genesis: GenesisFile | None = None,
 ) -> list[KeyValueReader | CheckpointFile]:
-    """Open everything that was named. With a genesis, refuse other ledgers, and read nodes' signed
-    statements too.
+    """Open each target as a ledger or a checkpoint file.
 
-    Running nodes take the tokens in order. The last token serves all that are left.
+    Tokens are assigned to running nodes in order, and the last one is reused for the remaining
+    nodes. If `genesis` is given, other ledgers are rejected and the nodes' signed statements are
+    fetched too.
     """
     tokens = [token, *other_tokens]
     sides: list[KeyValueReader | CheckpointFile] = []
@@ -131,7 +132,7 @@ def _sides(
             if genesis is not None:
                 check_ledger(target, _ledger_id(sides[-1]), genesis)
         except SourceUnreadable as error:
-            raise unreadable(error, target) from None
+            raise unreadable_error(error, target) from None
     return sides
 
 
@@ -139,30 +140,36 @@ def _ledger_id(side: KeyValueReader | CheckpointFile) -> bytes | None:
     return side.checkpoint.ledger_id if isinstance(side, CheckpointFile) else read_ledger_id(side)
 
 
-def _compared(sides: list[KeyValueReader | CheckpointFile]) -> dict[str, Any]:
+def _compare(sides: list[KeyValueReader | CheckpointFile]) -> dict[str, Any]:
     one, other = sides
     if isinstance(one, CheckpointFile) and isinstance(other, CheckpointFile):
-        return {"relation": _two_checkpoints(one, other)}
+        return {"relation": _compare_checkpoints(one, other)}
     if isinstance(one, CheckpointFile):
         assert not isinstance(other, CheckpointFile)
-        return {"relation": compare_checkpoint(one.checkpoint, other), "checkpoint": _shown(one)}
+        return {
+            "relation": compare_checkpoint(one.checkpoint, other),
+            "checkpoint": _format_checkpoint(one),
+        }
     if isinstance(other, CheckpointFile):
-        return {"relation": compare_checkpoint(other.checkpoint, one), "checkpoint": _shown(other)}
-    return _facts(compare_ledgers(one, other))
+        return {
+            "relation": compare_checkpoint(other.checkpoint, one),
+            "checkpoint": _format_checkpoint(other),
+        }
+    return _comparison_as_json(compare_ledgers(one, other))
 
 
-def _two_checkpoints(one: CheckpointFile, other: CheckpointFile) -> Relation:
+def _compare_checkpoints(one: CheckpointFile, other: CheckpointFile) -> Relation:
     if one.checkpoint == other.checkpoint:
         return "same"
     return "fork" if are_conflicting(one.checkpoint, other.checkpoint) else "unknown"
 
 
-def _shown(old: CheckpointFile) -> str:
+def _format_checkpoint(old: CheckpointFile) -> str:
     entry = old.checkpoint
     return f"height {entry.height}, {entry.tree_size} leaves, root {entry.root.hex()}"
 
 
-def _facts(found: Comparison) -> dict[str, Any]:
+def _comparison_as_json(found: Comparison) -> dict[str, Any]:
     names = ("one", "other")
     return {
         "relation": found.relation,
@@ -176,8 +183,10 @@ def _facts(found: Comparison) -> dict[str, Any]:
     }
 
 
-def _signed(sides: Sequence[KeyValueReader | CheckpointFile], ledger_id: bytes) -> Statements:
-    """Collect signatures on a ledger's old checkpoints, and proposals that running nodes show."""
+def _collect_statements(
+    sides: Sequence[KeyValueReader | CheckpointFile], ledger_id: bytes
+) -> Statements:
+    """Collect the signatures from checkpoint files and the proposals served by running nodes."""
     checkpoints: list[CheckpointSignature] = []
     proposals: list[ProposalSignature] = []
     for side in sides:
@@ -200,8 +209,10 @@ def _signed(sides: Sequence[KeyValueReader | CheckpointFile], ledger_id: bytes) 
     "-o",
     "--output",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="Evidence file to write, for `audit check`; nothing is overwritten. Each further ledger "
-    "has a file of its own: NAME-2.json.",
+    help=(
+        "Evidence file to create for `audit check`; it must not exist. Each additional ledger "
+        "gets its own file: NAME-2.json."
+    ),
 )
 @OtherTokenOption
 @target_options
@@ -214,16 +225,17 @@ def blame_command(
     token: str | None,
     as_json: bool,
 ) -> None:
-    """Name the departments, and only those, that signed two contradicting statements.
+    """Identify the departments that signed two conflicting statements (equivocation).
 
-    TARGETS are data directories or copies, running nodes' URLs, and files of old checkpoints with
-    their signatures. One directory or node is enough where the node kept evidence. Exit 1 if
-    somebody is named.
+    TARGETS are data directories or copies, running nodes' URLs, and signed checkpoint files. One
+    directory or node is enough if that node stored evidence. Exits with 1 if a department is
+    accused.
 
-    Such statements are two checkpoints that no single ledger can have, or two contradicting
-    proposals of one leader in one term. Ledgers of different length, lost messages and crashes
-    accuse nobody. Departments that joined later are listed apart, because only the founders that
-    admitted them identify them: compare the fingerprint of their enrolment.
+    Conflicting statements are two checkpoints that cannot belong to the same ledger, or two
+    conflicting proposals by one leader in one term. Ledgers of different lengths, lost messages and
+    crashes never lead to an accusation. Departments that joined later are listed separately,
+    because only the founders that admitted them vouch for their identity: compare the fingerprint
+    of their enrolment.
 
     \b
     concordat audit blame node-a/data node-b/data --genesis genesis.json \\
@@ -234,14 +246,16 @@ def blame_command(
     self_test()
     genesis = read_genesis(genesis_path)
     if output is not None and output.exists():
-        raise Failure(f"{output} is there already", "Choose another name; nothing is overwritten.")
+        raise CommandError(
+            f"{output} is there already", "Choose another name; nothing is overwritten."
+        )
     with ExitStack() as stack:
-        sides = _sides(targets, token, other_tokens, stack, genesis)
+        sides = _open_targets(targets, token, other_tokens, stack, genesis)
         stores = [side for side in sides if not isinstance(side, CheckpointFile)]
         evidence = []
         for file in genesis.lineage:
             signatories = collect_signatories(file, stores)
-            more = _signed(sides, file.ledger_id)
+            more = _collect_statements(sides, file.ledger_id)
             found = find_equivocations(signatories, file.ledger_id, stores, extra=more)
             if found:
                 evidence.append(build_evidence_file(found, file, signatories))
@@ -255,11 +269,11 @@ def blame_command(
     if output is not None:
         for number, data in enumerate(evidence, 1):
             name = output.stem if number == 1 else f"{output.stem}-{number}"
-            write_new(output.with_stem(name), data)
+            write_new_file(output.with_stem(name), data)
     if as_json:
         accused = tuple(entry for each in convicted for entry in each.accused)
         emit_json(replace(convicted[0], accused=accused).facts())
     else:
         for each in convicted:
-            show_convicted(each)
+            print_evidence(each)
     raise SystemExit(1)

@@ -1,15 +1,15 @@
-"""`concordat audit emergencies`: lists a ledger's emergency grants with their reviews."""
+"""`concordat audit emergencies`: list a ledger's emergency grants and their reviews."""
 
 from pathlib import Path
 from typing import Any
 
 import click
 
-from audit.reports.emergencies import ALARMING, OUTCOMES, Emergencies, emergencies
+from audit.reports.emergencies import ALARMING, OUTCOMES, EmergencyReport, find_emergencies
 from cli.audit.prove import GenesisOption, read_genesis
-from cli.audit.verify import certified
+from cli.audit.verify import open_certified
 from cli.client import target_options
-from cli.output import JsonOption, console, emit_json, one_line
+from cli.output import JsonOption, collapse_whitespace, console, emit_json
 from contracts.grants import Grant, GrantEvent
 from contracts.refusals import format_time
 
@@ -20,29 +20,30 @@ from contracts.refusals import format_time
 @target_options
 @JsonOption
 def emergencies_command(target: str, genesis_path: Path, token: str | None, as_json: bool) -> None:
-    """List every emergency grant in TARGET: who started it, what was read, what its review found.
+    """List the emergency grants in TARGET with their initiators, usage and review outcomes.
 
-    TARGET is a data directory or copy, an export, or a running node's URL. The command verifies it
-    in full first, and reads it up to its newest certificate. Exit 1 if a review is missing or found
-    an emergency unjustified.
+    TARGET is a data directory or a copy of one, an export, or a running node's URL. It is verified
+    in full first and read up to its newest certificate.
+
+    Exits with 1 if a review is missing or found an emergency unjustified.
     """
     genesis = read_genesis(genesis_path)
-    with certified(target, token, genesis) as source:
-        found = emergencies(source, genesis)
+    with open_certified(target, token, genesis) as source:
+        found = find_emergencies(source, genesis)
     if as_json:
         emit_json([_as_json(found, value) for value in found.grants])
     else:
-        _show(found)
+        _print_emergencies(found)
     if any(found.outcome(value) in ALARMING for value in found.grants):
         raise SystemExit(1)
 
 
-def _show(found: Emergencies) -> None:
+def _print_emergencies(found: EmergencyReport) -> None:
     count = len(found.grants)
     console.print(f"{count} emergencies as of height {found.height}, {format_time(found.time_ms)}")
     for value in found.grants:
         facts = {
-            name: one_line(fact) if isinstance(fact, str) else fact
+            name: collapse_whitespace(fact) if isinstance(fact, str) else fact
             for name, fact in _as_json(found, value).items()
         }
         for line in (
@@ -57,7 +58,7 @@ def _show(found: Emergencies) -> None:
             console.print(line, markup=False)
 
 
-def _as_json(found: Emergencies, value: Grant) -> dict[str, Any]:
+def _as_json(found: EmergencyReport, value: Grant) -> dict[str, Any]:
     emergency = value.emergency
     assert emergency is not None, "the list holds emergencies"
     review = emergency.review
@@ -68,16 +69,16 @@ def _as_json(found: Emergencies, value: Grant) -> dict[str, Any]:
         "consumer": value.consumer,
         "dataset": f"{value.request.provider}/{value.request.dataset}",
         "fields": list(value.request.fields),
-        "started_by": _who(value.requested),
-        "confirmed_by": None if emergency.confirmed is None else _who(emergency.confirmed),
+        "started_by": _format_actor(value.requested),
+        "confirmed_by": None if emergency.confirmed is None else _format_actor(emergency.confirmed),
         "review_due_ms": emergency.review_due_ms or None,
         "findings": None if review is None else review.findings,
-        "reviewed_by": None if review is None else _who(review.event),
+        "reviewed_by": None if review is None else _format_actor(review.event),
         "exchanges": value.exchanges,
         "rows": value.rows,
         "height": value.requested.height,
     }
 
 
-def _who(act: GrantEvent) -> str:
+def _format_actor(act: GrantEvent) -> str:
     return f"{act.department} ({act.actor})"

@@ -1,4 +1,4 @@
-"""`concordat audit export` and `concordat audit consistency`: the ledger in public formats."""
+"""`concordat audit export` and `consistency`: output for transparency-log tools."""
 
 import base64
 from pathlib import Path
@@ -6,11 +6,11 @@ from pathlib import Path
 import click
 
 from audit.evidence.forks import build_consistency_path, check_backfill_complete, compute_roots
-from audit.export import Unexportable, exported
-from cli.audit.open_ledger import opened
+from audit.export import ExportError, export_ledger
 from cli.audit.prove import GenesisOption, read_genesis
+from cli.audit.target import open_target
 from cli.client import target_options
-from cli.output import Failure, JsonOption, console, emit_json
+from cli.output import CommandError, JsonOption, console, emit_json
 from ledger.checkpoints import cosigner_name, from_note
 from ledger.notes import COSIGNATURE_TYPE, parse_note, verifier_key
 
@@ -23,16 +23,16 @@ from ledger.notes import COSIGNATURE_TYPE, parse_note, verifier_key
     "--output",
     required=True,
     type=click.Path(path_type=Path, file_okay=False),
-    help="Folder to write; it must not be there yet.",
+    help="Directory to create; it must not exist.",
 )
 @target_options
 def export(target: str, genesis_path: Path, output: Path, token: str | None) -> None:
-    """Write the ledger in TARGET as static files for transparency-log tools (C2SP tlog-tiles).
+    """Export the ledger in TARGET as static files for transparency-log tools (C2SP tlog-tiles).
 
-    TARGET is a data directory or copy, another export, or a running node's URL. The folder can be
-    served by any web server, and is itself a target of `audit verify` and `audit compare`. The
-    command prints the verifier keys of the nodes that signed `checkpoint`, for such tools. If the
-    leaves do not lead to the certified root, it writes nothing.
+    TARGET is a data directory or a copy of one, another export, or a running node's URL. Any web
+    server can serve the export, and `audit verify` and `audit compare` accept it as a target. The
+    command prints the verifier keys of the nodes that signed `checkpoint`. It writes nothing if the
+    leaves do not hash to the certified root.
 
     \b
     concordat audit export node-a/data --genesis genesis.json -o public
@@ -41,28 +41,30 @@ def export(target: str, genesis_path: Path, output: Path, token: str | None) -> 
     """
     genesis = read_genesis(genesis_path)
     if output.exists():
-        raise Failure(f"{output} is there already", "Choose another name; nothing is overwritten.")
+        raise CommandError(
+            f"{output} is there already", "Choose another name; nothing is overwritten."
+        )
     count = 0
     try:
-        with opened(target, token, genesis) as source:
-            for name, data in exported(source, genesis):
+        with open_target(target, token, genesis) as source:
+            for name, data in export_ledger(source, genesis):
                 path = output / name
                 path.parent.mkdir(parents=True, exist_ok=True)
                 path.write_bytes(data)
                 count += 1
-    except Unexportable as error:
-        raise Failure(str(error), error.remedy) from None
+    except ExportError as error:
+        raise CommandError(str(error), error.remedy) from None
     except OSError as error:
-        raise Failure(
+        raise CommandError(
             f"cannot write {output}: {error.strerror}",
             "Check the path, and the space that is left; remove what has been written of it.",
         ) from None
     console.print(f"{output}: {count} files, signed for transparency-log tools by", markup=False)
-    for key in _verifiers(output / "checkpoint"):
+    for key in _read_verifier_keys(output / "checkpoint"):
         console.print(key, markup=False)
 
 
-def _verifiers(checkpoint: Path) -> list[str]:
+def _read_verifier_keys(checkpoint: Path) -> list[str]:
     """Return the verifier keys of the nodes that cosigned a checkpoint."""
     entry, cosignatures = from_note(parse_note(checkpoint.read_bytes()))
     return [
@@ -82,15 +84,17 @@ def consistency(
 ) -> None:
     """Prove that the tree of OLD_SIZE leaves is a prefix of that of NEW_SIZE (RFC 9162 §2.1.4).
 
-    TARGET as for `audit export`. Prints both roots and the proof's hashes, lowest first.
+    See `audit export` for TARGET. Prints both roots and the proof's hashes, lowest level first.
     """
     if old_size > new_size:
         raise click.UsageError("OLD_SIZE is at most NEW_SIZE")
-    with opened(target, token) as source:
+    with open_target(target, token) as source:
         check_backfill_complete(source)
         roots = compute_roots(source, [old_size, new_size])
         if new_size not in roots:
-            raise Failure(f"the ledger has fewer than {new_size} leaves", "Give a smaller size.")
+            raise CommandError(
+                f"the ledger has fewer than {new_size} leaves", "Give a smaller size."
+            )
         path = (
             build_consistency_path(source, old_size=old_size, new_size=new_size)
             if old_size < new_size

@@ -1,13 +1,13 @@
-"""`concordat audit policies`: repeats automatic decisions."""
+"""`concordat audit policies`: re-evaluate automatic decisions against their policies."""
 
 from pathlib import Path
 from typing import Any
 
 import click
 
-from audit.reports.policy_replay import Automatic, automatic_decisions
+from audit.reports.policy_replay import ReplayedDecision, replay_decisions
 from cli.audit.prove import GenesisOption, read_genesis
-from cli.audit.verify import certified
+from cli.audit.verify import open_certified
 from cli.client import target_options
 from cli.output import JsonOption, console, emit_json
 
@@ -18,15 +18,17 @@ from cli.output import JsonOption, console, emit_json
 @target_options
 @JsonOption
 def policies_command(target: str, genesis_path: Path, token: str | None, as_json: bool) -> None:
-    """Repeat every automatic decision in TARGET by the policy that it cites.
+    """Re-evaluate every automatic decision in TARGET against the policy that it cites.
 
-    TARGET is a data directory or copy, an export, or a running node's URL. The command verifies it
-    in full first, and reads it up to its newest certificate. Exit 1 if a policy does not support a
-    decision. This uses the installed engine, even if another version made the decision.
+    TARGET is a data directory or a copy of one, an export, or a running node's URL. It is verified
+    in full first and read up to its newest certificate. The installed policy engine is used, even
+    if another version made the decision.
+
+    Exits with 1 if a policy does not support a decision.
     """
     genesis = read_genesis(genesis_path)
-    with certified(target, token, genesis) as source:
-        found = automatic_decisions(source, genesis)
+    with open_certified(target, token, genesis) as source:
+        found = replay_decisions(source, genesis)
     wrong = [each for each in found if not each.supported]
     if as_json:
         emit_json([_as_json(each) for each in found])
@@ -43,16 +45,16 @@ def policies_command(target: str, genesis_path: Path, token: str | None, as_json
         raise SystemExit(1)
 
 
-def _as_json(each: Automatic) -> dict[str, Any]:
+def _as_json(each: ReplayedDecision) -> dict[str, Any]:
     return {
         "record_id": each.record_id.hex(),
         "height": each.height,
         "grant_id": each.grant_id.hex(),
         "department": each.department,
         "engine": each.engine,
-        "said": each.said.verdict,
-        "said_by": list(each.said.policies),
-        "found": each.found.verdict,
-        "found_by": list(each.found.policies),
+        "said": each.recorded.verdict,
+        "said_by": list(each.recorded.policies),
+        "found": each.evaluated.verdict,
+        "found_by": list(each.evaluated.policies),
         "supported": each.supported,
     }

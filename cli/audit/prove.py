@@ -1,4 +1,4 @@
-"""`concordat audit prove` and `concordat audit check`: stand-alone proof files."""
+"""`concordat audit prove` and `check`: create and verify stand-alone proof files."""
 
 import inspect
 import re
@@ -10,7 +10,7 @@ import click
 
 from audit.evidence.forks import KeyValueReader
 from audit.evidence.format import EVIDENCE_PREFIX, VerifiedEvidence, check_evidence
-from audit.id_prefix import SHORT_MIN, ids_of
+from audit.id_prefix import PREFIX_LENGTH_MIN, find_ids
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.check import VerifiedProof, check_proof, check_tlog_proof
 from audit.proofs.format import PROOF_BYTES_MAX, InvalidProof
@@ -18,8 +18,8 @@ from audit.proofs.trust import TrustRoot
 from audit.sources.open import open_ledger
 from audit.sources.paths import ExistingFile
 from audit.sources.replayed import ReplayedSource
-from cli.client import names_of, short_name, target_options
-from cli.output import ROUNDING, Failure, JsonOption, console, emit_json
+from cli.client import parse_dataset_name, target_options, validate_short_name
+from cli.output import ROUNDING_NOTE, CommandError, JsonOption, console, emit_json
 from contracts.refusals import format_time
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile, parse_genesis_file
@@ -31,7 +31,7 @@ GenesisOption = click.option(
     "genesis_path",
     required=True,
     type=ExistingFile,
-    help="The genesis file: the only thing that is trusted.",
+    help="The genesis file, which is the only trust anchor.",
 )
 
 KINDS = {
@@ -46,13 +46,13 @@ KINDS = {
     "emergencies": ((), "all grants that began as an emergency"),
     "voters": ((), "the voters since genesis; many proofs share this file"),
 }
-"""The arguments and the meaning of each file that `audit prove` makes, by its `Prover` method."""
+"""Arguments and description of each proof kind, keyed by the name of its `Prover` method."""
 
 VotersOption = click.option(
     "--voters",
     "voters_path",
     type=ExistingFile,
-    help="The ledger's voter chain, once its voters have changed.",
+    help="The ledger's voter chain; required once the voters have changed.",
 )
 
 
@@ -66,14 +66,14 @@ VotersOption = click.option(
     "--output",
     required=True,
     type=click.Path(path_type=Path, dir_okay=False),
-    help="File to write; nothing is overwritten.",
+    help="File to create; it must not exist.",
 )
 @click.option(
     "--format",
     "form",
     type=click.Choice(("json", "tlog-proof")),
     default="json",
-    help="A record's proof can also be written as a C2SP tlog-proof.",
+    help="Output format. C2SP tlog-proof is available only for records.",
 )
 @target_options
 def prove(
@@ -85,10 +85,11 @@ def prove(
     form: str,
     token: str | None,
 ) -> None:
-    """Prove one statement about the ledger in TARGET, in a file for `audit check`.
+    """Write a proof of one statement about the ledger in TARGET, for `audit check`.
 
-    TARGET is a stopped node's data directory or a copy; or an export or a running node's URL, whose
-    ledger is executed again here first. The proof is as of the newest certificate.
+    TARGET is a stopped node's data directory or a copy of one. It can also be an export or a
+    running node's URL, in which case the ledger is replayed locally first. The proof refers to the
+    newest certificate.
 
     \b
     KIND and ARGUMENTS:
@@ -108,7 +109,9 @@ def prove(
     if form != "json" and kind != "record":
         raise click.UsageError(f"{form} is for a record; take json for other statements")
     if output.exists():
-        raise Failure(f"{output} is there already", "Choose another name; nothing is overwritten.")
+        raise CommandError(
+            f"{output} is there already", "Choose another name; nothing is overwritten."
+        )
     self_test()
     genesis = read_genesis(genesis_path)
     try:
@@ -116,10 +119,10 @@ def prove(
             ready = source if source.is_full_store else ReplayedSource(genesis, source)
             prover = Prover(genesis, ready)
             make = getattr(prover, kind if form == "json" else "tlog_proof")
-            data = make(*_values(ready, shape, arguments))
+            data = make(*_parse_arguments(ready, shape, arguments))
     except Unprovable as error:
-        raise Failure(str(error), error.remedy) from None
-    write_new(output, data)
+        raise CommandError(str(error), error.remedy) from None
+    write_new_file(output, data)
     height = prover.certificate.height
     console.print(f"{output}: {len(data)} bytes, as of height {height}", markup=False)
 
@@ -131,34 +134,34 @@ prove.help = inspect.cleandoc(prove.help or "").format(
 )
 
 
-def _values(
+def _parse_arguments(
     source: KeyValueReader, shape: Sequence[str], texts: Sequence[str]
 ) -> Iterator[str | bytes]:
-    """Parse the arguments of a kind of proof, by their names in `KINDS`. Raises Failure."""
+    """Parse a proof kind's arguments according to their names in `KINDS`."""
     for name, text in zip(shape, texts, strict=True):
         if name == "EXCHANGE_ID" and len(text) < 64:
-            raise Failure(f"{text} is no whole id of an exchange", "Give all of its 64 digits.")
+            raise CommandError(
+                f"{text} is no whole id of an exchange", "Give all of its 64 digits."
+            )
         if name.endswith("_ID"):
-            yield _id(source, text, what="grant" if name == "GRANT_ID" else "record")
+            yield _resolve_id(source, text, what="grant" if name == "GRANT_ID" else "record")
         elif name == "PUBLISHER/DATASET":
-            yield from names_of(text)
+            yield from parse_dataset_name(text)
         else:
-            yield short_name(text)
+            yield validate_short_name(text)
 
 
-def _id(source: KeyValueReader, text: str, *, what: str) -> bytes:
-    """Complete an id from its beginning. Raises Failure unless exactly one thing has it.
-
-    A whole id is not searched for.
-    """
-    if not re.fullmatch(rf"[0-9a-fA-F]{{{SHORT_MIN},64}}", text):
-        raise Failure(
-            f"{text} is no id", f"Give its 64 hexadecimal digits, or {SHORT_MIN} or more of them."
+def _resolve_id(source: KeyValueReader, text: str, *, what: str) -> bytes:
+    """Expand an id prefix that matches exactly one id. A full id is not looked up."""
+    if not re.fullmatch(rf"[0-9a-fA-F]{{{PREFIX_LENGTH_MIN},64}}", text):
+        raise CommandError(
+            f"{text} is no id",
+            f"Give its 64 hexadecimal digits, or {PREFIX_LENGTH_MIN} or more of them.",
         )
-    found = [text] if len(text) == 64 else ids_of(source, text.lower(), what=what)
+    found = [text] if len(text) == 64 else find_ids(source, text.lower(), kind=what)
     if len(found) != 1:
         count = "more than one" if found else "no"
-        raise Failure(f"{count} {what} is meant by {text}", "Give the whole id.")
+        raise CommandError(f"{count} {what} is meant by {text}", "Give the whole id.")
     return bytes.fromhex(found[0])
 
 
@@ -168,10 +171,10 @@ def _id(source: KeyValueReader, text: str, *, what: str) -> bytes:
 @VotersOption
 @JsonOption
 def check(file: Path, genesis_path: Path, voters_path: Path | None, as_json: bool) -> None:
-    """Check the proof or evidence in FILE, offline, and say what it proves.
+    """Verify the proof or evidence in FILE offline, and print what it proves.
 
-    Exit 0 only if it proves something. A proof holds as of the height that it names. Evidence names
-    the departments that signed two contradicting statements.
+    Exits with 0 only if the file is valid. A proof applies to the height that it states. Evidence
+    identifies the departments that signed two conflicting statements.
 
     \b
     concordat audit check record.json --genesis genesis.json \\
@@ -186,32 +189,36 @@ def check(file: Path, genesis_path: Path, voters_path: Path | None, as_json: boo
         shown = check_file(data, genesis, voters)
     except InvalidProof as error:
         if not as_json:
-            raise Failure(f"{file} proves nothing: {error}", error.remedy) from None
+            raise CommandError(f"{file} proves nothing: {error}", error.remedy) from None
         emit_json({"file": str(file), "proved": False, "why": str(error), "remedy": error.remedy})
         raise SystemExit(1) from None
     if as_json:
         emit_json(_as_json(file, shown))
     elif isinstance(shown, VerifiedEvidence):
-        show_convicted(shown)
+        print_evidence(shown)
     else:
-        _show(file, shown)
+        _print_proof(file, shown)
 
 
 def check_file(
     data: bytes, genesis: GenesisFile, voters: bytes | None = None
 ) -> VerifiedProof | VerifiedEvidence:
-    """Return what a proof or evidence file proves. Raises InvalidProof."""
+    """Verify a proof or evidence file and return what it proves.
+
+    Raises:
+        InvalidProof: The file is invalid or is not a proof.
+    """
     if data.startswith(FIRST_LINE.encode()):
         return check_tlog_proof(data, TrustRoot(genesis, voters))
     if data.startswith(EVIDENCE_PREFIX):
         return check_evidence(data, genesis)
-    for start, what, remedy in _NO_PROOFS:
+    for start, what, remedy in _NON_PROOF_FILES:
         if data.startswith(start):
             raise InvalidProof("file", f"it is {what} and no proof", remedy=remedy)
     return check_proof(data, genesis, voters)
 
 
-_NO_PROOFS = (
+_NON_PROOF_FILES = (
     (
         b'{\n "format": "concordat/voters/1"',
         "a voter chain",
@@ -223,11 +230,11 @@ _NO_PROOFS = (
         "Give it with --genesis, and the proof as FILE.",
     ),
 )
-"""Files that come with proofs and are mistaken for them: first bytes, name and advice."""
+"""Files that are easily mistaken for proofs, as (leading bytes, description, remedy)."""
 
 
-def show_convicted(convicted: VerifiedEvidence) -> None:
-    """Show the departments that an evidence file accuses."""
+def print_evidence(convicted: VerifiedEvidence) -> None:
+    """Print the departments that an evidence file accuses."""
     console.print(f"ledger      {convicted.ledger_id.hex()}", markup=False)
     console.print(f"fingerprint {convicted.fingerprint}  (compare it by telephone)", markup=False)
     console.print(f"\nnamed: {', '.join(convicted.departments) or 'nobody'}", markup=False)
@@ -241,8 +248,12 @@ def show_convicted(convicted: VerifiedEvidence) -> None:
             console.print(f"  {sentence}", markup=False)
 
 
-def write_new(path: Path, data: bytes) -> None:
-    """Write a new file, whole or not at all. Raises Failure, also if it exists."""
+def write_new_file(path: Path, data: bytes) -> None:
+    """Create a file, removing it again if the write fails.
+
+    Raises:
+        CommandError: The file exists or cannot be written.
+    """
     made = False
     try:
         with path.open("xb") as file:
@@ -251,20 +262,20 @@ def write_new(path: Path, data: bytes) -> None:
     except OSError as error:
         if made:
             path.unlink()
-        raise Failure(
+        raise CommandError(
             f"cannot write {path}: {error.strerror}", "Check the path, and the space that is left."
         ) from None
 
 
 def read_genesis(path: Path) -> GenesisFile:
-    """Read a genesis file. Raises Failure."""
+    """Read a genesis file, raising `CommandError` if it is invalid."""
     try:
         return parse_genesis_file(path.read_bytes())
     except LedgerError as error:
-        raise Failure(f"{path}: {error}", error.remedy) from None
+        raise CommandError(f"{path}: {error}", error.remedy) from None
 
 
-def _show(file: Path, proved: VerifiedProof) -> None:
+def _print_proof(file: Path, proved: VerifiedProof) -> None:
     checkpoint = proved.checkpoint
     count = f"{len(proved.signers)} of {proved.voters} voters"
     lines = (
@@ -276,16 +287,16 @@ def _show(file: Path, proved: VerifiedProof) -> None:
         "",
         f"{file} proves:",
         *(f"  {sentence}" for sentence in proved.sentences),
-        *_notes(proved),
+        *_rounding_notes(proved),
     )
     for line in lines:
         console.print(line, markup=False)
 
 
-def _notes(proved: VerifiedProof) -> list[str]:
-    """Return the sentences that a reader needs to understand the amounts in a proof."""
+def _rounding_notes(proved: VerifiedProof) -> list[str]:
+    """Return the note on rounding if the proof states amounts."""
     has_amounts = any(re.search(r"\d rows[,.]", sentence) for sentence in proved.sentences)
-    return [f"Rows, bytes and persons are upper bounds. {ROUNDING}"] if has_amounts else []
+    return [f"Rows, bytes and persons are upper bounds. {ROUNDING_NOTE}"] if has_amounts else []
 
 
 def _as_json(file: Path, proved: VerifiedProof | VerifiedEvidence) -> dict[str, Any]:
@@ -308,6 +319,6 @@ def _as_json(file: Path, proved: VerifiedProof | VerifiedEvidence) -> dict[str, 
         "voters": proved.voters,
         "kind": proved.kind,
         "statement": list(proved.sentences),
-        "notes": _notes(proved),
+        "notes": _rounding_notes(proved),
         "facts": proved.facts,
     }

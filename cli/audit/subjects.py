@@ -1,4 +1,4 @@
-"""`concordat audit openings` and `subjects`: count the data subjects of exchanges again."""
+"""`concordat audit openings` and `subjects`: recount the data subjects of exchanges."""
 
 import os
 from collections.abc import Iterator
@@ -9,21 +9,21 @@ from typing import Any, BinaryIO
 import click
 
 from audit.openings import Opening, parse_openings
-from audit.reports.subject_counts import SUBJECT_FAULTS, Recount, SubjectFault, recount
+from audit.reports.subject_counts import SUBJECT_VIOLATIONS, Recount, SubjectViolation, recount
 from cli.audit.prove import GenesisOption, read_genesis
-from cli.audit.verify import certified
+from cli.audit.verify import open_certified
 from cli.client import ReasonOption, connect, node_options, target_options
-from cli.output import Failure, JsonOption, console, emit_json, table
+from cli.output import CommandError, JsonOption, console, emit_json, print_table
 from contracts.refusals import format_time
 from ledger.errors import Malformed
 
 
 @click.command()
-@click.option("--grant", "grant_id", help="One grant's exchanges only.")
+@click.option("--grant", "grant_id", help="Include only this grant's exchanges.")
 @click.option(
     "--queries",
     is_flag=True,
-    help="Also what was asked, with the identifiers of the people whom the queries name.",
+    help="Include the queries, which contain the identifiers of data subjects.",
 )
 @ReasonOption
 @click.option(
@@ -31,7 +31,7 @@ from ledger.errors import Malformed
     "--output",
     required=True,
     type=click.Path(path_type=Path, dir_okay=False),
-    help="File to write, readable by you alone; nothing is overwritten.",
+    help="File to create, readable only by you; it must not exist.",
 )
 @node_options
 def openings(
@@ -42,29 +42,30 @@ def openings(
     url: str,
     token: str | None,
 ) -> None:
-    """Fetch the openings of a provider's receipts from its node, for `audit subjects`.
+    """Download the openings of a provider's receipts from its node, for `audit subjects`.
 
-    The file has a line for each exchange that this node provided and still keeps, with tags that
-    name nobody. --queries adds the queries, which name people: ask for them only where the
-    auditor may see them. The node shows nothing before a record of this look is certified, with the
-    reason: `audit ask node-acts` lists them.
+    The file has one line per exchange that the node provided and still retains. Its subject tags
+    identify nobody. --queries adds the queries, which do identify people: use it only if the
+    auditor may see them. The node returns nothing until this access and its reason are certified on
+    the ledger; `audit ask admin-events` lists such accesses.
 
     \b
-    concordat audit openings -o shown.ndjson --reason "yearly audit" \\
+    concordat audit openings -o openings.ndjson --reason "yearly audit" \\
         --url http://127.0.0.1:8400 --token @auditor.token
-    concordat audit openings -o shown.ndjson --grant $GRANT --queries --reason "complaint 7"
+    concordat audit openings -o openings.ndjson --grant $GRANT --queries \\
+        --reason "complaint 7"
     """
     client = connect(url, token)
     parts = client.stream("/v1/openings", grant_id=grant_id, queries=queries or None, reason=reason)
     count = 0
     try:
         made = os.open(output, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        with _removed_unless_whole(output), open(made, "wb") as file:
+        with _remove_on_error(output), open(made, "wb") as file:
             for part in parts:
                 count += part.count(b"\n")
                 file.write(part)
     except OSError as error:
-        raise Failure(
+        raise CommandError(
             f"cannot write {output}: {error.strerror}",
             "Check the path, and the space that is left.",
         ) from None
@@ -72,8 +73,7 @@ def openings(
 
 
 @contextmanager
-def _removed_unless_whole(path: Path) -> Iterator[None]:
-    """Remove the file if writing it fails."""
+def _remove_on_error(path: Path) -> Iterator[None]:
     try:
         yield
     except BaseException:
@@ -83,60 +83,61 @@ def _removed_unless_whole(path: Path) -> Iterator[None]:
 
 @click.command()
 @click.argument("target")
-@click.argument("shown", type=click.Path(path_type=Path, dir_okay=False))
+@click.argument("openings_file", type=click.Path(path_type=Path, dir_okay=False))
 @GenesisOption
 @target_options
 @JsonOption
 def subjects(
     target: str,
-    shown: Path,
+    openings_file: Path,
     genesis_path: Path,
     token: str | None,
     as_json: bool,
 ) -> None:
-    """Count the data subjects of limited grants in TARGET again, from the openings in the file
-    SHOWN.
+    """Recount the data subjects of limited grants in TARGET, using OPENINGS_FILE.
 
-    TARGET is a data directory or copy, an export, or a running node's URL. The command verifies it
-    in full first, and reads it up to its newest certificate. SHOWN is a file of `audit openings`,
-    or several such files joined. Exit 1 if something does not fit.
+    TARGET is a data directory or a copy of one, an export, or a running node's URL. It is verified
+    in full first and read up to its newest certificate. OPENINGS_FILE is the output of
+    `audit openings`, or several such files concatenated.
 
-    The provider's node enforces the limits that need content: how many people a grant may be about
-    over its life, and that a query names them. This command checks that it did. It counts a tag
-    only if a receipt on the ledger commits to it, and names what is not shown. Codes:
-    docs/reference/errors.md.
+    Only the provider's node can enforce the limits that depend on content: how many data subjects a
+    grant may cover over its lifetime, and that queries identify them. This command checks that it
+    did. It counts a tag only if a receipt on the ledger commits to it, and reports missing
+    openings.
+
+    Exits with 1 if there is a discrepancy. The codes are listed in docs/reference/errors.md.
     """
     genesis = read_genesis(genesis_path)
-    with _lines(shown) as lines, certified(target, token, genesis) as source:
-        found = recount(source, _openings(shown, lines))
+    with _open_file(openings_file) as lines, open_certified(target, token, genesis) as source:
+        found = recount(source, _read_openings(openings_file, lines))
     if as_json:
         emit_json(_as_json(target, found))
     else:
-        _show(found)
-    if found.faults:
+        _print_recount(found)
+    if found.violations:
         raise SystemExit(1)
 
 
 @contextmanager
-def _lines(shown: Path) -> Iterator[BinaryIO]:
+def _open_file(shown: Path) -> Iterator[BinaryIO]:
     try:
         file = shown.open("rb")
     except OSError as error:
-        raise Failure(f"cannot read {shown}: {error.strerror}", "Check the path.") from None
+        raise CommandError(f"cannot read {shown}: {error.strerror}", "Check the path.") from None
     with file:
         yield file
 
 
-def _openings(shown: Path, lines: BinaryIO) -> Iterator[Opening]:
-    """Parse the openings in the file. Raises Failure, which blames the file, not the ledger."""
+def _read_openings(shown: Path, lines: BinaryIO) -> Iterator[Opening]:
+    """Parse the openings, attributing errors to the file rather than to the ledger."""
     try:
         yield from parse_openings(lines)
     except Malformed as error:
-        raise Failure(f"{shown}: {error}", "Fetch it again: `audit openings`.") from None
+        raise CommandError(f"{shown}: {error}", "Fetch it again: `audit openings`.") from None
 
 
-def _show(found: Recount) -> None:
-    table(
+def _print_recount(found: Recount) -> None:
+    print_table(
         "grants that limit data subjects",
         ("grant", "provider", "consumer", "receipts", "shown", "queries", "subjects", "at most"),
         [
@@ -155,23 +156,23 @@ def _show(found: Recount) -> None:
     )
     console.print(f"as of height {found.height}, {format_time(found.time_ms)}", markup=False)
     for count, what in (
-        (found.aside, "openings of other exchanges, or shown before, were passed over"),
-        (found.unheld, "records cannot be compared: their items are not held here"),
+        (found.ignored, "openings of other exchanges, or shown before, were passed over"),
+        (found.incomplete_records, "records cannot be compared: their items are not held here"),
         (found.undescribed, "queries cannot be read: their dataset's description is not held"),
     ):
         if count:
             console.print(f"{count} {what}", markup=False)
-    for fault in found.faults:
+    for fault in found.violations:
         detail = f" ({fault.detail})" if fault.detail else ""
         for line in (
             f"\n{fault.code}: exchange {fault.exchange_id.hex()}{detail}",
-            f"  {SUBJECT_FAULTS[fault.code].meaning}",
-            f"  what to do: {SUBJECT_FAULTS[fault.code].remedy}",
-            f"  {fault.provider} to {fault.consumer}, grant {fault.place.grant_id.hex()}",
-            f"  record {fault.place.record_id.hex()}, height {fault.place.height}",
+            f"  {SUBJECT_VIOLATIONS[fault.code].meaning}",
+            f"  what to do: {SUBJECT_VIOLATIONS[fault.code].remedy}",
+            f"  {fault.provider} to {fault.consumer}, grant {fault.location.grant_id.hex()}",
+            f"  record {fault.location.record_id.hex()}, height {fault.location.height}",
         ):
             console.print(line, markup=False)
-    count = len(found.faults)
+    count = len(found.violations)
     console.print(f"\n{count} faults" if count else "\neverything that was shown fits")
 
 
@@ -181,8 +182,8 @@ def _as_json(target: str, found: Recount) -> dict[str, Any]:
         "height": found.height,
         "tree_size": found.tree_size,
         "time_ms": found.time_ms,
-        "openings_aside": found.aside,
-        "unheld_records": found.unheld,
+        "openings_aside": found.ignored,
+        "incomplete_records": found.incomplete_records,
         "undescribed_queries": found.undescribed,
         "grants": [
             {
@@ -197,19 +198,19 @@ def _as_json(target: str, found: Recount) -> dict[str, Any]:
             }
             for each in found.grants
         ],
-        "faults": [_fault(fault) for fault in found.faults],
+        "faults": [_fault_as_json(fault) for fault in found.violations],
     }
 
 
-def _fault(fault: SubjectFault) -> dict[str, Any]:
+def _fault_as_json(fault: SubjectViolation) -> dict[str, Any]:
     return {
         "code": fault.code,
-        "meaning": SUBJECT_FAULTS[fault.code].meaning,
-        "remedy": SUBJECT_FAULTS[fault.code].remedy,
+        "meaning": SUBJECT_VIOLATIONS[fault.code].meaning,
+        "remedy": SUBJECT_VIOLATIONS[fault.code].remedy,
         "exchange_id": fault.exchange_id.hex(),
-        "grant_id": fault.place.grant_id.hex(),
-        "record_id": fault.place.record_id.hex(),
-        "height": fault.place.height,
+        "grant_id": fault.location.grant_id.hex(),
+        "record_id": fault.location.record_id.hex(),
+        "height": fault.location.height,
         "provider": fault.provider,
         "consumer": fault.consumer,
         "detail": fault.detail,

@@ -1,4 +1,4 @@
-"""`concordat audit verify`: proves a whole ledger from its bytes."""
+"""`concordat audit verify`: verify a whole ledger from its raw bytes."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -22,10 +22,10 @@ from audit.verify.trusted_checkpoint import (
 )
 from audit.verify.verifier import STEPS, LedgerSource, Level, Report, Verifier
 from audit.verify.workers import DaskCluster, LocalWorkerPool
-from cli.audit.open_ledger import opened
 from cli.audit.prove import GenesisOption, read_genesis
+from cli.audit.target import open_target
 from cli.client import target_options
-from cli.output import Failure, JsonOption, console, emit_json
+from cli.output import CommandError, JsonOption, console, emit_json
 from ledger.checkpoints import Checkpoint
 from ledger.genesis import GenesisFile
 from ledger.signatures import self_test
@@ -41,31 +41,40 @@ LEVELS = ("structure", "signatures", "full")
     type=click.Choice(LEVELS),
     default="full",
     show_default=True,
-    help="structure: links, tree, certificates. signatures: also authors and attachments. full: "
-    "also contracts, each derived key and the Raft log; only this level remembers.",
+    help=(
+        "structure: links, tree and certificates. signatures: also authors and attachments. "
+        "full: also contracts, every derived key and the Raft log. Only full saves a trusted "
+        "checkpoint."
+    ),
 )
 @click.option(
-    "--memory",
+    "--state-dir",
     type=click.Path(path_type=Path, file_okay=False),
     default=None,
-    help="Folder of remembered checkpoints; default: the user's state folder. "
-    "[env: CONCORDAT_AUDIT_STATE_DIR]",
+    help=(
+        "Directory of trusted checkpoints. Default: the user's state directory. [env: "
+        "CONCORDAT_AUDIT_STATE_DIR]"
+    ),
 )
-@click.option("--forget", is_flag=True, help="Neither use nor keep the remembered checkpoint.")
+@click.option("--no-state", is_flag=True, help="Neither load nor save a trusted checkpoint.")
 @click.option(
     "--dask",
     metavar="ADDRESS",
     default=None,
-    help="Verify on the Dask cluster whose scheduler is at tcp://HOST:PORT, not on this machine. "
-    "Needs `concordat-ledger[dask]` here and this release on the workers, which are trusted.",
+    help=(
+        "Verify on the Dask cluster whose scheduler is at tcp://HOST:PORT. Requires "
+        "`concordat-ledger[dask]` locally and this release on the workers, which must be trusted."
+    ),
 )
 @click.option(
     "--resume",
     type=click.Path(path_type=Path, file_okay=False),
     default=None,
-    help="Folder that keeps how far the audit came, every 50,000 records, so that the same command "
-    "continues it. Progress that this auditor did not seal is refused. After a finished audit of a "
-    "data directory the next one begins anew, because the directory may have changed.",
+    help=(
+        "Save progress in this directory every 50,000 records, so that the same command resumes. "
+        "Progress without this auditor's MAC is rejected. Once an audit of a data directory has "
+        "finished, the next one starts over, because the directory may have changed."
+    ),
 )
 @target_options
 @JsonOption
@@ -73,18 +82,19 @@ def verify(
     target: str,
     genesis_path: Path,
     level: Level,
-    memory: Path | None,
-    forget: bool,
+    state_dir: Path | None,
+    no_state: bool,
     dask: str | None,
     resume: Path | None,
     token: str | None,
     as_json: bool,
 ) -> None:
-    """Prove the ledger in TARGET: a stopped or copied data directory, or a live node's URL.
+    """Verify the ledger in TARGET: a stopped or copied data directory, or a running node's URL.
 
-    Exit 0 only if everything holds. The command remembers the last checkpoint of each ledger, and
-    refuses a ledger that does not continue it. If GENESIS founds a ledger that continues the one in
-    TARGET, the command lists the records that were certified here later.
+    Exits with 0 only if the ledger is valid. The command saves the last verified checkpoint of each
+    ledger and rejects a ledger that does not extend it. If GENESIS belongs to a successor of the
+    ledger in TARGET, the command lists the records that were certified in TARGET after the
+    successor branched off.
 
     \b
     concordat audit verify https://node.example:8400 --genesis genesis.json \\
@@ -92,19 +102,21 @@ def verify(
     """
     self_test()
     if resume is not None and level != "full":
-        raise Failure("only a full verification can be resumed", "Leave --level or --resume out.")
+        raise CommandError(
+            "only a full verification can be resumed", "Leave --level or --resume out."
+        )
     genesis = read_genesis(genesis_path)
-    kept = TrustedCheckpointStore(memory or default_directory())
+    kept = TrustedCheckpointStore(state_dir or default_directory())
     try:
         secret = None if resume is None else kept.get_secret()
         with LevelDbScratchStore(resume) as scratch:
             first = 0 if secret is None else max(0, count_verified_leaves(scratch, secret) - 1)
             with open_ledger(target, token, first=first) as source:
                 present = identify_ledger(source, genesis)
-                report = _run(
+                report = _run_verifier(
                     present,
                     source,
-                    None if forget else kept.load_newest(genesis),
+                    None if no_state else kept.load_newest(genesis),
                     level=level,
                     dask=dask,
                     scratch=scratch,
@@ -113,13 +125,13 @@ def verify(
                 )
                 later = find_orphaned_records(source, genesis, report.certified)
     except (CheckpointStoreCorrupt, ProgressRefused) as error:
-        raise Failure(str(error), error.remedy) from None
-    if report.is_valid and report.certified is not None and level == "full" and not forget:
+        raise CommandError(str(error), error.remedy) from None
+    if report.is_valid and report.certified is not None and level == "full" and not no_state:
         kept.save(report.certified)
     if as_json:
         emit_json(_as_json(target, report) | {"certified_later": [asdict(each) for each in later]})
     else:
-        _show(target, report, level)
+        _print_report(target, report, level)
         if present is not genesis:
             console.print(
                 f"\nAnother ledger continues this one. {len(later)} records were certified here "
@@ -136,23 +148,30 @@ def verify(
 
 
 @contextmanager
-def certified(target: str, token: str | None, genesis: GenesisFile) -> Iterator[KeyValueReader]:
-    """Open a ledger, verify it in full, and provide it up to its newest certificate.
+def open_certified(
+    target: str, token: str | None, genesis: GenesisFile
+) -> Iterator[KeyValueReader]:
+    """Open a ledger, verify it in full, and yield it truncated to its newest certificate.
 
-    For commands that accuse somebody: a node can invent all blocks after that. Raises Failure.
+    Commands that accuse a department must use this, because a node can forge any later block.
     """
-    with opened(target, token, genesis) as source:
+    with open_target(target, token, genesis) as source:
         present = identify_ledger(source, genesis)
-        yield TruncatedLedger(source, newest_certified(genesis, source, target, present))
+        yield TruncatedLedger(source, verify_fully(genesis, source, target, present))
 
 
-def newest_certified(
+def verify_fully(
     genesis: GenesisFile, source: LedgerSource, target: str, present: GenesisFile | None = None
 ) -> Checkpoint:
-    """Verify a ledger in full. Returns its newest certified checkpoint. Raises Failure.
+    """Verify a ledger in full and return its newest certified checkpoint.
 
-    present: the source's ledger, if it may be one that the genesis continues. Then the memory tells
-    whether the continuation was seen. Older copies of one ledger are fine.
+    Args:
+        present: The genesis of the source's ledger, if that may be a predecessor of `genesis`. The
+            trusted checkpoint then shows whether the successor has been seen. Older copies of the
+            same ledger are accepted.
+
+    Raises:
+        CommandError: The ledger is invalid or has no certificate.
     """
     self_test()
     present, seen = present or genesis, None
@@ -160,20 +179,20 @@ def newest_certified(
         try:
             seen = TrustedCheckpointStore(default_directory()).load_newest(genesis)
         except CheckpointStoreCorrupt as error:
-            raise Failure(str(error), error.remedy) from None
+            raise CommandError(str(error), error.remedy) from None
     if seen is not None and seen.ledger_id in {each.ledger_id for each in present.lineage}:
         seen = None
     with LevelDbScratchStore() as scratch:
-        report = _run(present, source, seen, level="full", scratch=scratch, quiet=True)
+        report = _run_verifier(present, source, seen, level="full", scratch=scratch, quiet=True)
     if not report.is_valid or report.certified is None:
-        raise Failure(
+        raise CommandError(
             f"{target} does not hold, or nothing is certified: an answer would prove nothing",
             "Run `concordat audit verify` on it; it names what is wrong.",
         )
     return report.certified
 
 
-def _run(
+def _run_verifier(
     genesis: GenesisFile,
     source: LedgerSource,
     remembered: Any,
@@ -212,7 +231,7 @@ def _run(
         ).run()
 
 
-def _show(target: str, report: Report, level: Level) -> None:
+def _print_report(target: str, report: Report, level: Level) -> None:
     console.print(f"ledger      {report.ledger_id.hex()}", markup=False)
     console.print(f"fingerprint {report.fingerprint}  (compare it by telephone)", markup=False)
     if report.resumed_height:

@@ -1,8 +1,8 @@
-"""`concordat consortium`: makes a genesis from enrolment files, for every founder to sign.
+"""`concordat consortium` commands that assemble and sign a genesis file.
 
-No department hands out a private key. Each makes its enrolment with `concordat-node init`. One
-person assembles them, and all compare the fingerprint by telephone. Then each signs on its own
-machine.
+No department shares a private key. Each creates its enrolment with `concordat-node init`. One
+person assembles the enrolments into a genesis, and the founders compare its fingerprint by
+telephone. Each then signs it on its own machine.
 """
 
 import time
@@ -16,7 +16,7 @@ import click
 
 from audit.sources.paths import ExistingFile
 from cli.consortium.offline_signer import read_key
-from cli.output import Failure, JsonOption, console, emit_json, fields, table
+from cli.output import CommandError, JsonOption, console, emit_json, print_fields, print_table
 from contracts.consortium import SETTINGS, check_genesis
 from ledger.checkpoints import signatures_needed
 from ledger.codec import encode
@@ -44,14 +44,18 @@ FilePath = click.Path(path_type=Path, dir_okay=False)
     type=FilePath,
     default=Path("genesis.json"),
     show_default=True,
-    help="File to write; nothing is overwritten.",
+    help="File to create; it must not exist.",
 )
-@click.option("--voter", "voters", multiple=True, help="Department that votes; default: all.")
+@click.option(
+    "--voter", "voters", multiple=True, help="A voting department; repeatable. Default: all."
+)
 @click.option(
     "--set",
     "settings",
     multiple=True,
-    help="name=value, such as byzantine-voters=1; see docs/reference/format-fields.md.",
+    help=(
+        "A setting as name=value, such as byzantine-voters=1; see docs/reference/format-fields.md."
+    ),
 )
 def assemble(
     enrolments: tuple[Path, ...],
@@ -60,30 +64,34 @@ def assemble(
     voters: tuple[str, ...],
     settings: tuple[str, ...],
 ) -> None:
-    """Make an unsigned genesis from the departments' ENROLMENTS.
+    """Create an unsigned genesis from the departments' ENROLMENTS.
 
     \b
     concordat consortium assemble *.enrolment.json --title "Our city" \\
         --voter housing --voter health --voter transport
     """
     if output.exists():
-        raise Failure(f"{output} is there already", "Remove it, or give another name with -o.")
+        raise CommandError(f"{output} already exists", "Remove it, or choose another name with -o.")
     departments: list[EnrolledDepartment] = []
     for path in enrolments:
-        file = _explained(parse_enrolment_file, path.read_bytes(), str(path))
+        file = _parse_file(parse_enrolment_file, path.read_bytes(), str(path))
         try:
             file.check()
         except LedgerError as error:
-            raise Failure(f"{path}: {error}", error.remedy) from None
+            raise CommandError(f"{path}: {error}", error.remedy) from None
         name = file.enrolment.department.department
         if any(entry.department == name for entry in departments):
-            raise Failure(f"{path}: {name} was given twice", "Give one enrolment a department.")
+            raise CommandError(
+                f"{path}: {name} was given twice", "Pass one enrolment per department."
+            )
         departments.append(file.enrolment.department)
     departments.sort(key=lambda entry: entry.department)
     names = {entry.department for entry in departments}
     for name in voters:
         if name not in names:
-            raise Failure(f"{name} has no enrolment here", f"Enrolled are: {', '.join(names)}")
+            raise CommandError(
+                f"{name} has no enrolment", f"Enrolled departments: {', '.join(names)}"
+            )
     genesis = Genesis(
         version=1,
         title=title,
@@ -97,18 +105,18 @@ def assemble(
                 for node in entry.nodes
             )
         ),
-        settings=tuple(sorted(_settings(settings), key=lambda entry: entry.name)),
+        settings=tuple(sorted(_parse_settings(settings), key=lambda entry: entry.name)),
     )
     data = encode(genesis)
     try:
         parse_genesis(data)
         check_genesis(genesis)
     except LedgerError as error:
-        raise Failure(str(error), error.remedy) from None
+        raise CommandError(str(error), error.remedy) from None
     file = GenesisFile(genesis, data, ())
     output.write_bytes(file.to_json())
     console.print(f"{output}: {len(departments)} departments, {len(genesis.voters)} voters")
-    _show_signatures(genesis)
+    _print_quorum_table(genesis)
     console.print(f"fingerprint: {file.fingerprint}")
     console.print(
         f"next: send {output} to every founder, who compares the fingerprint by telephone"
@@ -122,67 +130,71 @@ def assemble(
     "--keys",
     type=click.Path(path_type=Path, file_okay=False),
     required=True,
-    help="The folder of private keys that `concordat-node init` made.",
+    help="The key directory created by `concordat-node init`.",
 )
 @click.option("--department", required=True, help="Short name of the department.")
 @click.option(
     "--fingerprint",
-    help="The fingerprint that you heard by telephone. The command asks for it if it is missing.",
+    help="The fingerprint that you received by telephone. Prompted for if omitted.",
 )
-@click.option("-o", "--output", type=FilePath, help="Default: DEPARTMENT.genesis.json beside it.")
+@click.option("-o", "--output", type=FilePath, help="Default: DEPARTMENT.genesis.json next to it.")
 def sign(
     genesis_path: Path, keys: Path, department: str, fingerprint: str | None, output: Path | None
 ) -> None:
-    """Sign GENESIS_PATH with this department's record key, after comparing the fingerprint.
+    """Check the fingerprint of GENESIS_PATH and sign it with this department's record key.
 
-    If the genesis continues a ledger, the command signs only for a department without a node, and
-    keeps a copy beside the folder of keys. It signs no other continuation of that ledger.
+    For a successor ledger, only a department without a node can sign with this command. It stores a
+    copy next to the key directory, and refuses to sign any other successor of the same ledger.
 
     \b
     concordat consortium sign genesis.json --keys /var/lib/concordat/keys \\
         --department housing
     """
-    file = _explained(parse_genesis_file, genesis_path.read_bytes(), str(genesis_path))
+    file = _parse_file(parse_genesis_file, genesis_path.read_bytes(), str(genesis_path))
     names = [entry.department for entry in file.genesis.departments]
     if department not in names:
-        near = get_close_matches(department, names, n=1)
-        raise Failure(
+        suggestions = get_close_matches(department, names, n=1)
+        raise CommandError(
             f"the genesis has no department {department}",
-            f"Did you mean {near[0]}?" if near else f"It has: {', '.join(names)}.",
+            f"Did you mean {suggestions[0]}?"
+            if suggestions
+            else f"Its departments: {', '.join(names)}.",
         )
     if file.predecessor is not None and file.genesis.departments[names.index(department)].nodes:
-        raise Failure(
+        raise CommandError(
             f"{department} has a node, which may know more certified blocks than this file",
             f"Sign on the node's machine: `concordat-node recover-ledger {genesis_path.name}`. If "
             "the keys there are lost, add --recover.",
         )
     try:
-        heard = fingerprint or click.prompt("the fingerprint, as you heard it by telephone")
+        expected = fingerprint or click.prompt("Fingerprint received by telephone")
     except click.Abort:
-        raise Failure(
+        raise CommandError(
             "nothing was signed, because no fingerprint was given",
-            "Give the one that you heard by telephone, also with --fingerprint.",
+            "Enter the fingerprint that you received by telephone, or pass --fingerprint.",
         ) from None
-    if "".join(heard.split()) != "".join(file.fingerprint.split()):
-        raise Failure(
+    if "".join(expected.split()) != "".join(file.fingerprint.split()):
+        raise CommandError(
             f"the fingerprint is {file.fingerprint}",
-            "It is not the one you heard: ask who assembled it for the right file.",
+            "It does not match yours. Ask the person who assembled the genesis for the right file.",
         )
-    console.print(bearing(len(file.genesis.voters), file.genesis.byzantine_voters))
+    console.print(describe_fault_tolerance(len(file.genesis.voters), file.genesis.byzantine_voters))
     seed = read_key(keys / "record.key")
     try:
         signed = file.signed(department, Signer(seed))
     except LedgerError as error:
-        raise Failure(str(error), "Is this the department's own folder of keys?") from None
+        raise CommandError(str(error), "Is this the department's own key directory?") from None
     if file.predecessor is not None:
-        signed = _keep(keys.resolve().with_name(f"{department}.successor.json"), signed)
+        signed = _store_successor(keys.resolve().with_name(f"{department}.successor.json"), signed)
     output = output or genesis_path.with_name(f"{department}.genesis.json")
     merged = _write_signed(output, [file, signed])
-    console.print(f"{output}: signed by {department}; missing: {_missing(merged)}")
+    console.print(
+        f"{output}: signed by {department}; missing: {_describe_missing_signatures(merged)}"
+    )
     if merged.predecessor is not None:
-        _say_how_to_continue(output)
+        _print_recovery_hint(output)
     elif merged.signatures_missing:
-        console.print("next: send it to the person who assembled, for `consortium merge`")
+        console.print("next: send it to the person who assembled it, for `consortium merge`")
 
 
 @click.command()
@@ -193,70 +205,74 @@ def sign(
     type=FilePath,
     default=Path("genesis.json"),
     show_default=True,
-    help="File to write; signatures that it has stay.",
+    help="File to write. Its existing signatures are preserved.",
 )
 def merge(parts: tuple[Path, ...], output: Path) -> None:
-    """Put signatures that founders made on copies of one genesis into one file."""
-    files = [_explained(parse_genesis_file, path.read_bytes(), str(path)) for path in parts]
+    """Merge the founders' signed copies of a genesis into one file."""
+    files = [_parse_file(parse_genesis_file, path.read_bytes(), str(path)) for path in parts]
     merged = _write_signed(output, files)
-    console.print(f"{output}: missing: {_missing(merged)}")
+    console.print(f"{output}: missing: {_describe_missing_signatures(merged)}")
     if merged.predecessor is not None:
-        _say_how_to_continue(output)
+        _print_recovery_hint(output)
     elif not merged.signatures_missing:
-        console.print("next: every department puts this file beside its node.toml")
+        console.print("next: every department puts this file next to its node.toml")
     else:
-        console.print("next: merge again once they have signed; no node starts with this file")
+        console.print("next: merge again once they have signed; until then no node can start")
 
 
-def _missing(file: GenesisFile) -> str:
-    """Say whose signatures a genesis needs. For a continuation, enough of any departments do."""
+def _describe_missing_signatures(file: GenesisFile) -> str:
+    """Describe the missing signatures. A successor needs a quorum, not specific departments."""
     if not file.signatures_missing:
         return "nobody"
     if file.predecessor is not None:
-        return f"{file.signatures_missing} more, of any other departments"
+        return f"{file.signatures_missing} more, from any other departments"
     return ", ".join(file.missing_founders())
 
 
-def _say_how_to_continue(path: Path) -> None:
+def _print_recovery_hint(path: Path) -> None:
     console.print("next: send it to a department with a node, which runs")
     console.print(f"concordat-node recover-ledger {path.name}")
 
 
-def _keep(path: Path, file: GenesisFile) -> GenesisFile:
-    """Keep a signed continuation where `concordat-node recover-ledger` does. Signatures there stay.
+def _store_successor(path: Path, file: GenesisFile) -> GenesisFile:
+    """Store a signed successor genesis where `concordat-node recover-ledger` also stores it.
 
-    Returns what it wrote. Raises Failure if the department has signed another one.
+    Returns:
+        The genesis as written, including any signatures already stored.
+
+    Raises:
+        CommandError: The department has already signed a different successor.
     """
     if path.exists():
-        kept = _explained(parse_genesis_file, path.read_bytes(), str(path))
+        stored = _parse_file(parse_genesis_file, path.read_bytes(), str(path))
         try:
-            file = file.merged_with_stored(kept, str(path))
+            file = file.merged_with_stored(stored, str(path))
         except LedgerError as error:
-            raise Failure(str(error), error.remedy) from None
+            raise CommandError(str(error), error.remedy) from None
     path.write_bytes(file.to_json())
     return file
 
 
 def _write_signed(output: Path, files: Sequence[GenesisFile]) -> GenesisFile:
-    """Write one genesis with the signatures of all these files, and of `output` if it exists.
+    """Merge the signatures of `files` into `output` and return the genesis as written.
 
-    Returns what it wrote. Raises Failure if the files differ in more than signatures, or a
-    signature is false.
+    Raises:
+        CommandError: The files differ in more than their signatures, or a signature is invalid.
     """
     if output.exists():
-        files = [_explained(parse_genesis_file, output.read_bytes(), str(output)), *files]
+        files = [_parse_file(parse_genesis_file, output.read_bytes(), str(output)), *files]
     first = files[0]
     if any(file.genesis_bytes != first.genesis_bytes for file in files):
         fingerprints = sorted({file.fingerprint for file in files})
-        raise Failure(
-            f"these are different genesis files, by their fingerprints: {'; '.join(fingerprints)}",
-            f"All founders sign the very same one. If {output} is an older one, choose another "
-            "name with -o.",
+        raise CommandError(
+            f"these are different genesis files, with the fingerprints {'; '.join(fingerprints)}",
+            f"All founders must sign the same genesis. If {output} is an older one, choose "
+            "another name with -o.",
         )
     try:
         merged = first.merged(files[1:])
     except LedgerError as error:
-        raise Failure(str(error), error.remedy) from None
+        raise CommandError(str(error), error.remedy) from None
     output.write_bytes(merged.to_json())
     return merged
 
@@ -265,12 +281,12 @@ def _write_signed(output: Path, files: Sequence[GenesisFile]) -> GenesisFile:
 @click.argument("genesis_path", type=ExistingFile)
 @JsonOption
 def show(genesis_path: Path, as_json: bool) -> None:
-    """Show a genesis: fingerprint, departments, voters, who has signed."""
-    file = _explained(parse_genesis_file, genesis_path.read_bytes(), str(genesis_path))
+    """Show a genesis file's fingerprint, departments, voters and signers."""
+    file = _parse_file(parse_genesis_file, genesis_path.read_bytes(), str(genesis_path))
     try:
         file.check_signatures()
     except LedgerError as error:
-        raise Failure(str(error), error.remedy) from None
+        raise CommandError(str(error), error.remedy) from None
     values: dict[str, Any] = {
         "title": file.genesis.title,
         "ledger_id": file.ledger_id.hex(),
@@ -284,17 +300,17 @@ def show(genesis_path: Path, as_json: bool) -> None:
             len(file.genesis.voters), byzantine_voters=file.genesis.byzantine_voters
         ),
     }
-    continued = file.genesis.continues
-    if continued is not None:
-        values["continues"] = continued.certificate.ledger_id.hex()
+    predecessor = file.genesis.continues
+    if predecessor is not None:
+        values["continues"] = predecessor.certificate.ledger_id.hex()
         values["from_height"] = file.genesis.height
-        values["suspended"] = list(continued.suspended)
+        values["suspended"] = list(predecessor.suspended)
         values["signatures_missing"] = file.signatures_missing
     if as_json:
         emit_json(values)
     else:
-        fields(str(genesis_path), values)
-        _show_signatures(file.genesis)
+        print_fields(str(genesis_path), values)
+        _print_quorum_table(file.genesis)
 
 
 @click.command()
@@ -302,11 +318,11 @@ def show(genesis_path: Path, as_json: bool) -> None:
 @JsonOption
 def enrolment(enrolment_path: Path, as_json: bool) -> None:
     """Show an enrolment and check its signatures."""
-    file = _explained(parse_enrolment_file, enrolment_path.read_bytes(), str(enrolment_path))
+    file = _parse_file(parse_enrolment_file, enrolment_path.read_bytes(), str(enrolment_path))
     try:
         file.check()
     except LedgerError as error:
-        raise Failure(str(error), error.remedy) from None
+        raise CommandError(str(error), error.remedy) from None
     department = file.enrolment.department
     values = {
         "department": department.department,
@@ -319,63 +335,67 @@ def enrolment(enrolment_path: Path, as_json: bool) -> None:
     if as_json:
         emit_json(values)
     else:
-        fields(str(enrolment_path), values)
+        print_fields(str(enrolment_path), values)
 
 
-def bearing(voters: int, byzantine_voters: int) -> str:
-    """Say how many voters must sign a block, and how many may then be down or lie."""
+def describe_fault_tolerance(voters: int, byzantine_voters: int) -> str:
+    """Describe the signature quorum and how many crashed or Byzantine voters it tolerates."""
     needed = signatures_needed(voters, byzantine_voters=byzantine_voters)
     return (
-        f"{needed} of {voters} voters have to sign a block: {voters - needed} may be down, and "
-        f"{_may_lie(voters, needed)} may lie without two certificates for one height"
+        f"{needed} of {voters} voters must sign a block: {voters - needed} may be down, and "
+        f"{_byzantine_tolerance(voters, needed)} may be Byzantine without causing conflicting "
+        "certificates"
     )
 
 
-def _may_lie(voters: int, needed: int) -> int:
-    """Return how many voters may lie without two certificates for one height."""
+def _byzantine_tolerance(voters: int, needed: int) -> int:
+    """Return how many voters may be Byzantine without causing two certificates for one height."""
     return 2 * needed - voters - 1
 
 
-def _show_signatures(genesis: Genesis) -> None:
-    """Show how many signatures the genesis requires, beside the other possible choices."""
-    voters, lying = len(genesis.voters), genesis.byzantine_voters
-    chosen = signatures_needed(voters, byzantine_voters=lying)
-    columns = ("signatures needed", "nodes that may be down", "voters that may lie", "")
+def _print_quorum_table(genesis: Genesis) -> None:
+    """Print the genesis's signature quorum alongside the alternatives."""
+    voters, byzantine = len(genesis.voters), genesis.byzantine_voters
+    quorum = signatures_needed(voters, byzantine_voters=byzantine)
+    columns = ("signatures needed", "nodes that may be down", "Byzantine voters tolerated", "")
     rows = [
         (
             f"{needed} of {voters}",
             voters - needed,
-            _may_lie(voters, needed),
-            "this genesis" if needed == chosen else "",
+            _byzantine_tolerance(voters, needed),
+            "this genesis" if needed == quorum else "",
         )
         for needed in range(signatures_needed(voters, byzantine_voters=0), voters + 1)
     ]
-    table("what certifies a block", columns, rows)
-    if chosen == voters:
-        enough = next(
-            more for more in count(voters) if signatures_needed(more, byzantine_voters=lying) < more
+    print_table("signature quorum", columns, rows)
+    if quorum == voters:
+        voters_needed = next(
+            total
+            for total in count(voters)
+            if signatures_needed(total, byzantine_voters=byzantine) < total
         )
         console.print(
-            "Every voter has to sign. While one is down, no receipt is certified and no data is "
-            "handed over. If one is lost for good, the departments have to continue the ledger in "
-            f"a new one. With {enough} voters, one may be lost."
+            "Every voter must sign. While one is down, no receipt is certified and no data is "
+            "released. If one is lost permanently, the departments must recover into a successor "
+            f"ledger. With {voters_needed} voters, one may be lost."
         )
 
 
-def _settings(pairs: tuple[str, ...]) -> list[Setting]:
-    found = []
+def _parse_settings(pairs: tuple[str, ...]) -> list[Setting]:
+    settings = []
     for pair in pairs:
         name, _, value = pair.partition("=")
         if name not in SETTINGS or not (value.isascii() and value.isdigit()):
-            raise Failure(
-                f"--set {pair} is not setting=number", f"Settings are: {', '.join(SETTINGS)}"
+            raise CommandError(
+                f"--set {pair} is not setting=number", f"Valid settings: {', '.join(SETTINGS)}"
             )
-        found.append(Setting(name, int(value)))
-    return found
+        settings.append(Setting(name, int(value)))
+    return settings
 
 
-def _explained(parse: Any, data: bytes, name: str) -> Any:
+def _parse_file(parse: Any, data: bytes, name: str) -> Any:
+    """Call `parse`, converting a `LedgerError` to a `CommandError` that includes the file name."""
     try:
         return parse(data)
     except LedgerError as error:
-        raise Failure(f"{name}: {error}", error.remedy) from None
+        raise CommandError(f"{name}: {error}", error.remedy) from None

@@ -1,6 +1,7 @@
-"""Records that a department signs itself, with a record key that no node has.
+"""Signs governance records locally, with a record key that no node holds.
 
-A department without a node votes in this way. Its host has another key, which signs no ballots.
+This is how a department without a node votes. Its host holds a different key, which cannot sign
+ballots.
 """
 
 import os
@@ -14,7 +15,7 @@ from typing import Any
 import msgspec
 
 from cli.client import Client
-from cli.output import Failure
+from cli.output import CommandError
 from contracts.governance import Ballot, Propose, Withdraw
 from contracts.keys import KeyAdd, KeyRevoke
 from contracts.membership import action_from_json
@@ -25,38 +26,57 @@ from ledger.records import RecordHeader, assemble_record
 from ledger.signatures import Signer
 from ledger.statements import record_statement
 
-VALID_MS = 120_000
-"""Validity of such a record, in milliseconds, unless the ledger's is shorter.
+VALIDITY_MS = 120_000
+"""Validity period of a locally signed record, unless the ledger's record window is shorter.
 
-The command hands it in at once. Until it ends, any member can hand in a refused record again.
+The record is submitted immediately. If it is refused, any member can resubmit it until it expires.
 """
 
 ACTOR = "delegate"
-"""The actor that such a record names. No token stands for the person."""
+"""The actor in locally signed records. There is no token that would identify the person."""
 
 
-def signed_record(
-    client: Client, keys: Path, path: str, body: Mapping[str, Any] | None, *, retry_key: str | None
+def sign_record(
+    client: Client,
+    keys: Path,
+    path: str,
+    body: Mapping[str, Any] | None,
+    *,
+    idempotency_key: str | None,
 ) -> bytes:
-    """Make the record that a node would make of a request, and sign it with `keys`/record.key.
+    """Build the record that a node would create for a request, and sign it locally.
 
-    path, body: of the request. retry_key: equal ones make records of which the ledger accepts one.
-    Raises Failure if the ledger names no department for the key.
+    Args:
+        keys: The directory that contains record.key.
+        path: The request's path.
+        body: The request's JSON body.
+        idempotency_key: The ledger accepts at most one of the records built with the same key.
+
+    Raises:
+        CommandError: The key belongs to no department, or the request is invalid.
     """
     signer = Signer(read_key(keys / "record.key"))
-    known = client.get("/v1/consortium")
-    own = signer.public_key.hex()
-    names = [each["department"] for each in known["departments"] if own in each["record_keys"]]
+    consortium = client.get("/v1/consortium")
+    public_key = signer.public_key.hex()
+    names = [
+        member["department"]
+        for member in consortium["departments"]
+        if public_key in member["record_keys"]
+    ]
     if not names:
-        raise Failure(
-            f"the ledger names no department that keeps the key {own[:16]}… itself",
-            "If the department has yet to be admitted, wait for the ballots: `concordat consortium "
-            "status`. If it is a member, give the folder of keys with which it has enrolled.",
+        raise CommandError(
+            f"no department on the ledger holds the key {public_key[:16]}… itself",
+            "If the department has not been admitted yet, wait for the vote: `concordat "
+            "consortium status`. If it is a member, pass the key directory that it enrolled with.",
         )
-    kind, content = _record_of(path, body or {})
-    now_ms, window_ms = time.time_ns() // 1_000_000, known["settings"]["record-window-ms"]
-    nonce = secrets.token_bytes(16) if retry_key is None else sha256(retry_key.encode()).digest()
-    ledger_id = bytes.fromhex(known["ledger_id"])
+    kind, content = _request_to_record(path, body or {})
+    now_ms, window_ms = time.time_ns() // 1_000_000, consortium["settings"]["record-window-ms"]
+    nonce = (
+        secrets.token_bytes(16)
+        if idempotency_key is None
+        else sha256(idempotency_key.encode()).digest()
+    )
+    ledger_id = bytes.fromhex(consortium["ledger_id"])
     header = RecordHeader(
         version=1,
         ledger_id=ledger_id,
@@ -65,7 +85,7 @@ def signed_record(
         actor=ACTOR,
         key=signer.public_key,
         created_ms=now_ms,
-        valid_until_ms=now_ms + min(VALID_MS, window_ms),
+        valid_until_ms=now_ms + min(VALIDITY_MS, window_ms),
         nonce=nonce[:16],
         body=msgspec.Raw(encode(content)),
         attached=None,
@@ -74,8 +94,8 @@ def signed_record(
     return assemble_record(header, signature).to_bytes()
 
 
-def _record_of(path: str, body: Mapping[str, Any]) -> tuple[str, Format]:
-    """Return kind and body of the record for a request. Raises Failure."""
+def _request_to_record(path: str, body: Mapping[str, Any]) -> tuple[str, Format]:
+    """Return the record kind and body that correspond to an HTTP request."""
     try:
         match path.split("/")[2:]:
             case ["proposals"]:
@@ -92,23 +112,27 @@ def _record_of(path: str, body: Mapping[str, Any]) -> tuple[str, Format]:
             case ["keys", revoked, "revoke"]:
                 return "key.revoke", KeyRevoke(bytes.fromhex(revoked), body["reason"])
     except (LedgerError, KeyError, ValueError) as error:
-        raise Failure(f"this cannot be signed: {error}", "Correct what was given.") from None
-    raise AssertionError(f"{path} has no record that a department signs itself")
+        raise CommandError(f"cannot sign the request: {error}", "Correct the input.") from None
+    raise AssertionError(f"{path} has no record that can be signed locally")
 
 
-_KEYS = "Give the folder `keys` that `init` made."
+_KEYS_REMEDY = "Pass the `keys` directory that `init` created."
 
 
 def read_key(path: Path) -> bytes:
-    """Read a key's seed from a file that only its owner may read. Raises Failure."""
+    """Read a private key's 32-byte seed from a file.
+
+    Raises:
+        CommandError: The file is unreadable, malformed, or accessible to other users.
+    """
     try:
         if os.stat(path).st_mode & 0o077:
-            raise Failure(f"{path} can be read by others", f"chmod 600 {path}")
+            raise CommandError(f"{path} can be read by others", f"chmod 600 {path}")
         seed = bytes.fromhex(path.read_text(encoding="ascii").strip())
     except OSError as error:
-        raise Failure(f"cannot read {path}: {error.strerror}", _KEYS) from None
+        raise CommandError(f"cannot read {path}: {error.strerror}", _KEYS_REMEDY) from None
     except ValueError:
-        raise Failure(f"{path} is no key", _KEYS) from None
+        raise CommandError(f"{path} is not a valid key", _KEYS_REMEDY) from None
     if len(seed) != 32:
-        raise Failure(f"{path} is no key", _KEYS)
+        raise CommandError(f"{path} is not a valid key", _KEYS_REMEDY)
     return seed

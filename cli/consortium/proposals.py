@@ -1,4 +1,4 @@
-"""`concordat consortium propose`, `vote`, `withdraw`, `status`, and a department's own keys."""
+"""`concordat consortium` commands for governance: proposals, votes, status and record keys."""
 
 import json
 from pathlib import Path
@@ -8,47 +8,49 @@ import click
 
 from audit.sources.paths import ExistingFile
 from cli.client import Client, connect, node_options
-from cli.consortium.genesis import bearing
-from cli.output import Failure, JsonOption, console, emit_json, fields, table
-from cli.write_options import Writer, decides, writes
+from cli.consortium.genesis import describe_fault_tolerance
+from cli.output import CommandError, JsonOption, console, emit_json, print_fields, print_table
+from cli.write_options import Writer, governance_command, write_command
 from contracts.refusals import format_time
 
-PREFIX_MIN = 8
-"""Fewest characters of an id that can replace the whole id."""
+PREFIX_LENGTH_MIN = 8
+"""Minimum length of an id prefix that is accepted in place of the full id."""
 
-ReasonOption = click.option("--reason", required=True, help="Why; everybody reads it.")
+ReasonOption = click.option("--reason", required=True, help="The reason; visible to all members.")
 
 
 @click.group()
 def propose() -> None:
-    """Propose a change. This also casts this department's ballot for it.
+    """Propose a change, and cast this department's ballot in favour.
 
-    These commands, `vote`, `withdraw`, `add-key`, `recover-key` and `revoke-key` need a token of
-    role `delegate`. All but `recover-key` also take the option --keys. With it, the role `app` or
-    `steward` is enough.
-    NODE is a node's id, at least 8 characters of its beginning, or a department that has one node.
+    These commands, `vote`, `withdraw`, `add-key`, `recover-key` and `revoke-key` require a token
+    with the role `delegate`. All except `recover-key` also accept --keys, in which case the role
+    `app` or `steward` is enough.
+
+    NODE is a node id, a prefix of at least 8 characters, or a department that has one node.
     """
 
 
-def _propose(writer: Writer, reason: str, action: str, **parts: Any) -> None:
-    body = {"action": {"action": action, **parts}, "reason": reason}
-    written = writer.post("/v1/proposals", body)
-    if written is not None:
-        _show_next(writer.client, written["record_id"])
+def _propose(writer: Writer, reason: str, action: str, **arguments: Any) -> None:
+    body = {"action": {"action": action, **arguments}, "reason": reason}
+    result = writer.post("/v1/proposals", body)
+    if result is not None:
+        _print_proposal_status(writer.client, result["record_id"])
 
 
-def _show_next(client: Client, proposal_id: str) -> None:
-    """Say whether a proposal is decided, or who has to vote."""
+def _print_proposal_status(client: Client, proposal_id: str) -> None:
+    """Print a proposal's status and, if it is still open, how to vote on it."""
     try:
-        known = client.get(f"/v1/proposals/{proposal_id}")
-    except Failure as error:  # the record is written all the same
+        proposal = client.get(f"/v1/proposals/{proposal_id}")
+    except CommandError as error:  # the record was written regardless
         console.print(f"proposal {proposal_id}: {error.message}", markup=False)
         return
-    if known["status"] != "open":
-        console.print(f"proposal {proposal_id} is {known['status']}")
+    if proposal["status"] != "open":
+        console.print(f"proposal {proposal_id} is {proposal['status']}")
         return
     console.print(
-        f"proposal {proposal_id} is open: {known['approvals']} of {known['needed']} that decide"
+        f"proposal {proposal_id} is open: {proposal['approvals']} of {proposal['needed']} required "
+        "approvals"
     )
     console.print(f"next: the others vote: `concordat consortium vote {proposal_id} yes` or `no`")
 
@@ -56,20 +58,20 @@ def _show_next(client: Client, proposal_id: str) -> None:
 @propose.command("admit-department")
 @click.argument("enrolment", type=ExistingFile)
 @ReasonOption
-@decides
+@governance_command
 def admit_department(writer: Writer, enrolment: Path, reason: str) -> None:
-    """Admit the department whose ENROLMENT file `concordat-node init --join` made."""
-    _propose(writer, reason, "admit-department", enrolment=_enrolment(enrolment))
+    """Admit a department, using its ENROLMENT file from `concordat-node init --join`."""
+    _propose(writer, reason, "admit-department", enrolment=_read_json(enrolment))
 
 
 @propose.command("suspend-department")
 @click.argument("department")
 @ReasonOption
-@decides
+@governance_command
 def suspend_department(writer: Writer, department: str, reason: str) -> None:
     """Suspend DEPARTMENT.
 
-    It may still end grants and settle earlier exchanges, but not request or provide data.
+    It can still end grants and settle earlier exchanges, but cannot request or provide data.
     """
     _propose(writer, reason, "suspend-department", department=department)
 
@@ -77,94 +79,94 @@ def suspend_department(writer: Writer, department: str, reason: str) -> None:
 @propose.command("resume-department")
 @click.argument("department")
 @ReasonOption
-@decides
+@governance_command
 def resume_department(writer: Writer, department: str, reason: str) -> None:
-    """Make the suspended DEPARTMENT active again."""
+    """Reactivate the suspended DEPARTMENT."""
     _propose(writer, reason, "resume-department", department=department)
 
 
 @propose.command("retire-department")
 @click.argument("department")
 @ReasonOption
-@decides
+@governance_command
 def retire_department(writer: Writer, department: str, reason: str) -> None:
-    """Retire DEPARTMENT and its nodes for good."""
+    """Permanently retire DEPARTMENT and its nodes."""
     _propose(writer, reason, "retire-department", department=department)
 
 
 @propose.command("admit-node")
 @click.argument("enrolment", type=ExistingFile)
 @ReasonOption
-@decides
+@governance_command
 def admit_node(writer: Writer, enrolment: Path, reason: str) -> None:
-    """Admit another node of a member, by its ENROLMENT file, as a learner."""
-    _propose(writer, reason, "admit-node", enrolment=_enrolment(enrolment))
+    """Admit a member's additional node as a learner, using its ENROLMENT file."""
+    _propose(writer, reason, "admit-node", enrolment=_read_json(enrolment))
 
 
 @propose.command("retire-node")
 @click.argument("node")
 @ReasonOption
-@decides
+@governance_command
 def retire_node(writer: Writer, node: str, reason: str) -> None:
-    """Retire NODE (an id, its beginning, or a department with one node) for good."""
-    _propose(writer, reason, "retire-node", node_id=_node(writer.client, node))
+    """Permanently retire NODE (an id, an id prefix, or a department with one node)."""
+    _propose(writer, reason, "retire-node", node_id=_resolve_node_id(writer.client, node))
 
 
 @propose.command("replace-node")
 @click.argument("node")
 @click.argument("enrolment", type=ExistingFile)
-@click.option("--votes", is_flag=True, help="The successor votes in the old node's place.")
+@click.option("--votes", is_flag=True, help="The new node replaces the old one as a voter.")
 @ReasonOption
-@decides
+@governance_command
 def replace_node(writer: Writer, node: str, enrolment: Path, votes: bool, reason: str) -> None:
-    """Retire NODE and admit its department's new one by its ENROLMENT file.
+    """Retire NODE and admit its replacement, using the new node's ENROLMENT file.
 
     \b
     concordat consortium propose replace-node health health-new.json --votes \\
         --reason "lost disk"
     """
-    node_id = _node(writer.client, node)
-    parts = {"node_id": node_id, "enrolment": _enrolment(enrolment), "votes": votes}
-    _propose(writer, reason, "replace-node", **parts)
+    node_id = _resolve_node_id(writer.client, node)
+    arguments = {"node_id": node_id, "enrolment": _read_json(enrolment), "votes": votes}
+    _propose(writer, reason, "replace-node", **arguments)
 
 
 @propose.command("change-voters")
-@click.option("--join", "joining", multiple=True, help="Node that is to vote.")
-@click.option("--leave", "leaving", multiple=True, help="Node that is to vote no more.")
+@click.option("--join", "joining", multiple=True, help="Node to promote to voter; repeatable.")
+@click.option("--leave", "leaving", multiple=True, help="Node to demote to learner; repeatable.")
 @ReasonOption
-@decides
+@governance_command
 def change_voters(
     writer: Writer, joining: tuple[str, ...], leaving: tuple[str, ...], reason: str
 ) -> None:
-    """Make learners voters and voters learners, in one change.
+    """Promote learners and demote voters in a single change.
 
     \b
     concordat consortium propose change-voters --join fisheries \\
         --leave tourism --reason "rotation of voters"
     """
-    parts = {
-        "joining": [_node(writer.client, each) for each in joining],
-        "leaving": [_node(writer.client, each) for each in leaving],
+    arguments = {
+        "joining": [_resolve_node_id(writer.client, node) for node in joining],
+        "leaving": [_resolve_node_id(writer.client, node) for node in leaving],
     }
-    _propose(writer, reason, "change-voters", **parts)
+    _propose(writer, reason, "change-voters", **arguments)
 
 
 @propose.command("revoke-key")
 @click.argument("key")
 @ReasonOption
-@decides
+@governance_command
 def propose_revoke_key(writer: Writer, key: str, reason: str) -> None:
-    """Revoke the record KEY (or its beginning) of any department, even its last one."""
-    _propose(writer, reason, "revoke-key", key=_key(writer.client, key))
+    """Revoke any department's record KEY (or key prefix), even its last one."""
+    _propose(writer, reason, "revoke-key", key=_resolve_key(writer.client, key))
 
 
 @propose.command("change-setting")
 @click.argument("name")
 @click.argument("value", type=click.IntRange(min=0))
 @ReasonOption
-@decides
+@governance_command
 def change_setting(writer: Writer, name: str, value: int, reason: str) -> None:
-    """Change the setting NAME of the consortium to VALUE."""
+    """Set the consortium setting NAME to VALUE."""
     _propose(writer, reason, "change-setting", name=name, value=value)
 
 
@@ -173,59 +175,61 @@ def change_setting(writer: Writer, name: str, value: int, reason: str) -> None:
 @click.argument("publisher")
 @click.argument("document")
 @ReasonOption
-@decides
+@governance_command
 def adopt_document(writer: Writer, kind: str, publisher: str, document: str, reason: str) -> None:
-    """Put in force a calendar or vocabulary that PUBLISHER has published, by its digest."""
-    parts = {"kind": kind, "publisher": publisher, "document": document}
-    _propose(writer, reason, "adopt-document", **parts)
+    """Adopt the calendar or vocabulary that PUBLISHER published with the digest DOCUMENT."""
+    arguments = {"kind": kind, "publisher": publisher, "document": document}
+    _propose(writer, reason, "adopt-document", **arguments)
 
 
 @propose.command("upgrade-rules")
 @click.argument("number", type=click.IntRange(min=1))
-@click.option("--call-off", is_flag=True, help="Call off these rules, which are decided and wait.")
+@click.option("--cancel", is_flag=True, help="Cancel the scheduled upgrade to this version.")
 @ReasonOption
-@decides
-def propose_rules(writer: Writer, number: int, call_off: bool, reason: str) -> None:
-    """Put the rules NUMBER in force, one more than now.
+@governance_command
+def upgrade_rules(writer: Writer, number: int, cancel: bool, reason: str) -> None:
+    """Upgrade to rules version NUMBER, which must be the current version plus one.
 
-    They come into force after the notice period (the setting `rules-notice-ms`), once enough voters
-    have software that knows them. Nodes that do not know them stop then until they are updated.
+    The upgrade takes effect after the notice period (the setting `rules-notice-ms`), once enough
+    voters run software that supports it. Nodes that do not support it then stop until they are
+    updated.
     """
-    _propose(writer, reason, "upgrade-rules", number=number, cancel=call_off)
+    _propose(writer, reason, "upgrade-rules", number=number, cancel=cancel)
 
 
 @propose.command("add-issuer")
 @click.argument("file", type=ExistingFile)
 @ReasonOption
-@decides
-def name_issuer(writer: Writer, file: Path, reason: str) -> None:
-    """Let the OpenID Connect provider in the JSON FILE sign people in, or replace its keys.
+@governance_command
+def add_issuer(writer: Writer, file: Path, reason: str) -> None:
+    """Trust the OpenID Connect provider in the JSON FILE, or replace its keys.
 
-    People who sign in there see who used their data. FILE has `url`, `keys` (the content of the
-    provider's `jwks_uri`), `person_claim` and `portals`, a list of `department` and `client_id`.
+    Data subjects sign in there to see who accessed their data. FILE contains `url`, `keys` (the
+    content of the provider's `jwks_uri`), `person_claim` and `portals` (a list of `department` and
+    `client_id`).
     """
-    _propose(writer, reason, "add-issuer", issuer=_json_file(file))
+    _propose(writer, reason, "add-issuer", issuer=_read_json(file))
 
 
 @propose.command("remove-issuer")
 @click.argument("issuer")
 @ReasonOption
-@decides
-def end_issuer(writer: Writer, issuer: str, reason: str) -> None:
-    """Let the OpenID Connect provider with the URL ISSUER sign nobody in any more."""
+@governance_command
+def remove_issuer(writer: Writer, issuer: str, reason: str) -> None:
+    """Stop trusting the OpenID Connect provider with the URL ISSUER."""
     _propose(writer, reason, "remove-issuer", url=issuer)
 
 
 @click.command("publish")
 @click.argument("kind", type=click.Choice(["calendar", "vocabulary"]))
 @click.argument("file", type=click.File("rb"))
-@writes
+@write_command
 def publish_document(writer: Writer, kind: str, file: Any) -> None:
-    """Publish a calendar or vocabulary from the JSON FILE. Ballots then put it in force."""
+    """Publish a calendar or vocabulary from the JSON FILE. It takes effect after a vote."""
     try:
         content = json.load(file)
     except ValueError as error:
-        raise Failure(
+        raise CommandError(
             f"{file.name} is not JSON: {error}", "See docs/reference/http-api.md."
         ) from None
     writer.post(f"/v1/documents/{kind}", content)
@@ -234,91 +238,92 @@ def publish_document(writer: Writer, kind: str, file: Any) -> None:
 @click.command()
 @click.argument("proposal")
 @click.argument("ballot", type=click.Choice(["yes", "no"]))
-@decides
+@governance_command
 def vote(writer: Writer, proposal: str, ballot: str) -> None:
-    """Cast this department's ballot on PROPOSAL, or change it.
+    """Cast or change this department's ballot on PROPOSAL.
 
-    PROPOSAL is its id, or at least 8 characters of its beginning. The ballot that reaches the
-    threshold also puts the proposal into effect. Before you admit somebody, compare the fingerprint
-    that `consortium status PROPOSAL` shows by telephone.
+    PROPOSAL is an id or a prefix of at least 8 characters. The proposal takes effect with the
+    ballot that reaches the threshold. Before voting for an admission, confirm by telephone the
+    fingerprint that `consortium status PROPOSAL` shows.
     """
-    proposal_id = _proposal(writer.client, proposal)
-    written = writer.post(f"/v1/proposals/{proposal_id}/ballot", {"approves": ballot == "yes"})
-    if written is not None:
-        _show_next(writer.client, proposal_id)
+    proposal_id = _resolve_proposal_id(writer.client, proposal)
+    result = writer.post(f"/v1/proposals/{proposal_id}/ballot", {"approves": ballot == "yes"})
+    if result is not None:
+        _print_proposal_status(writer.client, proposal_id)
 
 
 @click.command()
 @click.argument("proposal")
-@decides
+@governance_command
 def withdraw(writer: Writer, proposal: str) -> None:
     """Withdraw this department's PROPOSAL."""
-    writer.post(f"/v1/proposals/{_proposal(writer.client, proposal)}/withdraw", None)
+    writer.post(f"/v1/proposals/{_resolve_proposal_id(writer.client, proposal)}/withdraw", None)
 
 
 @click.command("add-key")
 @click.argument("key_file", type=ExistingFile)
-@click.option("--host", help="The department whose node has the key, and serves this one with it.")
-@decides
+@click.option("--host", help="The department whose node holds the key and hosts this department.")
+@governance_command
 def add_key(writer: Writer, key_file: Path, host: str | None) -> None:
-    """Add the record key in KEY_FILE, as `concordat-node record-key new` made it."""
-    writer.post("/v1/keys", _json_file(key_file) | ({"host": host} if host else {}))
+    """Add the record key in KEY_FILE, created by `concordat-node record-key new`."""
+    writer.post("/v1/keys", _read_json(key_file) | ({"host": host} if host else {}))
 
 
 @click.command("recover-key")
 @click.argument("key_file", type=ExistingFile)
-@writes
+@write_command
 def recover_key(writer: Writer, key_file: Path) -> None:
-    """Replace all record keys of a department by the one in KEY_FILE.
+    """Replace all of a department's record keys with the one in KEY_FILE.
 
-    A department whose keys are lost or stolen makes the file with `concordat-node record-key new
-    --recover`, or without a node with `concordat-node enrol --recover`. Any member hands it in.
+    A department whose keys are lost or stolen creates the file with
+    `concordat-node record-key new --recover`, or with `concordat-node enrol --recover` if it has no
+    node. Any member can submit it.
     """
-    writer.post("/v1/keys/recover", _json_file(key_file))
+    writer.post("/v1/keys/recover", _read_json(key_file))
 
 
 @click.command("revoke-key")
 @click.argument("key")
-@click.option("--reason", required=True, help="Why; everybody reads it.")
-@decides
+@click.option("--reason", required=True, help="The reason; visible to all members.")
+@governance_command
 def revoke_key(writer: Writer, key: str, reason: str) -> None:
-    """Revoke this department's record KEY (or its beginning). The last one has to stay.
+    """Revoke this department's record KEY (or key prefix). The last key cannot be revoked.
 
-    If it is the key of the department's host, that ends the hosting.
+    Revoking the key held by the department's host ends the hosting.
     """
-    writer.post(f"/v1/keys/{_key(writer.client, key)}/revoke", {"reason": reason})
+    writer.post(f"/v1/keys/{_resolve_key(writer.client, key)}/revoke", {"reason": reason})
 
 
 @click.command()
 @click.argument("proposal", required=False)
-@click.option("--all", "everything", is_flag=True, help="Also proposals that are closed.")
+@click.option("--all", "include_closed", is_flag=True, help="Include closed proposals.")
 @node_options
 @JsonOption
 def status(
-    url: str, token: str | None, proposal: str | None, everything: bool, as_json: bool
+    url: str, token: str | None, proposal: str | None, include_closed: bool, as_json: bool
 ) -> None:
     """Show departments, nodes, voters and open proposals, or one PROPOSAL with its ballots."""
     client = connect(url, token)
     if proposal is not None:
-        value = client.get(f"/v1/proposals/{_proposal(client, proposal)}")
-        emit_json(value) if as_json else fields(value["proposal_id"], _shown(value))
+        value = client.get(f"/v1/proposals/{_resolve_proposal_id(client, proposal)}")
+        emit_json(value) if as_json else print_fields(value["proposal_id"], _format_proposal(value))
         return
-    known = client.get("/v1/consortium")
-    proposals = list(client.pages("/v1/proposals", status=None if everything else "open"))
+    consortium = client.get("/v1/consortium")
+    proposals = list(client.pages("/v1/proposals", status=None if include_closed else "open"))
     proposals.sort(key=lambda entry: (entry["opened_height"], entry["proposal_id"]))
     if as_json:
-        emit_json({"consortium": known, "proposals": proposals})
+        emit_json({"consortium": consortium, "proposals": proposals})
         return
-    _show_consortium(known)
-    table(
-        "proposals" if everything else "open proposals",
-        ("proposal", "by", "what", "stands", "until"),
+    _print_consortium(consortium)
+    print_table(
+        "proposals" if include_closed else "open proposals",
+        ("proposal", "by", "action", "status", "expires"),
         [
             (
                 entry["proposal_id"][:16],
                 entry["proposer"],
-                _what(entry["action"]),
-                f"{entry['status']}: {entry['approvals']} of {entry['needed']} that decide",
+                _summarize_action(entry["action"]),
+                f"{entry['status']}: {entry['approvals']} of {entry['needed']} required approvals",
                 format_time(entry["expires_ms"]),
             )
             for entry in proposals
@@ -326,138 +331,147 @@ def status(
     )
 
 
-def _show_consortium(known: dict[str, Any]) -> None:
+def _print_consortium(consortium: dict[str, Any]) -> None:
     rows = [
         (
             entry["department"],
             entry["title"],
             entry["status"],
             [key[:16] for key in entry["record_keys"]],
-            _nodes(entry),
+            _describe_nodes(entry),
         )
-        for entry in known["departments"]
+        for entry in consortium["departments"]
     ]
-    table(known["title"], ("department", "title", "status", "record keys", "nodes"), rows)
-    sets = len(known["voters"]), len(known["incoming"]), len(known["target_voters"])
-    if known["incoming"]:
-        console.print(f"voters: {sets[0]}, changing to {sets[1]}: both have to agree")
-    elif known["voters"] != known["target_voters"]:
-        console.print(f"voters: {sets[0]}; {sets[2]} are decided and come in a moment")
+    print_table(
+        consortium["title"], ("department", "title", "status", "record keys", "nodes"), rows
+    )
+    sizes = len(consortium["voters"]), len(consortium["incoming"]), len(consortium["target_voters"])
+    if consortium["incoming"]:
+        console.print(f"voters: {sizes[0]}, changing to {sizes[1]}: both sets must agree")
+    elif consortium["voters"] != consortium["target_voters"]:
+        console.print(f"voters: {sizes[0]}; a change to {sizes[2]} is approved and pending")
     else:
-        console.print(f"voters: {sets[0]}")
-    console.print(bearing(sets[0], known["settings"]["byzantine-voters"]))
-    if following := known["next_rules"]:
-        nodes = [node for entry in known["departments"] for node in entry["nodes"]]
-        able = sum(
-            node["node_id"] in known["voters"] and node["rules"] >= following["number"]
+        console.print(f"voters: {sizes[0]}")
+    console.print(describe_fault_tolerance(sizes[0], consortium["settings"]["byzantine-voters"]))
+    if upgrade := consortium["next_rules"]:
+        nodes = [node for entry in consortium["departments"] for node in entry["nodes"]]
+        ready_count = sum(
+            node["node_id"] in consortium["voters"] and node["rules"] >= upgrade["number"]
             for node in nodes
         )
         console.print(
-            f"rules: {known['settings']['rules']}; {following['number']} are decided and come "
-            f"into force on {format_time(following['earliest_ms'])} at the earliest; {able} of "
-            f"{sets[0]} voters know them"
+            f"rules version: {consortium['settings']['rules']}; version {upgrade['number']} is "
+            f"approved and takes effect on {format_time(upgrade['earliest_ms'])} at the "
+            f"earliest; {ready_count} of {sizes[0]} voters support it"
         )
 
 
-def _nodes(department: dict[str, Any]) -> list[str]:
-    """Describe the nodes that serve a department, and its own."""
+def _describe_nodes(department: dict[str, Any]) -> list[str]:
+    """Describe a department's host, if any, and its own nodes."""
     host = department["host"]
     hosted = [] if host is None else [f"hosted by {host['department']}"]
-    return hosted + [f"{each['node_id'][:16]} {each['role']}" for each in department["nodes"]]
+    return hosted + [f"{node['node_id'][:16]} {node['role']}" for node in department["nodes"]]
 
 
-def _shown(value: dict[str, Any]) -> dict[str, Any]:
-    """Prepare a proposal for display, field by field."""
-    action = value["action"]
+def _format_proposal(proposal: dict[str, Any]) -> dict[str, Any]:
+    """Convert a proposal to the fields to display."""
+    action = proposal["action"]
     enrolment = action.get("enrolment")
-    shown = value | {
-        "action": _what(action),
-        "expires": format_time(value["expires_ms"]),
+    display = proposal | {
+        "action": _summarize_action(action),
+        "expires": format_time(proposal["expires_ms"]),
         "ballots": [
-            f"{cast['department']}: {'yes' if cast['approves'] else 'no'}"
-            + ("" if cast["counts"] else " (does not count)")
-            for cast in value["ballots"]
+            f"{ballot['department']}: {'yes' if ballot['approves'] else 'no'}"
+            + ("" if ballot["counts"] else " (does not count)")
+            for ballot in proposal["ballots"]
         ],
     }
     if enrolment is not None:
-        shown["compare by telephone"] = enrolment["fingerprint"]
-        shown["nodes"] = [f"{each['node_id']} {each['rpc_address']}" for each in enrolment["nodes"]]
+        display["compare by telephone"] = enrolment["fingerprint"]
+        display["nodes"] = [
+            f"{node['node_id']} {node['rpc_address']}" for node in enrolment["nodes"]
+        ]
         if enrolment.get("recovery_key"):
-            shown["new recovery key"] = enrolment["recovery_key"]
-    return shown
+            display["new recovery key"] = enrolment["recovery_key"]
+    return display
 
 
-def _what(action: dict[str, Any]) -> str:
-    """Describe an action in a few words."""
-    parts = []
+def _summarize_action(action: dict[str, Any]) -> str:
+    """Summarize a proposal's action in one line."""
+    arguments = []
     for name, value in action.items():
         if name == "action":
             continue
         if name == "enrolment":
-            parts.append(
+            arguments.append(
                 f"{value['department']} {value['nodes'][0]['node_id'][:16]}"
                 if value["nodes"]
                 else value["department"]
             )
         elif isinstance(value, bool):
-            parts += [name] if value else []
+            arguments += [name] if value else []
         elif isinstance(value, list):
-            parts += [f"{name} {each[:16]}" for each in value]
+            arguments += [f"{name} {node_id[:16]}" for node_id in value]
         else:
-            parts.append(str(value)[:64])
-    return " ".join([action["action"], *parts])
+            arguments.append(str(value)[:64])
+    return " ".join([action["action"], *arguments])
 
 
-def _enrolment(path: Path) -> Any:
-    return _json_file(path)
-
-
-def _json_file(path: Path) -> Any:
+def _read_json(path: Path) -> Any:
     try:
         return json.loads(path.read_text(encoding="utf-8"))
     except (OSError, ValueError) as error:
-        raise Failure(f"{path}: {error}", "Give the file that `concordat-node` made.") from None
+        raise CommandError(
+            f"{path}: {error}", "Pass the file that `concordat-node` created."
+        ) from None
 
 
-def _node(client: Client, text: str) -> str:
-    """Find a node's id by the id, its beginning, or a department with one node. Raises Failure."""
+def _resolve_node_id(client: Client, text: str) -> str:
+    """Resolve a node id, an id prefix, or a department with one node to a full node id."""
     if len(text) == 64:
         return text
-    found = []
+    matches = []
     for entry in client.get("/v1/consortium")["departments"]:
         ids = [each["node_id"] for each in entry["nodes"]]
         if entry["department"] == text:
-            found = ids
+            matches = ids
             break
-        found += [each for each in ids if len(text) >= PREFIX_MIN and each.startswith(text)]
-    return _only(found, text, "node in force", "`concordat consortium status`")
+        matches += [
+            each for each in ids if len(text) >= PREFIX_LENGTH_MIN and each.startswith(text)
+        ]
+    return _single_match(matches, text, "active node", "`concordat consortium status`")
 
 
-def _key(client: Client, text: str) -> str:
-    """Find a record key by the key or its beginning. Raises Failure."""
+def _resolve_key(client: Client, text: str) -> str:
+    """Resolve a record key or key prefix to the full key."""
     if len(text) == 64:
         return text
     departments = client.get("/v1/consortium")["departments"]
     keys = [key for entry in departments for key in entry["record_keys"]]
     keys += [entry["host"]["key"] for entry in departments if entry["host"] is not None]
-    found = [key for key in keys if len(text) >= PREFIX_MIN and key.startswith(text)]
-    return _only(found, text, "record key in force", "`concordat consortium status`")
+    matches = [key for key in keys if len(text) >= PREFIX_LENGTH_MIN and key.startswith(text)]
+    return _single_match(matches, text, "active record key", "`concordat consortium status`")
 
 
-def _proposal(client: Client, text: str) -> str:
-    """Find a proposal's id by the id or its beginning. Raises Failure."""
+def _resolve_proposal_id(client: Client, text: str) -> str:
+    """Resolve a proposal id or id prefix to the full id."""
     if len(text) == 64:
         return text
     ids = [entry["proposal_id"] for entry in client.pages("/v1/proposals")]
-    found = [each for each in ids if len(text) >= PREFIX_MIN and each.startswith(text)]
-    return _only(found, text, "proposal", "`concordat consortium status --all`")
+    matches = [
+        proposal_id
+        for proposal_id in ids
+        if len(text) >= PREFIX_LENGTH_MIN and proposal_id.startswith(text)
+    ]
+    return _single_match(matches, text, "proposal", "`concordat consortium status --all`")
 
 
-def _only(found: list[str], text: str, what: str, where: str) -> str:
-    if len(found) != 1:
-        count = "no" if not found else f"{len(found)}"
-        raise Failure(
-            f"{count} {what} is meant by {text}",
-            f"Give its id, or at least {PREFIX_MIN} characters of it: {where} shows them.",
+def _single_match(matches: list[str], text: str, noun: str, list_command: str) -> str:
+    if len(matches) != 1:
+        count = "more than one" if matches else "no"
+        raise CommandError(
+            f"{count} {noun} matches {text}",
+            f"Pass the id or a prefix of at least {PREFIX_LENGTH_MIN} characters; see "
+            f"{list_command}.",
         )
-    return found[0]
+    return matches[0]

@@ -1,60 +1,69 @@
-"""A client for apps. It gets data from a Concordat node under a grant, and checks proofs itself.
+"""Python client for Concordat: requests data under a grant and verifies the ledger's proofs.
 
     from concordat_client import Client
 
-    with Client("http://127.0.0.1:8400", "cct_…", genesis="genesis.json") as node:
-        answer = node.exchange(
+    with Client("http://127.0.0.1:8400", "cct_…", genesis="genesis.json") as client:
+        result = client.exchange(
             "‹grant id›",
             purpose="dpv:RequestedServiceProvision",
             case="A-17",
             query={"where": {"id_number": "SYN-000100"}},
         )
-        for row in node.rows(answer):
+        for row in client.iter_rows(result):
             …
 
-`AsyncClient` has the same methods for asyncio. `Trust` and `check_proof` check proof files without
-a node. Every error is a `ConcordatError` with a code and a remedy.
+`AsyncClient` has the same methods for asyncio. `TrustRoot` and `check_proof` verify proof files
+offline. Every error is a `ConcordatError` with a code and a remedy.
 
-    synchronous, asynchronous   the methods that an app calls
-    receipts, proofs, contents  checks of records, proof files and rows
-    trust, memory               the ledger's voters, and the newest checkpoint seen
-    formats, encoding, hashing  bytes, as in docs/reference/formats.md
+    synchronous, asynchronous      the HTTP clients
+    models, errors                 result types and exceptions
+    receipts, proofs, commitments  verification of receipts, proof files and rows
+    trust, checkpoint_store        the ledger's voters, and the latest verified checkpoint
+    formats, encoding, hashing     wire formats, as specified in docs/reference/formats.md
 """
 
 from concordat_client.asynchronous import AsyncClient
 from concordat_client.errors import (
     ConcordatError,
+    InvalidProof,
+    LedgerForked,
     NodeBehind,
-    OtherHistory,
+    NodeUnreachable,
     Problem,
-    ProofRefused,
     ResponseMismatch,
-    Unreachable,
 )
-from concordat_client.models import Answer, Dataset, Event, Grant, GrantPart, GrantRequest, Written
-from concordat_client.proofs import Proved, check_proof
+from concordat_client.models import (
+    Dataset,
+    Event,
+    ExchangeResult,
+    Grant,
+    GrantRequest,
+    PartialApproval,
+    WriteResult,
+)
+from concordat_client.proofs import VerifiedProof, check_proof
 from concordat_client.synchronous import Client
-from concordat_client.trust import Checkpoint, Trust
+from concordat_client.trust import Checkpoint, TrustRoot
 
 __all__ = [
-    "Answer",
     "AsyncClient",
     "Checkpoint",
     "Client",
     "ConcordatError",
     "Dataset",
     "Event",
+    "ExchangeResult",
     "Grant",
-    "GrantPart",
     "GrantRequest",
+    "InvalidProof",
+    "LedgerForked",
     "NodeBehind",
-    "OtherHistory",
+    "NodeUnreachable",
+    "PartialApproval",
     "Problem",
-    "ProofRefused",
-    "Proved",
     "ResponseMismatch",
-    "Trust",
-    "Unreachable",
-    "Written",
+    "TrustRoot",
+    "VerifiedProof",
+    "WriteResult",
     "check_proof",
 ]

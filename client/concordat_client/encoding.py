@@ -1,9 +1,9 @@
-"""Decoders of MessagePack and JSON that accept each value in one spelling only.
+"""Strict MessagePack and JSON decoders that accept only canonical encodings.
 
-A *form* checks type and limits of a decoded value, and returns the value that the program uses. It
-raises ProofRefused. Forms are combined like the tables of docs/reference/format-fields.md:
+A `Validator` checks the type and bounds of a decoded value and returns the parsed value, or raises
+`InvalidProof`. Validators compose like the tables in docs/reference/format-fields.md:
 
-    pair = fields(count=natural, hashes=many(HASH, most=63))
+    pair = fields(count=natural, hashes=array(HASH, maximum=63))
     unpack(data, pair)  ->  {"count": 5, "hashes": [b"…", b"…"]}
 """
 
@@ -17,38 +17,38 @@ from typing import Any, TypeAlias
 
 import msgpack
 
-from concordat_client.errors import ConcordatError, ProofRefused
+from concordat_client.errors import ConcordatError, InvalidProof
 
-Form: TypeAlias = Callable[[Any], Any]
+Validator: TypeAlias = Callable[[Any], Any]
 
 File: TypeAlias = str | Path | bytes
-"""A file that an app gives: its path, or its content as bytes."""
+"""A file's path, or its content as bytes."""
 
 NATURAL_END = 2**63
 
-MARKS_MAX = 30
-"""Limit of combining marks in a row: sorting n of them takes time in proportion to n²."""
+COMBINING_MARKS_MAX = 30
+"""Maximum run of combining marks. Normalization sorts a run of n marks in O(n²) time."""
 
 
-def content_of(file: File) -> bytes:
-    """Return the content of a file. Raises ConcordatError if it cannot be read."""
+def read_bytes(file: File) -> bytes:
+    """Return a file's content. Raises `ConcordatError` if it cannot be read."""
     if isinstance(file, bytes):
         return file
     try:
         return Path(file).read_bytes()
     except (OSError, ValueError) as error:
-        why = getattr(error, "strerror", None) or error
+        reason = getattr(error, "strerror", None) or error
         raise ConcordatError(
-            f"The file {str(file)[:100]!r} cannot be read: {why}.", code="file-unreadable"
+            f"The file {str(file)[:100]!r} cannot be read: {reason}.", code="file-unreadable"
         ) from None
 
 
-def number(least: int, most: int) -> Form:
-    """Make a form for an integer within these bounds."""
+def number(minimum: int, maximum: int) -> Validator:
+    """Return a validator for an integer within these inclusive bounds."""
 
     def check(value: Any) -> int:
-        if type(value) is not int or not least <= value <= most:
-            raise ProofRefused(f"a number is not within {least} … {most}")
+        if type(value) is not int or not minimum <= value <= maximum:
+            raise InvalidProof(f"a number is outside the range {minimum} to {maximum}")
         return value
 
     return check
@@ -57,197 +57,206 @@ def number(least: int, most: int) -> Form:
 natural = number(0, NATURAL_END - 1)
 
 
-def flag(value: Any) -> bool:
-    """Check a boolean."""
+def boolean(value: Any) -> bool:
+    """Validate a boolean."""
     if not isinstance(value, bool):
-        raise ProofRefused("a value is neither true nor false")
+        raise InvalidProof("a value is not a boolean")
     return value
 
 
-def octets(least: int = 0, most: int = NATURAL_END) -> Form:
-    """Make a form for `least` to `most` bytes."""
+def octets(minimum: int = 0, maximum: int = NATURAL_END) -> Validator:
+    """Return a validator for a byte string whose length is within these inclusive bounds."""
 
     def check(value: Any) -> bytes:
-        if not isinstance(value, bytes) or not least <= len(value) <= most:
-            raise ProofRefused(f"a value is not {least} to {most} bytes")
+        if not isinstance(value, bytes) or not minimum <= len(value) <= maximum:
+            raise InvalidProof(f"a value is not a byte string of {minimum} to {maximum} bytes")
         return value
 
     return check
 
 
-def text(pattern: str = "(?s).*", *, least: int = 0, most: int = NATURAL_END) -> Form:
-    """Make a form for text of `least` to `most` code points that fits the whole pattern.
+def text(pattern: str = "(?s).*", *, minimum: int = 0, maximum: int = NATURAL_END) -> Validator:
+    """Return a validator for a string of `minimum` to `maximum` code points that matches `pattern`.
 
-    The text also has to follow the rule of part 1. This Python decides which code points are
-    assigned, while nodes know only those of Unicode 14.0.
+    The string must also follow the Unicode rules in part 1 of formats.md. The running Python
+    version determines which code points are assigned, whereas nodes use Unicode 14.0.
     """
-    fits = re.compile(pattern).fullmatch
+    matches = re.compile(pattern).fullmatch
 
     def check(value: Any) -> str:
-        if not isinstance(value, str) or not least <= len(value) <= most or not fits(value):
-            raise ProofRefused("a text has not the form of its place")
+        if not isinstance(value, str) or not minimum <= len(value) <= maximum or not matches(value):
+            raise InvalidProof("a string has an invalid length or format")
         marks = 0
-        for each in value:
-            marks = marks + 1 if unicodedata.combining(each) else 0
-            banned = unicodedata.category(each) in ("Cc", "Cn", "Cs") and each not in "\t\n"
-            if banned or marks > MARKS_MAX:
-                raise ProofRefused("a text has a character that no text may have there")
+        for character in value:
+            marks = marks + 1 if unicodedata.combining(character) else 0
+            is_forbidden = (
+                unicodedata.category(character) in ("Cc", "Cn", "Cs") and character not in "\t\n"
+            )
+            if is_forbidden or marks > COMBINING_MARKS_MAX:
+                raise InvalidProof("a string contains a forbidden character")
         if not unicodedata.is_normalized("NFC", value):
-            raise ProofRefused("a text is not normalized")
+            raise InvalidProof("a string is not in Unicode normal form C")
         return value
 
     return check
 
 
-def word(*words: object) -> Form:
-    """Make a form for one of these constants."""
+def literal(*choices: object) -> Validator:
+    """Return a validator for one of these constants."""
 
     def check(value: Any) -> Any:
-        if not any(type(value) is type(each) and value == each for each in words):
-            raise ProofRefused(f"a value is none of {', '.join(map(str, words))}")
+        if not any(type(value) is type(choice) and value == choice for choice in choices):
+            raise InvalidProof(f"a value is not one of {', '.join(map(str, choices))}")
         return value
 
     return check
 
 
-class UnsupportedVersion(ProofRefused):
+class UnsupportedVersion(InvalidProof):
     """The data has a format version that this client does not know."""
 
-    def __init__(self, why: str) -> None:
-        super().__init__(why, remedy="Install a newer version of concordat-client.")
+    def __init__(self, reason: str) -> None:
+        super().__init__(reason, remedy="Install a newer version of concordat-client.")
 
 
 def version(value: Any) -> Any:
-    """Check a format's version or its cryptography, which is 1 so far."""
+    """Validate a format version or cipher suite number. Only 1 is supported."""
     if type(value) is int and value > 1:
-        raise UnsupportedVersion(f"a later version of Concordat made it, with the number {value}")
-    return word(1)(value)
+        raise UnsupportedVersion(
+            f"it was created by a newer version of Concordat (version {value})"
+        )
+    return literal(1)(value)
 
 
-def maybe(form: Form) -> Form:
-    """Make a form for a value or nil."""
-    return lambda value: None if value is None else form(value)
+def optional(validator: Validator) -> Validator:
+    """Return a validator that also accepts None."""
+    return lambda value: None if value is None else validator(value)
 
 
-def many(form: Form, *, least: int = 0, most: int = NATURAL_END) -> Form:
-    """Make a form for an array of `least` to `most` such values."""
+def array(validator: Validator, *, minimum: int = 0, maximum: int = NATURAL_END) -> Validator:
+    """Return a validator for an array of `minimum` to `maximum` valid items."""
 
     def check(value: Any) -> list[Any]:
-        if not isinstance(value, list) or not least <= len(value) <= most:
-            raise ProofRefused("an array is missing or has another length")
-        return [form(each) for each in value]
+        if not isinstance(value, list) or not minimum <= len(value) <= maximum:
+            raise InvalidProof("an array is missing or has an invalid length")
+        return [validator(item) for item in value]
 
     return check
 
 
-def fields(**forms: Form) -> Form:
-    """Make a form for an array with exactly these fields in this order. It returns a dictionary."""
+def fields(**validators: Validator) -> Validator:
+    """Return a validator that converts an array of exactly these fields to a dictionary."""
 
     def check(value: Any) -> dict[str, Any]:
-        for form, each in zip(
-            forms.values(), value if isinstance(value, list) else (), strict=False
+        for validator, item in zip(
+            validators.values(), value if isinstance(value, list) else (), strict=False
         ):
-            if form is version:  # before all else, which may have changed
-                form(each)
-        if not isinstance(value, list) or len(value) != len(forms):
-            raise ProofRefused(f"an array has not the {len(forms)} fields {', '.join(forms)}")
-        return {name: form(each) for (name, form), each in zip(forms.items(), value, strict=True)}
+            if validator is version:  # first, because a newer version may have other fields
+                validator(item)
+        if not isinstance(value, list) or len(value) != len(validators):
+            raise InvalidProof(
+                f"an array does not have the {len(validators)} fields {', '.join(validators)}"
+            )
+        return {
+            name: validator(item)
+            for (name, validator), item in zip(validators.items(), value, strict=True)
+        }
 
     return check
 
 
-def members(**forms: Form) -> Form:
-    """Make a form for a JSON object with exactly these members in this order."""
+def members(**validators: Validator) -> Validator:
+    """Return a validator for a JSON object with exactly these members, in this order."""
 
     def check(value: Any) -> dict[str, Any]:
-        if not isinstance(value, dict) or list(value) != list(forms):
-            raise ProofRefused(f"an object has not the members {', '.join(forms)}")
-        return {name: form(value[name]) for name, form in forms.items()}
+        if not isinstance(value, dict) or list(value) != list(validators):
+            raise InvalidProof(f"an object does not have the members {', '.join(validators)}")
+        return {name: validator(value[name]) for name, validator in validators.items()}
 
     return check
 
 
-def unpack(data: bytes, form: Form, *, most: int = NATURAL_END) -> Any:
-    """Decode MessagePack of at most `most` bytes. Raises ProofRefused."""
-    if len(data) > most:
-        raise ProofRefused(f"{len(data)} bytes, at most {most} are allowed")
+def unpack(data: bytes, validator: Validator, *, bytes_max: int = NATURAL_END) -> Any:
+    """Decode and validate canonical MessagePack. Raises `InvalidProof`."""
+    if len(data) > bytes_max:
+        raise InvalidProof(f"{len(data)} bytes exceed the limit of {bytes_max}")
     try:
         value = msgpack.unpackb(data)
-        again = msgpack.packb(value)
+        encoded = msgpack.packb(value)
     except (ValueError, TypeError, OverflowError, RecursionError, msgpack.UnpackException):
-        raise ProofRefused("bytes are no value of the ledger") from None
-    if again != data:
-        raise ProofRefused("bytes are not the one spelling of their value")
-    return form(value)
+        raise InvalidProof("the data is not valid MessagePack") from None
+    if encoded != data:
+        raise InvalidProof("the data is not canonical MessagePack")
+    return validator(value)
 
 
-def parts(data: bytes) -> list[bytes]:
-    """Split a MessagePack array of at most 15 fields into the bytes of each field."""
+def split_array(data: bytes) -> list[bytes]:
+    """Split a MessagePack array of at most 15 items into the encoding of each item."""
     unpacker = msgpack.Unpacker()
     unpacker.feed(data)
-    found = []
+    items = []
     try:
         for _ in range(unpacker.read_array_header()):
             start = unpacker.tell()
             unpacker.skip()
-            found.append(data[start : unpacker.tell()])
+            items.append(data[start : unpacker.tell()])
     except (ValueError, msgpack.UnpackException):
-        raise ProofRefused("bytes are no array") from None
-    if bytes([0x90 + min(len(found), 15)]) + b"".join(found) != data:
-        raise ProofRefused("bytes are not the one spelling of an array")
-    return found
+        raise InvalidProof("the data is not a MessagePack array") from None
+    if bytes([0x90 + min(len(items), 15)]) + b"".join(items) != data:
+        raise InvalidProof("an array is not canonically encoded")
+    return items
 
 
-def base64_of(form: Form) -> Form:
-    """Make a form for bytes in JSON as base64, in their one spelling."""
+def base64_bytes(validator: Validator) -> Validator:
+    """Return a validator that decodes canonical base64 and validates the resulting bytes."""
 
     def check(value: Any) -> Any:
         decoded = from_base64(value)
         if base64.b64encode(decoded).decode() != value:
-            raise ProofRefused("base64 is not in its one spelling")
-        return form(decoded)
+            raise InvalidProof("a value is not canonical base64")
+        return validator(decoded)
 
     return check
 
 
 def from_base64(value: Any) -> bytes:
-    """Decode base64 in any spelling with the right letters and padding."""
+    """Decode base64. The alphabet and padding must be valid, but need not be canonical."""
     try:
         return base64.b64decode(value.encode("ascii"), validate=True)
     except (AttributeError, ValueError):
-        raise ProofRefused("a value is not base64") from None
+        raise InvalidProof("a value is not base64") from None
 
 
-def read_json(data: bytes, *, most: int) -> Any:
-    """Parse JSON of at most `most` bytes, in any spelling. Refuses a file of a later format."""
-    if len(data) > most:
-        raise ProofRefused(f"{len(data)} bytes, at most {most} are allowed")
+def parse_json(data: bytes, *, bytes_max: int) -> Any:
+    """Parse JSON, canonical or not, and reject files with a newer format version."""
+    if len(data) > bytes_max:
+        raise InvalidProof(f"{len(data)} bytes exceed the limit of {bytes_max}")
     try:
         value = json.loads(data.decode("utf-8"))
     except (ValueError, RecursionError):
-        raise ProofRefused("the file is not JSON") from None
+        raise InvalidProof("the file is not JSON") from None
     name = (value.get("format") or value.get("concordat")) if isinstance(value, dict) else None
-    numbered = re.fullmatch("[a-z/-]+/([1-9][0-9]{0,8})", name) if isinstance(name, str) else None
-    if numbered is not None:
-        version(int(numbered[1]))
+    match = re.fullmatch("[a-z/-]+/([1-9][0-9]{0,8})", name) if isinstance(name, str) else None
+    if match is not None:
+        version(int(match[1]))
     return value
 
 
-def read_file(data: bytes, form: Form, *, most: int) -> Any:
-    """Parse a JSON file that has one spelling: members in order, indented by one space."""
-    value = read_json(data, most=most)
+def parse_canonical_json(data: bytes, validator: Validator, *, bytes_max: int) -> Any:
+    """Parse and validate canonical JSON: members in order, indented by one space."""
+    value = parse_json(data, bytes_max=bytes_max)
     if json.dumps(value, indent=1, ensure_ascii=False).encode(errors="replace") + b"\n" != data:
-        raise ProofRefused("the file is not the one spelling of its content")
-    return form(value)
+        raise InvalidProof("the file is not canonical JSON")
+    return validator(value)
 
 
-def readable(value: Any) -> Any:
-    """Convert a value for people and JSON: bytes become hexadecimal."""
+def to_json_value(value: Any) -> Any:
+    """Convert a value to JSON types, with bytes as hexadecimal strings."""
     match value:
         case bytes():
             return value.hex()
         case list():
-            return [readable(each) for each in value]
+            return [to_json_value(item) for item in value]
         case dict():
-            return {name: readable(each) for name, each in value.items()}
+            return {name: to_json_value(item) for name, item in value.items()}
     return value

@@ -1,51 +1,52 @@
-"""Errors of the client, each with a code for programs and a remedy for people."""
+"""The client's exceptions. Each has a stable error code and a remedy."""
 
 CODES = {
     "proof-refused": (
-        "A proof, receipt or checkpoint does not prove what it claims to.",
-        "Do not rely on it. Ask for another proof, best from another department's node.",
+        "A proof, receipt or checkpoint failed verification.",
+        "Do not rely on it. Request another proof, preferably from another department's node.",
     ),
-    "other-history": (
-        "The node shows a ledger that does not continue the one that the client has seen before.",
-        "Do not use this node. Tell an auditor, and keep the file of the checkpoint.",
+    "ledger-forked": (
+        "The node's ledger conflicts with a checkpoint that the client verified earlier.",
+        "Do not use this node. Notify an auditor, and keep the checkpoint file as evidence.",
     ),
     "node-behind": (
-        "The node has less of the ledger than the client has seen before.",
-        "Try again in a few seconds, or ask another node of the department.",
+        "The node's ledger is shorter than the one that the client verified earlier.",
+        "Try again in a few seconds, or use another node of the department.",
     ),
     "unreachable": (
-        "No answer came, in as many tries as are allowed.",
-        "Check the address and the network, and whether the node runs (GET /readyz).",
+        "The node did not respond, and all retries are exhausted.",
+        "Check the URL, the network, and that the node is running (GET /readyz).",
     ),
     "response-mismatch": (
         "A response belongs to another request. The client has discarded it.",
         "Check that no proxy caches responses or replaces the X-Request-Id header.",
     ),
     "no-token": (
-        "The text that the app gave is not a token.",
-        "Give the token as `concordat-node token add` printed it, after the node's address.",
+        "The string passed as the token is not a valid bearer token.",
+        "Pass the token as the second argument, as printed by `concordat-node token add`.",
     ),
     "no-genesis": (
-        "The client can check nothing without a genesis file.",
-        "Give its path or its bytes as `genesis`.",
+        "The client cannot verify anything without a genesis file.",
+        "Pass its path or content as `genesis`.",
     ),
     "file-unreadable": (
-        "A genesis, voter chain or proof cannot be read at the path that the app gave.",
-        "Give the path of a file that this app may read, or the file's content as bytes.",
+        "A genesis file, voter chain or proof file cannot be read.",
+        "Pass the path of a readable file, or the file's content as bytes.",
     ),
-    "memory-unusable": (
-        "The file of the newest checkpoint is damaged, of another ledger, or cannot be written.",
-        "Name another file as `memory`, one that this app may write.",
+    "checkpoint-file-unusable": (
+        "The checkpoint file is corrupt, belongs to another ledger, or cannot be written.",
+        "Set `checkpoint_file` to another path that the application can write to.",
     ),
 }
-"""The client's own codes, each with its meaning and its remedy. All other codes come from the
-node."""
+"""Meaning and remedy of each error code that the client defines. Other codes come from the node."""
 
 
 class ConcordatError(Exception):
-    """The base of all errors of this package.
+    """Base class of all errors in this package.
 
-    code: stable, for programs. remedy: what the reader should do now, from `CODES` unless given.
+    Attributes:
+        code: A stable, machine-readable error code.
+        remedy: What to do next. Defaults to the entry in `CODES`.
     """
 
     def __init__(self, message: str, *, code: str, remedy: str = "") -> None:
@@ -55,40 +56,41 @@ class ConcordatError(Exception):
         self.remedy = remedy
 
 
-class ProofRefused(ConcordatError):
-    """The bytes do not prove their claim."""
+class InvalidProof(ConcordatError):
+    """A proof, receipt or checkpoint failed verification."""
 
-    def __init__(self, why: str, *, remedy: str = "") -> None:
-        super().__init__(f"Proof refused: {why}.", code="proof-refused", remedy=remedy)
-        self.why = why
+    def __init__(self, reason: str, *, remedy: str = "") -> None:
+        super().__init__(f"Invalid proof: {reason}.", code="proof-refused", remedy=remedy)
+        self.reason = reason
 
 
-class OtherHistory(ConcordatError):
-    """The node's ledger does not continue the one that the client has seen before."""
+class LedgerForked(ConcordatError):
+    """The node's ledger conflicts with a checkpoint that the client verified earlier."""
 
-    def __init__(self, why: str) -> None:
+    def __init__(self, reason: str) -> None:
         super().__init__(
-            f"The node shows another history: {why}.",
-            code="other-history",
+            f"The node's ledger has forked: {reason}.",
+            code="ledger-forked",
         )
 
 
 class NodeBehind(ConcordatError):
-    """The node has less of the ledger than the client has seen before."""
+    """The node's ledger is shorter than the one that the client verified earlier."""
 
-    def __init__(self, size: int, seen: int) -> None:
+    def __init__(self, tree_size: int, seen_tree_size: int) -> None:
         super().__init__(
-            f"The node has {size} leaves certified; this client has seen {seen}.",
+            f"The node has certified {tree_size} leaves, but this client has already seen "
+            f"{seen_tree_size}.",
             code="node-behind",
         )
 
 
-class Unreachable(ConcordatError):
-    """No answer arrived within the allowed number of tries."""
+class NodeUnreachable(ConcordatError):
+    """The node did not respond, and all retries are exhausted."""
 
-    def __init__(self, why: str) -> None:
+    def __init__(self, reason: str) -> None:
         super().__init__(
-            f"The node did not answer: {why}.",
+            f"The node did not respond: {reason}.",
             code="unreachable",
         )
 
@@ -96,16 +98,21 @@ class Unreachable(ConcordatError):
 class ResponseMismatch(ConcordatError):
     """A response belongs to another request, and was discarded."""
 
-    def __init__(self, why: str) -> None:
-        super().__init__(f"The response was discarded: {why}.", code="response-mismatch")
-        self.why = why
+    def __init__(self, reason: str) -> None:
+        super().__init__(f"The response was discarded: {reason}.", code="response-mismatch")
+        self.reason = reason
 
 
 class Problem(ConcordatError):
-    """The node answered with a problem (RFC 9457).
+    """The node returned an error response (RFC 9457 problem details).
 
-    status: of HTTP. kind: the last part of the problem's type. code: of the refusal, if there is
-    one, otherwise the kind. retry_after_s: the wait that the node asks for, or None.
+    Its `code` is the refusal code if there is one, and otherwise equals `kind`.
+
+    Attributes:
+        status: The HTTP status.
+        kind: The last part of the problem's `type` URN.
+        detail: What went wrong.
+        retry_after_s: The value of the `Retry-After` header, if any.
     """
 
     def __init__(
@@ -118,8 +125,8 @@ class Problem(ConcordatError):
         remedy: str,
         retry_after_s: float | None = None,
     ) -> None:
-        end = "" if detail.endswith(("?", ".")) else "."
-        super().__init__(f"{code}: {detail}{end}", code=code, remedy=remedy)
+        period = "" if detail.endswith(("?", ".")) else "."
+        super().__init__(f"{code}: {detail}{period}", code=code, remedy=remedy)
         self.status = status
         self.kind = kind
         self.detail = detail

@@ -1,37 +1,37 @@
-"""The formats used in proofs, with the field names and order of format-fields.md."""
+"""Validators for the formats used in proofs. Field names and order follow format-fields.md."""
 
 from typing import Any
 
 from concordat_client.encoding import (
-    Form,
-    base64_of,
+    Validator,
+    array,
+    base64_bytes,
+    boolean,
     fields,
-    flag,
-    many,
-    maybe,
+    literal,
     members,
     natural,
     number,
     octets,
-    parts,
+    optional,
+    split_array,
     text,
     unpack,
     version,
-    word,
 )
-from concordat_client.errors import ProofRefused
+from concordat_client.errors import InvalidProof
 from concordat_client.hashing import digest
 
 HASH = octets(32, 32)
 SIGNATURE = octets(64, 64)
 NAME = text(r"[a-z0-9]([a-z0-9-]{0,62}[a-z0-9])?")
-TITLE = text(least=1, most=200)
+TITLE = text(minimum=1, maximum=200)
 FIELD_NAME = text(r"[a-z][a-z0-9_]{0,62}")
 TERM = text(r"[a-z][a-z0-9-]{0,14}:[A-Za-z][A-Za-z0-9-]{0,47}")
-REASON = text(least=1, most=500)
-HEAD = fields(count=natural, hashes=many(HASH, most=63))
+REASON = text(minimum=1, maximum=500)
+LIST_HEAD = fields(count=natural, hashes=array(HASH, maximum=63))
 
-# Part 3 and 4: blocks and founding.
+# Parts 3 and 4 of formats.md: blocks and the genesis.
 
 NODE = fields(
     node_id=HASH,
@@ -44,23 +44,23 @@ _GENESIS = {
     "version": version,
     "title": TITLE,
     "created_ms": natural,
-    "departments": many(
+    "departments": array(
         fields(
             department=NAME,
             title=TITLE,
-            record_keys=many(fields(key=HASH, holder=TITLE), most=32),
-            nodes=many(NODE, most=8),
-            recovery_key=maybe(HASH),
+            record_keys=array(fields(key=HASH, holder=TITLE), maximum=32),
+            nodes=array(NODE, maximum=8),
+            recovery_key=optional(HASH),
         ),
-        least=1,
-        most=1024,
+        minimum=1,
+        maximum=1024,
     ),
-    "voters": many(HASH, least=1, most=64),
-    "settings": many(fields(name=NAME, value=natural)),
+    "voters": array(HASH, minimum=1, maximum=64),
+    "settings": array(fields(name=NAME, value=natural)),
     "suite": version,
 }
 GENESIS = fields(**_GENESIS)
-CONTINUING_GENESIS = fields(
+SUCCESSOR_GENESIS = fields(
     **_GENESIS,
     continues=fields(
         certificate=fields(
@@ -68,14 +68,14 @@ CONTINUING_GENESIS = fields(
             height=natural,
             tree_size=natural,
             root=HASH,
-            signers=many(fields(node_id=HASH, timestamp_s=natural, signature=SIGNATURE)),
+            signers=array(fields(node_id=HASH, timestamp_s=natural, signature=SIGNATURE)),
         ),
-        earlier=many(HASH),
-        suspended=many(NAME),
+        earlier=array(HASH),
+        suspended=array(NAME),
     ),
 )
 BLOCK_HEADER = fields(
-    tag=word(2),
+    tag=literal(2),
     version=version,
     ledger_id=HASH,
     height=natural,
@@ -86,18 +86,18 @@ BLOCK_HEADER = fields(
     tree_size=natural,
     tree_root=HASH,
     state_root=HASH,
-    voters=fields(voters=many(HASH, least=1, most=64), incoming=many(HASH, most=64)),
+    voters=fields(voters=array(HASH, minimum=1, maximum=64), incoming=array(HASH, maximum=64)),
     record_count=natural,
 )
 
-# Part 9: bodies of records.
+# Part 9: record bodies.
 
 LIMITS = fields(
     exchanges_max=natural,
     rows_max=natural,
     size_bytes_max=natural,
-    rate=maybe(fields(exchanges=number(1, 10_000_000), window_ms=number(1_000, 2_678_400_000))),
-    hours=maybe(
+    rate=optional(fields(exchanges=number(1, 10_000_000), window_ms=number(1_000, 2_678_400_000))),
+    hours=optional(
         fields(
             from_minute=number(0, 1_439),
             until_minute=number(1, 1_440),
@@ -105,32 +105,32 @@ LIMITS = fields(
         )
     ),
     subjects_max=natural,
-    subjects_named=flag,
+    subjects_named=boolean,
 )
 REQUEST = fields(
     provider=NAME,
     dataset=NAME,
-    fields=many(FIELD_NAME, least=1, most=256),
+    fields=array(FIELD_NAME, minimum=1, maximum=256),
     purpose=TERM,
-    description=text(most=300),
+    description=text(maximum=300),
     legal_basis=TERM,
-    legal_reference=text(most=300),
+    legal_reference=text(maximum=300),
     valid_from_ms=natural,
     valid_until_ms=natural,
     limits=LIMITS,
-    onward=flag,
-    disclosure=word("open", "folded", "deferred"),
+    onward=boolean,
+    disclosure=literal("open", "folded", "deferred"),
     deferred_until_ms=natural,
 )
 
 
-def _lines(**more: Form) -> Form:
-    return fields(lines=many(fields(**more), least=1, most=16))
+def _body_with_lines(**validators: Validator) -> Validator:
+    return fields(lines=array(fields(**validators), minimum=1, maximum=16))
 
 
-_LINES = _lines(grant_id=HASH, count=natural, items_root=HASH)
+_LINES = _body_with_lines(grant_id=HASH, count=natural, items_root=HASH)
 EXCHANGE_BODIES = {
-    "exchange.receipts": _lines(
+    "exchange.receipts": _body_with_lines(
         grant_id=HASH,
         version=natural,
         purpose=TERM,
@@ -146,7 +146,7 @@ EXCHANGE_BODIES = {
     "exchange.voids": _LINES,
 }
 RECEIPT = fields(
-    tag=word(1),
+    tag=literal(1),
     exchange_id=HASH,
     request=HASH,
     response=HASH,
@@ -155,45 +155,45 @@ RECEIPT = fields(
     size_bytes=natural,
     subjects=natural,
     subjects_root=HASH,
-    actor=maybe(HASH),
+    actor=optional(HASH),
 )
 
-# Part 10: values of the state.
+# Part 10: state values.
 
-_ACT = fields(height=natural, time_ms=natural, department=NAME, actor=text())
+_EVENT = fields(height=natural, time_ms=natural, department=NAME, actor=text())
 _COUNTS = fields(exchanges=natural, rows=natural, size_bytes=natural)
-_SHARING = word("open", "conditional", "closed")
+_SHARING = literal("open", "conditional", "closed")
 GRANT = fields(
     grant_id=HASH,
     consumer=NAME,
     request=REQUEST,
     version=natural,
     versions=natural,
-    co_approvers=many(NAME, most=9),
-    status=word("requested", "approved", "suspended", "refused", "revoked", "withdrawn"),
+    co_approvers=array(NAME, maximum=9),
+    status=literal("requested", "approved", "suspended", "refused", "revoked", "withdrawn"),
     reason=text(),
-    requested=_ACT,
-    decided=_ACT,
-    pending=maybe(
+    requested=_EVENT,
+    decided=_EVENT,
+    pending=optional(
         fields(
             version=natural,
-            request=maybe(REQUEST),
+            request=optional(REQUEST),
             sharing=_SHARING,
-            co_approvers=many(NAME, most=9),
-            stage=word("received", "in-review", "information-asked"),
-            approved_by=many(NAME, most=9),
-            requested=_ACT,
+            co_approvers=array(NAME, maximum=9),
+            stage=literal("received", "in-review", "information-asked"),
+            approved_by=array(NAME, maximum=9),
+            requested=_EVENT,
             clock_from_ms=natural,
-            allowed=maybe(REQUEST),
+            allowed=optional(REQUEST),
         )
     ),
-    emergency=maybe(
+    emergency=optional(
         fields(
             situation=REASON,
-            confirmed=maybe(_ACT),
+            confirmed=optional(_EVENT),
             review_due_ms=natural,
-            review=maybe(
-                fields(verdict=word("justified", "unjustified"), findings=REASON, event=_ACT)
+            review=optional(
+                fields(verdict=literal("justified", "unjustified"), findings=REASON, event=_EVENT)
             ),
         )
     ),
@@ -204,66 +204,66 @@ GRANT = fields(
     acknowledged=natural,
     voided=natural,
     denied=natural,
-    events=HEAD,
-    receipts=HEAD,
-    original_request=maybe(REQUEST),
+    events=LIST_HEAD,
+    receipts=LIST_HEAD,
+    original_request=optional(REQUEST),
     subjects_epoch=natural,
-    deferral=maybe(fields(until_ms=natural, reason=REASON, event=_ACT)),
-    also_suspended=many(fields(reason=REASON, event=_ACT), most=8),
+    deferral=optional(fields(until_ms=natural, reason=REASON, event=_EVENT)),
+    also_suspended=array(fields(reason=REASON, event=_EVENT), maximum=8),
 )
 DATASET = fields(
     publisher=NAME,
     offer=fields(
         name=NAME,
-        classification=word("public", "internal", "personal", "sensitive"),
+        classification=literal("public", "internal", "personal", "sensitive"),
         sharing=_SHARING,
-        authoritative=flag,
-        co_approvers=many(NAME, most=8),
-        derived_from=many(HASH, most=2),
-        delivery=word("nodes", "external"),
+        authoritative=boolean,
+        co_approvers=array(NAME, maximum=8),
+        derived_from=array(HASH, maximum=2),
+        delivery=literal("nodes", "external"),
     ),
     title=text(),
-    fields=many(
+    fields=array(
         fields(
             name=FIELD_NAME,
-            type=word("text", "integer", "decimal", "date", "boolean", "timestamp"),
+            type=literal("text", "integer", "decimal", "date", "boolean", "timestamp"),
         )
     ),
-    subject_field=maybe(FIELD_NAME),
+    subject_field=optional(FIELD_NAME),
     document=HASH,
     version=natural,
-    status=word("offered", "withdrawn"),
+    status=literal("offered", "withdrawn"),
     changed_height=natural,
     derivations=natural,
 )
 MEMBER = fields(
-    title=text(most=200),
-    status=word("active", "suspended", "retired"),
-    nodes=many(HASH, most=8),
-    record_keys=many(HASH, most=32),
+    title=text(maximum=200),
+    status=literal("active", "suspended", "retired"),
+    nodes=array(HASH, maximum=8),
+    record_keys=array(HASH, maximum=32),
     changed_height=natural,
-    recovery_key=maybe(HASH),
-    host=maybe(fields(department=NAME, key=HASH)),
+    recovery_key=optional(HASH),
+    host=optional(fields(department=NAME, key=HASH)),
 )
 NODE_STATE = fields(
-    department=NAME, description=NODE, since_height=natural, retired_height=maybe(natural)
+    department=NAME, description=NODE, since_height=natural, retired_height=optional(natural)
 )
 
-# Part 15: files.
+# Part 15: proof files.
 
 HEX_ID = text(r"[0-9a-f]{64}")
-_PATH = base64_of(octets(0, 63 * 32))
-RECORD_PART = members(leaf=base64_of(octets()), leaf_index=natural, path=_PATH)
+_PATH = base64_bytes(octets(0, 63 * 32))
+RECORD_PART = members(leaf=base64_bytes(octets()), leaf_index=natural, path=_PATH)
 STATE_PART = members(
-    value=maybe(base64_of(octets())),
-    siblings=base64_of(octets(0, 256 * 32)),
-    other=maybe(members(key_hash=base64_of(HASH), value_hash=base64_of(HASH))),
+    value=optional(base64_bytes(octets())),
+    siblings=base64_bytes(octets(0, 256 * 32)),
+    other=optional(members(key_hash=base64_bytes(HASH), value_hash=base64_bytes(HASH))),
 )
-_HELD = many(members(grant_id=HEX_ID, state=STATE_PART))
-STATEMENTS: dict[str, dict[str, Form]] = {
+_GRANT_STATES = array(members(grant_id=HEX_ID, state=STATE_PART))
+STATEMENTS: dict[str, dict[str, Validator]] = {
     "record": {"record": RECORD_PART},
     "receipt": {
-        "item": base64_of(octets()),
+        "item": base64_bytes(octets()),
         "line": natural,
         "item_index": natural,
         "path": _PATH,
@@ -278,61 +278,61 @@ STATEMENTS: dict[str, dict[str, Form]] = {
         "publisher_state": STATE_PART,
         "dataset_state": STATE_PART,
         "head": STATE_PART,
-        "grants": _HELD,
+        "grants": _GRANT_STATES,
     },
-    "receipts": {"grant_id": HEX_ID, "state": STATE_PART, "records": many(RECORD_PART)},
+    "receipts": {"grant_id": HEX_ID, "state": STATE_PART, "records": array(RECORD_PART)},
     "grants": {
         "publisher": NAME,
         "dataset": NAME,
         "dataset_state": STATE_PART,
         "head": STATE_PART,
-        "grants": _HELD,
+        "grants": _GRANT_STATES,
     },
     "datasets": {
         "department": NAME,
         "department_state": STATE_PART,
         "head": STATE_PART,
-        "datasets": many(members(dataset=NAME, state=STATE_PART)),
+        "datasets": array(members(dataset=NAME, state=STATE_PART)),
     },
-    "timeline": {"grant_id": HEX_ID, "state": STATE_PART, "records": many(RECORD_PART)},
-    "emergencies": {"head": STATE_PART, "grants": _HELD},
+    "timeline": {"grant_id": HEX_ID, "state": STATE_PART, "records": array(RECORD_PART)},
+    "emergencies": {"head": STATE_PART, "grants": _GRANT_STATES},
 }
 
 
-def _statement(value: Any) -> Any:
+def _validate_statement(value: Any) -> Any:
     kind = value.get("kind") if isinstance(value, dict) else None
-    forms = STATEMENTS.get(kind) if isinstance(kind, str) else None
-    if forms is None:
-        raise ProofRefused(f"it states nothing of a known kind: {', '.join(STATEMENTS)}")
-    return members(kind=text(), **forms)(value)
+    validators = STATEMENTS.get(kind) if isinstance(kind, str) else None
+    if validators is None:
+        raise InvalidProof(f"its statement is not of a supported kind: {', '.join(STATEMENTS)}")
+    return members(kind=text(), **validators)(value)
 
 
 _CERTIFICATE = members(
     height=natural,
     tree_size=natural,
-    root=base64_of(HASH),
-    signers=many(
-        members(node_id=HEX_ID, timestamp_s=natural, signature=base64_of(SIGNATURE)),
-        least=1,
-        most=128,
+    root=base64_bytes(HASH),
+    signers=array(
+        members(node_id=HEX_ID, timestamp_s=natural, signature=base64_bytes(SIGNATURE)),
+        minimum=1,
+        maximum=128,
     ),
 )
-_BLOCK = members(header=base64_of(octets()), path=_PATH)
+_BLOCK = members(header=base64_bytes(octets()), path=_PATH)
 PROOF = members(
-    format=word("concordat/proof/1"),
+    format=literal("concordat/proof/1"),
     ledger_id=HEX_ID,
     certificate=_CERTIFICATE,
     block=_BLOCK,
-    statement=_statement,
+    statement=_validate_statement,
 )
 VOTER_CHAIN = members(
-    format=word("concordat/voters/1"),
+    format=literal("concordat/voters/1"),
     ledger_id=HEX_ID,
-    changes=many(
+    changes=array(
         members(
             certificate=_CERTIFICATE,
             block=_BLOCK,
-            nodes=many(members(node_id=HEX_ID, state=STATE_PART)),
+            nodes=array(members(node_id=HEX_ID, state=STATE_PART)),
         )
     ),
 )
@@ -342,32 +342,32 @@ _RECORD_HEADER = {
     "ledger_id": HASH,
     "kind": text(r"[a-z][a-z-]{0,30}\.[a-z][a-z-]{0,30}"),
     "department": NAME,
-    "actor": text(least=1, most=128),
+    "actor": text(minimum=1, maximum=128),
     "key": HASH,
     "created_ms": natural,
     "valid_until_ms": natural,
     "nonce": octets(16, 16),
     "body": None,
-    "attached": maybe(
-        fields(form=word("items", "document"), digest=HASH, count=natural, size_bytes=natural)
+    "attached": optional(
+        fields(form=literal("items", "document"), digest=HASH, count=natural, size_bytes=natural)
     ),
 }
 
 
-def read_record(leaf: bytes) -> dict[str, Any]:
-    """Parse a record's leaf: `header` as bytes, `signature`, `record_id`, and the header's fields.
+def parse_record(leaf: bytes) -> dict[str, Any]:
+    """Parse a record leaf into its raw `header`, `signature`, `record_id` and header fields.
 
-    `body` stays in bytes, because its form depends on the record's kind.
+    `body` is left encoded, because its format depends on the record's kind.
     """
-    opened = unpack(leaf, fields(tag=word(1), header=octets(most=8192), signature=SIGNATURE))
-    header = opened["header"]
-    found = parts(header)
-    for part in found[:1]:
+    record = unpack(leaf, fields(tag=literal(1), header=octets(maximum=8192), signature=SIGNATURE))
+    header = record["header"]
+    encoded_fields = split_array(header)
+    for part in encoded_fields[:1]:
         unpack(part, version)
-    if len(found) != len(_RECORD_HEADER):
-        raise ProofRefused("a record's header has another number of fields")
-    for (name, form), part in zip(_RECORD_HEADER.items(), found, strict=True):
-        opened[name] = part if form is None else unpack(part, form)
-    span = opened["created_ms"] // 4096 % 65536
-    opened["record_id"] = span.to_bytes(2, "big") + digest(header)[2:]
-    return dict(opened)
+    if len(encoded_fields) != len(_RECORD_HEADER):
+        raise InvalidProof("a record header has the wrong number of fields")
+    for (name, validator), part in zip(_RECORD_HEADER.items(), encoded_fields, strict=True):
+        record[name] = part if validator is None else unpack(part, validator)
+    time_prefix = record["created_ms"] // 4096 % 65536
+    record["record_id"] = time_prefix.to_bytes(2, "big") + digest(header)[2:]
+    return dict(record)

@@ -1,7 +1,7 @@
-"""Merkle trees, lists and signatures: every hash and signature check of this package.
+"""Cryptographic primitives: SHA-256, Ed25519 signatures and Merkle proofs.
 
-Sources: RFC 9162 for Merkle trees, RFC 8032 for signatures, docs/reference/formats.md parts 1, 5
-and 7 for the rest.
+References: RFC 9162 for Merkle trees, RFC 8032 for signatures, and parts 1, 5 and 7 of
+docs/reference/formats.md for lists and the state tree.
 """
 
 from collections.abc import Sequence
@@ -11,17 +11,17 @@ from typing import Any
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
-from concordat_client.errors import ProofRefused
+from concordat_client.errors import InvalidProof
 
 HASH_BYTES = 32
-_FIELD = 2**255 - 19
-_EIGHTH = int("7a03ac9277fdc74ec6cc392cfa53202a0f67100d760b3cba4fd84d3d706a17c7", 16)
-_LOW_ORDER = frozenset({0, 1, _FIELD - 1, _EIGHTH, _FIELD - _EIGHTH})
+_FIELD_PRIME = 2**255 - 19
+_ORDER_8_Y = int("7a03ac9277fdc74ec6cc392cfa53202a0f67100d760b3cba4fd84d3d706a17c7", 16)
+_LOW_ORDER = frozenset({0, 1, _FIELD_PRIME - 1, _ORDER_8_Y, _FIELD_PRIME - _ORDER_8_Y})
 """The y coordinates of the eight points whose order divides 8."""
 
 
 def digest(*parts: bytes) -> bytes:
-    """Hash the joined parts with SHA-256. Returns 32 bytes."""
+    """Return the 32-byte SHA-256 hash of the concatenated parts."""
     return sha256(b"".join(parts)).digest()
 
 
@@ -30,18 +30,18 @@ def leaf_hash(leaf: bytes) -> bytes:
     return digest(b"\x00", leaf)
 
 
-def _fork(left: bytes, right: bytes) -> bytes:
+def _node_hash(left: bytes, right: bytes) -> bytes:
     return digest(b"\x01", left, right)
 
 
-def is_signed(key: bytes, message: bytes, signature: bytes) -> bool:
-    """Return True if `signature` (64 bytes) over `message` is by `key` (32 bytes).
+def is_valid_signature(key: bytes, message: bytes, signature: bytes) -> bool:
+    """Return whether `signature` (64 bytes) is valid for `message` under `key` (32 bytes).
 
-    A key or a point R of low order signs nothing: others could sign with them too.
+    A low-order key or point R is rejected, because anyone could forge such a signature.
     """
     for point in (key, signature[:HASH_BYTES]):
         y = int.from_bytes(point, "little") % 2**255
-        if y in _LOW_ORDER or y >= _FIELD:
+        if y in _LOW_ORDER or y >= _FIELD_PRIME:
             return False
     try:
         Ed25519PublicKey.from_public_bytes(key).verify(signature, message)
@@ -50,43 +50,43 @@ def is_signed(key: bytes, message: bytes, signature: bytes) -> bool:
     return True
 
 
-def split(joined: bytes) -> list[bytes]:
-    """Split joined hashes. Raises ProofRefused if they are not whole."""
+def split_hashes(joined: bytes) -> list[bytes]:
+    """Split concatenated hashes. Raises `InvalidProof` if the last one is incomplete."""
     if len(joined) % HASH_BYTES:
-        raise ProofRefused("a path is not made of whole hashes")
-    return [joined[at : at + HASH_BYTES] for at in range(0, len(joined), HASH_BYTES)]
+        raise InvalidProof("a path's length is not a multiple of the hash size")
+    return [joined[offset : offset + HASH_BYTES] for offset in range(0, len(joined), HASH_BYTES)]
 
 
-def root_by_path(leaf: bytes, index: int, size: int, path: Sequence[bytes]) -> bytes:
-    """Return the root that a leaf's inclusion path leads to (RFC 9162 §2.1.3.2)."""
+def root_from_path(leaf: bytes, index: int, size: int, path: Sequence[bytes]) -> bytes:
+    """Compute the root from a leaf and its inclusion path (RFC 9162 §2.1.3.2)."""
     if index >= size:
-        raise ProofRefused("a leaf's index is beyond its tree")
-    reached, place, last = leaf_hash(leaf), index, size - 1
+        raise InvalidProof("a leaf index is out of range")
+    current, position, last = leaf_hash(leaf), index, size - 1
     for sibling in path:
         if last == 0:
-            raise ProofRefused("a path is too long")
-        if place % 2 or place == last:
-            reached = _fork(sibling, reached)
-            while place % 2 == 0 and place:
-                place, last = place >> 1, last >> 1
+            raise InvalidProof("a path is too long")
+        if position % 2 or position == last:
+            current = _node_hash(sibling, current)
+            while position % 2 == 0 and position:
+                position, last = position >> 1, last >> 1
         else:
-            reached = _fork(reached, sibling)
-        place, last = place >> 1, last >> 1
+            current = _node_hash(current, sibling)
+        position, last = position >> 1, last >> 1
     if last:
-        raise ProofRefused("a path is too short")
-    return reached
+        raise InvalidProof("a path is too short")
+    return current
 
 
-def check_leaf(leaf: bytes, index: int, size: int, path: bytes, root: bytes) -> None:
-    """Raise ProofRefused unless the tree with this size and root has the leaf at this index."""
-    if root_by_path(leaf, index, size, split(path)) != root:
-        raise ProofRefused("a path does not lead to the certified root")
+def verify_inclusion(leaf: bytes, index: int, size: int, path: bytes, root: bytes) -> None:
+    """Verify a Merkle inclusion proof with a concatenated `path`. Raises `InvalidProof`."""
+    if root_from_path(leaf, index, size, split_hashes(path)) != root:
+        raise InvalidProof("a path does not lead to the certified root")
 
 
-def continues(old: tuple[int, bytes], new: tuple[int, bytes], path: Sequence[bytes]) -> bool:
-    """Return True if a tree, as size and root, begins with the old one (RFC 9162 §2.1.4.2).
+def is_consistent(old: tuple[int, bytes], new: tuple[int, bytes], path: Sequence[bytes]) -> bool:
+    """Return whether `path` is a valid consistency proof between two trees (RFC 9162 §2.1.4.2).
 
-    0 < size of old ≤ size of new.
+    Both trees are (size, root), with 0 < old size ≤ new size.
     """
     (old_size, old_root), (new_size, new_root) = old, new
     if old_size == new_size:
@@ -94,74 +94,78 @@ def continues(old: tuple[int, bytes], new: tuple[int, bytes], path: Sequence[byt
     hashes = [old_root, *path] if old_size & (old_size - 1) == 0 else list(path)
     if not hashes:
         return False
-    place, last = old_size - 1, new_size - 1
-    while place % 2:
-        place, last = place >> 1, last >> 1
-    before = after = hashes[0]
+    position, last = old_size - 1, new_size - 1
+    while position % 2:
+        position, last = position >> 1, last >> 1
+    old_hash = new_hash = hashes[0]
     for sibling in hashes[1:]:
         if last == 0:
             return False
-        if place % 2 or place == last:
-            before, after = _fork(sibling, before), _fork(sibling, after)
-            while place % 2 == 0 and place:
-                place, last = place >> 1, last >> 1
+        if position % 2 or position == last:
+            old_hash, new_hash = _node_hash(sibling, old_hash), _node_hash(sibling, new_hash)
+            while position % 2 == 0 and position:
+                position, last = position >> 1, last >> 1
         else:
-            after = _fork(after, sibling)
-        place, last = place >> 1, last >> 1
-    return last == 0 and (before, after) == (old_root, new_root)
+            new_hash = _node_hash(new_hash, sibling)
+        position, last = position >> 1, last >> 1
+    return last == 0 and (old_hash, new_hash) == (old_root, new_root)
 
 
 def list_head(items: Sequence[bytes]) -> dict[str, Any]:
-    """Return the head of the list of these items: their count, and a hash for each set bit of
-    it."""
+    """Compute a list's head: its item count, and one subtree root per set bit of the count."""
     hashes, start = [], 0
     for bit in range(len(items).bit_length() - 1, -1, -1):
         if len(items) >> bit & 1:
             level = [leaf_hash(item) for item in items[start : start + (1 << bit)]]
             while len(level) > 1:
-                level = [_fork(*level[at : at + 2]) for at in range(0, len(level), 2)]
+                level = [_node_hash(*level[index : index + 2]) for index in range(0, len(level), 2)]
             hashes.append(level[0])
             start += 1 << bit
     return {"count": len(items), "hashes": hashes}
 
 
-def root_of(items: Sequence[bytes]) -> bytes:
-    """Return the root of the Merkle tree over these items, one or more (RFC 9162 §2.1.1)."""
+def merkle_root(items: Sequence[bytes]) -> bytes:
+    """Compute the Merkle root of one or more items (RFC 9162 §2.1.1)."""
     *hashes, root = list_head(items)["hashes"]
     for left in reversed(hashes):
-        root = _fork(left, root)
+        root = _node_hash(left, root)
     return bytes(root)
 
 
-def _place(key: bytes) -> bytes:
+def _key_hash(key: bytes) -> bytes:
     hashed = digest(key)
     return key[-32:-30] + hashed[2:] if key[-33:-32] == b"/" else hashed
 
 
-def check_state(
+def verify_state_proof(
     root: bytes, key: bytes, value: bytes | None, siblings: Sequence[bytes], other: Any
 ) -> None:
-    """Check that the state with this root has this value at `key`, or no value if it is None.
+    """Verify a state tree proof that `key` has `value`, or is absent if `value` is None.
 
-    other: `key_hash` and `value_hash` of the only key in the place of a missing one. Raises
-    ProofRefused.
+    Args:
+        siblings: Sibling hashes, from the root downwards.
+        other: For an absent key, the `key_hash` and `value_hash` of the leaf that occupies its
+            position, or None if the position is empty.
+
+    Raises:
+        InvalidProof: The proof is malformed or leads to another root.
     """
-    place, depth = _place(key), len(siblings)
+    key_hash, depth = _key_hash(key), len(siblings)
     if value is not None:
         if other is not None:
-            raise ProofRefused("a value comes with the proof of an absence")
-        reached = digest(b"\x01", place, digest(value))
+            raise InvalidProof("an absence proof contains a value")
+        current = digest(b"\x01", key_hash, digest(value))
     elif other is None:
-        reached = bytes(HASH_BYTES)
+        current = bytes(HASH_BYTES)
     else:
-        apart = int.from_bytes(other["key_hash"], "big") ^ int.from_bytes(place, "big")
-        if apart == 0 or apart >> (256 - depth):
-            raise ProofRefused("another key does not stand in the missing key's place")
-        reached = digest(b"\x01", other["key_hash"], other["value_hash"])
-    bits = int.from_bytes(place, "big")
-    for at in range(depth - 1, -1, -1):
-        right = bits >> (255 - at) & 1
-        pair = (siblings[at], reached) if right else (reached, siblings[at])
-        reached = digest(b"\x02", *pair)
-    if reached != root:
-        raise ProofRefused("a value does not lead to the certified state")
+        differing_bits = int.from_bytes(other["key_hash"], "big") ^ int.from_bytes(key_hash, "big")
+        if differing_bits == 0 or differing_bits >> (256 - depth):
+            raise InvalidProof("an absence proof's leaf is not at the position of the absent key")
+        current = digest(b"\x01", other["key_hash"], other["value_hash"])
+    bits = int.from_bytes(key_hash, "big")
+    for level in range(depth - 1, -1, -1):
+        is_right = bits >> (255 - level) & 1
+        pair = (siblings[level], current) if is_right else (current, siblings[level])
+        current = digest(b"\x02", *pair)
+    if current != root:
+        raise InvalidProof("a state proof does not lead to the certified state root")

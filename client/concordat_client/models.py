@@ -1,22 +1,24 @@
-"""Typed answers of a node, with the fields of http-api.md. A newer node may send more."""
+"""Request and response types, as in http-api.md. A newer node may send additional fields."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, Literal, TypeAlias, TypedDict
 
 Value: TypeAlias = str | int | bool | None
-"""A value of a row. Decimals, dates and timestamps are text."""
+"""A cell of a row. Decimals, dates and timestamps are strings."""
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
-    """Data from an exchange, and the place of its receipt.
+class ExchangeResult:
+    """The data returned by an exchange, and the location of its receipt.
 
-    rows: the first page. next: start of the next page, None at the end. next_offset: start of the
-    query's next window, which is an exchange of its own. response_blinding: opens the
-    receipt's commitment to the rows. request_blinding: opens its commitment to the question.
-    receipt: the receipt's content, which this client has checked on the ledger; None without a
-    genesis file.
+    Attributes:
+        rows: The first page of rows.
+        next: Index of the first row of the next page, or None on the last page.
+        next_offset: Offset of the query's next window, which requires a separate exchange.
+        response_blinding: Opens the receipt's commitment to the rows.
+        request_blinding: Opens the receipt's commitment to the request.
+        receipt: The verified receipt, or None if the client has no genesis file.
     """
 
     exchange_id: str
@@ -32,13 +34,17 @@ class Answer:
     receipt: dict[str, Any] | None = field(default=None, compare=False)
 
     def __iter__(self) -> Iterator[dict[str, Value]]:
-        """Yield the rows of the first page as dictionaries by field."""
+        """Yield the rows of the first page as dictionaries keyed by field name."""
         return (dict(zip(self.fields, row, strict=True)) for row in self.rows)
 
 
 @dataclass(frozen=True, slots=True)
-class Written:
-    """The place of a record on the ledger. certified: whether enough voters signed its block."""
+class WriteResult:
+    """The location of a committed record on the ledger.
+
+    Attributes:
+        certified: Whether a quorum of voters has signed the record's block.
+    """
 
     record_id: str
     height: int
@@ -48,8 +54,11 @@ class Written:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """A certified record. id: give it as `after` to continue after this event, also after a
-    restart."""
+    """A certified record from the event stream.
+
+    Attributes:
+        id: Pass this as `after` to resume the stream, even after a restart.
+    """
 
     id: str
     record: dict[str, Any]
@@ -61,11 +70,11 @@ Decision: TypeAlias = (
     ]
     | Literal["withdraw"]
 )
-"""Actions on a grant: the routes below `/v1/grants/{grant_id}`."""
+"""Actions on a grant. Each is a route under `/v1/grants/{grant_id}`."""
 
 
 class Dataset(TypedDict):
-    """A dataset of the catalogue."""
+    """A dataset in the catalogue."""
 
     publisher: str
     name: str
@@ -80,10 +89,16 @@ class Dataset(TypedDict):
 
 
 class Grant(TypedDict):
-    """A grant. description: the purpose in words. allows_exchange: whether an exchange could take
-    place now. denial_code: the reason's code. suspended_by: the departments that have to resume it.
-    original_request: the request, if only a part of it was approved. emergency: its situation and
-    review, if it is an emergency grant."""
+    """A grant's terms, status and usage.
+
+    Attributes:
+        description: The purpose in plain language.
+        allows_exchange: Whether an exchange would be allowed now.
+        denial_code: The error code that explains why it would not.
+        suspended_by: The departments that have suspended the grant and must resume it.
+        original_request: The full request, if only part of it was approved.
+        emergency: The situation and review of an emergency grant.
+    """
 
     grant_id: str
     consumer: str
@@ -111,8 +126,8 @@ class Grant(TypedDict):
     rows: int
 
 
-class GrantPart(TypedDict, total=False):
-    """A part of a request to approve. A missing key stays as requested, also within `limits`."""
+class PartialApproval(TypedDict, total=False):
+    """The approved part of a request. Omitted keys, including within `limits`, stay as requested."""
 
     fields: list[str]
     valid_until_ms: int
@@ -121,7 +136,7 @@ class GrantPart(TypedDict, total=False):
 
 
 class GrantRequest(TypedDict, total=False):
-    """A grant to request. docs/reference/http-api.md says which members may be left out."""
+    """A request for a grant. docs/reference/http-api.md lists the optional fields."""
 
     provider: str
     dataset: str

@@ -1,12 +1,12 @@
-"""The check of proof files, offline, which trusts only the genesis file.
+"""Offline verification of proof files, with the genesis file as the only trust anchor.
 
-    1  the certified block's header is the last leaf of its tree, and enough voters signed that tree
-    2  each record leads to the tree's root and is signed by its author
-    3  each state value leads to the state root in the block's header
-    4  a list that the proof calls complete rebuilds the list's head
+1. The block header is the last leaf of a Merkle tree that a quorum of voters has signed.
+2. Each record is included in that tree and signed by its author.
+3. Each state value is included under the state root in the block header.
+4. Each list that the proof claims is complete matches its list head in the state.
 
-The formats and rules are those of docs/reference/formats.md, part 15. This package shares no code
-with the node and the auditor, so that each of the two can find a fault in the other.
+Part 15 of docs/reference/formats.md specifies the formats and rules. This package deliberately
+shares no code with the node or the auditor, so each implementation can expose bugs in the other.
 """
 
 from collections.abc import Callable, Sequence
@@ -15,19 +15,22 @@ from itertools import pairwise
 from typing import Any
 
 from concordat_client import formats
-from concordat_client.encoding import File, content_of, read_file, readable, unpack
-from concordat_client.errors import ProofRefused
-from concordat_client.hashing import check_leaf, is_signed, list_head
-from concordat_client.trust import FILE_BYTES_MAX, Checkpoint, Trust, state_value
+from concordat_client.encoding import File, parse_canonical_json, read_bytes, to_json_value, unpack
+from concordat_client.errors import InvalidProof
+from concordat_client.hashing import is_valid_signature, list_head, verify_inclusion
+from concordat_client.trust import FILE_BYTES_MAX, Checkpoint, TrustRoot, verify_state_value
 
 
 @dataclass(frozen=True, slots=True)
-class Proved:
-    """The facts that a proof shows, as of `checkpoint`.
+class VerifiedProof:
+    """What a verified proof establishes, as of `checkpoint`.
 
-    kind: of the statement. time_ms: of the certified block, Unix time. signers: departments whose
-    nodes signed, sorted. voters: number of nodes that may sign. facts: the statement, as JSON
-    values.
+    Attributes:
+        kind: The kind of statement.
+        time_ms: The Unix time of the certified block.
+        signers: The departments whose nodes signed the checkpoint, sorted.
+        voters: The number of nodes that were eligible to sign it.
+        facts: The statement as JSON values.
     """
 
     kind: str
@@ -38,60 +41,63 @@ class Proved:
     facts: dict[str, Any]
 
 
-def check_proof(proof: File, trust: Trust | File) -> Proved:
-    """Return the facts that a proof file shows.
+def check_proof(proof: File, trust: TrustRoot | File) -> VerifiedProof:
+    """Verify a proof file, and return what it proves.
 
-    proof: path or bytes. trust: the genesis file, as path or bytes; or a `Trust`, which can also
-    have a voter chain. Raises ProofRefused if the proof shows nothing, and ConcordatError for a
-    file that cannot be read.
+    Args:
+        proof: The proof file, as a path or bytes.
+        trust: The genesis file, as a path or bytes, or a `TrustRoot` with a voter chain.
+
+    Raises:
+        InvalidProof: The proof fails verification.
+        ConcordatError: A file cannot be read.
     """
-    if not isinstance(trust, Trust):
-        trust = Trust(trust)
-    content = read_file(content_of(proof), formats.PROOF, most=FILE_BYTES_MAX)
+    if not isinstance(trust, TrustRoot):
+        trust = TrustRoot(trust)
+    content = parse_canonical_json(read_bytes(proof), formats.PROOF, bytes_max=FILE_BYTES_MAX)
     if content["ledger_id"] != trust.ledger_id.hex():
-        raise ProofRefused(
-            "it is about another ledger than this genesis'",
-            remedy="Give the genesis file of the ledger that it is about.",
+        raise InvalidProof(
+            "it belongs to another ledger than the genesis file",
+            remedy="Pass the genesis file of the proof's ledger.",
         )
-    header, checkpoint, voters = trust.check_block(content["certificate"], content["block"])
+    header, checkpoint, voters = trust.verify_block(content["certificate"], content["block"])
     statement = content["statement"]
     kind = statement["kind"]
-    block = _Block(trust, header, checkpoint)
-    signers = [bytes.fromhex(each["node_id"]) for each in content["certificate"]["signers"]]
-    return Proved(
+    block = _CertifiedBlock(trust, header, checkpoint)
+    signers = [bytes.fromhex(signer["node_id"]) for signer in content["certificate"]["signers"]]
+    return VerifiedProof(
         kind=kind,
         checkpoint=checkpoint,
         time_ms=header["time_ms"],
-        signers=tuple(sorted(map(trust.owner, signers))),
+        signers=tuple(sorted(map(trust.department_of, signers))),
         voters=voters,
-        facts=readable(_CHECKS[kind](block, statement)),
+        facts=to_json_value(_VERIFIERS[kind](block, statement)),
     )
 
 
-def check_record(leaf: bytes, *ledger_ids: bytes) -> dict[str, Any]:
-    """Parse a record, and check that its author signed it for this ledger
-    (`formats.read_record`)."""
-    record = formats.read_record(leaf)
+def verify_record_signature(leaf: bytes, *ledger_ids: bytes) -> dict[str, Any]:
+    """Parse a record leaf, and verify that its author signed it for one of these ledgers."""
+    record = formats.parse_record(leaf)
     message = b"concordat/record/v1\x00" + record["ledger_id"] + record["header"]
     if record["ledger_id"] not in ledger_ids:
-        raise ProofRefused("a record is another ledger's")
-    if not is_signed(record["key"], message, record["signature"]):
-        raise ProofRefused(f"{record['department']} did not sign a record")
+        raise InvalidProof("a record belongs to another ledger")
+    if not is_valid_signature(record["key"], message, record["signature"]):
+        raise InvalidProof(f"{record['department']} did not sign a record")
     return record
 
 
 def exchange_lines(record: dict[str, Any]) -> list[dict[str, Any]]:
-    """Return the lines of a record about exchanges. Raises ProofRefused for any other."""
+    """Return the lines of an `exchange.*` record. Raises `InvalidProof` for other kinds."""
     body = formats.EXCHANGE_BODIES.get(record["kind"])
     if body is None:
-        raise ProofRefused(f"a {record['kind']} says nothing about exchanges")
+        raise InvalidProof(f"a {record['kind']} record has no exchange lines")
     lines: list[dict[str, Any]] = unpack(record["body"], body)["lines"]
     return lines
 
 
 def receipt_facts(record: dict[str, Any], line: dict[str, Any], item: bytes) -> dict[str, Any]:
-    """Return a receipt's content. record, line: its place. Raises ProofRefused."""
-    receipt = unpack(item, formats.RECEIPT, most=4096)
+    """Decode a receipt, and add its grant, record and provider. Raises `InvalidProof`."""
+    receipt = unpack(item, formats.RECEIPT, bytes_max=4096)
     return {name: value for name, value in receipt.items() if name != "tag"} | {
         "grant_id": line["grant_id"],
         "record_id": record["record_id"],
@@ -99,53 +105,55 @@ def receipt_facts(record: dict[str, Any], line: dict[str, Any], item: bytes) -> 
     }
 
 
-class _Block:
-    """A certified block, with checks of records and values against its tree and its state."""
+class _CertifiedBlock:
+    """Verifies records and state values against the roots of a certified block."""
 
-    def __init__(self, trust: Trust, header: Any, checkpoint: Checkpoint) -> None:
+    def __init__(self, trust: TrustRoot, header: Any, checkpoint: Checkpoint) -> None:
         self._ledger_ids = trust.ledger_ids
         self._header = header
         self._checkpoint = checkpoint
         self.time_ms: int = header["time_ms"]
 
-    def record(self, part: Any) -> dict[str, Any]:
-        """Return a record of the tree, with its `leaf_index`."""
+    def verify_record(self, part: Any) -> dict[str, Any]:
+        """Verify a record's inclusion and signature, and return it with its `leaf_index`."""
         size, root = self._checkpoint.tree_size, self._checkpoint.root
-        check_leaf(part["leaf"], part["leaf_index"], size, part["path"], root)
-        return check_record(part["leaf"], *self._ledger_ids) | {"leaf_index": part["leaf_index"]}
+        verify_inclusion(part["leaf"], part["leaf_index"], size, part["path"], root)
+        return verify_record_signature(part["leaf"], *self._ledger_ids) | {
+            "leaf_index": part["leaf_index"]
+        }
 
-    def find(self, key: str, part: Any) -> bytes | None:
-        """Return the state's value at a text key, or None."""
-        return state_value(self._header, key.encode("ascii"), part)
+    def verify_state(self, key: str, part: Any) -> bytes | None:
+        """Verify and return the state value at `key`, or None if the key is absent."""
+        return verify_state_value(self._header, key.encode("ascii"), part)
 
-    def grant(self, entry: Any) -> Any:
-        """Return a grant of the state. entry: its `grant_id` and `state`."""
+    def verify_grant(self, entry: Any) -> Any:
+        """Verify and return a grant. `entry` has its `grant_id` and its `state` proof."""
         key = b"grant/" + bytes.fromhex(entry["grant_id"])
-        value = state_value(self._header, key, entry["state"])
+        value = verify_state_value(self._header, key, entry["state"])
         if value is None:
-            raise ProofRefused(f"there is no grant {entry['grant_id']}")
-        found = unpack(value, formats.GRANT, most=128 * 1024)
-        for head in (found["events"], found["receipts"]):
-            _check_head(head)
-        return found
+            raise InvalidProof(f"there is no grant {entry['grant_id']}")
+        grant = unpack(value, formats.GRANT, bytes_max=128 * 1024)
+        for head in (grant["events"], grant["receipts"]):
+            _validate_list_head(head)
+        return grant
 
-    def whole_list(self, key: str, part: Any, items: Sequence[bytes]) -> None:
-        """Check that items are the whole list whose head the state has at `key`."""
-        value = self.find(key, part)
-        head = list_head(()) if value is None else unpack(value, formats.HEAD, most=4096)
-        _check_head(head)
+    def verify_list(self, key: str, part: Any, items: Sequence[bytes]) -> None:
+        """Verify that `items` is the complete list whose head is stored at `key`."""
+        value = self.verify_state(key, part)
+        head = list_head(()) if value is None else unpack(value, formats.LIST_HEAD, bytes_max=4096)
+        _validate_list_head(head)
         if list_head(items) != head:
-            raise ProofRefused(f"it does not hold the whole {key}")
+            raise InvalidProof(f"it does not contain all items of {key}")
 
-    def grants(self, key: str, part: Any, entries: Any) -> list[Any]:
-        """Return the grants of such a list."""
-        self.whole_list(key, part, [bytes.fromhex(each["grant_id"]) for each in entries])
-        return [self.grant(each) for each in entries]
+    def verify_grant_list(self, key: str, part: Any, entries: Any) -> list[Any]:
+        """Verify and return all grants of the list at `key`."""
+        self.verify_list(key, part, [bytes.fromhex(entry["grant_id"]) for entry in entries])
+        return [self.verify_grant(entry) for entry in entries]
 
 
-def _check_head(head: Any) -> None:
+def _validate_list_head(head: Any) -> None:
     if len(head["hashes"]) != head["count"].bit_count():
-        raise ProofRefused("a list's head has not one hash for each set bit of its count")
+        raise InvalidProof("a list head must have one hash for each set bit of its count")
 
 
 def _record_facts(record: dict[str, Any]) -> dict[str, Any]:
@@ -158,53 +166,57 @@ def _grant_facts(grant: Any) -> dict[str, Any]:
     return dict(grant) | counts
 
 
-def _record(block: _Block, statement: Any) -> Any:
-    return _record_facts(block.record(statement["record"]))
+def _verify_record(block: _CertifiedBlock, statement: Any) -> Any:
+    return _record_facts(block.verify_record(statement["record"]))
 
 
-def _receipt(block: _Block, statement: Any) -> Any:
-    record = block.record(statement["record"])
+def _verify_receipt(block: _CertifiedBlock, statement: Any) -> Any:
+    record = block.verify_record(statement["record"])
     lines = exchange_lines(record)
     if record["kind"] != "exchange.receipts" or statement["line"] >= len(lines):
-        raise ProofRefused("its record has no such line of receipts")
+        raise InvalidProof("its record has no such receipt line")
     line, item = lines[statement["line"]], statement["item"]
-    place = statement["item_index"]
-    check_leaf(item, place, line["count"], statement["path"], line["items_root"])
+    index = statement["item_index"]
+    verify_inclusion(item, index, line["count"], statement["path"], line["items_root"])
     return receipt_facts(record, line, item)
 
 
-def _grant(block: _Block, statement: Any) -> Any:
-    return _grant_facts(block.grant(statement))
+def _verify_grant(block: _CertifiedBlock, statement: Any) -> Any:
+    return _grant_facts(block.verify_grant(statement))
 
 
-def _absence(block: _Block, statement: Any) -> Any:
+def _verify_absence(block: _CertifiedBlock, statement: Any) -> Any:
     consumer, publisher = statement["consumer"], statement["publisher"]
     name = f"{publisher}/{statement['dataset']}"
     parties = [
-        block.find(f"department/{publisher}", statement["publisher_state"]),
-        block.find(f"department/{consumer}", statement["consumer_state"]),
+        block.verify_state(f"department/{publisher}", statement["publisher_state"]),
+        block.verify_state(f"department/{consumer}", statement["consumer_state"]),
     ]
-    found = block.find(f"dataset/{name}", statement["dataset_state"])
-    if parties[1] is None or found is None or consumer == publisher:
-        raise ProofRefused(f"{consumer} is no other department, or {name} is no dataset")
-    offered = unpack(found, formats.DATASET)
-    held = block.grants(f"list/held/{consumer}/{name}", statement["head"], statement["grants"])
+    stored = block.verify_state(f"dataset/{name}", statement["dataset_state"])
+    if parties[1] is None or stored is None or consumer == publisher:
+        raise InvalidProof(
+            f"{consumer} is unknown or is the publisher, or dataset {name} is unknown"
+        )
+    dataset = unpack(stored, formats.DATASET)
+    grants = block.verify_grant_list(
+        f"list/held/{consumer}/{name}", statement["head"], statement["grants"]
+    )
     reasons = {}
-    for grant in held:
-        reason = _obstacle(grant, block.time_ms) or _party_obstacle(offered, parties)
+    for grant in grants:
+        reason = _get_grant_denial(grant, block.time_ms) or _get_party_denial(dataset, parties)
         if reason is None:
-            raise ProofRefused(f"grant {grant['grant_id'].hex()} does let the consumer read")
+            raise InvalidProof(f"grant {grant['grant_id'].hex()} does allow the consumer access")
         reasons[grant["grant_id"].hex()] = reason
     return {
         "consumer": consumer,
         "dataset": name,
-        "dataset_status": offered["status"],
+        "dataset_status": dataset["status"],
         "grants": reasons,
     }
 
 
-def _obstacle(grant: Any, time_ms: int) -> str | None:
-    """Return why a grant itself allows no exchange, as a code of errors.md, or None."""
+def _get_grant_denial(grant: Any, time_ms: int) -> str | None:
+    """Return the error code with which the grant itself denies exchanges, or None."""
     request, status, emergency = grant["request"], grant["status"], grant["emergency"]
     if status != "approved":
         return "grant-not-active" if status in ("requested", "refused") else f"grant-{status}"
@@ -215,93 +227,93 @@ def _obstacle(grant: Any, time_ms: int) -> str | None:
     if emergency and emergency["review"] is None and time_ms >= emergency["review_due_ms"]:
         return "review-missing"
     limits, total, before = request["limits"], grant["total"], grant["before"]
-    for name, more, code in (
+    for name, increment, code in (
         ("exchanges", 1, "exchanges-exhausted"),
         ("rows", 0, "rows-exhausted"),
         ("size_bytes", 0, "bytes-exhausted"),
     ):
-        most = limits[f"{name}_max"]
-        if most and total[name] - before[name] + more > most:
+        limit = limits[f"{name}_max"]
+        if limit and total[name] - before[name] + increment > limit:
             return code
     return None
 
 
-def _party_obstacle(offered: Any, parties: Sequence[bytes | None]) -> str | None:
-    """Return the obstacle in the dataset or the two departments, the provider first, or None."""
-    if offered["status"] == "withdrawn":
+def _get_party_denial(dataset: Any, parties: Sequence[bytes | None]) -> str | None:
+    """Return the error code with which the dataset or a party (provider first) denies exchanges."""
+    if dataset["status"] == "withdrawn":
         return "dataset-withdrawn"
     for value in parties:
         if value is None:
             return "unknown-department"
-        status = unpack(value, formats.MEMBER, most=4096)["status"]
+        status = unpack(value, formats.MEMBER, bytes_max=4096)["status"]
         if status != "active":
             return f"department-{status}"
     return None
 
 
-def _line_of(grant: Any, record: dict[str, Any]) -> tuple[bytes, Any]:
-    """Return a record's line about the grant, after its item in the grant's list of receipts."""
-    for number, line in enumerate(exchange_lines(record)):
+def _find_grant_line(grant: Any, record: dict[str, Any]) -> tuple[bytes, Any]:
+    """Return the record's entry in the grant's receipt list, and its line for the grant."""
+    for index, line in enumerate(exchange_lines(record)):
         if line["grant_id"] == grant["grant_id"]:
-            return record["record_id"] + number.to_bytes(2, "big"), line
-    raise ProofRefused(f"record {record['record_id'].hex()} says nothing of the grant")
+            return record["record_id"] + index.to_bytes(2, "big"), line
+    raise InvalidProof(f"record {record['record_id'].hex()} has no line for the grant")
 
 
-def _check_receipts(grant: Any, found: Sequence[tuple[bytes, Any]]) -> dict[str, int]:
-    """Check that receipt lines are all of the grant's. Returns their sums."""
-    if list_head([item for item, _ in found]) != grant["receipts"]:
-        raise ProofRefused("it does not hold all receipts under the grant")
+def _verify_receipt_lines(grant: Any, lines: Sequence[tuple[bytes, Any]]) -> dict[str, int]:
+    """Verify that these are all of the grant's receipt lines, and return their totals."""
+    if list_head([item for item, _ in lines]) != grant["receipts"]:
+        raise InvalidProof("it does not contain all receipts of the grant")
     names = {"exchanges": "count", "rows": "rows", "size_bytes": "size_bytes"}
-    sums = {name: sum(line[field] for _, line in found) for name, field in names.items()}
-    if sums != grant["total"]:
-        raise ProofRefused("its receipts do not add up to what the grant counts")
-    return sums
+    totals = {name: sum(line[field] for _, line in lines) for name, field in names.items()}
+    if totals != grant["total"]:
+        raise InvalidProof("its receipts do not add up to the grant's totals")
+    return totals
 
 
-def _receipts(block: _Block, statement: Any) -> Any:
-    grant = block.grant(statement)
-    records = [block.record(each) for each in statement["records"]]
-    if any(each["kind"] != "exchange.receipts" for each in records):
-        raise ProofRefused("a record of it holds no receipts")
-    found = [_line_of(grant, each) for each in records]
-    sums = _check_receipts(grant, found)
-    shown = ("count", "rows", "size_bytes", "items_root")
+def _verify_receipts(block: _CertifiedBlock, statement: Any) -> Any:
+    grant = block.verify_grant(statement)
+    records = [block.verify_record(entry) for entry in statement["records"]]
+    if any(entry["kind"] != "exchange.receipts" for entry in records):
+        raise InvalidProof("one of its records is not a receipts record")
+    lines = [_find_grant_line(grant, entry) for entry in records]
+    totals = _verify_receipt_lines(grant, lines)
+    line_fields = ("count", "rows", "size_bytes", "items_root")
     return {
         "grant_id": grant["grant_id"],
         "consumer": grant["consumer"],
         "provider": grant["request"]["provider"],
         "dataset": grant["request"]["dataset"],
-        **sums,
+        **totals,
         "records": [
             {"record_id": record["record_id"], "leaf_index": record["leaf_index"]}
-            | {name: line[name] for name in shown}
-            for record, (_, line) in zip(records, found, strict=True)
+            | {name: line[name] for name in line_fields}
+            for record, (_, line) in zip(records, lines, strict=True)
         ],
     }
 
 
-def _grants(block: _Block, statement: Any) -> Any:
+def _verify_grants(block: _CertifiedBlock, statement: Any) -> Any:
     name = f"{statement['publisher']}/{statement['dataset']}"
-    if block.find(f"dataset/{name}", statement["dataset_state"]) is None:
-        raise ProofRefused(f"there is no dataset {name}")
-    found = block.grants(f"list/grants/{name}", statement["head"], statement["grants"])
-    return {"dataset": name, "grants": [_grant_facts(each) for each in found]}
+    if block.verify_state(f"dataset/{name}", statement["dataset_state"]) is None:
+        raise InvalidProof(f"there is no dataset {name}")
+    grants = block.verify_grant_list(f"list/grants/{name}", statement["head"], statement["grants"])
+    return {"dataset": name, "grants": [_grant_facts(grant) for grant in grants]}
 
 
-def _datasets(block: _Block, statement: Any) -> Any:
+def _verify_datasets(block: _CertifiedBlock, statement: Any) -> Any:
     department, entries = statement["department"], statement["datasets"]
-    if block.find(f"department/{department}", statement["department_state"]) is None:
-        raise ProofRefused(f"{department} is no department of this ledger")
-    names = [each["dataset"].encode("ascii") for each in entries]
-    block.whole_list(f"list/datasets/{department}", statement["head"], names)
-    found = []
-    for each in entries:
-        stored = block.find(f"dataset/{department}/{each['dataset']}", each["state"])
+    if block.verify_state(f"department/{department}", statement["department_state"]) is None:
+        raise InvalidProof(f"{department} is not a department of this ledger")
+    names = [entry["dataset"].encode("ascii") for entry in entries]
+    block.verify_list(f"list/datasets/{department}", statement["head"], names)
+    datasets = []
+    for entry in entries:
+        stored = block.verify_state(f"dataset/{department}/{entry['dataset']}", entry["state"])
         if stored is None:
-            raise ProofRefused(f"there is no dataset {department}/{each['dataset']}")
+            raise InvalidProof(f"there is no dataset {department}/{entry['dataset']}")
         value = unpack(stored, formats.DATASET)
         offer = value["offer"]
-        found.append(
+        datasets.append(
             {
                 "dataset": f"{department}/{offer['name']}",
                 "title": value["title"],
@@ -312,52 +324,52 @@ def _datasets(block: _Block, statement: Any) -> Any:
                 "version": value["version"],
             }
         )
-    return {"department": department, "datasets": found}
+    return {"department": department, "datasets": datasets}
 
 
-def _timeline(block: _Block, statement: Any) -> Any:
-    grant = block.grant(statement)
-    records = [block.record(each) for each in statement["records"]]
-    if any(one["leaf_index"] >= other["leaf_index"] for one, other in pairwise(records)):
-        raise ProofRefused("its records do not stand in the order of the ledger")
-    acts, receipts = [], []
-    counted = {"acknowledgements": 0, "voids": 0, "denials": 0}
+def _verify_timeline(block: _CertifiedBlock, statement: Any) -> Any:
+    grant = block.verify_grant(statement)
+    records = [block.verify_record(entry) for entry in statement["records"]]
+    if any(earlier["leaf_index"] >= later["leaf_index"] for earlier, later in pairwise(records)):
+        raise InvalidProof("its records are not in ledger order")
+    event_ids, receipts = [], []
+    counts = {"acknowledgements": 0, "voids": 0, "denials": 0}
     for record in records:
-        area, _, what = record["kind"].partition(".")
-        if area != "exchange":
-            acts.append(record["record_id"])
+        namespace, _, action = record["kind"].partition(".")
+        if namespace != "exchange":
+            event_ids.append(record["record_id"])
             continue
         provider = grant["request"]["provider"]
-        author = grant["consumer"] if what == "acknowledgements" else provider
+        author = grant["consumer"] if action == "acknowledgements" else provider
         if record["department"] != author:
-            raise ProofRefused("a record is by neither the grant's provider nor its consumer")
-        item, line = _line_of(grant, record)
-        if what == "receipts":
+            raise InvalidProof("a record is not signed by the responsible party of the grant")
+        item, line = _find_grant_line(grant, record)
+        if action == "receipts":
             receipts.append((item, line))
         else:
-            counted[what] += line["count"]
-    _check_receipts(grant, receipts)
-    if list_head(acts) != grant["events"]:
-        raise ProofRefused("it does not hold all that was done about the grant")
+            counts[action] += line["count"]
+    _verify_receipt_lines(grant, receipts)
+    if list_head(event_ids) != grant["events"]:
+        raise InvalidProof("it does not contain all events of the grant")
     names = ("acknowledged", "voided", "denied")
-    if list(counted.values()) != [grant[name] for name in names]:
-        raise ProofRefused("its records do not add up to what the grant counts")
-    return _grant_facts(grant) | {"records": [_record_facts(each) for each in records]}
+    if list(counts.values()) != [grant[name] for name in names]:
+        raise InvalidProof("its records do not add up to the grant's totals")
+    return _grant_facts(grant) | {"records": [_record_facts(entry) for entry in records]}
 
 
-def _emergencies(block: _Block, statement: Any) -> Any:
-    found = block.grants("list/emergencies", statement["head"], statement["grants"])
-    return {"grants": [_grant_facts(each) for each in found]}
+def _verify_emergencies(block: _CertifiedBlock, statement: Any) -> Any:
+    grants = block.verify_grant_list("list/emergencies", statement["head"], statement["grants"])
+    return {"grants": [_grant_facts(grant) for grant in grants]}
 
 
-_CHECKS: dict[str, Callable[[_Block, Any], Any]] = {
-    "record": _record,
-    "receipt": _receipt,
-    "grant": _grant,
-    "absence": _absence,
-    "receipts": _receipts,
-    "grants": _grants,
-    "datasets": _datasets,
-    "timeline": _timeline,
-    "emergencies": _emergencies,
+_VERIFIERS: dict[str, Callable[[_CertifiedBlock, Any], Any]] = {
+    "record": _verify_record,
+    "receipt": _verify_receipt,
+    "grant": _verify_grant,
+    "absence": _verify_absence,
+    "receipts": _verify_receipts,
+    "grants": _verify_grants,
+    "datasets": _verify_datasets,
+    "timeline": _verify_timeline,
+    "emergencies": _verify_emergencies,
 }

@@ -15,34 +15,34 @@ from typing import Any, Self, TypeVar, cast
 
 import httpx2
 
-from concordat_client.contents import Contents, check_question
-from concordat_client.encoding import File, content_of, from_base64, many
+from concordat_client.commitments import ResponseVerifier, verify_request_commitment
+from concordat_client.encoding import File, read_bytes, from_base64, array
 from concordat_client.errors import (
     CODES,
     ConcordatError,
     NodeBehind,
-    OtherHistory,
+    LedgerForked,
     Problem,
-    ProofRefused,
+    InvalidProof,
     ResponseMismatch,
-    Unreachable,
+    NodeUnreachable,
 )
-from concordat_client.hashing import continues
-from concordat_client.memory import Memory, needs_proof
+from concordat_client.hashing import is_consistent
+from concordat_client.checkpoint_store import CheckpointStore, needs_consistency_proof
 from concordat_client.models import (
-    Answer,
+    ExchangeResult,
     Dataset,
     Decision,
     Event,
     Grant,
-    GrantPart,
+    PartialApproval,
     GrantRequest,
     Value,
-    Written,
+    WriteResult,
 )
 from concordat_client.proofs import check_proof
-from concordat_client.receipts import find_receipt, read_checkpoint, read_path
-from concordat_client.trust import Checkpoint, Trust, VoterMismatch
+from concordat_client.receipts import find_receipt, verify_checkpoint, parse_inclusion_proof
+from concordat_client.trust import Checkpoint, TrustRoot, VoterMismatch
 
 Found = TypeVar("Found")
 
@@ -115,7 +115,7 @@ class Client:
         *,
         genesis: File | None = None,
         voters: File | None = None,
-        memory: str | Path | None = None,
+        checkpoint_file: str | Path | None = None,
         http_factory: Callable[[], httpx2.Client] | None = None,
     ) -> None:
         """Make a client. url: the node's address, as http://127.0.0.1:8400. token: its secret, also
@@ -147,14 +147,14 @@ class Client:
         self._inherited_streams: list[object] = []
         self._url = url.rstrip("/").removesuffix("/v1")
         self._headers = {"Authorization": f"Bearer {token}"}
-        self._trust: Trust | None = None
+        self._trust: TrustRoot | None = None
         if genesis is not None:
-            self._genesis = content_of(genesis)
-            self._trust = Trust(self._genesis, voters)
-            if memory is None and not isinstance(genesis, bytes):
-                memory = f"{genesis}.seen"
-            seen = None if memory is None else Path(memory)
-            self._memory = Memory(seen, *self._trust.ledger_ids)
+            self._genesis = read_bytes(genesis)
+            self._trust = TrustRoot(self._genesis, voters)
+            if checkpoint_file is None and not isinstance(genesis, bytes):
+                checkpoint_file = f"{genesis}.seen"
+            seen = None if checkpoint_file is None else Path(checkpoint_file)
+            self._memory = CheckpointStore(seen, *self._trust.ledger_ids)
             self._has_shown = False  # has the node shown a checkpoint that this client accepts?
 
     def __enter__(self) -> Self:
@@ -187,14 +187,14 @@ class Client:
         query: Mapping[str, Any] | None = None,
         fields: list[str] | None = None,
         actor: str | None = None,
-        key: str | None = None,
-    ) -> Answer:
+        idempotency_key: str | None = None,
+    ) -> ExchangeResult:
         """Get data under a grant.
 
         purpose: the grant's. case: the number under which this department finds the exchange again.
         query: as in docs/reference/http-api.md, {"where": {"id_number": "SYN-000100"}}. fields: by
         default all granted ones. actor: a pseudonym of the official or service that acts, by
-        default the token's name. key: names this exchange (1 to 64 printable characters). For ten
+        default the token's name. idempotency_key: names this exchange (1 to 64 printable characters). For ten
         minutes, a retry with this key gets the same answer and receipt, also after a restart of the
         app. By default each call is a new exchange. Raises ConcordatError.
         """
@@ -202,27 +202,27 @@ class Client:
         body |= {"query": dict(query or {}), "fields": fields}
         body |= {} if actor is None else {"actor": actor}
         if self._trust is not None and not self._has_shown:
-            self.checkpoint()  # else the exchange could count, and its answer be refused
+            self.get_checkpoint()  # else the exchange could count, and its answer be refused
             self._has_shown = True
-        seen = None if self._trust is None or key is not None else self._memory.read()
-        answer = _answer(self._post("/v1/exchanges", body, key))
+        seen = None if self._trust is None or idempotency_key is not None else self._memory.read()
+        answer = _answer(self._post("/v1/exchanges", body, idempotency_key))
         if self._trust is None:
             return answer
-        receipt = self.check(answer)
+        receipt = self.verify_receipt(answer)
         if not receipt["grant_id"].startswith(grant_id):
-            raise ProofRefused("the receipt is under another grant")
-        check_question(answer, query or {}, fields, receipt)
+            raise InvalidProof("the receipt is under another grant")
+        verify_request_commitment(answer, query or {}, fields, receipt)
         if seen is not None and answer.leaf_index < seen.tree_size:
-            raise ProofRefused("the answer is older than the question")
+            raise InvalidProof("the answer is older than the question")
         return replace(answer, receipt=receipt)
 
-    def rows(self, answer: Answer) -> Iterator[dict[str, Value]]:
+    def iter_rows(self, answer: ExchangeResult) -> Iterator[dict[str, Value]]:
         """Yield all rows of an exchange as dictionaries by field. Reads further pages as needed.
 
-        Raises ProofRefused after the last row if the receipt does not commit to these rows.
+        Raises InvalidProof after the last row if the receipt does not commit to these rows.
         """
         receipt = answer.receipt if answer.next else None  # a single page was checked as it came
-        contents = Contents(answer)
+        contents = ResponseVerifier(answer)
         while True:
             if receipt is not None:
                 contents.add(answer.rows)
@@ -236,9 +236,9 @@ class Client:
             if answer.exchange_id != exchange_id:
                 raise ResponseMismatch("the page belongs to another exchange")
         if receipt is not None:
-            contents.check(receipt)
+            contents.verify(receipt)
 
-    def exchanges(self, case: str, *, reason: str = "") -> Iterator[dict[str, Any]]:
+    def list_exchanges(self, case: str, *, reason: str = "") -> Iterator[dict[str, Any]]:
         """List the department's exchanges under a case number, and who acted.
 
         reason: why you look. It goes on the ledger first, where all members read it.
@@ -247,39 +247,39 @@ class Client:
         for each in self._pages("/v1/exchanges", case=case, reason=reason):
             yield each
 
-    def check(self, answer: Answer) -> dict[str, Any]:
+    def verify_receipt(self, answer: ExchangeResult) -> dict[str, Any]:
         """Return the exchange's receipt, if it is on the certified ledger and commits to the rows.
 
-        For a large answer, `rows` compares the rows once it has read all. Raises ProofRefused,
-        OtherHistory or NodeBehind if the node does not show it.
+        For a large answer, `iter_rows` compares the rows once it has read all. Raises InvalidProof,
+        LedgerForked or NodeBehind if the node does not show it.
         """
         return self._known(partial(self._check, answer))
 
-    def _check(self, answer: Answer) -> dict[str, Any]:
+    def _check(self, answer: ExchangeResult) -> dict[str, Any]:
         trust = self._trusted()
         path = f"/v1/records/{answer.receipt_record}"
         record = self._read(path)
         shown = self._read(f"{path}/inclusion")
         newest = self._newest()
         raw, exchange_id = from_base64(record.get("raw")), bytes.fromhex(answer.exchange_id)
-        place = read_path(shown)
+        place = parse_inclusion_proof(shown)
         if place[1] != answer.leaf_index:
-            raise ProofRefused("the receipt is elsewhere on the ledger")
+            raise InvalidProof("the receipt is elsewhere on the ledger")
         tree, receipt = find_receipt(raw, exchange_id, place, trust.ledger_ids)
         if newest.tree_size < tree[0]:
             raise NodeBehind(newest.tree_size, tree[0])
         if not self._continues(tree, (newest.tree_size, newest.root)):
-            raise ProofRefused("the receipt is not on the certified ledger")
+            raise InvalidProof("the receipt is not on the certified ledger")
         if answer.next is None:
-            contents = Contents(answer)
+            contents = ResponseVerifier(answer)
             contents.add(answer.rows)
-            contents.check(receipt)
+            contents.verify(receipt)
         return receipt
 
-    def checkpoint(self) -> Checkpoint:
+    def get_checkpoint(self) -> Checkpoint:
         """Get the node's newest checkpoint, check that enough voters signed it, and remember it.
 
-        Raises ProofRefused, OtherHistory or NodeBehind.
+        Raises InvalidProof, LedgerForked or NodeBehind.
         """
         return self._known(self._newest)
 
@@ -290,17 +290,17 @@ class Client:
             while True:
                 old = self._memory.read()
                 note = self._get("/v1/checkpoint")
-                found = self._judge(partial(read_checkpoint, note.content))
-                if needs_proof(old, found) and old is not None:
+                found = self._judge(partial(verify_checkpoint, note.content))
+                if needs_consistency_proof(old, found) and old is not None:
                     before, after = (old.tree_size, old.root), (found.tree_size, found.root)
                     if not self._continues(before, after):
-                        raise OtherHistory(
+                        raise LedgerForked(
                             f"{after[0]} leaves do not continue {before[0]} seen before"
                         )
-                if self._memory.keep(found, after=old):
+                if self._memory.compare_and_swap(found, expected=old):
                     return found
 
-    def _trusted(self) -> Trust:
+    def _trusted(self) -> TrustRoot:
         if self._trust is None:
             raise ConcordatError(
                 "Nothing can be checked without a genesis file.",
@@ -308,13 +308,13 @@ class Client:
             )
         return self._trust
 
-    def _judge(self, check: Callable[[Trust], Found]) -> Found:
+    def _judge(self, check: Callable[[TrustRoot], Found]) -> Found:
         """Return the result of a check. If it does not know the signers, repeat it with the node's
         voter chain."""
         try:
             return check(self._trusted())
         except VoterMismatch:
-            trust = Trust(self._genesis, self.voters())
+            trust = TrustRoot(self._genesis, self.get_voter_chain())
             found = check(trust)
         self._trust = trust
         return found
@@ -344,10 +344,10 @@ class Client:
 
     def prove_grant(self, grant_id: str) -> bytes:
         """Get the proof file of a grant's terms and status."""
-        self.grant(grant_id)  # is there one?
+        self.get_grant(grant_id)  # is there one?
         return self._proof(f"/v1/grants/{grant_id}/proof", "grant", grant_id)
 
-    def voters(self) -> bytes:
+    def get_voter_chain(self) -> bytes:
         """Get the voter chain. Proofs need it once the voters have changed."""
         return (self._get("/v1/ledger/voters")).content
 
@@ -358,7 +358,7 @@ class Client:
             proved = self._judge(partial(check_proof, data))
             id_field = "exchange_id" if kind == "receipt" else f"{kind}_id"
             if proved.kind != kind or not proved.facts[id_field].startswith(id_prefix.lower()):
-                raise ProofRefused(f"it is not about the requested {kind}")
+                raise InvalidProof(f"it is not about the requested {kind}")
         return data
 
     def _continues(self, old: tuple[int, bytes], new: tuple[int, bytes]) -> bool:
@@ -367,41 +367,41 @@ class Client:
         if old[0] >= new[0]:
             return old == new
         shown = self._read("/v1/ledger/consistency", old=old[0], new=new[0])
-        return continues(old, new, many(from_base64, most=126)(shown.get("hashes")))
+        return is_consistent(old, new, array(from_base64, maximum=126)(shown.get("hashes")))
 
     # Catalogue and grants. Each read shows everything that was committed before it, at any node.
     # Without a leader, it shows what the node has.
 
-    def datasets(self, publisher: str | None = None) -> Iterator[Dataset]:
+    def list_datasets(self, publisher: str | None = None) -> Iterator[Dataset]:
         """List the datasets of the catalogue, or those of one department."""
         for each in self._pages("/v1/datasets", publisher=publisher, consistent="true"):
             yield cast("Dataset", each)
 
-    def describe(self, publisher: str, name: str) -> dict[str, Any]:
+    def describe_dataset(self, publisher: str, name: str) -> dict[str, Any]:
         """Get a dataset's description: each field with its meaning."""
         path = f"/v1/datasets/{publisher}/{name}/description"
         return self._read(path, consistent="true")
 
-    def publish(self, offer: Mapping[str, Any], *, key: str | None = None) -> Written:
+    def publish_dataset(self, offer: Mapping[str, Any], *, idempotency_key: str | None = None) -> WriteResult:
         """Offer a dataset to the other departments, with a steward's token. offer: as in
         docs/reference/http-api.md."""
-        return _written(self._post("/v1/datasets", dict(offer), key))
+        return _written(self._post("/v1/datasets", dict(offer), idempotency_key))
 
-    def grants(self, **filters: str) -> Iterator[Grant]:
+    def list_grants(self, **filters: str) -> Iterator[Grant]:
         """List grants. filters: `consumer`, `provider`, `status` and others of http-api.md."""
         for each in self._pages("/v1/grants", **{"consistent": "true"} | filters):
             yield cast("Grant", each)
 
-    def grant(self, grant_id: str) -> Grant:
+    def get_grant(self, grant_id: str) -> Grant:
         """Get one grant. `allows_exchange` tells whether it allows an exchange now."""
         return cast("Grant", self._read(f"/v1/grants/{grant_id}", consistent="true"))
 
-    def request_grant(self, wanted: GrantRequest, *, key: str | None = None) -> Written:
+    def request_grant(self, wanted: GrantRequest, *, idempotency_key: str | None = None) -> WriteResult:
         """Request a grant from a provider. The answer's record id is the grant's id.
 
         Without a validity, the grant begins now and lasts 365 days.
         """
-        return _written(self._post("/v1/grants", dict(wanted), key))
+        return _written(self._post("/v1/grants", dict(wanted), idempotency_key))
 
     def decide(
         self,
@@ -409,40 +409,40 @@ class Client:
         decision: Decision,
         reason: str | None = None,
         *,
-        part: GrantPart | None = None,
-        key: str | None = None,
-    ) -> Written:
+        part: PartialApproval | None = None,
+        idempotency_key: str | None = None,
+    ) -> WriteResult:
         """Decide about a grant, or comment on it. Some decisions need a reason (http-api.md).
 
         part: with "approve", approves less than was requested.
         """
         body = dict(part) if part else None if reason is None else {"reason": reason}
-        return _written(self._post(f"/v1/grants/{grant_id}/{decision}", body, key))
+        return _written(self._post(f"/v1/grants/{grant_id}/{decision}", body, idempotency_key))
 
     # Emergencies. The tokens have to be stewards'.
 
     def declare_emergency(
-        self, wanted: GrantRequest, situation: str, *, key: str | None = None
-    ) -> Written:
+        self, wanted: GrantRequest, situation: str, *, idempotency_key: str | None = None
+    ) -> WriteResult:
         """Declare an emergency, in which a grant lasts days at most. The answer's record id is the
         grant's id. It allows exchanges once its provider has confirmed it."""
         body = {**wanted, "situation": situation}
-        return _written(self._post("/v1/emergencies", body, key))
+        return _written(self._post("/v1/emergencies", body, idempotency_key))
 
-    def confirm_emergency(self, grant_id: str, *, key: str | None = None) -> Written:
+    def confirm_emergency(self, grant_id: str, *, idempotency_key: str | None = None) -> WriteResult:
         """Open the data, as its provider."""
-        return _written(self._post(f"/v1/emergencies/{grant_id}/confirm", None, key))
+        return _written(self._post(f"/v1/emergencies/{grant_id}/confirm", None, idempotency_key))
 
     def review_emergency(
-        self, grant_id: str, verdict: str, findings: str, *, key: str | None = None
-    ) -> Written:
+        self, grant_id: str, verdict: str, findings: str, *, idempotency_key: str | None = None
+    ) -> WriteResult:
         """Judge an emergency as the provider. verdict: "justified" or "unjustified"."""
         body = {"verdict": verdict, "findings": findings}
-        return _written(self._post(f"/v1/emergencies/{grant_id}/review", body, key))
+        return _written(self._post(f"/v1/emergencies/{grant_id}/review", body, idempotency_key))
 
     # Events.
 
-    def events(self, after: str | int = 0, kind: str | None = None) -> Iterator[Event]:
+    def stream_events(self, after: str | int = 0, kind: str | None = None) -> Iterator[Event]:
         """Yield certified records as they arrive, without end. After a break there is no gap and no
         repeat.
 
@@ -496,10 +496,10 @@ class Client:
             except httpx2.TransportError as error:
                 why = str(error) or type(error).__name__
             except ResponseMismatch as error:
-                why = error.why
+                why = error.reason
             tries += 1
             if tries == STREAM_TRIES_MAX:
-                raise Unreachable(why)
+                raise NodeUnreachable(why)
             sleep(_pause_s(tries))
 
     # Requests.
@@ -521,15 +521,15 @@ class Client:
         given = {name: value for name, value in parameters.items() if value is not None}
         return self._send("GET", path, params=given)
 
-    def _post(self, path: str, body: Any, key: str | None) -> dict[str, Any]:
+    def _post(self, path: str, body: Any, idempotency_key: str | None) -> dict[str, Any]:
         """Send a request. Each try has the same key, so that the node carries it out once."""
-        if key is not None and not (key.isascii() and key.isprintable()):
+        if idempotency_key is not None and not (idempotency_key.isascii() and idempotency_key.isprintable()):
             raise ConcordatError(
                 "The key has other characters than printable ones of ASCII.",
                 code="invalid-request",
                 remedy="Correct the key.",
             )
-        headers = {"Idempotency-Key": key or secrets.token_hex(16)}
+        headers = {"Idempotency-Key": idempotency_key or secrets.token_hex(16)}
         return _content(self._send("POST", path, json=body, headers=headers))
 
     def _send(
@@ -547,7 +547,7 @@ class Client:
             except ResponseMismatch as mismatch:
                 error = mismatch
             except httpx2.TransportError as broken:
-                error = Unreachable(str(broken) or type(broken).__name__)
+                error = NodeUnreachable(str(broken) or type(broken).__name__)
             else:
                 if not response.is_error:
                     return response
@@ -627,12 +627,12 @@ def _problem(response: httpx2.Response) -> Problem:
     )
 
 
-def _answer(content: dict[str, Any]) -> Answer:
-    names = [name for name in Answer.__slots__ if name != "receipt"]  # that is for this client
+def _answer(content: dict[str, Any]) -> ExchangeResult:
+    names = [name for name in ExchangeResult.__slots__ if name != "receipt"]  # that is for this client
     values: dict[str, Any] = {name: content.get(name) for name in names}
-    return Answer(**values)
+    return ExchangeResult(**values)
 
 
-def _written(content: dict[str, Any]) -> Written:
-    values: dict[str, Any] = {name: content.get(name) for name in Written.__slots__}
-    return Written(**values)
+def _written(content: dict[str, Any]) -> WriteResult:
+    values: dict[str, Any] = {name: content.get(name) for name in WriteResult.__slots__}
+    return WriteResult(**values)

@@ -1,7 +1,7 @@
-"""The voters that may certify a block: those of the genesis file, and their successors.
+"""The trust root: determines which voters may certify a block at each height.
 
-Only the genesis file is trusted. A *voter chain* file has the blocks that changed the voters since.
-Each block is checked with the voters that the one before it left.
+The genesis file is the only trust anchor. A *voter chain* file contains the blocks that have
+changed the voters since. Each of them is verified against the voters in force before it.
 """
 
 from base64 import b64encode
@@ -14,43 +14,48 @@ from concordat_client import formats
 from concordat_client.encoding import (
     File,
     UnsupportedVersion,
-    content_of,
+    array,
     from_base64,
-    many,
+    literal,
     members,
-    read_file,
-    read_json,
+    parse_canonical_json,
+    parse_json,
+    read_bytes,
     unpack,
-    word,
 )
-from concordat_client.errors import ProofRefused
-from concordat_client.hashing import check_leaf, check_state, digest, is_signed, split
+from concordat_client.errors import InvalidProof
+from concordat_client.hashing import (
+    digest,
+    is_valid_signature,
+    split_hashes,
+    verify_inclusion,
+    verify_state_proof,
+)
 
 FILE_BYTES_MAX = 64 * 1024 * 1024
-"""Limit of a proof file and of a voter chain, in bytes."""
+"""Maximum size of a proof file or a voter chain."""
 
 GENESIS_BYTES_MAX = 4 * 1024 * 1024
 
-_EIGHT_FIELDS = b"\x98"
-"""The first byte of the genesis of a ledger that continues another one."""
+_SUCCESSOR_PREFIX = b"\x98"
+"""First byte of a successor ledger's genesis, which is a MessagePack array of eight fields."""
 
-GIVE_CHAIN = (
-    "If the voters have changed since the genesis, give the ledger's newest voter chain too: "
-    "`concordat audit prove voters` makes it."
+VOTER_CHAIN_REMEDY = (
+    "If the voters have changed since the genesis, also pass the ledger's latest voter chain. "
+    "`concordat audit prove voters` exports it."
 )
-"""The remedy where other voters may have signed than those that are known."""
 
 
-class VoterMismatch(ProofRefused):
+class VoterMismatch(InvalidProof):
     """The signers are not a quorum of the known voters. A newer voter chain may resolve this."""
 
     def __init__(self, why: str) -> None:
-        super().__init__(why, remedy=GIVE_CHAIN)
+        super().__init__(why, remedy=VOTER_CHAIN_REMEDY)
 
 
 @dataclass(frozen=True, slots=True)
 class Signer:
-    """A node's signature on a checkpoint. timestamp_s: Unix time by its own clock."""
+    """A node's signature on a checkpoint. `timestamp_s` is Unix time by that node's clock."""
 
     node_id: bytes
     timestamp_s: int
@@ -59,210 +64,232 @@ class Signer:
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """The ledger at the end of the block at `height`: the number of its leaves, and their root."""
+    """The size and root of the ledger's Merkle tree after the block at `height`."""
 
     height: int
     tree_size: int
     root: bytes
 
 
-Sets = tuple[tuple[bytes, ...], ...]
-"""Sets of voters. Enough voters of each set have to sign."""
+VoterSets = tuple[tuple[bytes, ...], ...]
+"""Voter sets. A quorum of each set must sign."""
 
 
-class Trust:
-    """The genesis file, and the known changes of voters.
+class TrustRoot:
+    """A verified genesis file and the known changes of the voters.
 
-    ledger_id: 32 bytes. ledger_ids: that one, and those of the ledgers that it continues.
-    fingerprint: twelve groups of digits that two people can compare.
+    Attributes:
+        ledger_id: The ledger's 32-byte ID.
+        ledger_ids: `ledger_id`, followed by the IDs of all predecessor ledgers.
+        fingerprint: Twelve groups of digits for comparing the ledger ID out of band.
     """
 
     def __init__(self, genesis: File, voters: File | None = None) -> None:
-        """Read and check the files. genesis, voters: path or bytes.
+        """Load and verify the genesis file and an optional voter chain, each a path or bytes.
 
-        Raises ProofRefused, and ConcordatError for a file that cannot be read.
+        Raises:
+            InvalidProof: A file fails verification.
+            ConcordatError: A file cannot be read.
         """
-        with _fault_of("genesis file", genesis):
-            self._found(content_of(genesis))
+        with _attribute_errors("genesis file", genesis):
+            self._load_genesis(read_bytes(genesis))
         if voters is not None:
-            with _fault_of("voter chain", voters):
-                self._follow(content_of(voters))
+            with _attribute_errors("voter chain", voters):
+                self._apply_chain(read_bytes(voters))
 
-    def _found(self, genesis: bytes) -> None:
-        file = _in_order(read_json(genesis, most=GENESIS_BYTES_MAX))
+    def _load_genesis(self, genesis: bytes) -> None:
+        file = _order_members(parse_json(genesis, bytes_max=GENESIS_BYTES_MAX))
         content = members(
-            concordat=word("genesis/1"),
+            concordat=literal("genesis/1"),
             fingerprint=str,
             genesis=from_base64,
-            signatures=many(_founder),
+            signatures=array(_parse_founder_signature),
         )(file)
         self.ledger_id = digest(content["genesis"])
         self.fingerprint = _fingerprint(self.ledger_id)
         if content["fingerprint"] != self.fingerprint:
-            raise ProofRefused("the genesis file's fingerprint is not that of its genesis")
-        is_first = content["genesis"][:1] != _EIGHT_FIELDS
-        form = formats.GENESIS if is_first else formats.CONTINUING_GENESIS
-        founding = unpack(content["genesis"], form, most=1024 * 1024)
-        self._check_founders(founding["departments"], content["signatures"], all_sign=is_first)
+            raise InvalidProof("the genesis file's fingerprint does not match its content")
+        is_first = content["genesis"][:1] != _SUCCESSOR_PREFIX
+        validator = formats.GENESIS if is_first else formats.SUCCESSOR_GENESIS
+        decoded = unpack(content["genesis"], validator, bytes_max=1024 * 1024)
+        self._verify_founders(decoded["departments"], content["signatures"], require_all=is_first)
         self.ledger_ids = (self.ledger_id,)
         if not is_first:
-            before = founding["continues"]
-            self.ledger_ids += (before["certificate"]["ledger_id"], *before["earlier"])
-        settings = {each["name"]: each["value"] for each in founding["settings"]}
+            predecessor = decoded["continues"]
+            self.ledger_ids += (predecessor["certificate"]["ledger_id"], *predecessor["earlier"])
+        settings = {entry["name"]: entry["value"] for entry in decoded["settings"]}
         self._byzantine_voters = settings.get("byzantine-voters", 0)
-        self._sets: list[tuple[int, Sets]] = [(0, (tuple(founding["voters"]),))]
-        self._owners = {
-            node["node_id"]: each["department"]
-            for each in founding["departments"]
-            for node in each["nodes"]
+        self._changes: list[tuple[int, VoterSets]] = [(0, (tuple(decoded["voters"]),))]
+        self._departments = {
+            node["node_id"]: entry["department"]
+            for entry in decoded["departments"]
+            for node in entry["nodes"]
         }
-        if founding["voters"] != sorted(self._owners.keys() & founding["voters"]):
-            raise ProofRefused("the genesis' voters are not sorted nodes of its departments")
+        if decoded["voters"] != sorted(self._departments.keys() & decoded["voters"]):
+            raise InvalidProof("the genesis voters are not a sorted list of its nodes")
 
-    def _check_founders(
-        self, departments: list[Any], signatures: list[Any], *, all_sign: bool
+    def _verify_founders(
+        self, departments: list[Any], signatures: list[Any], *, require_all: bool
     ) -> None:
-        """Check that each department signed once, with a record key that the genesis gives it.
+        """Verify that each department signed once, with a record key listed in the genesis.
 
-        all_sign: False if the ledger continues another one. Then more than half of the departments
-        are enough, and their recovery keys count too.
+        Args:
+            require_all: False for a successor ledger, which needs only a majority of the
+                departments and also accepts their recovery keys.
         """
-        keys = {each["department"]: each for each in departments}
-        names = [each["department"] for each in signatures]
-        if len(keys) != len(departments) or sorted({*keys} & {*names}) != sorted(names):
-            raise ProofRefused("somebody signed the genesis twice, or is no founder")
-        if len(names) < len(keys) if all_sign else 2 * len(names) <= len(keys):
-            raise ProofRefused("not each founder has signed the genesis, and signed it once")
+        founders = {item["department"]: item for item in departments}
+        names = [item["department"] for item in signatures]
+        if len(founders) != len(departments) or sorted({*founders} & {*names}) != sorted(names):
+            raise InvalidProof("the genesis has a duplicate signer or one that is not a founder")
+        if len(names) < len(founders) if require_all else 2 * len(names) <= len(founders):
+            raise InvalidProof("too few founders have signed the genesis")
         message = b"concordat/genesis/v1\x00" + self.ledger_id
-        for each in signatures:
-            founder = keys[each["department"]]
-            known = [entry["key"] for entry in founder["record_keys"]]
-            if not all_sign:
+        for item in signatures:
+            founder = founders[item["department"]]
+            known = [record_key["key"] for record_key in founder["record_keys"]]
+            if not require_all:
                 known.append(founder["recovery_key"])
-            if each["key"] not in known or not is_signed(each["key"], message, each["signature"]):
-                raise ProofRefused(f"{each['department']} did not sign the genesis")
+            if item["key"] not in known or not is_valid_signature(
+                item["key"], message, item["signature"]
+            ):
+                raise InvalidProof(f"{item['department']} did not sign the genesis")
 
-    def owner(self, node_id: bytes) -> str:
-        """Return the department that a node belongs to, or the node's id if that is not known."""
-        return self._owners.get(node_id) or f"node {node_id.hex()[:16]}…"
+    def department_of(self, node_id: bytes) -> str:
+        """Return a node's department, or its abbreviated ID if the node is unknown."""
+        return self._departments.get(node_id) or f"node {node_id.hex()[:16]}…"
 
-    def voters_before(self, height: int) -> Sets:
-        """Return the voters in force before the block at `height`, as far as changes are known."""
-        return next(sets for changed, sets in reversed(self._sets) if changed < height)
+    def voters_before(self, height: int) -> VoterSets:
+        """Return the last known voter sets in force before the block at `height`."""
+        return next(
+            sets for change_height, sets in reversed(self._changes) if change_height < height
+        )
 
-    def check_signers(self, checkpoint: Checkpoint, signers: Sequence[Signer], sets: Sets) -> None:
-        """Check that enough nodes of each set, and no others, signed the checkpoint. Raises
-        ProofRefused."""
-        nodes = [each.node_id for each in signers]
+    def verify_signers(
+        self, checkpoint: Checkpoint, signers: Sequence[Signer], sets: VoterSets
+    ) -> None:
+        """Verify that a quorum of each set, and no other node, signed. Raises `InvalidProof`."""
+        nodes = [signer.node_id for signer in signers]
         if nodes != sorted(set(nodes)):
-            raise ProofRefused("the signers are not sorted, or one signed twice")
+            raise InvalidProof("the signers are not sorted, or one signed twice")
         if not {*nodes} <= {node for voters in sets for node in voters}:
-            raise VoterMismatch("a signer does not vote on this block")
+            raise VoterMismatch("a signer is not a voter for this block")
         for voters in dict.fromkeys(sets):
-            signed, needed = len({*nodes} & {*voters}), (len(voters) + self._byzantine_voters) // 2 + 1
+            signed, needed = (
+                len({*nodes} & {*voters}),
+                (len(voters) + self._byzantine_voters) // 2 + 1,
+            )
             if signed < needed:
-                raise VoterMismatch(f"{signed} of {len(voters)} voters signed, {needed} have to")
+                raise VoterMismatch(f"{signed} of {len(voters)} voters signed, but {needed} must")
         text = checkpoint_text(self.ledger_id, checkpoint)
-        for each in signers:
-            message = f"cosignature/v1\ntime {each.timestamp_s}\n".encode() + text
-            if not is_signed(each.node_id, message, each.signature):
-                raise ProofRefused(f"{self.owner(each.node_id)} did not sign the checkpoint")
+        for signer in signers:
+            message = f"cosignature/v1\ntime {signer.timestamp_s}\n".encode() + text
+            if not is_valid_signature(signer.node_id, message, signer.signature):
+                raise InvalidProof(
+                    f"{self.department_of(signer.node_id)} did not sign the checkpoint"
+                )
 
-    def check_block(self, certificate: Any, block: Any) -> tuple[Any, Checkpoint, int]:
-        """Check a certified block. Returns its header, its checkpoint, and how many voters may sign
-        it.
+    def verify_block(self, certificate: Any, block: Any) -> tuple[Any, Checkpoint, int]:
+        """Verify the `certificate` and `block` parts of a proof file.
 
-        certificate, block: parts of a proof file. Raises ProofRefused.
+        Returns:
+            The block's header, its checkpoint, and the number of eligible voters.
+
+        Raises:
+            InvalidProof: The block is not certified.
         """
         checkpoint = Checkpoint(
             certificate["height"], certificate["tree_size"], certificate["root"]
         )
-        header = unpack(block["header"], formats.BLOCK_HEADER, most=8192)
+        header = unpack(block["header"], formats.BLOCK_HEADER, bytes_max=8192)
         size = header["tree_size"] + header["record_count"] + 1
         if (header["ledger_id"], header["height"], size) != (
             self.ledger_id,
             checkpoint.height or None,
             checkpoint.tree_size,
         ):
-            raise ProofRefused("the block's header is not that of the certified block")
-        check_leaf(block["header"], size - 1, size, block["path"], checkpoint.root)
-        sets = self.voters_before(checkpoint.height) + _sets(header["voters"])
+            raise InvalidProof("the block header does not match the certificate")
+        verify_inclusion(block["header"], size - 1, size, block["path"], checkpoint.root)
+        sets = self.voters_before(checkpoint.height) + _voter_sets(header["voters"])
         signers = [
-            Signer(bytes.fromhex(each["node_id"]), each["timestamp_s"], each["signature"])
-            for each in certificate["signers"]
+            Signer(bytes.fromhex(signer["node_id"]), signer["timestamp_s"], signer["signature"])
+            for signer in certificate["signers"]
         ]
-        self.check_signers(checkpoint, signers, sets)
+        self.verify_signers(checkpoint, signers, sets)
         return header, checkpoint, len({node for voters in sets for node in voters})
 
-    def _follow(self, voters: bytes) -> None:
-        chain = read_file(voters, formats.VOTER_CHAIN, most=FILE_BYTES_MAX)
+    def _apply_chain(self, voters: bytes) -> None:
+        chain = parse_canonical_json(voters, formats.VOTER_CHAIN, bytes_max=FILE_BYTES_MAX)
         if chain["ledger_id"] != self.ledger_id.hex():
-            raise ProofRefused("the voter chain is another ledger's")
+            raise InvalidProof("the voter chain belongs to another ledger")
         for change in chain["changes"]:
-            header, checkpoint, _ = self.check_block(change["certificate"], change["block"])
-            last, before = self._sets[-1]
-            after = _sets(header["voters"])
-            if checkpoint.height <= last or after == before:
-                raise ProofRefused("a block of the voter chain changes no voters")
+            header, checkpoint, _ = self.verify_block(change["certificate"], change["block"])
+            last_height, before = self._changes[-1]
+            after = _voter_sets(header["voters"])
+            if checkpoint.height <= last_height or after == before:
+                raise InvalidProof(
+                    "a block of the voter chain is out of order or changes no voters"
+                )
             for node in change["nodes"]:
                 node_id = bytes.fromhex(node["node_id"])
-                value = state_value(header, b"node/" + node_id, node["state"])
+                value = verify_state_value(header, b"node/" + node_id, node["state"])
                 if value is None:
-                    raise ProofRefused(f"the ledger has no node {node['node_id']}")
-                known = unpack(value, formats.NODE_STATE)
-                self._owners.setdefault(node_id, known["department"])
-            self._sets.append((checkpoint.height, after))
+                    raise InvalidProof(f"the ledger has no node {node['node_id']}")
+                node_state = unpack(value, formats.NODE_STATE)
+                self._departments.setdefault(node_id, node_state["department"])
+            self._changes.append((checkpoint.height, after))
 
 
 @contextmanager
-def _fault_of(kind: str, file: File) -> Iterator[None]:
-    """Name the file in the errors of its check, so that no proof is blamed for it."""
+def _attribute_errors(kind: str, file: File) -> Iterator[None]:
+    """Attribute verification errors to this file, so that they are not blamed on the proof."""
     try:
         yield
-    except ProofRefused as error:
+    except InvalidProof as error:
         name = "" if isinstance(file, bytes) else f" {str(file)[:100]!r}"
-        other = f"Give the right {kind}. The proof was not looked at."
-        raise ProofRefused(
-            f"the {kind}{name} cannot be used: {error.why}",
-            remedy=error.remedy if isinstance(error, UnsupportedVersion) else other,
+        remedy = f"Pass the correct {kind}. The proof has not been checked."
+        raise InvalidProof(
+            f"the {kind}{name} cannot be used: {error.reason}",
+            remedy=error.remedy if isinstance(error, UnsupportedVersion) else remedy,
         ) from None
 
 
-def state_value(header: Any, key: bytes, part: Any) -> bytes | None:
-    """Return the value at `key` in a certified block's state, or None if there is none.
+def verify_state_value(header: Any, key: bytes, part: Any) -> bytes | None:
+    """Verify the state proof `part` against a block header, and return the value at `key`.
 
-    part: a state part of a proof file. Raises ProofRefused.
+    Returns None if the key is absent. Raises `InvalidProof`.
     """
     value: bytes | None = part["value"]
-    check_state(header["state_root"], key, value, split(part["siblings"]), part["other"])
+    verify_state_proof(
+        header["state_root"], key, value, split_hashes(part["siblings"]), part["other"]
+    )
     return value
 
 
 def checkpoint_text(ledger_id: bytes, checkpoint: Checkpoint) -> bytes:
-    """Return the four lines that nodes sign."""
+    """Return the four-line checkpoint body that nodes sign."""
     root = b64encode(checkpoint.root).decode()
     return (
         f"concordat/{ledger_id.hex()}\n{checkpoint.tree_size}\n{root}\nheight {checkpoint.height}\n"
     ).encode()
 
 
-def _sets(voters: Any) -> Sets:
-    return tuple(tuple(each) for each in voters.values() if each)
+def _voter_sets(voters: Any) -> VoterSets:
+    return tuple(tuple(voter_set) for voter_set in voters.values() if voter_set)
 
 
-def _in_order(content: Any) -> Any:
-    """Put the genesis file's members in the order of its table: it has more than one spelling.
+def _order_members(content: Any) -> Any:
+    """Put the genesis file's members in their specified order, since the file is not canonical.
 
-    The genesis file of a ledger that this one continues is left out.
+    An embedded genesis file of a predecessor ledger is dropped.
     """
     names = ("concordat", "fingerprint", "genesis", "signatures")
     if not isinstance(content, dict) or content.keys() - {"continues"} != set(names):
-        raise ProofRefused("the file is no genesis file")
+        raise InvalidProof("the file is not a genesis file")
     return {name: content[name] for name in names}
 
 
-def _founder(value: Any) -> dict[str, Any]:
-    """Parse a founder's signature. Ignores members of other names."""
+def _parse_founder_signature(value: Any) -> dict[str, Any]:
+    """Parse a founder's signature, ignoring unknown members."""
     try:
         return {
             "department": formats.NAME(value["department"]),
@@ -270,7 +297,7 @@ def _founder(value: Any) -> dict[str, Any]:
             "signature": formats.SIGNATURE(from_base64(value["signature"])),
         }
     except (KeyError, TypeError, ValueError):
-        raise ProofRefused("a founder's signature cannot be read") from None
+        raise InvalidProof("a founder's signature is malformed") from None
 
 
 def _fingerprint(ledger_id: bytes) -> str:

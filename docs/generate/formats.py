@@ -330,8 +330,8 @@ PARTS: dict[str, Callable[[], str]] = {
         "contracts.calendars",
         "contracts.vocabularies:Vocabulary Term",
         "contracts.catalogue:DatasetOffer Description Field DatasetWithdraw",
-        "contracts.grants:GrantRequest GrantAmend GrantAccept GrantApprove PartialApproval GrantReply "
-        "GrantDecision GrantDefer",
+        "contracts.grants:GrantRequest GrantAmend GrantAccept GrantApprove PartialApproval "
+        "GrantReply GrantDecision GrantDefer",
         "contracts.limits:Limits Rate Hours",
         "contracts.policies:PolicyPublish PolicyWithdraw GrantPermit GrantForbid Citation",
         "contracts.emergencies:EmergencyStart EmergencyConfirm EmergencyReview",
@@ -369,7 +369,7 @@ PARTS: dict[str, Callable[[], str]] = {
         "node.exchange.subject_tags",
         "audit.usage_index:OpenedTags",
         "node.privacy.access_log:AccessDetailsRequest Told",
-        "audit.usage_index:ShownUses UnderGrant PersonsUses ProvenUses",
+        "audit.usage_index:VerifiableAccessLog GrantAccesses SubjectAccessProof AccessListProof",
     ),
     "frames": partial(table_of, "node.peers.frames"),
     "formats of peers": partial(

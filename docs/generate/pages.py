@@ -22,8 +22,8 @@ from support.openapi import APP
 import cli.main
 import node.admin.commands
 from audit.reports.anomalies import RULES
-from audit.reports.reconciliation import GAPS
-from audit.reports.subject_counts import SUBJECT_FAULTS
+from audit.reports.reconciliation import DISCREPANCIES
+from audit.reports.subject_counts import SUBJECT_VIOLATIONS
 from audit.verify.findings import FINDINGS
 from contracts.refusals import REFUSALS, Explanation
 from docs.generate import formats, python_client, settings
@@ -31,7 +31,7 @@ from docs.generate.markdown import code, table
 from node.exchange.bulk import CODES
 from node.exchange.error_codes import FAILURES
 from node.http.problems import PROBLEMS
-from node.peers.frames import PEER_FAULTS
+from node.peers.frames import PEER_ERRORS
 from node.replica.alarms import ALARMS
 from node.roles import READER_ROLES
 
@@ -239,9 +239,9 @@ PARTS: dict[str, Callable[[], str]] = {
     "exchanges": partial(explained, FAILURES),
     "bulk streams": partial(explained, CODES),
     "findings": partial(explained, FINDINGS),
-    "gaps": partial(explained, GAPS),
-    "subjects": partial(explained, SUBJECT_FAULTS),
-    "peers": partial(explained, PEER_FAULTS),
+    "gaps": partial(explained, DISCREPANCIES),
+    "subjects": partial(explained, SUBJECT_VIOLATIONS),
+    "peers": partial(explained, PEER_ERRORS),
     "alarms": partial(explained, ALARMS),
     "the client": client_codes,
     "routes of the consortium": partial(routes, "consortium"),

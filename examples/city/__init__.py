@@ -1,17 +1,17 @@
-"""A city's app, to be read and copied, and a city of made-up people to try it in.
+"""An example citizen portal to read and copy, and a simulated city to run it in.
 
-    app.py          the pages' addresses: begin here
-    sharing.py      gets data from other departments: one call, one grant, one receipt
-    services.py     what people can apply for, and the rules that decide
-    journeys.py     one journey over several operators
-    health.py       the health code, which emergency grants allow for a while
-    people.py       the sign-in, where a real city puts its own
-    identity.py     the sign-in for the page on which people see who used their data
-    store.py        applications and journeys, in SQLite
-    words.py        English and Chinese; words.json has the texts
+    app.py          the routes: start here
+    sharing.py      requests data from other departments under grants
+    services.py     the public services that residents apply for, and their eligibility rules
+    journeys.py     books one journey with several operators
+    health.py       the health code, which depends on temporary emergency grants
+    auth.py         a stand-in for the city's real sign-in
+    identity.py     an OpenID Connect provider for the node's "My data" page
+    store.py        stores applications and journeys in SQLite
+    i18n.py         English and Chinese; words.json has the translations
     templates/, static/
 
-    town/           starts the nodes, fills the registers, and lets people live their days
+    town/           starts the nodes, fills the registers and simulates the residents
 
-`make city` starts all of it. An app needs none of `town/`.
+`make city` starts everything. A real application needs nothing from `town/`.
 """

@@ -1,14 +1,14 @@
-"""The city's app: apply for a service, plan a journey, show the health code.
+"""The citizen portal: apply for a public service, plan a journey or show a health code.
 
     URL=… TOKEN=… DEPARTMENT=city-services DATABASE=app.db OPERATORS=http://… \\
         uvicorn city.app:app
 
-`make city` sets all of that. URL and TOKEN are those of the department's own node. Other
-departments' data comes through it: `sharing.py` has the one call for that. The node gives the app
-only data that a certified receipt commits to.
+`make city` sets these variables. URL and TOKEN refer to the department's own node, through which
+`sharing.py` requests other departments' data. The node only returns data that a certified receipt
+commits to.
 
-These may be left out. MY_DATA: address of the page on which people see who used their data. SECRET,
-DESK: see `people.py`.
+Optional variables are MY_DATA, the URL of the page where residents see their access log, and SECRET
+and DESK, which `auth.py` describes.
 """
 
 import asyncio
@@ -31,22 +31,22 @@ from fastapi.staticfiles import StaticFiles
 from fastapi.templating import Jinja2Templates
 
 from city import health, journeys, services
-from city.identity import code_for
-from city.people import OFFICIAL, cookie_for, person_of
-from city.sharing import NoGrant, Sharing, row_of
+from city.auth import OFFICIAL, create_session_cookie, read_session_cookie
+from city.i18n import LANGUAGES, Translator, select_language
+from city.identity import issue_code
+from city.sharing import NoGrant, Sharing, first_row
 from city.store import Store
-from city.words import LANGUAGES, Words, chosen
 
-FOLDER = Path(__file__).parent
+APP_DIR = Path(__file__).parent
 DEPARTMENT = os.environ.get("DEPARTMENT", "city-services")
-MY_DATA = os.environ.get("MY_DATA", "")
+MY_DATA_URL = os.environ.get("MY_DATA", "")
 
 PRINTABLE = r"^[^\x00-\x1f]*$"
 """Pattern for form fields that end up in a dataset: no control characters."""
 
 
 @asynccontextmanager
-async def _connected(app: FastAPI) -> AsyncIterator[None]:
+async def _lifespan(app: FastAPI) -> AsyncIterator[None]:
     node = AsyncClient(os.environ["URL"], os.environ["TOKEN"])
     async with node, httpx2.AsyncClient(trust_env=False, timeout=30) as http:
         app.state.sharing, app.state.http = Sharing(node, DEPARTMENT), http
@@ -55,10 +55,10 @@ async def _connected(app: FastAPI) -> AsyncIterator[None]:
         app.state.store.close()
 
 
-app = FastAPI(lifespan=_connected, docs_url=None, redoc_url=None, openapi_url=None)
-app.mount("/static", StaticFiles(directory=FOLDER / "static"))
-pages = Jinja2Templates(FOLDER / "templates")
-pages.env.trim_blocks = pages.env.lstrip_blocks = True
+app = FastAPI(lifespan=_lifespan, docs_url=None, redoc_url=None, openapi_url=None)
+app.mount("/static", StaticFiles(directory=APP_DIR / "static"))
+templates = Jinja2Templates(APP_DIR / "templates")
+templates.env.trim_blocks = templates.env.lstrip_blocks = True
 
 
 HEADERS = {
@@ -66,151 +66,154 @@ HEADERS = {
     "Content-Security-Policy": "default-src 'none'; style-src 'self'; img-src 'self'; "
     "form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
 }
-"""Browsers keep no page, and load nothing from elsewhere."""
+"""Security headers: no caching, and no resources from other origins."""
 
 
-def show(request: Request, page: str, status: int = 200, **values: Any) -> HTMLResponse:
-    """Write a page in the visitor's language."""
-    accepted = request.headers.get("Accept-Language", "")
-    words = Words(chosen(request.cookies.get("language"), accepted))
+def render(request: Request, template: str, status: int = 200, **context: Any) -> HTMLResponse:
+    """Render a template in the visitor's language."""
+    accept_language = request.headers.get("Accept-Language", "")
+    translator = Translator(select_language(request.cookies.get("language"), accept_language))
     common = {
-        "_": words,
+        "_": translator,
         "languages": LANGUAGES,
-        "person": person_of(request.cookies.get("person", "")),
+        "person": read_session_cookie(request.cookies.get("person", "")),
         "official": OFFICIAL,
-        "offices": services.OFFICES | journeys.OPERATORS,
+        "offices": services.DEPARTMENTS | journeys.OPERATORS,
         "services": services.SERVICES,
-        "my_data": MY_DATA,
+        "my_data": MY_DATA_URL,
     }
-    return pages.TemplateResponse(request, page, common | values, status, HEADERS)
+    return templates.TemplateResponse(request, template, common | context, status, HEADERS)
 
 
-def go(path: str) -> Response:
-    """Send the browser to another page."""
+def redirect(path: str) -> Response:
+    """Redirect with 303 See Other."""
     return RedirectResponse(path, status_code=303)
 
 
-class SignedOut(Exception):
-    """The page is for people who have signed in."""
+class SignInRequired(Exception):
+    """The page requires the user to sign in."""
 
 
-def signed_in(request: Request) -> str:
-    """Return who uses the app."""
-    person = person_of(request.cookies.get("person", ""))
+def require_user(request: Request) -> str:
+    """Return the signed-in user. Raises `SignInRequired` if there is none."""
+    person = read_session_cookie(request.cookies.get("person", ""))
     if person is None:
-        raise SignedOut
+        raise SignInRequired
     return person
 
 
-def signed_in_official(person: Annotated[str, Depends(signed_in)]) -> None:
-    """Let only officials pass."""
+def require_official(person: Annotated[str, Depends(require_user)]) -> None:
+    """Raise `SignInRequired` unless the user is an official."""
     if person != OFFICIAL:
-        raise SignedOut
+        raise SignInRequired
 
 
-Person = Annotated[str, Depends(signed_in)]
-Text = Annotated[str, Form()]
+Person = Annotated[str, Depends(require_user)]
+FormField = Annotated[str, Form()]
 
 
-@app.exception_handler(SignedOut)
-async def _signed_out(request: Request, _: Exception) -> Response:
-    return show(request, "sign-in.html", 401)
+@app.exception_handler(SignInRequired)
+async def _handle_sign_in_required(request: Request, _: Exception) -> Response:
+    return render(request, "sign-in.html", 401)
 
 
 @app.exception_handler(404)
-async def _no_page(request: Request, _: Exception) -> Response:
-    return show(request, "problem.html", 404, problem="There is no such page.")
+async def _handle_not_found(request: Request, _: Exception) -> Response:
+    return render(request, "problem.html", 404, problem="There is no such page.")
 
 
 @app.exception_handler(RequestValidationError)
-async def _no_sense(request: Request, _: Exception) -> Response:
+async def _handle_invalid_form(request: Request, _: Exception) -> Response:
     problem = "Something is missing in the form. Go back, and send it again."
-    return show(request, "problem.html", 400, problem=problem)
+    return render(request, "problem.html", 400, problem=problem)
 
 
 @app.exception_handler(NoGrant)
-async def _not_allowed(request: Request, _: Exception) -> Response:
+async def _handle_no_grant(request: Request, _: Exception) -> Response:
     problem = "This service is closed now: the offices have not allowed it."
-    return show(request, "problem.html", 503, problem=problem)
+    return render(request, "problem.html", 503, problem=problem)
 
 
 @app.exception_handler(ConcordatError)
 @app.exception_handler(httpx2.HTTPError)
-async def _no_answer(request: Request, error: Exception) -> Response:
-    """Say that a department or an operator did not answer, and what to do."""
+async def _handle_upstream_error(request: Request, error: Exception) -> Response:
+    """Show an error page when a request to a department or an operator fails."""
     problem = "An office does not answer now. Nothing is lost: try again in a minute."
     code = getattr(error, "code", "unreachable")
-    return show(request, "problem.html", 503, problem=problem, code=code)
+    return render(request, "problem.html", 503, problem=problem, code=code)
 
 
-# People.
+# Home page, sign-in and language.
 
 
 @app.get("/")
 async def home(request: Request) -> Response:
-    """Show what the app can do, and what became of earlier wishes."""
-    person, store = person_of(request.cookies.get("person", "")), request.app.state.store
+    """Show the available services, and the user's recent applications and journeys."""
+    person, store = read_session_cookie(request.cookies.get("person", "")), request.app.state.store
     if person is None:
-        return show(request, "sign-in.html")
+        return render(request, "sign-in.html")
     if person == OFFICIAL:
-        return go("/desk")
-    found = store.find("applications", person=person), store.find("journeys", traveller=person)
-    return show(request, "home.html", applications=found[0][:5], journeys=found[1][:5])
+        return redirect("/desk")
+    applications = store.find("applications", person=person)[:5]
+    recent_journeys = store.find("journeys", traveller=person)[:5]
+    return render(request, "home.html", applications=applications, journeys=recent_journeys)
 
 
 @app.post("/sign-in")
-async def sign_in(request: Request, card: Text = "") -> Response:
-    """Let somebody in by the number on the citizen card."""
-    cookie = cookie_for(card)
+async def sign_in(request: Request, card: FormField = "") -> Response:
+    """Sign in with a citizen card number."""
+    cookie = create_session_cookie(card)
     if cookie is None:
-        return show(request, "sign-in.html", 400, wrong=card)
-    answer = go("/")
+        return render(request, "sign-in.html", 400, invalid_card=card)
+    response = redirect("/")
     secure = request.url.scheme == "https"
-    answer.set_cookie("person", cookie, httponly=True, samesite="lax", secure=secure)
-    return answer
+    response.set_cookie("person", cookie, httponly=True, samesite="lax", secure=secure)
+    return response
 
 
 @app.post("/sign-out")
 async def sign_out() -> Response:
-    """Forget who used this browser."""
-    answer = go("/")
-    answer.delete_cookie("person")
-    return answer
+    """Delete the session cookie."""
+    response = redirect("/")
+    response.delete_cookie("person")
+    return response
 
 
 @app.get("/identity")
-async def identify(request: Request, person: Person) -> Response:
-    """Tell the page "My data" who somebody is, by a code in its address."""
-    asked = request.query_params
-    back = f"{MY_DATA}/sign-in/callback"
-    is_complete = {"state", "nonce", "code_challenge"} <= asked.keys()
-    if not MY_DATA or asked.get("redirect_uri") != back or not is_complete:
+async def authorize(request: Request, person: Person) -> Response:
+    """OpenID Connect authorization endpoint: redirect to "My data" with an authorization code."""
+    params = request.query_params
+    redirect_uri = f"{MY_DATA_URL}/sign-in/callback"
+    is_complete = {"state", "nonce", "code_challenge"} <= params.keys()
+    if not MY_DATA_URL or params.get("redirect_uri") != redirect_uri or not is_complete:
         raise HTTPException(404)
-    return go(f"{back}?{urlencode({'code': code_for(person, asked), 'state': asked['state']})}")
+    return redirect(
+        f"{redirect_uri}?{urlencode({'code': issue_code(person, params), 'state': params['state']})}"
+    )
 
 
 @app.get("/language/{tag}")
-async def language(tag: str) -> Response:
+async def set_language(tag: str) -> Response:
     """Change the language."""
     if tag not in LANGUAGES:
         raise HTTPException(404)
-    answer = go("/")
-    answer.set_cookie("language", tag, max_age=31_536_000, samesite="lax")
-    return answer
+    response = redirect("/")
+    response.set_cookie("language", tag, max_age=31_536_000, samesite="lax")
+    return response
 
 
-# Services: the form fills itself, the person confirms, published rules decide.
+# Public services: the form is prefilled, the applicant confirms it, and published rules decide.
 
 
-def service_of(name: str) -> services.Service:
-    """Return a service by its name in the address."""
+def get_service(name: str) -> services.Service:
+    """Return a public service by name, or respond with 404."""
     if name not in services.SERVICES:
         raise HTTPException(404)
     return services.SERVICES[name]
 
 
-def application_of(request: Request, number: str, person: str) -> dict[str, Any]:
-    """Return a person's own application."""
+def get_application(request: Request, number: str, person: str) -> dict[str, Any]:
+    """Return an application if the user is its applicant or an official, or respond with 404."""
     for found in request.app.state.store.find("applications", number=number):
         if person in (found["person"], OFFICIAL):
             return dict(found)
@@ -218,120 +221,129 @@ def application_of(request: Request, number: str, person: str) -> dict[str, Any]
 
 
 @app.get("/services/{name}")
-async def service(request: Request, person: Person, name: str) -> Response:
-    """Say who will be asked for what, before anybody is asked."""
-    wanted, sharing = service_of(name), request.app.state.sharing
-    grants = [await sharing.grant(dataset, wanted.why) for dataset in wanted.asks]
-    return show(
-        request, "service.html", name=name, service=wanted, grants=grants, fields=services.FIELDS
+async def show_service(request: Request, person: Person, name: str) -> Response:
+    """Show which fields each department will provide, before any data is requested."""
+    service, sharing = get_service(name), request.app.state.sharing
+    grants = [
+        await sharing.grant(dataset, service.grant_description) for dataset in service.datasets
+    ]
+    return render(
+        request, "service.html", name=name, service=service, grants=grants, fields=services.FIELDS
     )
 
 
 @app.post("/services/{name}")
 async def apply(request: Request, person: Person, name: str) -> Response:
-    """Fill the form from what the departments know."""
-    wanted, sharing = service_of(name), request.app.state.sharing
+    """Create a draft application, prefilled with data from the departments."""
+    service, sharing = get_service(name), request.app.state.sharing
     number = f"A-{secrets.token_hex(4).upper()}"
-    where, began = {"id_number": person}, time.monotonic()
-    answers = await asyncio.gather(
-        *(sharing.ask(each, wanted.why, case=number, where=where) for each in wanted.asks)
+    where, start_s = {"id_number": person}, time.monotonic()
+    results = await asyncio.gather(
+        *(
+            sharing.ask(dataset_name, service.grant_description, case=number, where=where)
+            for dataset_name in service.datasets
+        )
     )
     facts = [
         {
             "field": field,
-            "value": row_of(answer).get(field),
+            "value": first_row(result).get(field),
             "office": dataset.partition("/")[0],
-            "height": answer.height,
+            "height": result.height,
         }
-        for dataset, answer in zip(wanted.asks, answers, strict=True)
+        for dataset, result in zip(service.datasets, results, strict=True)
         for field in services.FIELDS
-        if field in answer.fields
+        if field in result.fields
     ]
     if not facts:
-        raise NoGrant(f"no field of the form for {wanted.why}")
+        raise NoGrant(f"no form field is granted for {service.grant_description}")
     request.app.state.store.add(
         "applications",
         number=number,
         person=person,
         service=name,
         status="draft",
-        asked_ms=time.time_ns() // 1_000_000,
+        created_ms=time.time_ns() // 1_000_000,
         facts=facts,
-        outcome={"seconds": round(time.monotonic() - began, 2)},
+        outcome={"seconds": round(time.monotonic() - start_s, 2)},
     )
-    return go(f"/applications/{number}")
+    return redirect(f"/applications/{number}")
 
 
 @app.get("/applications/{number}")
-async def application(request: Request, person: Person, number: str) -> Response:
-    """Show the filled form, or what was decided."""
-    found = application_of(request, number, person)
-    wanted = services.SERVICES[found["service"]]
+async def show_application(request: Request, person: Person, number: str) -> Response:
+    """Show the prefilled form, or the decision once it has been submitted."""
+    found = get_application(request, number, person)
+    service = services.SERVICES[found["service"]]
     page = "form.html" if found["status"] == "draft" else "decision.html"
-    return show(request, page, found=found, service=wanted, fields=services.FIELDS)
+    return render(request, page, application=found, service=service, fields=services.FIELDS)
 
 
 @app.post("/applications/{number}")
-async def confirm(request: Request, person: Person, number: str, wrong: Text = "") -> Response:
-    """Decide by the rules, or let an official look. wrong: a fact that the person corrects."""
-    found = application_of(request, number, person)
+async def submit_application(
+    request: Request, person: Person, number: str, wrong: FormField = ""
+) -> Response:
+    """Submit a draft. The rules decide it, unless a `correction` requires manual review."""
+    found = get_application(request, number, person)
     if found["status"] == "draft":
-        wanted = services.SERVICES[found["service"]]
-        facts = {each["field"]: each["value"] for each in found["facts"]}
-        status, rules = wanted.decide(facts)
+        service = services.SERVICES[found["service"]]
+        facts = {fact["field"]: fact["value"] for fact in found["facts"]}
+        status, rules = service.decide(facts)
         if wrong:
             status = "waits"
         outcome = found["outcome"] | {
             "rules": rules,
-            "wrong": wrong[:500],
-            "offices": sorted({each["office"] for each in found["facts"]}),
-            "height": max(each["height"] for each in found["facts"]),
+            "correction": wrong[:500],
+            "offices": sorted({fact["office"] for fact in found["facts"]}),
+            "height": max(fact["height"] for fact in found["facts"]),
         }
-        kept = found["facts"] if status == "waits" else []  # the app needs the others no more
+        retained = found["facts"] if status == "waits" else []  # data minimization
         store = request.app.state.store
-        store.change("applications", number, status=status, outcome=outcome, facts=kept)
-    return go(f"/applications/{number}")
+        store.change("applications", number, status=status, outcome=outcome, facts=retained)
+    return redirect(f"/applications/{number}")
 
 
-@app.get("/desk", dependencies=[Depends(signed_in_official)])
-async def desk(request: Request) -> Response:
-    """Show officials the applications that no rule decides."""
-    waiting = request.app.state.store.find("applications", status="waits")
-    return show(request, "desk.html", waiting=waiting, fields=services.FIELDS)
+@app.get("/desk", dependencies=[Depends(require_official)])
+async def show_desk(request: Request) -> Response:
+    """List the applications that need manual review."""
+    pending = request.app.state.store.find("applications", status="waits")
+    return render(request, "desk.html", pending=pending, fields=services.FIELDS)
 
 
-@app.post("/desk/{number}", dependencies=[Depends(signed_in_official)])
-async def decide(request: Request, number: str, status: Text, reason: Text = "") -> Response:
-    """Decide as an official, with a reason that the person reads."""
-    found = application_of(request, number, OFFICIAL)
+@app.post("/desk/{number}", dependencies=[Depends(require_official)])
+async def decide_application(
+    request: Request, number: str, status: FormField, reason: FormField = ""
+) -> Response:
+    """Record an official's decision, with a reason that is shown to the applicant."""
+    found = get_application(request, number, OFFICIAL)
     if found["status"] == "waits" and status in ("granted", "refused"):
         outcome = found["outcome"] | {"reason": reason[:500]}
         store = request.app.state.store
         store.change("applications", number, status=status, outcome=outcome, facts=[])
-    return go("/desk")
+    return redirect("/desk")
 
 
-# Journeys: one number over all operators, and each sees only its part.
+# Journeys: all operators share one booking number, but each sees only the fields that it needs.
 
 
-def journey_of(request: Request, number: str, person: str) -> dict[str, Any]:
-    """Return a person's own journey."""
+def get_journey(request: Request, number: str, person: str) -> dict[str, Any]:
+    """Return one of the user's journeys, or respond with 404."""
     for found in request.app.state.store.find("journeys", journey=number, traveller=person):
         return dict(found)
     raise HTTPException(404)
 
 
 @app.get("/journeys")
-async def wish(request: Request, person: Person) -> Response:
-    """Ask when the journey begins, and what belongs to it."""
+async def show_journey_form(request: Request, person: Person) -> Response:
+    """Show the form for planning a journey."""
     tomorrow = date.today() + timedelta(days=1)  # noqa: DTZ011 - a local day
-    return show(
+    return render(
         request, "wish.html", tomorrow=tomorrow, parts=journeys.PARTS, travel=journeys.TRAVEL
     )
 
 
 @app.post("/journeys")
-async def plan(
+async def plan_journey(
     request: Request,
     person: Person,
     day: Annotated[date, Form()],
@@ -342,14 +354,16 @@ async def plan(
     phone: Annotated[str, Form(max_length=30, pattern=PRINTABLE)] = "",
     plate: Annotated[str, Form(max_length=12, pattern=PRINTABLE)] = "",
 ) -> Response:
-    """Ask the operators what they have, under the journey's number."""
+    """Create a journey from the operators' offers, with its number as the case number."""
     sharing, number = request.app.state.sharing, f"J-{secrets.token_hex(4).upper()}"
     where = {"id_number": person}
-    known = await sharing.ask("civil-affairs/residents", journeys.WHY, case=number, where=where)
+    resident = await sharing.ask(
+        "civil-affairs/residents", journeys.GRANT_DESCRIPTION, case=number, where=where
+    )
     journey = {
         "journey": number,
         "traveller": person,
-        "name": row_of(known).get("name"),
+        "name": first_row(resident).get("name"),
         "phone": phone,
         "day": str(day),
         "nights": nights,
@@ -357,56 +371,59 @@ async def plan(
         "children": children,
         "plate": plate or None,
     }
-    offers = await journeys.offers(sharing, journey, journeys.PARTS.keys() & set(parts))
+    offers = await journeys.fetch_offers(sharing, journey, journeys.PARTS.keys() & set(parts))
     request.app.state.store.add("journeys", **journey, plan=offers)
-    return go(f"/journeys/{number}")
+    return redirect(f"/journeys/{number}")
 
 
 @app.get("/journeys/{number}")
-async def journey(request: Request, person: Person, number: str) -> Response:
-    """Show the plan, and which operator sees which data."""
-    found = journey_of(request, number, person)
-    seen = await journeys.seen_by(request.app.state.sharing, DEPARTMENT)
-    prices = [journeys.price(found, each) for each in found["plan"]]
-    return show(
+async def show_journey(request: Request, person: Person, number: str) -> Response:
+    """Show the itinerary, and which fields each operator can see."""
+    found = get_journey(request, number, person)
+    visible_fields = await journeys.get_visible_fields(request.app.state.sharing, DEPARTMENT)
+    prices = [journeys.total_price(found, offer) for offer in found["plan"]]
+    return render(
         request,
         "journey.html",
-        found=found,
+        journey=found,
         prices=prices,
-        seen=seen,
+        visible_fields=visible_fields,
         fields=journeys.FIELDS,
         parts=journeys.PARTS,
     )
 
 
 @app.post("/journeys/{number}")
-async def book(request: Request, person: Person, number: str) -> Response:
-    """Book with all operators."""
-    found = journey_of(request, number, person)
-    if not any("booked" in each for each in found["plan"]):
+async def book_journey(request: Request, person: Person, number: str) -> Response:
+    """Book the journey with all its operators."""
+    found = get_journey(request, number, person)
+    if not any("booked" in offer for offer in found["plan"]):
         booked = await journeys.book(request.app.state.http, os.environ["OPERATORS"], found)
         request.app.state.store.change("journeys", number, plan=booked)
-    return go(f"/journeys/{number}")
+    return redirect(f"/journeys/{number}")
 
 
 # The health code.
 
 
 @app.get("/health-code")
-async def health_code(request: Request, person: Person) -> Response:
-    """Say whether there is an emergency, and what was shared in earlier ones."""
-    past = await health.emergencies(request.app.state.sharing, DEPARTMENT)
-    return show(
-        request, "health.html", past=past, now=any(each["allows_exchange"] for each in past)
+async def show_emergencies(request: Request, person: Person) -> Response:
+    """Show whether an emergency is active, and what was shared in recent ones."""
+    grants = await health.list_emergencies(request.app.state.sharing, DEPARTMENT)
+    return render(
+        request,
+        "health.html",
+        grants=grants,
+        is_active=any(grant["allows_exchange"] for grant in grants),
     )
 
 
 @app.post("/health-code")
-async def show_code(request: Request, person: Person) -> Response:
-    """Show the code."""
+async def show_health_code(request: Request, person: Person) -> Response:
+    """Compute and show the user's health code."""
     number = f"H-{secrets.token_hex(4).upper()}"
     try:
-        code = await health.code_of(request.app.state.sharing, person, number)
+        code = await health.compute_code(request.app.state.sharing, person, number)
     except NoGrant:
-        return go("/health-code")
-    return show(request, "code.html", code=code, now_ms=time.time_ns() // 1_000_000)
+        return redirect("/health-code")
+    return render(request, "code.html", code=code, now_ms=time.time_ns() // 1_000_000)

@@ -1,4 +1,4 @@
-"""The health code. It exists only while emergency grants allow it, and ends with them."""
+"""The health code, which is available only while its emergency grants are valid."""
 
 import asyncio
 from dataclasses import dataclass
@@ -7,15 +7,22 @@ from concordat_client import Grant
 
 from city.sharing import Sharing
 
-WHY = "health code"
-TESTS, RIDES = "health/tests", "transport/exposures"
-FIELDS = {TESTS: ["infected", "tested_on"], RIDES: ["exposed_on"]}
+GRANT_DESCRIPTION = "health code"
+TESTS, EXPOSURES = "health/tests", "transport/exposures"
+FIELDS = {TESTS: ["infected", "tested_on"], EXPOSURES: ["exposed_on"]}
 """The fields that a health code needs from each dataset."""
 
 
 @dataclass(frozen=True)
-class Code:
-    """A health code. colour: green, amber or red. until_ms: when the emergency ends."""
+class HealthCode:
+    """A person's health code.
+
+    Attributes:
+        colour: "green", "amber" or "red".
+        since: The ISO date of the positive test or the exposure, or empty for a green code.
+        until_ms: When the emergency grants expire.
+        height: The height of the latest block with a receipt for this code.
+    """
 
     colour: str
     since: str
@@ -23,28 +30,33 @@ class Code:
     height: int
 
 
-async def code_of(sharing: Sharing, person: str, case: str) -> Code:
-    """Ask two departments about a person. Raises NoGrant if there is no emergency."""
+async def compute_code(sharing: Sharing, person: str, case: str) -> HealthCode:
+    """Compute a person's code from tests and exposures. Raises `NoGrant` outside an emergency."""
     where = {"id_number": person}
-    tests, rides = await asyncio.gather(
+    tests, exposures = await asyncio.gather(
         *(
-            sharing.ask(dataset, WHY, case=case, where=where, required=fields)
+            sharing.query(dataset, GRANT_DESCRIPTION, case=case, where=where, required=fields)
             for dataset, fields in FIELDS.items()
         )
     )
-    infected = [str(each["tested_on"]) for each in tests if each["infected"]]
-    exposed = [str(each["exposed_on"]) for each in rides]
+    infected = [str(item["tested_on"]) for item in tests if item["infected"]]
+    exposed = [str(item["exposed_on"]) for item in exposures]
     colour = "red" if infected else "amber" if exposed else "green"
-    until_ms = min([(await sharing.grant(each, WHY))["valid_until_ms"] for each in (TESTS, RIDES)])
+    until_ms = min(
+        [
+            (await sharing.get_grant(item, GRANT_DESCRIPTION))["valid_until_ms"]
+            for item in (TESTS, EXPOSURES)
+        ]
+    )
     since = max(infected or exposed or [""])
-    return Code(colour, since, until_ms, max(tests.height, rides.height))
+    return HealthCode(colour, since, until_ms, max(tests.height, exposures.height))
 
 
-async def emergencies(sharing: Sharing, department: str) -> list[Grant]:
-    """Return the newest emergency grants, with what was shared and what their reviews say."""
-    found = [
+async def list_emergencies(sharing: Sharing, department: str) -> list[Grant]:
+    """Return the four most recent emergency grants for health codes."""
+    grants = [
         grant
-        async for grant in sharing.node.grants(consumer=department)
-        if grant["emergency"] is not None and grant["description"] == WHY
+        async for grant in sharing.node.list_grants(consumer=department)
+        if grant["emergency"] is not None and grant["description"] == GRANT_DESCRIPTION
     ]
-    return sorted(found, key=lambda each: -each["valid_until_ms"])[:4]
+    return sorted(grants, key=lambda item: -item["valid_until_ms"])[:4]

@@ -1,12 +1,13 @@
-"""The city's OpenID Connect provider. It tells the page "My data" who somebody is.
+"""A minimal OpenID Connect provider that signs residents in to the node's "My data" page.
 
-A real city has its own. This is the least that such a page needs: a code for somebody who has
-signed in to the app, and an ID token for the code (OpenID Connect Core §3.1).
+A real city has its own. This one implements just enough of the authorization code flow (OpenID
+Connect Core §3.1, with PKCE): the portal issues a code to a signed-in user, and this service
+exchanges it for an ID token.
 
     ISSUER=https://… APP=http://… KEY=… SECRET=… uvicorn city.identity:app
 
-ISSUER is its own address, APP that of the app. KEY is the private key that signs ID tokens, a JWK.
-SECRET is the same as the app's, which signs the codes.
+ISSUER is this service's URL, and APP is the portal's. KEY is the private JWK that signs ID tokens.
+SECRET signs authorization codes and must match the portal's.
 """
 
 import base64
@@ -23,35 +24,35 @@ from joserfc import jwt
 from joserfc.errors import JoseError
 from joserfc.jwk import ECKey, OctKey
 
-from city.people import SECRET
+from city.auth import SECRET
 
-CLIENT = "my-data"
-"""The name of the page here."""
+CLIENT_ID = "my-data"
+"""The client ID of the "My data" page."""
 
-CODE_S = 120
-"""How long a code counts."""
+CODE_LIFETIME_S = 120
+"""Lifetime of an authorization code."""
 
 ISSUER, APP = os.environ.get("ISSUER", ""), os.environ.get("APP", "")
 
-_SEAL = OctKey.import_key(SECRET)
+_CODE_KEY = OctKey.import_key(SECRET)
 
 app = FastAPI(docs_url=None, redoc_url=None, openapi_url=None)
 
 
-def code_for(person: str, asked: Mapping[str, str]) -> str:
-    """Return a code for somebody who is signed in. asked: the query of the page."""
-    said = {name: asked[name] for name in ("nonce", "code_challenge")}
-    claims = said | {"sub": person, "exp": int(time.time()) + CODE_S}
-    return jwt.encode({"alg": "HS256"}, claims, _SEAL)
+def issue_code(person: str, params: Mapping[str, str]) -> str:
+    """Issue an authorization code for a user. `params` is the authorization request's query."""
+    request_claims = {name: params[name] for name in ("nonce", "code_challenge")}
+    claims = request_claims | {"sub": person, "exp": int(time.time()) + CODE_LIFETIME_S}
+    return jwt.encode({"alg": "HS256"}, claims, _CODE_KEY)
 
 
-def _key() -> ECKey:
+def _load_signing_key() -> ECKey:
     return ECKey.import_key(json.loads(os.environ["KEY"]))
 
 
 @app.get("/.well-known/openid-configuration")
-def describe() -> dict[str, Any]:
-    """Say where everything is."""
+def get_configuration() -> dict[str, Any]:
+    """Return the OpenID Connect discovery document."""
     return {
         "issuer": ISSUER,
         "authorization_endpoint": f"{APP}/identity",
@@ -61,23 +62,34 @@ def describe() -> dict[str, Any]:
 
 
 @app.get("/keys")
-def keys() -> dict[str, Any]:
-    """Show the key that signs."""
-    return {"keys": [_key().as_dict(private=False)]}
+def get_jwks() -> dict[str, Any]:
+    """Return the public signing key as a JWK Set."""
+    return {"keys": [_load_signing_key().as_dict(private=False)]}
 
 
 @app.post("/token")
-def token(code: Annotated[str, Form()], code_verifier: Annotated[str, Form()]) -> dict[str, Any]:
-    """Give an ID token for a code, to the page that asked for the code."""
+def issue_token(
+    code: Annotated[str, Form()], code_verifier: Annotated[str, Form()]
+) -> dict[str, Any]:
+    """Exchange an authorization code for an ID token, after verifying the PKCE challenge."""
     try:
-        known = jwt.decode(code, _SEAL, algorithms=["HS256"]).claims
+        code_claims = jwt.decode(code, _CODE_KEY, algorithms=["HS256"]).claims
     except (JoseError, ValueError):
         raise HTTPException(400) from None
-    made = base64.urlsafe_b64encode(sha256(code_verifier.encode()).digest()).rstrip(b"=").decode()
+    challenge = (
+        base64.urlsafe_b64encode(sha256(code_verifier.encode()).digest()).rstrip(b"=").decode()
+    )
     now_s = int(time.time())
-    if known["exp"] < now_s or not hmac.compare_digest(made, known["code_challenge"]):
+    if code_claims["exp"] < now_s or not hmac.compare_digest(
+        challenge, code_claims["code_challenge"]
+    ):
         raise HTTPException(400)
-    claims = {"iss": ISSUER, "aud": CLIENT, "sub": known["sub"], "nonce": known["nonce"]}
+    claims = {
+        "iss": ISSUER,
+        "aud": CLIENT_ID,
+        "sub": code_claims["sub"],
+        "nonce": code_claims["nonce"],
+    }
     times = {"iat": now_s, "auth_time": now_s, "exp": now_s + 600}
-    signed = jwt.encode({"alg": "ES256", "kid": "city"}, claims | times, _key())
-    return {"id_token": signed, "access_token": "none", "token_type": "Bearer"}
+    id_token = jwt.encode({"alg": "ES256", "kid": "city"}, claims | times, _load_signing_key())
+    return {"id_token": id_token, "access_token": "none", "token_type": "Bearer"}

@@ -1,4 +1,4 @@
-"""One journey over several operators. Its number is the case of all exchanges about it."""
+"""Plans and books a journey with several operators. Its number is the case of all its exchanges."""
 
 import asyncio
 from collections.abc import Iterable
@@ -10,7 +10,7 @@ import httpx2
 
 from city.sharing import NoGrant, Sharing
 
-WHY = "journey"
+GRANT_DESCRIPTION = "journey"
 
 OPERATORS = {
     "mountain-bus": "Mountain Bus Lines",
@@ -23,33 +23,33 @@ OPERATORS = {
 
 @dataclass(frozen=True)
 class Part:
-    """A part of a journey. people, nights: whether its price is for one of them."""
+    """A bookable part of a journey. The flags specify how its unit price is multiplied."""
 
     title: str
     operator: str
-    people: bool = True
-    nights: bool = False
+    per_person: bool = True
+    per_night: bool = False
 
 
 TRAVEL = {
     "tourist-line": Part("Tourist line from the station", "mountain-bus"),
     "airport-bus": Part("Bus from the airport", "mountain-bus"),
     "shuttle": Part("Shuttle between the sights", "mountain-bus"),
-    "charter": Part("Minibus with a driver", "mountain-bus", people=False),
+    "charter": Part("Minibus with a driver", "mountain-bus", per_person=False),
     "cable-car": Part("Cable car", "scenic-park"),
-    "car": Part("Rented car", "south-gate", people=False, nights=True),
-    "taxi": Part("Taxi to the hotel", "south-gate", people=False),
-    "bicycle": Part("Bicycle", "south-gate", nights=True),
+    "car": Part("Rented car", "south-gate", per_person=False, per_night=True),
+    "taxi": Part("Taxi to the hotel", "south-gate", per_person=False),
+    "bicycle": Part("Bicycle", "south-gate", per_night=True),
 }
-"""The ways to travel."""
+"""The modes of transport."""
 
 PARTS = TRAVEL | {
     "ticket": Part("Ticket for the park", "scenic-park"),
-    "room": Part("Room with breakfast", "cloud-hotel", nights=True),
-    "parking": Part("Place in the car park", "south-gate", people=False, nights=True),
-    "tea": Part("Tea from the valley, sent to your room", "tea-shop", people=False),
+    "room": Part("Room with breakfast", "cloud-hotel", per_night=True),
+    "parking": Part("Place in the car park", "south-gate", per_person=False, per_night=True),
+    "tea": Part("Tea from the valley, sent to your room", "tea-shop", per_person=False),
 }
-"""All that a journey can have."""
+"""All bookable parts."""
 
 FIELDS = {
     "day": "Day of arrival",
@@ -60,66 +60,69 @@ FIELDS = {
     "phone": "Telephone",
     "plate": "Number plate",
 }
-"""The data of a journey. Each operator sees the fields that its grant names."""
+"""Labels of a journey's fields. Each operator sees only the fields in its grant."""
 
 
-async def offers(
-    sharing: Sharing, journey: dict[str, Any], wanted: Iterable[str]
+async def fetch_offers(
+    sharing: Sharing, journey: dict[str, Any], part_names: Iterable[str]
 ) -> list[dict[str, Any]]:
-    """Ask the operators what they have for this journey. wanted: names of parts."""
-    asked: dict[str, list[str]] = {}
-    for name in wanted:
-        asked.setdefault(PARTS[name].operator, []).append(name)
+    """Query the operators for available offers for the selected parts."""
+    parts_by_operator: dict[str, list[str]] = {}
+    for name in part_names:
+        parts_by_operator.setdefault(PARTS[name].operator, []).append(name)
 
-    async def ask(operator: str) -> list[dict[str, Any]]:
+    async def fetch(operator: str) -> list[dict[str, Any]]:
         where = {
             "day": journey["day"],
-            "part": {"in": asked[operator]},
+            "part": {"in": parts_by_operator[operator]},
             "free": {">=": journey["people"]},
         }
         try:
-            answer = await sharing.ask(
+            result = await sharing.query(
                 f"{operator}/offers",
-                WHY,
+                GRANT_DESCRIPTION,
                 case=journey["journey"],
                 where=where,
                 required=("part", "price"),
             )
-        except NoGrant:  # the city has no such operator
+        except NoGrant:  # this operator has not granted access to its offers
             return []
-        return [each | {"operator": operator} for each in answer]
+        return [offer | {"operator": operator} for offer in result]
 
-    found = await asyncio.gather(*map(ask, asked))
-    return sorted(chain(*found), key=lambda each: list(PARTS).index(each["part"]))
+    results = await asyncio.gather(*map(fetch, parts_by_operator))
+    return sorted(chain(*results), key=lambda offer: list(PARTS).index(offer["part"]))
 
 
-def price(journey: dict[str, Any], offer: dict[str, Any]) -> int:
-    """Return what an offer costs for the whole journey."""
+def total_price(journey: dict[str, Any], offer: dict[str, Any]) -> int:
+    """Return an offer's total price for the journey."""
     part = PARTS[offer["part"]]
-    times = journey["people"] if part.people else 1
-    return int(offer["price"]) * times * (journey["nights"] if part.nights else 1)
+    quantity = journey["people"] if part.per_person else 1
+    return int(offer["price"]) * quantity * (journey["nights"] if part.per_night else 1)
 
 
 async def book(http: httpx2.AsyncClient, url: str, journey: dict[str, Any]) -> list[dict[str, Any]]:
-    """Tell each operator the journey's number alone. It gets the data from its own node."""
+    """Book with each operator by sending only the journey's number.
 
-    async def tell(operator: str) -> tuple[str, str]:
-        told = {"journey": journey["journey"]}
-        answer = await http.post(f"{url}/{operator}/bookings", json=told)
-        if answer.status_code == httpx2.codes.FORBIDDEN:
+    The operator then requests the fields that it needs through its own node.
+    """
+
+    async def book_with(operator: str) -> tuple[str, str]:
+        body = {"journey": journey["journey"]}
+        response = await http.post(f"{url}/{operator}/bookings", json=body)
+        if response.status_code == httpx2.codes.FORBIDDEN:
             raise NoGrant(f"{operator} may not read journeys")
-        answer.raise_for_status()
-        return operator, answer.json()["booking"]
+        response.raise_for_status()
+        return operator, response.json()["booking"]
 
     operators = {offer["operator"] for offer in journey["plan"]}
-    booked = dict(await asyncio.gather(*map(tell, sorted(operators))))
+    booked = dict(await asyncio.gather(*map(book_with, sorted(operators))))
     return [offer | {"booked": booked[offer["operator"]]} for offer in journey["plan"]]
 
 
-async def seen_by(sharing: Sharing, department: str) -> dict[str, list[str]]:
-    """Return the fields of a journey that each operator may see, as the ledger says."""
+async def get_visible_fields(sharing: Sharing, department: str) -> dict[str, list[str]]:
+    """Return the journey fields that each operator's grant covers."""
     return {
         grant["consumer"]: grant["fields"]
-        async for grant in sharing.node.grants(provider=department, status="approved")
+        async for grant in sharing.node.list_grants(provider=department, status="approved")
         if grant["dataset"] == "journeys"
     }

@@ -1,4 +1,4 @@
-"""The services of the city, and the published rules that decide. To add a service, add it here."""
+"""The city's public services and their published eligibility rules. Add new services here."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -6,23 +6,25 @@ from datetime import date
 from typing import Any
 
 Facts = Mapping[str, Any]
-"""A person's data at the departments, by field. None: the register has nothing about her."""
+"""An applicant's data by field. A value is None if the register has no entry for the person."""
 
 
 @dataclass(frozen=True)
 class Rule:
-    """One condition. says: in words, for everybody to read.
+    """An eligibility rule.
 
-    holds: returns True or False, or None if an official has to look.
+    Attributes:
+        description: The rule as shown to applicants.
+        predicate: Returns whether the rule is met, or None if it needs manual review.
     """
 
-    says: str
-    holds: Callable[[Facts], bool | None]
+    description: str
+    predicate: Callable[[Facts], bool | None]
 
     def evaluate(self, facts: Facts) -> bool | None:
         """Apply the rule. Returns None if a grant withholds a fact or it has an unexpected type."""
         try:
-            result = self.holds(facts)
+            result = self.predicate(facts)
         except (KeyError, TypeError, ValueError):
             return None
         return result if isinstance(result, bool) else None
@@ -30,40 +32,42 @@ class Rule:
 
 @dataclass(frozen=True)
 class Service:
-    """A service. why: the description of its grants.
+    """A public service that residents can apply for.
 
-    asks: each dataset that fills the form, with the paper that nobody has to bring any more.
+    Attributes:
+        grant_description: The description by which the portal finds the service's grants.
+        datasets: The datasets that prefill the form, each with the paper document that it replaces.
     """
 
     title: str
-    about: str
-    why: str
-    asks: Mapping[str, str]
+    summary: str
+    grant_description: str
+    datasets: Mapping[str, str]
     rules: tuple[Rule, ...]
 
     def decide(self, facts: Facts) -> tuple[str, list[bool | None]]:
-        """Return `granted`, `refused` or `waits`, and what came of each rule."""
-        found = [rule.evaluate(facts) for rule in self.rules]
-        if False in found:
-            return "refused", found
-        return ("waits" if None in found else "granted"), found
+        """Return the status (`granted`, `refused` or `pending`) and the result of each rule."""
+        results = [rule.evaluate(facts) for rule in self.rules]
+        if False in results:
+            return "refused", results
+        return ("waits" if None in results else "granted"), results
 
 
-def _is_65(facts: Facts) -> bool | None:
+def _is_65_or_older(facts: Facts) -> bool | None:
     if facts["born"] is None:
         return None
     born, today = date.fromisoformat(facts["born"]), date.today()  # noqa: DTZ011 - a local birthday
     return (today.year - born.year, today.month, today.day) >= (65, born.month, born.day)
 
 
-def _affordable(facts: Facts) -> bool | None:
+def _is_low_income(facts: Facts) -> bool | None:
     income = facts["income"]
-    if income is None or 40_000 < income <= 44_000:  # unknown, or little above the limit
+    if income is None or 40_000 < income <= 44_000:  # unknown, or just above the limit
         return None
     return bool(income <= 40_000)
 
 
-def _enrolled(facts: Facts) -> bool:
+def _is_enrolled(facts: Facts) -> bool:
     return facts["until"] is not None and date.fromisoformat(facts["until"]) > date.today()  # noqa: DTZ011
 
 
@@ -75,7 +79,7 @@ SERVICES = {
         "For everybody from 65 on",
         "bus pass",
         {"civil-affairs/residents": "certificate of residence"},
-        (RESIDENT, Rule("You are 65 or older", _is_65)),
+        (RESIDENT, Rule("You are 65 or older", _is_65_or_older)),
     ),
     "rent-allowance": Service(
         "Rent allowance",
@@ -89,7 +93,7 @@ SERVICES = {
         (
             RESIDENT,
             Rule("You rent your home", lambda facts: facts["rent"] is not None or None),
-            Rule("Your income is at most 40,000 a year", _affordable),
+            Rule("Your income is at most 40,000 a year", _is_low_income),
         ),
     ),
     "student-card": Service(
@@ -100,7 +104,7 @@ SERVICES = {
             "civil-affairs/residents": "identity card",
             "education/students": "certificate of enrolment",
         },
-        (Rule("You are enrolled at a school or university", _enrolled),),
+        (Rule("You are enrolled at a school or university", _is_enrolled),),
     ),
 }
 
@@ -117,7 +121,7 @@ FIELDS = {
 }
 """The label of each field on the form."""
 
-OFFICES = {
+DEPARTMENTS = {
     "civil-affairs": "Bureau of Civil Affairs",
     "housing": "Housing Bureau",
     "tax-office": "Tax Office",
@@ -125,4 +129,4 @@ OFFICES = {
     "health": "Health Commission",
     "transport": "Transport Bureau",
 }
-"""The name of each department that the forms ask."""
+"""Display names of the departments that provide data."""

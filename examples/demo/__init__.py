@@ -1,6 +1,9 @@
-"""The demonstration: five departments as five processes, with real sources, TLS and audits.
+"""The demo: five departments as five node processes, with real data sources, TLS and audits.
 
-`cluster` runs the processes and talks HTTP with them. `sources` makes the departments' data.
-`upstream` is one department's own HTTP service. `story` has the scenes. `summary` shows the result
-to a department head.
+story      the scenes, in order: start here
+cluster    starts and stops the node processes
+datasets   the datasets that the departments publish
+sources    generates the departments' data
+upstream   one department's existing HTTP service
+summary    prints the final report
 """

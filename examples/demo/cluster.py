@@ -1,4 +1,4 @@
-"""Node processes on loopback: foundation, start, kill, restart and clean-up."""
+"""A local cluster of node processes: bootstrap, start, kill, restart and clean-up."""
 
 import random
 import signal
@@ -28,38 +28,40 @@ TITLES = {
 }
 
 ERROR_LINES = 60
-"""Limit of the lines of a node's log that a failed demonstration shows."""
+"""Maximum number of log lines to print per node when the demo fails."""
 
 
 class DemoFailed(Exception):
-    """A scene did not have its expected result."""
+    """A command or a scene did not produce the expected result."""
 
 
-def program(name: str, *arguments: str) -> list[str]:
-    """Build the command line of a program in this installation."""
+def build_command(name: str, *arguments: str) -> list[str]:
+    """Build the command line for an executable of this Python environment."""
     return [str(Path(sys.executable).parent / name), *arguments]
 
 
 def run(command: list[str], *, text: str = "") -> str:
-    """Run a command to its end. Returns its output. Raises DemoFailed."""
-    done = subprocess.run(  # noqa: S603 - our own commands
+    """Run a command with `text` as its input, and return its output. Raises `DemoFailed`."""
+    result = subprocess.run(  # noqa: S603 - our own commands
         command, input=text, text=True, capture_output=True, check=False
     )
-    if done.returncode != 0:
-        raise DemoFailed(f"{' '.join(command[:4])}: {done.stderr.strip() or done.stdout.strip()}")
-    return done.stdout
+    if result.returncode != 0:
+        raise DemoFailed(
+            f"{' '.join(command[:4])}: {result.stderr.strip() or result.stdout.strip()}"
+        )
+    return result.stdout
 
 
 PORTS = range(10_000, 32_000)
-"""Ports for nodes on loopback.
+"""Ports for local nodes.
 
-They are below the range from which the system takes ports for outgoing connections (32768 and above
-on Linux). So no connection takes one before a node listens on it.
+They are below the ephemeral port range (32768 and above on Linux), so no outgoing connection can
+take a port before its node binds it.
 """
 
 
 def free_ports(count: int) -> list[int]:
-    """Find consecutive free ports of PORTS."""
+    """Find `count` consecutive free ports in `PORTS`."""
     while True:
         first = random.randrange(PORTS.start, PORTS.stop - count)  # noqa: S311 - no secret
         ports = list(range(first, first + count))
@@ -71,13 +73,18 @@ def free_ports(count: int) -> list[int]:
         except OSError:
             continue
         finally:
-            for each in sockets:
-                each.close()
+            for listener in sockets:
+                listener.close()
 
 
 @dataclass(slots=True)
 class Department:
-    """One department's node. host: its address. launcher: a prefix of its command."""
+    """One department's node process.
+
+    Attributes:
+        launcher: A prefix for the node's command line, such as `("env", "NAME=value")`.
+        tokens: API tokens by role.
+    """
 
     name: str
     folder: Path
@@ -92,25 +99,27 @@ class Department:
 
     @property
     def url(self) -> str:
-        """The node's HTTP address."""
+        """The base URL of the node's HTTP API."""
         return f"http://{self.host}:{self.http_port}"
 
     def client(self, role: str) -> Client:
-        """Return an HTTP client for this node with a role's token."""
+        """Return an HTTP client for this node, authenticated with the role's token."""
         with self.lock:
             if role not in self.clients:
                 self.clients[role] = Client(self.url, self.tokens[role])
             return self.clients[role]
 
     def start(self) -> None:
-        """Start the process. Its log goes to a file beside its data."""
+        """Start the process, and append its output to `node.log`."""
         log_path = self.folder / "node.log"
         log_path.touch(mode=0o600)
         with log_path.open("ab") as log:
             self.process = subprocess.Popen(  # noqa: S603 - our own command
                 [
                     *self.launcher,
-                    *program("concordat-node", "run", "--config", str(self.folder / "node.toml")),
+                    *build_command(
+                        "concordat-node", "run", "--config", str(self.folder / "node.toml")
+                    ),
                 ],
                 stdout=log,
                 stderr=log,
@@ -118,11 +127,11 @@ class Department:
             )
 
     def errors(self) -> list[str]:
-        """Return the log's lines from the first error on, at most ERROR_LINES."""
+        """Return up to `ERROR_LINES` log lines, starting at the first error."""
         path = self.folder / "node.log"
         log = path.read_text(encoding="utf-8", errors="replace") if path.exists() else ""
-        _, found, rest = log.partition("[error")
-        return (found + rest).splitlines()[:ERROR_LINES]
+        _, marker, rest = log.partition("[error")
+        return (marker + rest).splitlines()[:ERROR_LINES]
 
     def kill(self) -> None:
         """Kill the process with SIGKILL."""
@@ -132,7 +141,7 @@ class Department:
         self.process = None
 
     def stop(self) -> None:
-        """Send SIGTERM, and wait for the process to end."""
+        """Send SIGTERM and wait for the process to exit. Kill it after 15 seconds."""
         if self.process is None:
             return
         self.process.send_signal(signal.SIGTERM)
@@ -145,10 +154,11 @@ class Department:
 
 
 class Cluster:
-    """Departments in one folder, five by default.
+    """A consortium of local nodes under one directory, five by default.
 
-    titles: full names by short name. launcher: a prefix of the commands that found the consortium
-    and run its nodes.
+    Args:
+        titles: The departments' full names by short name.
+        launcher: A prefix for the commands that bootstrap the consortium and run its nodes.
     """
 
     def __init__(
@@ -165,27 +175,28 @@ class Cluster:
         self.spare_ports = ports[-2:]
         self.departments = {
             name: Department(
-                name, folder / name, ports[2 * number], ports[2 * number + 1], launcher=launcher
+                name, folder / name, ports[2 * index], ports[2 * index + 1], launcher=launcher
             )
-            for number, name in enumerate(titles)
+            for index, name in enumerate(titles)
         }
         self.genesis = folder / "genesis.json"
         self.helpers: list[subprocess.Popen[bytes]] = []
-        self.servers: list[int] = []
+        self.daemon_pids: list[int] = []
         self.closers: list[Any] = []
 
     def __getitem__(self, name: str) -> Department:
         return self.departments[name]
 
     def _run(self, name: str, *arguments: str) -> str:
-        return run([*self._launcher, *program(name, *arguments)])
+        return run([*self._launcher, *build_command(name, *arguments)])
 
-    def found(self, *settings: str) -> str:
-        """Found the consortium as departments on separate machines do. Returns the fingerprint.
+    def bootstrap(self, *settings: str) -> str:
+        """Found the consortium with the same commands as in production, and return its fingerprint.
 
-        settings: of the consortium, each as name=value.
+        Args:
+            settings: Consortium settings, each as `name=value`.
         """
-        self._at_each(self._enrol)
+        self._for_each(self._enrol)
         enrolments = [
             str(department.folder / f"{name}.enrolment.json")
             for name, department in self.departments.items()
@@ -198,16 +209,16 @@ class Cluster:
             *("--title", "A city's departments", "-o", str(self.genesis)),
             *(part for setting in settings for part in ("--set", setting)),
         )
-        shown = self._run("concordat", "consortium", "show", str(self.genesis), "--json")
-        fingerprint = shown.split('"fingerprint": "')[1].split('"')[0]
-        self._at_each(lambda department: self._sign(department, fingerprint))
+        output = self._run("concordat", "consortium", "show", str(self.genesis), "--json")
+        fingerprint = output.split('"fingerprint": "')[1].split('"')[0]
+        self._for_each(lambda department: self._sign(department, fingerprint))
         signed = [str(self.genesis.with_name(f"{name}.genesis.json")) for name in self.departments]
         self._run("concordat", "consortium", "merge", *signed, "-o", str(self.genesis))
-        self._at_each(self._equip)
+        self._for_each(self._provision)
         return fingerprint
 
-    def _at_each(self, step: Callable[[Department], None]) -> None:
-        """Run a step at all departments at once."""
+    def _for_each(self, step: Callable[[Department], None]) -> None:
+        """Run a step for all departments in parallel."""
         with ThreadPoolExecutor(len(self.departments)) as pool:
             list(pool.map(step, self.departments.values()))
 
@@ -232,8 +243,8 @@ class Cluster:
             *("--department", department.name, "--fingerprint", fingerprint),
         )
 
-    def _equip(self, department: Department) -> None:
-        """Give a department the genesis file, and a token for each role."""
+    def _provision(self, department: Department) -> None:
+        """Install the genesis file, and create a token for each role."""
         (department.folder / "genesis.json").write_bytes(self.genesis.read_bytes())
         for role in ("app", "steward", "auditor", "operator"):
             secret = self._run(
@@ -243,12 +254,14 @@ class Cluster:
             )
             department.tokens[role] = secret.strip()
 
-    def configure(self, name: str, source: Mapping[str, Any]) -> None:
-        """Add a department's source to its node's configuration."""
+    def add_source(self, name: str, source: Mapping[str, Any]) -> None:
+        """Append a data source to a department's `node.toml`."""
         lines = [f"\n[sources.{source['dataset']}]"]
         for key, value in source.items():
             if isinstance(value, dict):
-                pairs = ", ".join(f'{left} = "{right}"' for left, right in value.items())
+                pairs = ", ".join(
+                    f'{inner_key} = "{inner_value}"' for inner_key, inner_value in value.items()
+                )
                 lines.append(f"{key} = {{ {pairs} }}")
             else:
                 lines.append(f'{key} = "{value}"')
@@ -264,14 +277,14 @@ class Cluster:
             self.wait_ready(department)
 
     def wait_ready(self, department: Department, timeout_s: float = START_TIMEOUT_S) -> None:
-        """Wait until the node is ready. Raises DemoFailed with the end of its log."""
+        """Wait until the node is ready. Raises `DemoFailed` with the tail of its log."""
         deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline:
             if department.process is not None and department.process.poll() is not None:
                 break
             try:
-                answer = httpx2.get(f"{department.url}/readyz", trust_env=False, verify=False)
-                if answer.status_code == 200:
+                response = httpx2.get(f"{department.url}/readyz", trust_env=False, verify=False)
+                if response.status_code == 200:
                     return
             except httpx2.HTTPError:
                 pass
@@ -280,17 +293,17 @@ class Cluster:
         raise DemoFailed(f"the node of {department.name} is not ready:\n{log[-2000:]}")
 
     def leader(self) -> Department:
-        """Return the leader's department. Raises DemoFailed if there is no leader."""
+        """Return the department whose node is the leader. Raises `DemoFailed` if there is none."""
         for department in self.departments.values():
             if department.process is None:
                 continue
             status = department.client("operator").get("/v1/status")
             if status["role"] == "leader":
                 return department
-        raise DemoFailed("nobody leads")
+        raise DemoFailed("there is no leader")
 
     def close(self) -> None:
-        """End every process that was started here."""
+        """Stop all processes that the cluster started."""
         for department in self.departments.values():
             for client in department.clients.values():
                 client.close()
@@ -305,12 +318,14 @@ class Cluster:
             closer()
 
     def detach(self) -> None:
-        """Close the connections, and leave all processes running."""
+        """Close the HTTP clients, but leave all processes running."""
         for department in self.departments.values():
             for client in department.clients.values():
                 client.close()
 
     def pids(self) -> list[int]:
-        """List the ids of all running processes."""
-        running = [each.process.pid for each in self.departments.values() if each.process]
-        return running + [helper.pid for helper in self.helpers] + self.servers
+        """Return the IDs of all running processes."""
+        running = [
+            department.process.pid for department in self.departments.values() if department.process
+        ]
+        return running + [helper.pid for helper in self.helpers] + self.daemon_pids

@@ -1,4 +1,4 @@
-"""The departments' own data: synthetic people from a seed, a timetable, real airports."""
+"""Generates the departments' source data: seeded synthetic people, and real airports."""
 
 import csv
 import os
@@ -14,17 +14,42 @@ from pathlib import Path
 
 from demo.cluster import DemoFailed
 
-PEOPLE = 2_000
+PEOPLE_COUNT = 2_000
 SEED = 20_261_123
 
-_GIVEN = ("Ada", "Bo", "Chen", "Dai", "Eva", "Fang", "Guo", "Hana", "Ivo", "Jun", "Kai", "Lin")
-_FAMILY = ("Abbas", "Bai", "Cui", "Diaz", "Etxe", "Feng", "Gao", "Huber", "Ito", "Jiang", "Kova")
+_GIVEN_NAMES = (
+    "Ada",
+    "Bo",
+    "Chen",
+    "Dai",
+    "Eva",
+    "Fang",
+    "Guo",
+    "Hana",
+    "Ivo",
+    "Jun",
+    "Kai",
+    "Lin",
+)
+_FAMILY_NAMES = (
+    "Abbas",
+    "Bai",
+    "Cui",
+    "Diaz",
+    "Etxe",
+    "Feng",
+    "Gao",
+    "Huber",
+    "Ito",
+    "Jiang",
+    "Kova",
+)
 _VACCINES = ("measles", "polio", "tetanus", "influenza")
 
 
 @dataclass(frozen=True, slots=True)
 class Person:
-    """A clearly synthetic citizen."""
+    """A synthetic resident."""
 
     id_number: str
     name: str
@@ -33,23 +58,23 @@ class Person:
     registered: bool
 
 
-def people() -> list[Person]:
-    """Make all people, the same each time."""
-    dice = random.Random(SEED)  # noqa: S311 - synthetic data, the same for everyone
+def generate_people() -> list[Person]:
+    """Generate the residents deterministically."""
+    rng = random.Random(SEED)  # noqa: S311 - synthetic data, the same for everyone
     return [
         Person(
             id_number=f"SYN-{number:06d}",
-            name=f"{dice.choice(_GIVEN)} {dice.choice(_FAMILY)}",
-            born=(date(1930, 1, 1) + timedelta(days=dice.randrange(33_000))).isoformat(),
-            address=f"{dice.randrange(1, 200)} Example Street",
-            registered=dice.random() < 0.95,
+            name=f"{rng.choice(_GIVEN_NAMES)} {rng.choice(_FAMILY_NAMES)}",
+            born=(date(1930, 1, 1) + timedelta(days=rng.randrange(33_000))).isoformat(),
+            address=f"{rng.randrange(1, 200)} Example Street",
+            registered=rng.random() < 0.95,
         )
-        for number in range(PEOPLE)
+        for number in range(PEOPLE_COUNT)
     ]
 
 
-def make_residents(path: Path) -> None:
-    """Write civil affairs' registry as an SQLite database."""
+def write_residents(path: Path) -> None:
+    """Write the register of residents as an SQLite database."""
     with closing(sqlite3.connect(path)) as database, database:
         database.execute(
             "CREATE TABLE residents (id_number TEXT PRIMARY KEY, name TEXT, born TEXT,"
@@ -57,22 +82,25 @@ def make_residents(path: Path) -> None:
         )
         database.executemany(
             "INSERT INTO residents VALUES (?, ?, ?, ?, ?)",
-            [(p.id_number, p.name, p.born, p.address, int(p.registered)) for p in people()],
+            [
+                (p.id_number, p.name, p.born, p.address, int(p.registered))
+                for p in generate_people()
+            ],
         )
 
 
-def vaccinations() -> Iterator[tuple[str, str, str]]:
-    """Yield health's register: person, vaccine, date."""
-    dice = random.Random(SEED + 1)  # noqa: S311 - synthetic data, the same for everyone
-    for person in people():
-        for vaccine in dice.sample(_VACCINES, dice.randrange(4)):
-            day = date(2015, 1, 1) + timedelta(days=dice.randrange(4_000))
+def generate_vaccinations() -> Iterator[tuple[str, str, str]]:
+    """Yield the vaccination records as (ID number, vaccine, date)."""
+    rng = random.Random(SEED + 1)  # noqa: S311 - synthetic data, the same for everyone
+    for person in generate_people():
+        for vaccine in rng.sample(_VACCINES, rng.randrange(4)):
+            day = date(2015, 1, 1) + timedelta(days=rng.randrange(4_000))
             yield person.id_number, vaccine, day.isoformat()
 
 
 def vaccinations_script() -> str:
-    """Return the SQL that fills health's PostgreSQL. The gateway's role may read three columns."""
-    rows = "\n".join("\t".join(row) for row in vaccinations())
+    """Return SQL that loads the vaccinations into PostgreSQL and creates a read-only role."""
+    rows = "\n".join("\t".join(row) for row in generate_vaccinations())
     return (
         "CREATE TABLE vaccinations (id_number text, vaccine text, given_on date);\n"
         f"COPY vaccinations FROM stdin;\n{rows}\n\\.\n"
@@ -81,26 +109,26 @@ def vaccinations_script() -> str:
     )
 
 
-def make_vaccinations(path: Path) -> None:
-    """Write health's register as an SQLite database, if PostgreSQL is not installed."""
+def write_vaccinations(path: Path) -> None:
+    """Write the vaccinations as an SQLite database, the fallback without PostgreSQL."""
     with closing(sqlite3.connect(path)) as database, database:
         database.execute("CREATE TABLE vaccinations (id_number TEXT, vaccine TEXT, given_on TEXT)")
-        database.executemany("INSERT INTO vaccinations VALUES (?, ?, ?)", vaccinations())
+        database.executemany("INSERT INTO vaccinations VALUES (?, ?, ?)", generate_vaccinations())
 
 
-def make_tenancies(path: Path) -> None:
-    """Write housing's list of social tenancies as CSV with semicolons, as such lists often come."""
-    dice = random.Random(SEED + 2)  # noqa: S311 - synthetic data, the same for everyone
+def write_tenancies(path: Path) -> None:
+    """Write the tenancies as a typical legacy export: semicolon-separated CSV in ISO 8859-15."""
+    rng = random.Random(SEED + 2)  # noqa: S311 - synthetic data, the same for everyone
     with path.open("w", encoding="iso-8859-15", newline="") as file:
         writer = csv.writer(file, delimiter=";")
         writer.writerow(["ID_NO", "FLAT", "SINCE"])
-        for person in people()[::7]:
-            since = date(2000, 1, 1) + timedelta(days=dice.randrange(9_000))
-            writer.writerow([person.id_number, f"Wohnung {dice.randrange(1, 900)}", since])
+        for person in generate_people()[::7]:
+            since = date(2000, 1, 1) + timedelta(days=rng.randrange(9_000))
+            writer.writerow([person.id_number, f"Wohnung {rng.randrange(1, 900)}", since])
 
 
-def make_airports(path: Path) -> int:
-    """Write tourism's data as Parquet: the real airports of the package `airportsdata`."""
+def write_airports(path: Path) -> int:
+    """Write the airports from the `airportsdata` package as Parquet, and return their number."""
     import airportsdata
     import duckdb
 
@@ -111,7 +139,7 @@ def make_airports(path: Path) -> int:
     ]
     with duckdb.connect(":memory:") as database:
         database.execute("CREATE TABLE airports (iata TEXT, name TEXT, city TEXT, country TEXT)")
-        # All rows at once: one by one takes seconds.
+        # Insert all rows in one statement, because row-by-row inserts take seconds.
         database.execute(
             "INSERT INTO airports SELECT unnest(?), unnest(?), unnest(?), unnest(?)",
             [list(column) for column in zip(*rows, strict=True)],
@@ -121,16 +149,17 @@ def make_airports(path: Path) -> int:
 
 
 class Postgres:
-    """A PostgreSQL server of the demonstration's own in a folder."""
+    """A temporary PostgreSQL server with its own data directory."""
 
     def __init__(self, folder: Path, port: int, script: str) -> None:
-        """Create and start the server, and run the script. It makes the role `gateway`.
+        """Initialize and start the server, then run `script`, which must create the role `gateway`.
 
-        Raises DemoFailed.
+        Raises:
+            DemoFailed: A PostgreSQL command failed.
         """
         self._folder = folder
-        self._bin = _postgres_bin()
-        assert self._bin is not None, "ask `postgres_fits` first"
+        self._bin = _find_postgres_bin()
+        assert self._bin is not None, "ask `is_postgres_available` first"
         self._port = port
         folder.mkdir(parents=True)
         if os.geteuid() == 0:
@@ -148,14 +177,14 @@ class Postgres:
 
     @property
     def url(self) -> str:
-        """The database's address for the gateway."""
+        """The connection URL for the node."""
         return f"postgresql://gateway@127.0.0.1:{self._port}/postgres"
 
     @property
     def pid(self) -> int:
-        """The server's process id, from the server's own file."""
-        written = (self._folder / "pg" / "postmaster.pid").read_text(encoding="ascii")
-        return int(written.split("\n")[0])
+        """The server's process ID, read from `postmaster.pid`."""
+        content = (self._folder / "pg" / "postmaster.pid").read_text(encoding="ascii")
+        return int(content.split("\n")[0])
 
     def stop(self) -> None:
         """Stop the server."""
@@ -179,26 +208,26 @@ class Postgres:
                 "--clear-groups",
                 *command,
             ]
-        done = subprocess.run(  # noqa: S603 - our own arguments
+        result = subprocess.run(  # noqa: S603 - our own arguments
             command, input=text, text=True, capture_output=True, cwd=self._folder, check=False
         )
-        if done.returncode != 0:
-            raise DemoFailed(f"{program} failed: {done.stderr.strip()[-500:]}")
+        if result.returncode != 0:
+            raise DemoFailed(f"{program} failed: {result.stderr.strip()[-500:]}")
 
 
-def postgres_fits(folder: Path) -> bool:
-    """Return True if a PostgreSQL server is installed and its user can reach `folder`."""
-    reachable = os.geteuid() != 0 or all(
+def is_postgres_available(folder: Path) -> bool:
+    """Return whether PostgreSQL is installed and its system user can access `folder`."""
+    is_accessible = os.geteuid() != 0 or all(
         parent.stat().st_mode & 0o001 for parent in (folder, *folder.parents)
     )
-    return reachable and _postgres_bin() is not None
+    return is_accessible and _find_postgres_bin() is not None
 
 
-def _postgres_bin() -> Path | None:
+def _find_postgres_bin() -> Path | None:
     if os.geteuid() == 0 and shutil.which("setpriv") is None:
         return None
-    found = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
-    if found:
-        return found[-1].parent
+    candidates = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
+    if candidates:
+        return candidates[-1].parent
     on_path = shutil.which("initdb")
     return None if on_path is None else Path(on_path).resolve().parent

@@ -1,4 +1,4 @@
-"""The scenes in order, each with its expected results. A different result is an error."""
+"""The demo's scenes, in order. Each prints its docstring as a title and checks its own results."""
 
 import json
 import shutil
@@ -14,15 +14,15 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from cli.output import Failure
+from cli.output import CommandError
 from demo import sources
-from demo.cluster import Cluster, DemoFailed, program
-from demo.offers import DATASETS
-from demo.summary import Summary, say, show
+from demo.cluster import Cluster, DemoFailed, build_command
+from demo.datasets import DATASETS
+from demo.summary import Summary, echo, print_summary
 
 DAY_MS = 86_400_000
-LOAD = 60
-CLIENTS = 6
+LOAD_COUNT = 60
+CONCURRENCY = 6
 
 PURPOSES = {
     "allocation of social housing": "dpv:RequestedServiceProvision",
@@ -31,12 +31,17 @@ PURPOSES = {
     "school vaccination check": "dpv:LegalCompliance",
     "curiosity": "dpv:ScientificResearch",
 }
-"""The vocabulary's term for each purpose that the scenes state in words."""
+"""The vocabulary term for each plain-language purpose that the scenes use."""
 
 
 @dataclass(slots=True)
 class Story:
-    """State that the scenes share."""
+    """State shared between the scenes.
+
+    Attributes:
+        grants: The ID of each consumer's first grant.
+        acknowledged: IDs of the records that a node has reported as committed.
+    """
 
     cluster: Cluster
     summary: Summary
@@ -45,53 +50,53 @@ class Story:
 
 
 def run_demo(*, keep: bool) -> int:
-    """Run the whole demonstration. Returns the exit code."""
+    """Run all scenes, and return the exit code. With `keep`, leave the cluster running."""
     folder = Path(tempfile.mkdtemp(prefix="concordat-demo-"))
     cluster = Cluster(folder)
     interrupts = (signal.SIGINT, signal.SIGTERM)
     previous = [signal.signal(number, signal.default_int_handler) for number in interrupts]
-    kept = False
+    is_kept = False
     try:
         story = Story(cluster, Summary())
         for number, scene in enumerate(SCENES, start=1):
-            say(f"{number:2}/{len(SCENES)}  {scene.__doc__}")
+            echo(f"{number:2}/{len(SCENES)}  {scene.__doc__}")
             scene(story)
-        show(story.summary)
+        print_summary(story.summary)
         if keep:
             cluster.start()
-            _explain(story)
+            _print_instructions(story)
             cluster.detach()
-            kept = True
+            is_kept = True
         return 0
     except KeyboardInterrupt:
-        say("interrupted; cleaning up")
+        echo("interrupted; cleaning up")
         return 130
-    except (DemoFailed, Failure) as error:
-        say(f"FAILED: {error}")
-        for each in cluster.departments.values():
-            for line in each.errors():
-                say(f"       {each.name}: {line}")
+    except (DemoFailed, CommandError) as error:
+        echo(f"FAILED: {error}")
+        for department in cluster.departments.values():
+            for line in department.errors():
+                echo(f"       {department.name}: {line}")
         return 1
     finally:
         for number, handler in zip(interrupts, previous, strict=True):
             signal.signal(number, handler)
-        if not kept:
+        if not is_kept:
             cluster.close()
             shutil.rmtree(folder, ignore_errors=True)
 
 
-def found(story: Story) -> None:
+def found_consortium(story: Story) -> None:
     """Five departments enrol, compare the fingerprint and sign the genesis"""
-    fingerprint = story.cluster.found()
+    fingerprint = story.cluster.bootstrap()
     story.summary.fingerprint = fingerprint
-    say(f"       fingerprint {fingerprint}")
+    echo(f"       fingerprint {fingerprint}")
 
 
 def connect_sources(story: Story) -> None:
-    """Each connects a source of its own: SQLite, PostgreSQL (if there), CSV, Parquet, HTTP"""
+    """Each connects its own data source: SQLite, PostgreSQL (if installed), CSV, Parquet, HTTP"""
     cluster = story.cluster
-    sources.make_residents(cluster["civil-affairs"].folder / "residents.db")
-    cluster.configure(
+    sources.write_residents(cluster["civil-affairs"].folder / "residents.db")
+    cluster.add_source(
         "civil-affairs",
         {
             "kind": "sql",
@@ -102,22 +107,22 @@ def connect_sources(story: Story) -> None:
     )
     health = cluster["health"].folder
     cluster.folder.chmod(0o711)
-    if sources.postgres_fits(cluster.folder):
+    if sources.is_postgres_available(cluster.folder):
         script = sources.vaccinations_script()
         postgres = sources.Postgres(cluster.folder / "postgres", cluster.spare_ports[1], script)
         cluster.closers.append(postgres.stop)
-        cluster.servers.append(postgres.pid)
+        cluster.daemon_pids.append(postgres.pid)
         url = postgres.url
-        say("       health: PostgreSQL, read by a role that sees three columns")
+        echo("       health: PostgreSQL, through a role that can read only three columns")
     else:
-        sources.make_vaccinations(health / "vaccinations.db")
+        sources.write_vaccinations(health / "vaccinations.db")
         url = "sqlite:///vaccinations.db"
-        say("       health: SQLite (no PostgreSQL that can reach this folder)")
-    cluster.configure(
+        echo("       health: SQLite (PostgreSQL is not installed or cannot access this directory)")
+    cluster.add_source(
         "health", {"kind": "sql", "dataset": "vaccinations", "url": url, "table": "vaccinations"}
     )
-    sources.make_tenancies(cluster["housing"].folder / "tenancies.csv")
-    cluster.configure(
+    sources.write_tenancies(cluster["housing"].folder / "tenancies.csv")
+    cluster.add_source(
         "housing",
         {
             "kind": "csv",
@@ -128,9 +133,9 @@ def connect_sources(story: Story) -> None:
             "columns": {"id_number": "ID_NO", "flat": "FLAT", "since": "SINCE"},
         },
     )
-    count = sources.make_airports(cluster["tourism"].folder / "airports.parquet")
-    say(f"       tourism: {count} real airports in Parquet")
-    cluster.configure(
+    count = sources.write_airports(cluster["tourism"].folder / "airports.parquet")
+    echo(f"       tourism: {count} real airports in Parquet")
+    cluster.add_source(
         "tourism", {"kind": "parquet", "dataset": "airports", "path": "airports.parquet"}
     )
     port = cluster.spare_ports[0]
@@ -142,31 +147,31 @@ def connect_sources(story: Story) -> None:
             start_new_session=True,
         )
     )
-    cluster.configure(
+    cluster.add_source(
         "transport",
         {"kind": "http", "dataset": "departures", "url": f"http://127.0.0.1:{port}/departures"},
     )
 
 
-def start(story: Story) -> None:
-    """Five nodes start, meet over mutual TLS and elect a leader"""
-    began = time.monotonic()
+def start_nodes(story: Story) -> None:
+    """Five nodes start, connect over mutual TLS and elect a leader"""
+    start_s = time.monotonic()
     story.cluster.start()
     leader = story.cluster.leader().name
-    say(f"       {leader} leads after {time.monotonic() - began:.1f} s")
+    echo(f"       {leader} is the leader after {time.monotonic() - start_s:.1f} s")
 
 
-def publish(story: Story) -> None:
+def publish_datasets(story: Story) -> None:
     """Each publishes its dataset in the catalogue"""
     for publisher, offer in DATASETS.items():
-        written = story.cluster[publisher].client("steward").post("/v1/datasets", offer)
-        story.acknowledged.append(written["record_id"])
-        say(f"       {publisher}/{offer['name']}: certified at height {written['height']}")
+        result = story.cluster[publisher].client("steward").post("/v1/datasets", offer)
+        story.acknowledged.append(result["record_id"])
+        echo(f"       {publisher}/{offer['name']}: certified at height {result['height']}")
 
 
-def approve(story: Story) -> None:
-    """Housing asks civil affairs for two fields for a stated purpose, and is approved"""
-    _grant(
+def approve_grant(story: Story) -> None:
+    """Housing requests two fields from civil affairs for a stated purpose, and is approved"""
+    _create_grant(
         story,
         "housing",
         "civil-affairs/residents",
@@ -176,10 +181,10 @@ def approve(story: Story) -> None:
     )
 
 
-def without_certificate(story: Story) -> None:
-    """A bus pass is granted without a certificate: the registry knows the date of birth"""
+def decide_bus_passes(story: Story) -> None:
+    """Bus passes need no paperwork: the registry provides the date of birth"""
     purpose = "free bus pass for people over 65"
-    grant_id = _grant(
+    grant_id = _create_grant(
         story,
         "transport",
         "civil-affairs/residents",
@@ -187,22 +192,22 @@ def without_certificate(story: Story) -> None:
         purpose,
         "Transport Ordinance §4",
     )
-    for person in sources.people()[100:106]:
+    for person in sources.generate_people()[100:106]:
         result = _exchange(story, "transport", grant_id, purpose, {"id_number": person.id_number})
         _expect(result["rows"][0][0] == person.born, "the registry's date of birth")
-        entitled = person.born < "1961-11-23" and person.registered
-        answer = "granted" if entitled else "not entitled"
-        say(f"       {person.id_number}: {answer}, no paper asked for")
+        is_eligible = person.born < "1961-11-23" and person.registered
+        decision = "granted" if is_eligible else "not eligible"
+        echo(f"       {person.id_number}: {decision}, no documents required")
 
 
-def booking(story: Story) -> None:
-    """A tour operator's booking, through the city's app, reads from tourism and transport"""
+def book_trip(story: Story) -> None:
+    """A booking in the city's application combines data from tourism and transport"""
     purpose = "booking a trip"
     basis = "contract with the traveller"
-    airports = _grant(
+    airports = _create_grant(
         story, "civil-affairs", "tourism/airports", ["city", "iata", "name"], purpose, basis
     )
-    buses = _grant(
+    buses = _create_grant(
         story,
         "civil-affairs",
         "transport/departures",
@@ -213,27 +218,27 @@ def booking(story: Story) -> None:
     airport = _exchange(story, "civil-affairs", airports, purpose, {"iata": "TXN"})["rows"][0]
     departures = _exchange(story, "civil-affairs", buses, purpose, {"stop": "Cloud Valley"})
     _expect(airport[1] == "TXN" and len(departures["rows"]) == 14, "airport and timetable")
-    _expect("driver" not in departures["fields"], "no field beyond the grant")
-    say(f"       fly to {airport[2]}, then one of {len(departures['rows'])} shuttles")
+    _expect("driver" not in departures["fields"], "only granted fields")
+    echo(f"       fly to {airport[2]}, then one of {len(departures['rows'])} shuttles")
 
 
-def outside_fields(story: Story) -> None:
-    """Housing asks for a field its grant does not name, and is refused"""
+def exceed_grant(story: Story) -> None:
+    """Housing requests a field and a purpose outside its grant, and is denied"""
     grant_id = story.grants["housing"]
     purpose = "allocation of social housing"
-    code = _denied(story, "housing", grant_id, purpose, fields=["address"])
+    code = _expect_denial(story, "housing", grant_id, purpose, fields=["address"])
     _expect(code == "field-not-granted", f"field-not-granted, not {code}")
-    code = _denied(story, "housing", grant_id, "curiosity")
+    code = _expect_denial(story, "housing", grant_id, "curiosity")
     _expect(code == "purpose-mismatch", f"purpose-mismatch, not {code}")
-    say("       refused: field-not-granted, and purpose-mismatch; both are on the ledger")
+    echo("       denied: field-not-granted and purpose-mismatch; both are recorded on the ledger")
 
 
-def many(story: Story) -> None:
-    """Housing's clerks work: many exchanges at once share batches"""
+def run_concurrent_exchanges(story: Story) -> None:
+    """Housing's clerks send many concurrent requests, whose receipts are batched"""
     grant_id = story.grants["housing"]
-    people = sources.people()[: LOAD * 3]
+    people = sources.generate_people()[: LOAD_COUNT * 3]
 
-    def one(person: sources.Person) -> None:
+    def look_up(person: sources.Person) -> None:
         result = _exchange(
             story,
             "housing",
@@ -241,17 +246,17 @@ def many(story: Story) -> None:
             "allocation of social housing",
             {"id_number": person.id_number},
         )
-        _expect(result["rows"] == [[person.name, person.registered]], "the right row")
+        _expect(result["rows"] == [[person.name, person.registered]], "the matching row")
 
-    with ThreadPoolExecutor(CLIENTS) as pool:
-        list(pool.map(one, people))
-    say(f"       {len(people)} exchanges, each with a certified receipt")
+    with ThreadPoolExecutor(CONCURRENCY) as pool:
+        list(pool.map(look_up, people))
+    echo(f"       {len(people)} exchanges, each with a certified receipt")
 
 
-def revoke(story: Story) -> None:
-    """A grant is revoked while exchanges run under it, and the next one is refused"""
+def revoke_grant(story: Story) -> None:
+    """A grant is revoked while exchanges are running, and all later requests are denied"""
     purpose = "school vaccination check"
-    grant_id = _grant(
+    grant_id = _create_grant(
         story,
         "civil-affairs",
         "health/vaccinations",
@@ -259,52 +264,52 @@ def revoke(story: Story) -> None:
         purpose,
         "Health Act §20",
     )
-    people = sources.people()
+    people = sources.generate_people()
     served: list[float] = []
-    refused: list[str] = []
+    denial_codes: list[str] = []
     done = threading.Event()
 
     def clerk(offset: int) -> None:
-        place = offset
+        index = offset
         while not done.is_set():
-            place += CLIENTS
-            query = {"id_number": people[place % len(people)].id_number}
+            index += CONCURRENCY
+            query = {"id_number": people[index % len(people)].id_number}
             try:
                 _exchange(story, "civil-affairs", grant_id, purpose, query)
                 served.append(time.monotonic())
-            except Failure as failure:
-                refused.append(failure.code)
+            except CommandError as failure:
+                denial_codes.append(failure.code)
                 return
 
-    with ThreadPoolExecutor(CLIENTS) as pool:
-        for offset in range(CLIENTS):
+    with ThreadPoolExecutor(CONCURRENCY) as pool:
+        for offset in range(CONCURRENCY):
             pool.submit(clerk, offset)
         _wait_for(lambda: len(served) >= 20, "twenty exchanges under the grant")
         health = story.cluster["health"].client("steward")
-        health.post(f"/v1/grants/{grant_id}/revoke", {"reason": "the check is over"})
-        revoked_at = time.monotonic()
-        _wait_for(lambda: len(refused) == CLIENTS, "every clerk to be refused")
+        health.post(f"/v1/grants/{grant_id}/revoke", {"reason": "the check is complete"})
+        revoked_s = time.monotonic()
+        _wait_for(lambda: len(denial_codes) == CONCURRENCY, "every clerk to be denied")
         done.set()
-    late = sum(at > revoked_at + 1.0 for at in served)
+    late = sum(served_s > revoked_s + 1.0 for served_s in served)
     _expect(late == 0, "nothing served after the revocation")
-    _expect(set(refused) == {"grant-revoked"}, f"grant-revoked, not {set(refused)}")
-    for code in refused:
-        story.summary.denied("civil-affairs", purpose, code)
-    say(f"       {len(served)} served before; every later one refused: grant-revoked")
-    say("       an exchange that the revocation stopped may have a receipt, but got no data")
+    _expect(set(denial_codes) == {"grant-revoked"}, f"grant-revoked, not {set(denial_codes)}")
+    for code in denial_codes:
+        story.summary.add_denial("civil-affairs", purpose, code)
+    echo(f"       {len(served)} served before the revocation; all later ones denied: grant-revoked")
+    echo("       an exchange that was interrupted may have a receipt, but delivered no data")
 
 
 def kill_leader(story: Story) -> None:
-    """The leader is killed with SIGKILL in the middle of writes; nothing acknowledged is lost"""
+    """The leader is killed with SIGKILL under write load; no acknowledged write is lost"""
     cluster = story.cluster
     victim = cluster.leader()
-    writers = [each for each in cluster.departments.values() if each is not victim]
+    writers = [member for member in cluster.departments.values() if member is not victim]
     outcomes: list[tuple[float, str]] = []
     done = threading.Event()
 
     def write(number: int) -> None:
         department = writers[number % len(writers)]
-        offer = DATASETS[department.name]  # publishing it again leaves the catalogue as it is
+        offer = DATASETS[department.name]  # republishing does not change the catalogue
         path = f"/v1/datasets/{offer['name']}"
         count = 0
         while not done.is_set():
@@ -312,44 +317,45 @@ def kill_leader(story: Story) -> None:
             key = f"load-{number}-{count}"
             while True:
                 try:
-                    written = department.client("steward").write(
+                    result = department.client("steward").write(
                         "PUT", path, offer, headers={"Idempotency-Key": key}
                     )
-                except Failure:
+                except CommandError:
                     if done.is_set():
                         return
                     continue
-                outcomes.append((time.monotonic(), written["record_id"]))
+                outcomes.append((time.monotonic(), result["record_id"]))
                 break
 
-    with ThreadPoolExecutor(CLIENTS) as pool:
-        for number in range(CLIENTS):
+    with ThreadPoolExecutor(CONCURRENCY) as pool:
+        for number in range(CONCURRENCY):
             pool.submit(write, number)
-        _wait_for(lambda: len(outcomes) >= LOAD, "writes to flow")
-        killed_at = time.monotonic()
+        _wait_for(lambda: len(outcomes) >= LOAD_COUNT, "writes to succeed")
+        killed_s = time.monotonic()
         victim.kill()
         _wait_for(
-            lambda: sum(at > killed_at + 0.2 for at, _ in outcomes) >= LOAD, "writes to flow again"
+            lambda: sum(time_s > killed_s + 0.2 for time_s, _ in outcomes) >= LOAD_COUNT,
+            "writes to resume",
         )
         done.set()
-    times = sorted(at for at, _ in outcomes)
-    gap = max(later - sooner for sooner, later in pairwise(times) if later > killed_at)
+    times = sorted(time_s for time_s, _ in outcomes)
+    gap = max(later - earlier for earlier, later in pairwise(times) if later > killed_s)
     story.summary.killed = victim.name
-    story.summary.leader_gap_s = gap
+    story.summary.failover_s = gap
     victim.start()
     cluster.wait_ready(victim)
     story.acknowledged += [record_id for _, record_id in outcomes]
-    _all_there(story)
-    say(f"       {victim.name} killed; writes paused {gap:.2f} s; {len(outcomes)} acknowledged,")
-    say("       each is on all five nodes, exactly once")
+    _check_no_lost_writes(story)
+    echo(f"       {victim.name} killed; writes paused {gap:.2f} s; {len(outcomes)} acknowledged,")
+    echo("       each is on all five nodes, exactly once")
 
 
 def stop_and_audit(story: Story) -> None:
-    """The auditor copies all five ledgers and proves them, trusting nobody"""
+    """The auditor copies all five ledgers and verifies them without trusting any node"""
     cluster = story.cluster
-    _wait_for(lambda: _is_quiet(cluster), "all nodes to come to rest")
-    head = cluster["housing"].client("operator").get("/v1/status")
-    story.summary.height = head["certified_height"]
+    _wait_for(lambda: _is_idle(cluster), "all nodes to become idle")
+    status = cluster["housing"].client("operator").get("/v1/status")
+    story.summary.height = status["certified_height"]
     _count_exchanges(story)
     for department in cluster.departments.values():
         department.stop()
@@ -357,67 +363,67 @@ def stop_and_audit(story: Story) -> None:
     def audit(name: str) -> dict[str, Any]:
         copy = cluster.folder / "copies" / name
         shutil.copytree(cluster[name].folder / "data", copy)
-        code, report = _verify(story, copy)
+        code, report = _audit_copy(story, copy)
         _expect(code == 0 and report["holds"], f"the ledger of {name} to verify: {report}")
         return report
 
     with ThreadPoolExecutor(len(cluster.departments)) as pool:
-        reports = sorted(pool.map(audit, cluster.departments), key=lambda each: each["height"])
-    ledgers = {(each["height"], each["root"]): each for each in reports}  # equal ones are one
+        reports = sorted(pool.map(audit, cluster.departments), key=lambda entry: entry["height"])
+    ledgers = {(entry["height"], entry["root"]): entry for entry in reports}  # deduplicate
     for report in ledgers.values():
-        code, again = _verify(story, Path(report["target"]), memory="agreement")
-        _expect(code == 0, f"each ledger to continue the shorter ones: {again['findings']}")
-    story.summary.audited = reports[-1]
+        code, rerun = _audit_copy(story, Path(report["target"]), checkpoint_dir="agreement")
+        _expect(code == 0, f"each ledger to extend the shorter ones: {rerun['findings']}")
+    story.summary.audit_report = reports[-1]
     last = reports[-1]
-    say(f"       five copies verify and agree: height {last['height']},")
-    say(f"       {last['records']} records, signed by {', '.join(last['signed_by'])}")
+    echo(f"       five copies verify and agree: height {last['height']},")
+    echo(f"       {last['records']} records, signed by {', '.join(last['signed_by'])}")
 
 
-def tamper(story: Story) -> None:
-    """One byte of one copy is changed, and the auditor finds the place"""
+def tamper_with_copy(story: Story) -> None:
+    """One byte of one copy is modified, and the auditor locates the change"""
     copy = story.cluster.folder / "copies" / "tourism"
     tampered = story.cluster.folder / "tampered"
     shutil.copytree(copy, tampered)
     path = max(
-        (each for each in tampered.iterdir() if each.suffix in (".log", ".ldb")),
-        key=lambda each: each.stat().st_size,
+        (file for file in tampered.iterdir() if file.suffix in (".log", ".ldb")),
+        key=lambda file: file.stat().st_size,
     )
     content = bytearray(path.read_bytes())
-    place = len(content) // 2
-    content[place] ^= 0x01
+    offset = len(content) // 2
+    content[offset] ^= 0x01
     path.write_bytes(content)
-    code, report = _verify(story, tampered)
-    _expect(code != 0 and bool(report["findings"]), "the auditor to find the changed byte")
+    code, report = _audit_copy(story, tampered)
+    _expect(code != 0 and bool(report["findings"]), "the auditor to detect the modified byte")
     finding = report["findings"][0]
     story.summary.tampered = f"{finding['code']} at {finding['place']}"
-    say(f"       changed byte {place} of {path.name}; found: {story.summary.tampered}")
-    say("       the auditor names the start of the part whose checksum fails")
+    echo(f"       modified byte {offset} of {path.name}; detected: {story.summary.tampered}")
+    echo("       the reported location is the start of the chunk whose checksum fails")
 
 
 SCENES = (
-    found,
+    found_consortium,
     connect_sources,
-    start,
-    publish,
-    approve,
-    without_certificate,
-    booking,
-    outside_fields,
-    many,
-    revoke,
+    start_nodes,
+    publish_datasets,
+    approve_grant,
+    decide_bus_passes,
+    book_trip,
+    exceed_grant,
+    run_concurrent_exchanges,
+    revoke_grant,
     kill_leader,
     stop_and_audit,
-    tamper,
+    tamper_with_copy,
 )
 
 
-def _grant(
+def _create_grant(
     story: Story, consumer: str, dataset: str, fields: list[str], purpose: str, basis: str
 ) -> str:
-    """Request and approve a grant. Returns its id."""
+    """Request and approve a grant, and return its ID."""
     provider, _, name = dataset.partition("/")
     now_ms = time.time_ns() // 1_000_000
-    asked = (
+    requested = (
         story.cluster[consumer]
         .client("steward")
         .post(
@@ -435,19 +441,19 @@ def _grant(
             },
         )
     )
-    grant_id: str = asked["record_id"]
+    grant_id: str = requested["record_id"]
     approved = story.cluster[provider].client("steward").post(f"/v1/grants/{grant_id}/approve")
     story.acknowledged += [grant_id, approved["record_id"]]
     story.grants.setdefault(consumer, grant_id)
     story.summary.purposes[grant_id] = purpose
-    say(f"       {consumer} may read {dataset} ({', '.join(fields)}) for: {purpose}")
+    echo(f"       {consumer} may read {dataset} ({', '.join(fields)}) for: {purpose}")
     _wait_for(
         lambda: (
             story.cluster[consumer]
             .client("steward")
             .get(f"/v1/grants/{grant_id}")["allows_exchange"]
         ),
-        "the consumer's node to know of the approval",
+        "the approval to reach the consumer's node",
     )
     return grant_id
 
@@ -455,7 +461,7 @@ def _grant(
 def _exchange(
     story: Story, consumer: str, grant_id: str, purpose: str, where: dict[str, str]
 ) -> dict[str, Any]:
-    began = time.monotonic()
+    start_s = time.monotonic()
     result: dict[str, Any] = (
         story.cluster[consumer]
         .client("app")
@@ -469,14 +475,14 @@ def _exchange(
             },
         )
     )
-    story.summary.exchange_s.append(time.monotonic() - began)
+    story.summary.latencies_s.append(time.monotonic() - start_s)
     return result
 
 
-def _denied(
+def _expect_denial(
     story: Story, consumer: str, grant_id: str, purpose: str, fields: list[str] | None = None
 ) -> str:
-    """Request an exchange that must be refused. Returns the refusal's code."""
+    """Request an exchange that must be denied, and return the denial code."""
     body: dict[str, Any] = {
         "grant_id": grant_id,
         "purpose": PURPOSES[purpose],
@@ -486,54 +492,67 @@ def _denied(
     }
     try:
         story.cluster[consumer].client("app").post("/v1/exchanges", body)
-    except Failure as failure:
+    except CommandError as failure:
         code = failure.code
-        story.summary.denied(consumer, purpose, code)
+        story.summary.add_denial(consumer, purpose, code)
         return code
-    raise DemoFailed("an exchange that must be refused was served")
+    raise DemoFailed("an exchange that should have been denied was served")
 
 
-def _verify(story: Story, copy: Path, *, memory: str | None = None) -> tuple[int, dict[str, Any]]:
-    """Run the auditor. Returns exit code and report. memory: folder, None to forget all."""
-    remembered = (
-        ("--forget",) if memory is None else ("--memory", str(story.cluster.folder / memory))
+def _audit_copy(
+    story: Story, copy: Path, *, checkpoint_dir: str | None = None
+) -> tuple[int, dict[str, Any]]:
+    """Run `concordat audit verify` on a copy, and return its exit code and report.
+
+    Args:
+        checkpoint_dir: Name of the directory for the trusted checkpoint, or None to use none.
+    """
+    options = (
+        ("--no-state",)
+        if checkpoint_dir is None
+        else ("--state-dir", str(story.cluster.folder / checkpoint_dir))
     )
-    done = subprocess.run(  # noqa: S603 - our own command
-        program(
+    result = subprocess.run(  # noqa: S603 - our own command
+        build_command(
             "concordat",
             *("audit", "verify", str(copy), "--genesis", str(story.cluster.genesis), "--json"),
-            *remembered,
+            *options,
         ),
         capture_output=True,
         text=True,
         check=False,
     )
     try:
-        report: dict[str, Any] = json.loads(done.stdout)
+        report: dict[str, Any] = json.loads(result.stdout)
     except ValueError:
-        raise DemoFailed(f"the auditor says: {done.stderr.strip()}") from None
-    return done.returncode, report
+        raise DemoFailed(f"the audit failed: {result.stderr.strip()}") from None
+    return result.returncode, report
 
 
-def _all_there(story: Story) -> None:
+def _check_no_lost_writes(story: Story) -> None:
     """Check that every acknowledged record is on every node."""
-    _wait_for(lambda: _same_certified(story.cluster), "all nodes to certify the same height")
+    _wait_for(lambda: _have_same_height(story.cluster), "all nodes to certify the same height")
     for department in story.cluster.departments.values():
         client = department.client("auditor")
         for record_id in story.acknowledged:
             client.get(f"/v1/records/{record_id}")
 
 
-def _same_certified(cluster: Cluster) -> bool:
-    heads = [each.client("operator").get("/v1/status") for each in cluster.departments.values()]
-    heights = {head["certified_height"] for head in heads} | {head["height"] for head in heads}
+def _have_same_height(cluster: Cluster) -> bool:
+    statuses = [
+        department.client("operator").get("/v1/status")
+        for department in cluster.departments.values()
+    ]
+    heights = {status["certified_height"] for status in statuses} | {
+        status["height"] for status in statuses
+    }
     return len(heights) == 1
 
 
-def _is_quiet(cluster: Cluster) -> bool:
-    """Return True if all nodes stay at the same certified height for a moment."""
+def _is_idle(cluster: Cluster) -> bool:
+    """Return whether all nodes agree on the certified height in four consecutive polls."""
     for _ in range(4):
-        if not _same_certified(cluster):
+        if not _have_same_height(cluster):
             return False
         threading.Event().wait(0.15)
     return True
@@ -542,48 +561,50 @@ def _is_quiet(cluster: Cluster) -> bool:
 def _count_exchanges(story: Story) -> None:
     for grant in story.cluster["housing"].client("steward").pages("/v1/grants"):
         dataset = f"{grant['provider']}/{grant['dataset']}"
-        story.summary.served(grant["consumer"], dataset, grant["description"], grant["exchanges"])
+        story.summary.add_exchanges(
+            grant["consumer"], dataset, grant["description"], grant["exchanges"]
+        )
 
 
-def _wait_for(condition: Any, what: str, *, timeout_s: float = 40.0) -> None:
+def _wait_for(condition: Any, expectation: str, *, timeout_s: float = 40.0) -> None:
     deadline = time.monotonic() + timeout_s
     while not condition():
         if time.monotonic() > deadline:
-            raise DemoFailed(f"waited {timeout_s:.0f} s for {what}")
+            raise DemoFailed(f"waited {timeout_s:.0f} s for {expectation}")
         threading.Event().wait(0.02)
 
 
-def _expect(holds: bool, what: str) -> None:
-    if not holds:
-        raise DemoFailed(f"expected {what}")
+def _expect(condition: bool, expectation: str) -> None:
+    if not condition:
+        raise DemoFailed(f"expected {expectation}")
 
 
-def _explain(story: Story) -> None:
+def _print_instructions(story: Story) -> None:
     cluster = story.cluster
     housing = cluster["housing"]
-    say("\nthe cluster keeps running:")
+    echo("\nthe cluster keeps running:")
     for name, department in cluster.departments.items():
-        say(f"  {name:14} {department.url}/v1")
+        echo(f"  {name:14} {department.url}/v1")
         for role, token in department.tokens.items():
-            say(f"    {role:9} {token}")
-    say(f"  folder         {cluster.folder}")
-    say(f"  grant          {story.grants['housing']} (housing reads civil-affairs/residents)")
+            echo(f"    {role:9} {token}")
+    echo(f"  folder         {cluster.folder}")
+    echo(f"  grant          {story.grants['housing']} (housing reads civil-affairs/residents)")
     body = {
         "grant_id": story.grants["housing"],
         "purpose": PURPOSES["allocation of social housing"],
         "case": "A-17",
         "query": {"where": {"id_number": "SYN-000100"}},
     }
-    say("\ntry:")
-    say(
+    echo("\ntry:")
+    echo(
         f"  curl -s {housing.url}/v1/exchanges -H 'Authorization: Bearer "
         f"{housing.tokens['app']}' -H 'Content-Type: application/json' -d '{json.dumps(body)}'"
     )
-    say(
-        f"  {program('concordat')[0]} audit verify {housing.url} --genesis {cluster.genesis} "
+    echo(
+        f"  {build_command('concordat')[0]} audit verify {housing.url} --genesis {cluster.genesis} "
         f"--token {housing.tokens['auditor']}"
     )
     pids = " ".join(map(str, cluster.pids()))
-    say(f"\nstop it with: kill {pids}; sleep 5; rm -r {cluster.folder}")
-    say(f"\nsee it in a browser: {housing.url}/console")
-    say(f"sign in with:        {housing.tokens['steward']}")
+    echo(f"\nstop it with: kill {pids}; sleep 5; rm -r {cluster.folder}")
+    echo(f"\nopen the console:    {housing.url}/console")
+    echo(f"sign in with:        {housing.tokens['steward']}")

@@ -1,78 +1,78 @@
-"""The summary that a department head reads at the end of the demonstration."""
+"""Collects and prints the report at the end of the demo."""
 
 from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any
 
-from cli.output import console, table
-from demo.cluster import program
+from cli.output import console, print_table
+from demo.cluster import build_command
 
 
 @dataclass(slots=True)
 class Summary:
-    """Figures that the scenes collect. Times are in seconds."""
+    """Figures collected by the scenes. Durations are in seconds."""
 
     fingerprint: str = ""
     purposes: dict[str, str] = field(default_factory=dict)
-    exchange_s: list[float] = field(default_factory=list)
+    latencies_s: list[float] = field(default_factory=list)
     exchanges: list[tuple[str, str, str, int]] = field(default_factory=list)
     denials: Counter[tuple[str, str, str]] = field(default_factory=Counter)
     killed: str = ""
-    leader_gap_s: float = 0.0
+    failover_s: float = 0.0
     height: int = 0
-    audited: dict[str, Any] = field(default_factory=dict)
+    audit_report: dict[str, Any] = field(default_factory=dict)
     tampered: str = ""
 
-    def served(self, consumer: str, dataset: str, purpose: str, count: int) -> None:
-        """Add the exchanges under one grant, by the ledger's own count."""
+    def add_exchanges(self, consumer: str, dataset: str, purpose: str, count: int) -> None:
+        """Record the number of exchanges under one grant, as counted by the ledger."""
         self.exchanges.append((consumer, dataset, purpose, count))
 
-    def denied(self, consumer: str, purpose: str, code: str) -> None:
-        """Add one refused exchange."""
+    def add_denial(self, consumer: str, purpose: str, code: str) -> None:
+        """Record one denied exchange."""
         self.denials[(consumer, purpose, code)] += 1
 
 
-def say(text: str) -> None:
+def echo(text: str) -> None:
     """Print a line of progress."""
     console.print(text, markup=False)
 
 
-def show(summary: Summary) -> None:
+def print_summary(summary: Summary) -> None:
     """Print the summary."""
-    say("")
-    table(
+    echo("")
+    print_table(
         "Exchanges with a receipt on the ledger",
-        ("who read", "what", "for which purpose", "exchanges"),
+        ("consumer", "dataset", "purpose", "exchanges"),
         [row for row in sorted(summary.exchanges) if row[3]],
     )
-    table(
-        "Exchanges refused",
-        ("who asked", "for which purpose", "why refused", "times"),
+    print_table(
+        "Exchanges denied",
+        ("consumer", "purpose", "reason", "requests"),
         [(*key, count) for key, count in sorted(summary.denials.items())],
     )
-    times = sorted(summary.exchange_s)
-    report = summary.audited
-    say(
-        f"time from request to data  median {_quantile(times, 0.5):.0f} ms, "
-        f"p99 {_quantile(times, 0.99):.0f} ms ({len(times)} exchanges, each certified first)"
+    times = sorted(summary.latencies_s)
+    report = summary.audit_report
+    echo(
+        f"time from request to data  median {_quantile_ms(times, 0.5):.0f} ms, "
+        f"p99 {_quantile_ms(times, 0.99):.0f} ms ({len(times)} exchanges, each certified first)"
     )
-    say(
-        f"the leader's death         {summary.killed} was killed; writes paused "
-        f"{summary.leader_gap_s:.2f} s; nothing acknowledged was lost"
+    echo(
+        f"leader failover            {summary.killed} was killed; writes paused "
+        f"{summary.failover_s:.2f} s; no acknowledged write was lost"
     )
-    say("the auditor                checked five ledgers, nine steps each; all hold and agree")
-    say(f"one changed byte           {summary.tampered}")
-    say(
-        f"the ledger's head          height {report['height']}, {report['records']} records, "
-        f"root {report['root'][:16]}…"
+    echo("audit                      five ledgers, nine checks each; all are valid and consistent")
+    echo(f"one modified byte          {summary.tampered}")
+    echo(
+        f"latest block               height {report['height']}, {report['records']} records, root "
+        f"{report['root'][:16]}…"
     )
-    say(f"signed by                  {', '.join(report['signed_by'])}")
-    say(
-        "\nnext: run three departments and ask for data yourself: "
-        f"{program('concordat-node')[0]} dev /tmp/play"
+    echo(f"signed by                  {', '.join(report['signed_by'])}")
+    echo(
+        "\nnext: start three departments and request data yourself: "
+        f"{build_command('concordat-node')[0]} dev /tmp/play"
     )
 
 
-def _quantile(times: list[float], part: float) -> float:
-    """Return a quantile of sorted times, in milliseconds."""
-    return 1000 * times[min(len(times) - 1, int(part * len(times)))] if times else 0.0
+def _quantile_ms(times: list[float], fraction: float) -> float:
+    """Return a quantile of sorted durations, converted from seconds to milliseconds."""
+    return 1000 * times[min(len(times) - 1, int(fraction * len(times)))] if times else 0.0

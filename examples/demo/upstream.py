@@ -1,6 +1,6 @@
-"""A department's own system with an HTTP interface: the transport bureau's timetable.
+"""Simulates a department's existing HTTP service: the transport bureau's timetable.
 
-Run it with `python -m demo.upstream PORT`. It answers `GET /departures` with a JSON array.
+Run it with `python -m demo.upstream PORT`. `GET /departures` returns a JSON array.
 """
 
 import json
@@ -11,8 +11,8 @@ from urllib.parse import parse_qs, urlsplit
 STOPS = ("North Gate", "Cloud Valley", "Jade Screen", "South Gate", "Hot Springs")
 
 
-def departures() -> list[dict[str, object]]:
-    """Make a day's timetable of shuttle buses between five stops."""
+def generate_departures() -> list[dict[str, object]]:
+    """Generate a day's timetable of shuttle buses for five stops."""
     rows = []
     for number, stop in enumerate(STOPS):
         for hour in range(6, 20):
@@ -35,11 +35,11 @@ class _Handler(BaseHTTPRequestHandler):
         if parts.path != "/departures":
             self.send_error(404)
             return
-        wanted = {name: values[0] for name, values in parse_qs(parts.query).items()}
+        filters = {name: values[0] for name, values in parse_qs(parts.query).items()}
         rows = [
             row
-            for row in departures()
-            if all(str(row[name]) == value for name, value in wanted.items() if name in row)
+            for row in generate_departures()
+            if all(str(row[name]) == value for name, value in filters.items() if name in row)
         ]
         body = json.dumps(rows).encode()
         self.send_response(200)
@@ -49,7 +49,7 @@ class _Handler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def log_message(self, *_: object) -> None:
-        """Log nothing."""
+        """Suppress the access log."""
 
 
 if __name__ == "__main__":

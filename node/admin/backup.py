@@ -70,17 +70,17 @@ from node.errors import (
 )
 from node.exchange.vault import Vault, check_vault_exists
 from node.replica.errors import StoreCorrupt
-from node.runtime.peer_monitor import LATEST_S
+from node.runtime.peer_monitor import TIMESTAMP_MAX_S
 from node.storage.leveldb import LevelStore
-from node.storage.torn_write import cut_torn_end
+from node.storage.torn_write import truncate_torn_writes
 from node.system.files import (
-    give_owner,
-    make_folder,
-    private_folder,
-    remove_unfinished,
-    replaced,
+    atomic_writer,
+    copy_owner,
+    make_directory,
+    make_private_directory,
+    remove_temporary_files,
     unavailable,
-    write_whole,
+    write_atomically,
 )
 from node.tasks.block_sync import MEMBERS_FILE
 from node.tasks.health_checks import BACKUP_FILE
@@ -171,11 +171,11 @@ def create_backup(config_path: Path, target: Path) -> Backup:
             secret=read_secret(keys / "secret.key"),
             vault_bytes=sum(path.stat().st_size for path in vault),
         )
-        remove_unfinished(target)
-        with replaced(target, mode=0o600) as file:
+        remove_temporary_files(target)
+        with atomic_writer(target, mode=0o600) as file:
             _write_archive(file, backup, vault, recipient)
     with suppress(Unavailable):  # the backup itself has succeeded
-        write_whole(spool / BACKUP_FILE, str(backup.created_ms).encode(), mode=0o600)
+        write_atomically(spool / BACKUP_FILE, str(backup.created_ms).encode(), mode=0o600)
     return backup
 
 
@@ -286,7 +286,7 @@ def _locked_staging_directory(spool: Path) -> Iterator[Path]:
     """
     directory = spool / "backup"
     try:
-        private_folder(directory)
+        make_private_directory(directory)
         lock = os.open(directory, os.O_RDONLY)
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -318,7 +318,7 @@ def _snapshot_vault(vault: Path, directory: Path, identity: Identity) -> list[Pa
         copy.mkdir()
         try:
             _copy_files(vault, copy)
-            cut_torn_end(copy)  # a write may have been in progress
+            truncate_torn_writes(copy)  # a write may have been in progress
             _verify_vault(copy, identity, is_copy=True)
         except (FileNotFoundError, StoreCorrupt):
             if not remaining:
@@ -378,7 +378,7 @@ def _verify_vault(vault: Path, identity: Identity, *, is_copy: bool = False) -> 
         opened.close()
         if not is_copy:  # a copy links to the node's own tables, whose owner must not change
             for path in vault.iterdir():
-                give_owner(path, like=vault)
+                copy_owner(path, like=vault)
 
 
 # Reading.
@@ -430,7 +430,7 @@ class _ManifestVersion(msgspec.Struct):
 class _Manifest(_ManifestVersion):
     department: str
     node_id: Annotated[str, Meta(pattern="^[0-9a-f]{64}$")]
-    made_ms: Annotated[int, Meta(ge=0, le=LATEST_S * 1000)]
+    made_ms: Annotated[int, Meta(ge=0, le=TIMESTAMP_MAX_S * 1000)]
     config: str
 
 
@@ -546,8 +546,8 @@ def restore(
         _extract_vault(file, key, spool)
         for path, content in files.items():
             if path != config.file:
-                make_folder(path.parent)
-                write_whole(path, content, mode=0o600)
+                make_directory(path.parent)
+                write_atomically(path, content, mode=0o600)
         identity = create_identity(keys, keep={"secret": backup.secret})
         if backup.vault_bytes:
             _verify_vault(spool / "vault", identity)
@@ -557,7 +557,7 @@ def restore(
         enrolment, text = None, files[config.file]
         if rpc_address is not None or not is_hosted(config):
             enrolment, text = _enrol_restored_node(config, identity, backup, genesis, rpc_address)
-        write_whole(config.file, text, mode=0o600)
+        write_atomically(config.file, text, mode=0o600)
     return RestoreResult(backup, config, enrolment, proposal)
 
 
@@ -584,7 +584,7 @@ def _enrol_restored_node(
         title=title,
         rpc_address=address,
     )
-    write_whole(enrolment_path(config.base, department), enrolment.to_json())
+    write_atomically(enrolment_path(config.base, department), enrolment.to_json())
     text = backup.files[backup.config]
     return enrolment, update_rpc_address(config, text, old_address=old_address, address=address)
 
@@ -632,7 +632,7 @@ def restore_vault(file: BinaryIO, key: RecoveryKey, config: Config) -> Backup:
             _extract_vault(file, key, spool)
         _verify_vault(vault, identity)
         if not secret.exists():
-            private_folder(keys)
+            make_private_directory(keys)
             write_secret(secret, backup.secret)
     return backup
 
@@ -652,7 +652,7 @@ def _creating_paths(paths: Iterable[Path], directory: Path) -> Iterator[None]:
         try:
             for top in filter(Path.exists, roots):
                 for path in (top, *top.rglob("*")):
-                    give_owner(path, like=directory)
+                    copy_owner(path, like=directory)
         except OSError as error:
             raise unavailable(error) from None
         undo.pop_all()
@@ -692,12 +692,12 @@ def _check_destinations(paths: Iterable[Path], directory: Path, *, outside: bool
 
 def _extract_vault(file: BinaryIO, key: RecoveryKey, spool: Path) -> None:
     directory = spool / "vault"
-    private_folder(directory)
+    make_private_directory(directory)
     try:
         with closing(_iter_members(file, key)) as members:
             for name, part in members:
                 if name.startswith(_VAULT_PREFIX):
-                    with replaced(directory / Path(name).name, mode=0o600) as target:
+                    with atomic_writer(directory / Path(name).name, mode=0o600) as target:
                         shutil.copyfileobj(part, target)
     except OSError as error:
         raise unavailable(error, directory) from None

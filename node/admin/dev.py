@@ -36,7 +36,7 @@ from node.admin.init import init_node
 from node.config import load_config
 from node.credentials.identity import load_identity
 from node.credentials.record_signer import UnsignedRecord
-from node.credentials.tls_certificate import AppCertificate
+from node.credentials.tls_certificate import HttpCertificate
 from node.credentials.tokens import PREFIX
 from node.errors import ConfigInvalid, Unavailable
 from node.replica import ports
@@ -45,7 +45,7 @@ from node.server.http_server import AppServer
 from node.server.main import bind_http_socket
 from node.server.reload import hot_reload
 from node.server.wiring import run_node
-from node.system.files import write_whole
+from node.system.files import write_atomically
 from node.tasks.department import Department
 
 YEAR_MS = 365 * 86_400_000
@@ -100,7 +100,7 @@ async def run_dev(directory: Path | None, *, http_listen: str) -> None:
                 config = load_config(base / name / "node.toml")
                 department = await stack.enter_async_context(run_node(config))
                 await stack.enter_async_context(
-                    hot_reload(department, AppCertificate(config), sighup)
+                    hot_reload(department, HttpCertificate(config), sighup)
                 )
                 departments.append(department)
             grant_id = await _set_up_sample_grant(departments[:2])
@@ -125,7 +125,7 @@ async def _wait_for_leader(departments: Sequence[Department]) -> None:
     with suppress(TimeoutError):
         async with asyncio.timeout(30):
             for department in departments:
-                while department.health.obstacle() is not None:
+                while department.health.not_ready_reason() is not None:
                     await asyncio.sleep(0.05)
 
 
@@ -382,7 +382,7 @@ def _write_tokens(directory: Path) -> None:
         }
         for role in ROLES
     ]
-    write_whole(directory / "tokens.json", json.dumps(entries).encode(), mode=0o600)
+    write_atomically(directory / "tokens.json", json.dumps(entries).encode(), mode=0o600)
 
 
 def _print_instructions(base: Path, addresses: dict[str, str], grant_id: str) -> None:
@@ -442,7 +442,7 @@ def _print_instructions(base: Path, addresses: dict[str, str], grant_id: str) ->
             "service-desk",
         ),
         "list the requests that await the tax office": command(
-            "grant list --waits-for me", "tax-office"
+            "grant list --awaiting me", "tax-office"
         ),
         "approve it, with the id from that list": command("grant approve LISTED_ID", "tax-office"),
         "revoke the first grant: no more data is released": command(

@@ -45,7 +45,7 @@ from node.replica.rollback_guard import ReplicaStatus
 from node.replica.settings import ReplicaSettings
 from node.replica.write_buffer import WriteBuffer
 from node.storage.leveldb import LevelStore, StateView
-from node.system.files import sync_folder, write_whole
+from node.system.files import sync_directory, write_atomically
 
 _SETTINGS = ReplicaSettings()
 
@@ -162,7 +162,7 @@ def save_signed(path: Path, file: GenesisFile) -> GenesisFile:
     """
     if path.exists():
         file = file.merged_with_stored(parse_genesis_file(path.read_bytes()), str(path))
-    write_whole(path, file.to_json())
+    write_atomically(path, file.to_json())
     return file
 
 
@@ -235,10 +235,10 @@ def migrate(
         set_aside += _retire_store(data, suffix)
         keys = config.path(config.node.keys)
         (keys / "watermark").unlink(missing_ok=True)
-        sync_folder(keys)  # with the old watermark, the new store would look rolled back
+        sync_directory(keys)  # with the old watermark, the new store would look rolled back
         staging.rename(data)
     for department_config in configs:
-        write_whole(department_config.path(department_config.node.genesis), genesis.to_json())
+        write_atomically(department_config.path(department_config.node.genesis), genesis.to_json())
     return set_aside
 
 
@@ -269,7 +269,7 @@ def enrol_again(config: Config, genesis: GenesisFile) -> tuple[str, EnrolmentFil
         title=title,
         rpc_address=config.rpc.address or address or config.rpc.listen,
     )
-    write_whole(path, enrolment.to_json())
+    write_atomically(path, enrolment.to_json())
     return proposal, enrolment
 
 

@@ -27,27 +27,27 @@ from node.admin.replace_identity import find_title_and_address
 from node.config import Config, load_config, load_hosted_config, parse_address
 from node.credentials.identity import is_hosted, load_genesis, load_identity
 from node.peers import DialFailure
-from node.peers.dialer import OTHER_KEY
+from node.peers.dialer import KEY_MISMATCH
 from node.peers.frames import abort
 from node.replica.errors import NodeError
 from node.runtime.peer_monitor import PeerClocks
 from node.server.source_monitor import check_source, published_fields
 from node.sources.base import Sources
 from node.sources.config import load_sources
-from node.tasks.health import HEALTH, HealthAnswer
+from node.tasks.health import HEALTH_METHOD, HealthResponse
 from node.tasks.health_checks import (
     STATES,
     HealthCheck,
     PeerState,
-    clocks_check,
-    failure,
-    listed,
-    local_checks,
-    peers_check,
-    reported,
+    catch_as_failed_check,
+    check_clocks,
+    check_peers,
+    failed_check,
+    format_names,
+    run_local_checks,
 )
-from node.tasks.mail import try_server
-from node.tasks.peer_probe import _SILENT, ANSWER_S, PeerProbe
+from node.tasks.mail import check_server
+from node.tasks.peer_probe import _NO_RESPONSE, RESPONSE_TIMEOUT_S, PeerProbe
 
 SOURCE_THREADS = 8
 """Maximum number of sources checked in parallel."""
@@ -77,7 +77,7 @@ def run_checks(path: Path, *, live: bool = True) -> list[HealthCheck]:
         live: If False, check only the configuration, files and sources.
     """
     failed: list[HealthCheck] = []
-    with reported("configuration", failed):
+    with catch_as_failed_check("configuration", failed):
         config = load_config(path)
         hosted_configs = [load_hosted_config(config, name) for name in config.hosted_departments]
     return failed or asyncio.run(_run_checks(config, hosted_configs, live=live))
@@ -124,7 +124,7 @@ async def _run_checks(
     sources, mail, local, running = await asyncio.gather(
         _catch_errors("sources", asyncio.to_thread(_check_all_sources, config, hosted_configs)),
         _catch_errors("mail", asyncio.to_thread(_check_mail, [config, *hosted_configs])),
-        asyncio.to_thread(local_checks, config, now_ms=now_ms),
+        asyncio.to_thread(run_local_checks, config, now_ms=now_ms),
         _catch_errors(
             "node", _check_running_node(config) if live and not hosted else asyncio.sleep(0, [])
         ),
@@ -138,7 +138,7 @@ async def _run_checks(
 async def _catch_errors(name: str, pending: Awaitable[list[HealthCheck]]) -> list[HealthCheck]:
     """Await the checks, turning an error into a failed check called `name`."""
     checks: list[HealthCheck] = []
-    with reported(name, checks):
+    with catch_as_failed_check(name, checks):
         checks += await pending
     return checks
 
@@ -149,9 +149,9 @@ def _check_mail(configs: Sequence[Config]) -> list[HealthCheck]:
     for config in configs:
         if config.mail.server:
             try:
-                try_server(config)
+                check_server(config)
             except NodeError as error:
-                checks.append(replace(failure("mail", error), state="warning"))
+                checks.append(replace(failed_check("mail", error), state="warning"))
             else:
                 text = f"{config.mail.server} accepts email for all recipients"
                 checks.append(HealthCheck("mail", "ok", text))
@@ -170,13 +170,13 @@ async def _check_running_node(config: Config) -> list[HealthCheck]:
         return [HealthCheck("node", "failed", text, "Fix the `keys` check first.")]
     probe = PeerProbe(identity, genesis)
     own_key = identity.description(rpc_address="").tls_key
-    response = await probe.ask(config.rpc.listen, own_key, HealthAnswer, method=HEALTH)
-    if isinstance(response, HealthAnswer):
+    response = await probe.request(config.rpc.listen, own_key, HealthResponse, method=HEALTH_METHOD)
+    if isinstance(response, HealthResponse):
         return [await _check_http(config), *response.checks]
     address = _check_peer_address(config, genesis, identity.node_id)
-    if response is _SILENT:
+    if response is _NO_RESPONSE:
         node = HealthCheck("node", "failed", "it is running but does not respond", _RESTART_REMEDY)
-    elif response is OTHER_KEY:
+    elif response is KEY_MISMATCH:
         text = f"a process with different keys is listening at {config.rpc.listen}"
         node = HealthCheck("node", "failed", text, _OTHER_KEY_REMEDY)
     else:
@@ -193,7 +193,7 @@ async def _check_http(config: Config) -> HealthCheck:
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     url = f"http{'s' if context else ''}://{config.http.listen}"
     with contextlib.suppress(OSError, ValueError):  # ValueError: the status line is too long
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(RESPONSE_TIMEOUT_S):
             reader, writer = await asyncio.open_connection(host, port, ssl=context)
             try:
                 writer.write(b"GET /healthz HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n")
@@ -241,20 +241,22 @@ async def _check_peers(config: Config, probe: PeerProbe, own_id: NodeId) -> list
 
     async def probe_member(member: _Member) -> PeerState:
         sent_ms = time.time_ns() // 1_000_000
-        response = await probe.ask(member.address, member.tls_key, HealthAnswer, method=HEALTH)
+        response = await probe.request(
+            member.address, member.tls_key, HealthResponse, method=HEALTH_METHOD
+        )
         if isinstance(response, DialFailure):
             return PeerState(member.department, member.address, response)
         received_ms = time.time_ns() // 1_000_000
         peer_time_ms, node_id = response.time_ms, member.node_id
-        clocks.heard(node_id, asked_ms=sent_ms, told_ms=peer_time_ms, heard_ms=received_ms)
-        skew_ms = clocks.apart_ms.get(node_id, 0)
+        clocks.record(node_id, sent_ms=sent_ms, peer_time_ms=peer_time_ms, received_ms=received_ms)
+        skew_ms = clocks.skew_ms.get(node_id, 0)
         return PeerState(member.department, member.address, None, skew_ms)
 
     peers = await asyncio.gather(*map(probe_member, others))
-    own_skew_ms = clocks.own_apart_ms(nodes=len(members))
+    own_skew_ms = clocks.own_skew_ms(nodes=len(members))
     return [
-        peers_check(peers),
-        clocks_check(peers, own_apart_ms=own_skew_ms, tolerance_ms=tolerance_ms),
+        check_peers(peers),
+        check_clocks(peers, own_skew_ms=own_skew_ms, tolerance_ms=tolerance_ms),
     ]
 
 
@@ -320,9 +322,9 @@ def _source_failures(
     def worker() -> None:
         for name, source in pending:
             checks: list[HealthCheck] = []
-            with reported("sources", checks):
-                errors = check_source(name, source, published.get(name, ()), names_rows=True)
-                checks += [failure("sources", error) for error in errors]
+            with catch_as_failed_check("sources", checks):
+                errors = check_source(name, source, published.get(name, ()), identify_rows=True)
+                checks += [failed_check("sources", error) for error in errors]
             results[name] = checks
 
     # Daemon threads, not an executor, so that a hung source cannot block the command's exit.
@@ -352,7 +354,7 @@ def _check_sources(config: Config, node_config: Config) -> list[HealthCheck]:
     try:
         sources = load_sources(config.sources, config.base, file=config.file)
     except NodeError as error:
-        return [failure("sources", error)]
+        return [failed_check("sources", error)]
     names = sources.datasets
     if not names:
         return [HealthCheck("sources", "ok", "none is configured")]
@@ -373,7 +375,7 @@ def _check_sources(config: Config, node_config: Config) -> list[HealthCheck]:
     if failures:
         return failures
     sampled = [name for name in names if published.get(name)]
-    messages = [f"a sample matches {listed(sampled)}"] if sampled else []
+    messages = [f"a sample matches {format_names(sampled)}"] if sampled else []
     if others := [name for name in names if name not in sampled]:
-        messages.append(f"{skip_reason}: {listed(others)}")
+        messages.append(f"{skip_reason}: {format_names(others)}")
     return [HealthCheck("sources", "ok", "; ".join(messages))]

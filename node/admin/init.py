@@ -26,14 +26,14 @@ from node.admin.recovery_key import RecoveryKey
 from node.config import Config, HttpSection, RpcSection
 from node.credentials.identity import (
     Identity,
+    build_record_key_fields,
     create_identity,
     enrolment_path,
     load_genesis,
     read_secret,
-    signed_record_key,
 )
 from node.errors import ConfigInvalid
-from node.system.files import make_folder, write_whole
+from node.system.files import make_directory, write_atomically
 
 CONFIG_TEMPLATE = """\
 # Configuration of a Concordat node. All settings are described in node.example.toml, in the
@@ -94,7 +94,7 @@ def init_node(
     path = directory / "node.toml"
     if path.exists():
         raise ConfigInvalid(f"{path} already exists", remedy=_EXISTS_REMEDY)
-    make_folder(directory)
+    make_directory(directory)
     identity = create_identity(directory / "keys")
     try:
         enrolment = enrol(
@@ -105,16 +105,16 @@ def init_node(
             rpc_address=rpc_address,
             recovery=recovery,
         )
-        write_whole(enrolment_path(directory, department), enrolment.to_json())
+        write_atomically(enrolment_path(directory, department), enrolment.to_json())
         if join is not None:
-            write_whole(directory / "genesis.json", join.to_json())
+            write_atomically(directory / "genesis.json", join.to_json())
         backup_recipient = "" if recovery is None else recovery.recipient
         settings = {
             "rpc_listen": rpc_listen,
             "http_listen": http_listen,
             "backup_recipient": backup_recipient,
         }
-        write_whole(path, CONFIG_TEMPLATE.format(department=department, **settings).encode())
+        write_atomically(path, CONFIG_TEMPLATE.format(department=department, **settings).encode())
     except BaseException:
         for created in (path, *(directory / "keys").glob("*.key")):
             created.unlink(missing_ok=True)
@@ -219,7 +219,7 @@ def enrol_without_node(
         Unavailable: A file cannot be written.
     """
     check_names(department=department, title=title)
-    make_folder(directory)
+    make_directory(directory)
     identity = create_identity(directory / "keys")
     enrolled = EnrolledDepartment(
         department=department,
@@ -233,7 +233,7 @@ def enrol_without_node(
         join.ledger_id,
         lambda statement: (identity.sign_record(statement), recovery.signer.sign(statement)),
     )
-    write_whole(enrolment_path(directory, department), file.to_json())
+    write_atomically(enrolment_path(directory, department), file.to_json())
     return file
 
 
@@ -271,17 +271,17 @@ def init_hosted_department(directory: Path, enrolment: EnrolmentFile, *, host: C
     path = directory / "node.toml"
     if path.exists():
         raise ConfigInvalid(f"{path} already exists", remedy=_EXISTS_REMEDY)
-    make_folder(directory)
+    make_directory(directory)
     create_identity(directory / "keys")
-    key = signed_record_key(
+    key = build_record_key_fields(
         Signer(read_secret(directory / "keys" / "record.key")),
         ledger_id=genesis.ledger_id,
         department=department,
         holder=f"the node of {host.node.department}",
     ) | {"host": host.node.department}
-    write_whole(enrolment_path(directory, department), enrolment.to_json())
-    write_whole(directory / "genesis.json", genesis.to_json())
-    write_whole(
+    write_atomically(enrolment_path(directory, department), enrolment.to_json())
+    write_atomically(directory / "genesis.json", genesis.to_json())
+    write_atomically(
         directory / "record-key.json", msgspec.json.format(msgspec.json.encode(key)) + b"\n"
     )
     settings = {
@@ -289,7 +289,7 @@ def init_hosted_department(directory: Path, enrolment: EnrolmentFile, *, host: C
         "http_listen": HttpSection().listen,
         "backup_recipient": host.node.backup_recipient,
     }
-    write_whole(path, CONFIG_TEMPLATE.format(department=department, **settings).encode())
+    write_atomically(path, CONFIG_TEMPLATE.format(department=department, **settings).encode())
     return directory / "record-key.json"
 
 

@@ -27,9 +27,9 @@ from node.credentials.identity import (
     is_hosted,
     load_genesis,
     load_identity,
-    mark_spent,
+    mark_keys_disabled,
+    read_disabled_marker,
     read_secret,
-    read_spent,
     write_secret,
 )
 from node.errors import (
@@ -43,9 +43,9 @@ from node.errors import (
 )
 from node.exchange.vault import MARKER_FILE
 from node.replica.errors import StoreCorrupt
-from node.storage.leveldb import LevelStore, StateView, check_store, check_store_there
+from node.storage.leveldb import LevelStore, StateView, check_store, check_store_exists
 from node.storage.watermark import WatermarkFile
-from node.system.files import sync_folder, write_whole
+from node.system.files import sync_directory, write_atomically
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +119,7 @@ def replace_identity(
     if not (_new_keys_path(keys) / MARKER_FILE).exists():
         set_aside += move_aside(vault, suffix)
     if keys.exists():
-        mark_spent(keys, standing="rolled-back", detail="this identity was replaced")
+        mark_keys_disabled(keys, status="rolled-back", detail="this identity was replaced")
     enrolment = enrol(
         identity,
         ledger_id=genesis.ledger_id,
@@ -130,8 +130,8 @@ def replace_identity(
     )
     if changed != text:
         file = config.file.resolve()  # preserves a symlink
-        write_whole(file, changed, mode=file.stat().st_mode & 0o777)
-    write_whole(path, enrolment.to_json())
+        write_atomically(file, changed, mode=file.stat().st_mode & 0o777)
+    write_atomically(path, enrolment.to_json())
     set_aside += move_aside(keys, suffix)
     _new_keys_path(keys).rename(keys)
     return Replacement(proposal, enrolment, path, set_aside)
@@ -195,7 +195,7 @@ def _generate_identity(keys: Path, vault: Path) -> Identity:
     with suppress(KeysLost):
         write_secret(new_keys / "secret.key", read_secret(keys / "secret.key"))
         if vault.is_dir() or (keys / MARKER_FILE).exists():
-            write_whole(new_keys / MARKER_FILE, b"", mode=0o600)
+            write_atomically(new_keys / MARKER_FILE, b"", mode=0o600)
     return load_identity(new_keys)
 
 
@@ -303,7 +303,7 @@ def move_aside(path: Path, suffix: str) -> tuple[Path, ...]:
         raise IdentityInvalid(f"{aside} already exists", remedy="Move it elsewhere.")
     try:
         path.rename(aside)
-        sync_folder(path.parent)
+        sync_directory(path.parent)
     except OSError as error:
         raise Unavailable(
             f"{path} cannot be set aside: {error.strerror}",
@@ -322,9 +322,9 @@ def _check_replaceable(keys: Path, data: Path, *, force: bool) -> None:
     """
     with closing(WatermarkFile(keys / "watermark")) as watermark:
         mark = watermark.read()
-    may_replace = force or read_spent(keys) is not None
+    may_replace = force or read_disabled_marker(keys) is not None
     try:
-        check_store_there(data, keys=keys)
+        check_store_exists(data, keys=keys)
         if data.exists():
             with closing(LevelStore(data)) as store:
                 check_store(mark, store)

@@ -177,7 +177,7 @@ class Console:
         translator = self._translators[tag]
         indexes = self._pseudonyms, self._open_grants, self._inquiries
         ctx = PageContext(request, self._department, translator, *indexes)
-        ctx.is_halted = self._department.health.obstacle() is not None
+        ctx.is_halted = self._department.health.not_ready_reason() is not None
         session: Session | None = request.scope.get("state", {}).get("session")
         if session is not None and not is_my_data_request(request):
             _attach_session(ctx, session)

@@ -27,7 +27,7 @@ def check_origin(request: Request) -> None:
     site = request.headers.get("sec-fetch-site")
     host = request.headers.get("origin", "").partition("://")[2]
     if site != "same-origin" and (site is not None or host != request.headers.get("host")):
-        raise Problem("invalid-request", LocalizedText("another site sent this form"))
+        raise Problem("invalid-request", LocalizedText("this form was submitted from another site"))
 
 
 def has_valid_token(form: FormData, expected: str) -> bool:

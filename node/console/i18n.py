@@ -165,14 +165,14 @@ class Translator:
         """Describe a grant's limits, or state that it has none."""
         parts = []
         if value.subjects_named:
-            parts.append(self("only people named in each question, no whole lists"))
+            parts.append(self("named individuals only, no bulk queries"))
         if value.exchanges_max:
             parts.append(
                 self("at most %(count)s exchanges", count=self.format_number(value.exchanges_max))
             )
         if value.rows_max:
             parts.append(
-                self("at most %(count)s rows in all", count=self.format_number(value.rows_max))
+                self("at most %(count)s rows in total", count=self.format_number(value.rows_max))
             )
         if value.subjects_max:
             parts.append(
@@ -186,10 +186,10 @@ class Translator:
                 self.format_number(value.rate.exchanges),
                 self.format_duration(value.rate.window_ms),
             )
-            parts.append(self("%(count)s exchanges within %(window)s", count=count, window=window))
+            parts.append(self("%(count)s exchanges per %(window)s", count=count, window=window))
         if value.hours is not None:
             parts.append(self.format_hours(value.hours))
-        return self(", ").join(parts) or self("as much as it wants")
+        return self(", ").join(parts) or self("no limits")
 
     def format_hours(self, value: Hours) -> str:
         """Describe the hours of the day in which a grant may be used."""
@@ -198,7 +198,7 @@ class Translator:
             for minute in (value.from_minute, value.until_minute)
         )
         return self(
-            "only from %(start)s until %(end)s (UTC%(offset)s)",
+            "only from %(start)s to %(end)s (UTC%(offset)s)",
             start=start,
             end=end,
             offset=value.utc_offset,
@@ -339,8 +339,8 @@ def extract_messages() -> Catalog:
     for text in (*map(_humanize_term, terms), *ROLES, *settings):
         catalogue.add(text)
     for rule in RULES.values():
-        catalogue.add(rule.says)
-        catalogue.add(rule.why)
+        catalogue.add(rule.condition)
+        catalogue.add(rule.rationale)
     for table in (PROBLEMS, REFUSALS, FAILURES, ALARMS):
         for explained in table.values():
             catalogue.add(explained.meaning)

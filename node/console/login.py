@@ -152,7 +152,7 @@ async def _oidc_callback(ctx: PageContext) -> PageResponse:
 def _require_provider(ctx: PageContext) -> OpenIdProvider:
     provider: OpenIdProvider | None = ctx.request.app.authenticator.provider
     if provider is None:
-        raise Problem("not-found", LocalizedText("people sign in with tokens here"))
+        raise Problem("not-found", LocalizedText("this node supports sign-in with tokens only"))
     return provider
 
 

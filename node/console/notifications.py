@@ -37,7 +37,7 @@ from node.privacy.inquiries import REPLY_DEADLINE_MS, TOPIC
 from node.replica.errors import NodeError
 from node.replica.ports import Alarm
 from node.storage.leveldb import StateView
-from node.system.files import write_whole
+from node.system.files import write_atomically
 from node.system.periodic import run_periodically
 from node.tasks.department import Department
 from node.tasks.mail import deliver
@@ -69,21 +69,21 @@ LINK_BREAKS = re.compile(r"://|(?<=[.。．｡:/@＠\\])(?=[^\W\d])|(?<=\d\.)(?=
 ROLE_PAGES = {"steward": "/console/inbox", "delegate": "/console/consortium"}
 """The page that lists all pending items of each role."""
 
-DECIDE = N_("A request waits for your decision")
-CHANGE = N_("A change of a grant waits for your decision")
-APPROVE = N_("A request for another department’s data waits for your approval, too")
-ANSWER = N_("A question about your request waits for your answer")
-CONFIRM = N_("An emergency waits for your confirmation")
-REVIEW = N_("An emergency waits for your review")
-EXPIRES = N_("Your grant ends soon, and no renewal was asked for")
-AUDITOR_INQUIRY = N_("An auditor’s question waits for your answer")
-SUBJECT_INQUIRY = N_("A person asks why your department used their data")
+DECIDE = N_("A request is awaiting your decision")
+CHANGE = N_("A grant amendment is awaiting your decision")
+APPROVE = N_("A request for another department’s data is awaiting your co-approval")
+ANSWER = N_("A question about your request is awaiting your reply")
+CONFIRM = N_("An emergency request is awaiting your confirmation")
+REVIEW = N_("An emergency access is awaiting your review")
+EXPIRES = N_("Your grant expires soon, and no renewal has been requested")
+AUDITOR_INQUIRY = N_("An oversight inquiry is awaiting your reply")
+SUBJECT_INQUIRY = N_("An individual asks why your department accessed their data")
 EXCHANGES = N_("Exchanges")
-VOTE = N_("A proposal waits for your vote")
-EMAIL_SUBJECT = N_("Waiting for you")
+VOTE = N_("A proposal is awaiting your vote")
+EMAIL_SUBJECT = N_("Pending items")
 DEADLINE = N_("Deadline: %(day)s")
 MORE = N_("%(count)s more:")
-FOOTER = N_("You get one mail about each of these, and another one shortly before its deadline.")
+FOOTER = N_("You receive one email for each item, and a reminder shortly before its deadline.")
 
 log = structlog.get_logger("concordat")
 
@@ -229,10 +229,12 @@ class Notifier:
             await self.poll()
         except NodeError as error:
             self._interval_s = min(2 * self._interval_s, BACKOFF_S_MAX)
-            alarms.stands(Alarm("email-failed", f"{error}. {error.remedy}"), about=department_name)
+            alarms.activate(
+                Alarm("email-failed", f"{error}. {error.remedy}"), about=department_name
+            )
         else:
             self._interval_s = POLL_INTERVAL_S
-            alarms.is_over("email-failed", about=department_name)
+            alarms.clear("email-failed", about=department_name)
         return self._interval_s
 
     async def poll(self) -> None:
@@ -245,7 +247,7 @@ class Notifier:
         """
         department = self._department
         sender = self._current_sender()
-        if department.health.obstacle() is not None or sender == "unclear":
+        if department.health.not_ready_reason() is not None or sender == "unclear":
             return
         now_ms = department.node.ledger_clock.now_ms()
         pending = await asyncio.to_thread(self._pending, now_ms)
@@ -286,7 +288,7 @@ class Notifier:
             if announced != self._announced:
                 self._announced = announced
                 content = json.dumps(announced, indent=1).encode()
-                await asyncio.to_thread(write_whole, self._path, content, mode=0o600)
+                await asyncio.to_thread(write_atomically, self._path, content, mode=0o600)
         if failure is not None:
             raise failure
 

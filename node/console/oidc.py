@@ -316,7 +316,7 @@ class OpenIdClient:
         self, method: str, url: str, *, headers: Any = None, content: str | None = None
     ) -> dict[str, Any]:
         """Send a request to the provider and return its JSON object. Blocks. Raises Problem."""
-        self._http.end_at(time.monotonic() + REQUEST_TIMEOUT_S)
+        self._http.set_deadline(time.monotonic() + REQUEST_TIMEOUT_S)
         try:
             with self._http.stream(method, url, headers=headers, content=content) as response:
                 body = bytearray()

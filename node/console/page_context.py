@@ -27,7 +27,7 @@ from node.tasks.department import Department
 PUBLIC: tuple[str, ...] = ()
 """The `roles` of a page that requires no sign-in."""
 
-TOO_LONG = N_("Shorten it to %(most)s letters. It has %(count)s.")
+TOO_LONG = N_("Enter at most %(most)s characters. You entered %(count)s.")
 """Error message for a field whose input is too long."""
 
 
@@ -179,7 +179,7 @@ def validate_characters(texts: Iterable[object]) -> None:
     if any(text_error(str(text)) is not None for text in texts):
         raise Problem(
             "invalid-request",
-            LocalizedText("a text has a sign that cannot be sent, such as a very new emoji"),
+            LocalizedText("the text contains an unsupported character, such as a very new emoji"),
         )
 
 
@@ -187,11 +187,11 @@ def required_text(form: FormData, name: str, *, length_max: int) -> str:
     """Return a required form field of at most `length_max` characters. Raises Problem."""
     text = str(form.get(name, "")).strip()
     if not text:
-        raise Problem("invalid-request", LocalizedText("a text is missing that has to be there"))
+        raise Problem("invalid-request", LocalizedText("a required field is empty"))
     if len(text) > length_max:
         raise Problem(
             "invalid-request",
-            LocalizedText("a text has more than %(most)s letters", most=length_max),
+            LocalizedText("a field has more than %(most)s characters", most=length_max),
         )
     validate_characters([text])
     return text
@@ -210,14 +210,16 @@ def parse_end_date(ctx: PageContext, field_errors: dict[str, str]) -> int:
     except OverflowError:
         until_ms = latest_ms + 1
     except (ValueError, OSError):
-        field_errors["until"] = ctx._(N_("Enter a day as year, month and day: 2030-12-31."))
+        field_errors["until"] = ctx._(
+            N_("Enter a date as year, month and day, such as 2030-12-31.")
+        )
     if until_ms > latest_ms:
         field_errors["until"] = ctx._(
-            N_("A grant can last until %(day)s."),
+            N_("The latest possible end date is %(day)s."),
             day=ctx.translator.format_date(latest_ms - DAY_MS),
         )
     elif "until" not in field_errors and until_ms <= now_ms:
-        field_errors["until"] = ctx._(N_("This day is over."))
+        field_errors["until"] = ctx._(N_("This date is in the past."))
     return until_ms
 
 
@@ -233,12 +235,12 @@ def validation_problem(error: ValidationError) -> Problem:
     """Convert a validation error of an API request model to a problem."""
     first = error.errors()[0]
     if first["type"] in ("missing", "string_too_short"):
-        return Problem("invalid-request", LocalizedText("a text is missing that has to be there"))
+        return Problem("invalid-request", LocalizedText("a required field is empty"))
     if first["type"] == "string_too_long":
         length_max = first["ctx"]["max_length"]
         return Problem(
             "invalid-request",
-            LocalizedText("a text has more than %(most)s letters", most=length_max),
+            LocalizedText("a field has more than %(most)s characters", most=length_max),
         )
     messages = (
         f"{'.'.join(map(str, detail['loc']))}: {detail['msg']}" for detail in error.errors()[:5]

@@ -10,7 +10,7 @@ import threading
 from pathlib import Path
 
 from node.credentials.identity import Identity
-from node.system.files import write_whole
+from node.system.files import write_atomically
 
 PEOPLE_FILE = "people.json"
 
@@ -41,7 +41,7 @@ class Pseudonyms:
         with self._lock:
             if self._users.get(actor) != entry:
                 users = self._users | {actor: entry}
-                write_whole(self._path, json.dumps(users, indent=1).encode(), mode=0o600)
+                write_atomically(self._path, json.dumps(users, indent=1).encode(), mode=0o600)
                 self._users = users
         return actor
 

@@ -17,7 +17,7 @@ import msgspec
 from cachetools import LRUCache
 from itsdangerous import BadData, Signer, URLSafeSerializer
 
-from node.credentials.tokens import Token, holder
+from node.credentials.tokens import Token, principal_key
 from node.roles import READER_ROLES
 from node.tasks.department import Department
 
@@ -85,7 +85,7 @@ class SessionContent(msgspec.Struct, array_like=True, frozen=True):
     @property
     def user(self) -> str:
         """The user's identifier, which is the same in all of their sessions."""
-        return holder(self.department, self.actor)
+        return principal_key(self.department, self.actor)
 
 
 @dataclass(frozen=True, slots=True)
@@ -197,7 +197,7 @@ class Sessions:
                 continue
             token: Token | None = Token(content.actor, content.roles[0], "", content.expires_at_ms)  # type: ignore[arg-type]
             if content.digest:
-                token = department.tokens.known(content.digest)
+                token = department.tokens.find_by_digest(content.digest)
             if token is not None and token.expires_at_ms > now_ms:
                 return Session(
                     content, department, token, self.signer.csrf_token(content.session_id)

@@ -1,19 +1,21 @@
-"""A node's private keys and secret: one small file each, mode 0600, never shown.
+"""A node's private keys and secret. Each is stored in its own file of mode 0600 and never printed.
 
 | file              | purpose                                                        |
 |-------------------|----------------------------------------------------------------|
 | `checkpoint.key`  | signs checkpoints; its public key is the node's id             |
-| `proposal.key`    | signs proposals while the node leads                           |
+| `proposal.key`    | signs block proposals while the node is the leader             |
 | `record.key`      | signs the department's records                                 |
 | `record.next.key` | the next record key, during a rotation                         |
-| `tls.key`         | identifies the node to its peers                               |
-| `publication.key` | the node's own transparency-log signature                      |
-| `secret.key`      | derives nonces, and encrypts what the node keeps for itself    |
+| `tls.key`         | authenticates the node to its peers                            |
+| `publication.key` | signs the node's published transparency log checkpoints        |
+| `secret.key`      | derives nonces, and encrypts the node's private data           |
 
-Each holds 32 bytes in hexadecimal: an Ed25519 seed (RFC 8032 §5.1.5), or the secret. If a recovery
-draws another next record key, the earlier one stays as `record.next.TIME.key`. Two more files may
-be beside them. `spent.json` says why these keys must never be used again. `vault.made` says
-that this node has a vault (`node.exchange.vault`).
+Each file contains 32 bytes in hexadecimal: an Ed25519 seed (RFC 8032 §5.1.5), or the secret. When a
+key recovery generates another next record key, the earlier one is renamed to
+`record.next.TIME.key`.
+
+The directory may also contain two marker files. `disabled.json` states why these keys must never be
+used again. `vault.made` records that this node has a vault (`node.exchange.vault`).
 """
 
 import hmac
@@ -34,22 +36,22 @@ from ledger.signatures import Signer
 from ledger.statements import key_recovery_statement, record_key_statement
 from node.config import Config
 from node.errors import ConfigInvalid, IdentityInvalid, KeysLost, Unavailable
-from node.system.files import give_owner, private_folder, unavailable, write_whole
+from node.system.files import copy_owner, make_private_directory, unavailable, write_atomically
 
-_SIGNING = ("checkpoint", "proposal", "record", "tls", "publication")
-_ALL = (*_SIGNING, "secret")
+_SIGNING_KEYS = ("checkpoint", "proposal", "record", "tls", "publication")
+_ALL_KEYS = (*_SIGNING_KEYS, "secret")
 _NEXT_RECORD_KEY = "record.next.key"
-_KEPT_BY_DEPARTMENT = ("record", "secret")
+_DEPARTMENT_KEYS = ("record", "secret")
 
 
 class Identity:
-    """A node's loaded keys. It signs with them, and shows only public keys."""
+    """A node's loaded keys, with a signing method for each."""
 
     __slots__ = ("_secret", "_seeds", "_signers")
 
     def __init__(self, seeds: dict[str, bytes]) -> None:
         self._seeds = seeds
-        self._signers = {name: Signer(seeds[name]) for name in _SIGNING}
+        self._signers = {name: Signer(seeds[name]) for name in _SIGNING_KEYS}
         self._secret = seeds["secret"]
 
     def __repr__(self) -> str:
@@ -67,7 +69,7 @@ class Identity:
 
     @property
     def tls_seed(self) -> bytes:
-        """The seed of the TLS key, for the TLS library alone."""
+        """The seed of the TLS key. Pass it only to the TLS library."""
         return self._seeds["tls"]
 
     def sign_checkpoint(self, message: bytes) -> bytes:
@@ -79,7 +81,7 @@ class Identity:
         return self._signers["proposal"].sign(message)
 
     def compute_mac(self, message: bytes) -> bytes:
-        """Return a keyed digest that only this node can make, 32 bytes."""
+        """Return a 32-byte MAC under this node's secret."""
         return self.derive("seal", self.node_id, message)
 
     def sign_record(self, message: bytes) -> bytes:
@@ -88,7 +90,7 @@ class Identity:
 
     @property
     def publication_key(self) -> bytes:
-        """The public key of this node's own claims for transparency-log tools."""
+        """The public key with which transparency log tools verify this node's checkpoints."""
         return self._signers["publication"].public_key
 
     def sign_publication(self, message: bytes) -> bytes:
@@ -101,14 +103,14 @@ class Identity:
         return tuple(self._signers[name].sign(message) for name in order)
 
     def derive(self, purpose: str, *parts: bytes) -> bytes:
-        """Derive 32 secret bytes for one purpose. Equal parts give equal bytes."""
+        """Deterministically derive 32 secret bytes for one purpose, with HMAC-SHA-256."""
         message = purpose.encode() + b"\x00"
         for part in parts:
             message += len(part).to_bytes(4, "big") + part
         return hmac.digest(self._secret, message, "sha256")
 
     def description(self, *, rpc_address: str) -> NodeDescription:
-        """Return the node's description, as its department enrols it."""
+        """Return the node's public description, for its enrolment."""
         return NodeDescription(
             node_id=self.node_id,
             proposal_key=self._signers["proposal"].public_key,
@@ -119,46 +121,52 @@ class Identity:
 
 
 def identity_for_vault(secret: bytes) -> Identity:
-    """Return an identity that opens the vault of this secret. Its signing keys are drawn anew."""
-    return Identity({name: secrets.token_bytes(32) for name in _SIGNING} | {"secret": secret})
+    """Return an identity that can decrypt the vault of this secret. Its signing keys are random."""
+    return Identity({name: secrets.token_bytes(32) for name in _SIGNING_KEYS} | {"secret": secret})
 
 
-def create_identity(folder: Path, *, keep: Mapping[str, bytes] | None = None) -> Identity:
-    """Draw new keys into `folder`, which must not hold any: all of them or none.
+def create_identity(directory: Path, *, keep: Mapping[str, bytes] | None = None) -> Identity:
+    """Generate a complete set of keys in a directory that contains none.
 
-    keep: seeds by name to use instead of new ones. Raises IdentityInvalid, or Unavailable if the
-    keys cannot be written.
+    Args:
+        keep: Existing seeds, by key name, to use instead of generating new ones.
+
+    Raises:
+        IdentityInvalid: The directory already contains keys.
+        Unavailable: The keys cannot be written.
     """
-    taken = IdentityInvalid(
-        f"{folder} holds keys already", remedy="Keys are never overwritten: choose another."
+    already_exists = IdentityInvalid(
+        f"{directory} already contains keys",
+        remedy="Keys are never overwritten. Choose another directory.",
     )
-    if any((folder / f"{name}.key").exists() for name in _ALL):
-        raise taken
-    private_folder(folder)
+    if any((directory / f"{name}.key").exists() for name in _ALL_KEYS):
+        raise already_exists
+    make_private_directory(directory)
     try:
-        with TemporaryDirectory(prefix=".drawn.", dir=folder) as drawn:
-            give_owner(Path(drawn), like=folder)
-            for name in _ALL:
+        with TemporaryDirectory(prefix=".staging.", dir=directory) as staging:
+            copy_owner(Path(staging), like=directory)
+            for name in _ALL_KEYS:
                 write_secret(
-                    Path(drawn, f"{name}.key"), (keep or {}).get(name, secrets.token_bytes(32))
+                    Path(staging, f"{name}.key"), (keep or {}).get(name, secrets.token_bytes(32))
                 )
-            (folder / f"{_ALL[0]}.key").touch(0o600, exist_ok=False)  # one of two commands gets it
-            for name in _ALL:
-                Path(drawn, f"{name}.key").rename(folder / f"{name}.key")
+            # Exclusive creation lets only one of two concurrent commands proceed.
+            (directory / f"{_ALL_KEYS[0]}.key").touch(0o600, exist_ok=False)
+            for name in _ALL_KEYS:
+                Path(staging, f"{name}.key").rename(directory / f"{name}.key")
     except FileExistsError:
-        raise taken from None
+        raise already_exists from None
     except OSError as error:
-        raise unavailable(error, folder) from None
-    return load_identity(folder)
+        raise unavailable(error, directory) from None
+    return load_identity(directory)
 
 
 def write_secret(path: Path, secret: bytes) -> None:
-    """Write a key or secret as `read_secret` reads it. Raises Unavailable."""
-    write_whole(path, f"{secret.hex()}\n".encode(), mode=0o600)
+    """Write a key or secret in the format of `read_secret`. Raises `Unavailable`."""
+    write_atomically(path, f"{secret.hex()}\n".encode(), mode=0o600)
 
 
-def draw_record_key(
-    folder: Path,
+def generate_record_key(
+    directory: Path,
     *,
     ledger_id: bytes,
     department: str,
@@ -166,19 +174,24 @@ def draw_record_key(
     recovery: Signer | None = None,
     host: str | None = None,
 ) -> dict[str, str | int]:
-    """Draw the next record key beside the present one. Returns what `signed_record_key` does.
+    """Generate the next record key, and return its fields as `build_record_key_fields` does.
 
-    host: the department whose node will sign with the key, if that is another one. A key that was
-    drawn before and is not in use yet stays the next one, but not in a recovery or for a host: a
-    thief may have it too. It is kept, because its record may be on its way. Raises IdentityInvalid
-    or Unavailable.
+    An existing next key is reused, except in a recovery or for a host, because it may have been
+    stolen too. It is then renamed rather than deleted, since the record that adds it may be in
+    flight.
+
+    Args:
+        host: The department whose node will sign with the key, if that is another one.
+
+    Raises:
+        NodeError: The key file cannot be written or read.
     """
-    path = folder / _NEXT_RECORD_KEY
+    path = directory / _NEXT_RECORD_KEY
     if (recovery or host) and path.exists():
-        path.rename(folder / f"record.next.{time.time_ns()}.key")
+        path.rename(directory / f"record.next.{time.time_ns()}.key")
     if not path.exists():
         write_secret(path, secrets.token_bytes(32))
-    fields = signed_record_key(
+    fields = build_record_key_fields(
         Signer(read_secret(path)),
         ledger_id=ledger_id,
         department=department,
@@ -188,7 +201,7 @@ def draw_record_key(
     return fields if host is None else fields | {"host": host}
 
 
-def signed_record_key(
+def build_record_key_fields(
     signer: Signer,
     *,
     ledger_id: bytes,
@@ -196,9 +209,9 @@ def signed_record_key(
     holder: str,
     recovery: Signer | None = None,
 ) -> dict[str, str | int]:
-    """Return the fields of a `key.add` record: key and signature in hexadecimal, and the holder.
+    """Return the fields of a `key.add` record, with the key and signature in hexadecimal.
 
-    recovery: the recovery key, for the fields of a `key.recover` record instead.
+    If the `recovery` key is given, return the fields of a `key.recover` record instead.
     """
     key = signer.public_key
     fields: dict[str, str | int] = {"key": key.hex(), "holder": holder}
@@ -214,66 +227,82 @@ def signed_record_key(
     return fields | {"signature": signer.sign(statement).hex()}
 
 
-def _next_record_keys(folder: Path) -> list[Path]:
-    """Return the files of the record keys that were drawn and are not in use, the newest first."""
-    return sorted(folder.glob("record.next*.key"), reverse=True)  # digits are before letters
+def _next_record_keys(directory: Path) -> list[Path]:
+    """Return the files of the generated but unused record keys, newest first."""
+    return sorted(directory.glob("record.next*.key"), reverse=True)  # digits sort before letters
 
 
-def use_record_key(folder: Path, *, counts: Callable[[bytes], bool]) -> tuple[str, str]:
-    """Replace the present record key by the next one that counts. The present one is destroyed.
+def activate_record_key(
+    directory: Path, *, is_accepted: Callable[[bytes], bool]
+) -> tuple[str, str]:
+    """Replace the record key with the newest next key that the ledger accepts.
 
-    So are those that were drawn before the next one. counts: returns True if the ledger takes
-    records by this public key. Until it does, the present key stays. Returns both public keys in
-    hexadecimal, the old one first. Raises IdentityInvalid if there is no next key, or if none
-    counts.
+    The old key is destroyed, along with any next keys that are older than the chosen one.
+
+    Args:
+        is_accepted: Returns True if the ledger accepts records signed with this public key.
+
+    Returns:
+        The old and the new public key, in hexadecimal.
+
+    Raises:
+        IdentityInvalid: There is no next key, or the ledger accepts none. Nothing is changed.
     """
-    drawn = _next_record_keys(folder)
-    if not drawn:
+    paths = _next_record_keys(directory)
+    if not paths:
         raise IdentityInvalid(
-            f"{folder / _NEXT_RECORD_KEY} is not there",
-            remedy="If this command has put it in use already, start the node. If not, draw it "
-            "first: `concordat-node record-key new`.",
+            f"{directory / _NEXT_RECORD_KEY} does not exist",
+            remedy=(
+                "If this command has already activated the key, start the node. Otherwise "
+                "generate one first with `concordat-node record-key new`."
+            ),
         )
-    old = Signer(read_secret(folder / "record.key")).public_key
-    keys = [Signer(read_secret(path)).public_key for path in drawn]
-    at = next((at for at, key in enumerate(keys) if counts(key)), None)
-    if at is None:
+    old = Signer(read_secret(directory / "record.key")).public_key
+    keys = [Signer(read_secret(path)).public_key for path in paths]
+    index = next((i for i, key in enumerate(keys) if is_accepted(key)), None)
+    if index is None:
         raise IdentityInvalid(
-            f"the ledger, as this node has it, does not name the key {keys[0].hex()}",
-            remedy="Start the node. Add the key with `concordat consortium add-key`; if it was "
-            "drawn with --recover, another member runs `concordat consortium recover-key` instead. "
-            "Try again once that is certified.",
+            f"this node's copy of the ledger does not list the key {keys[0].hex()}",
+            remedy=(
+                "Start the node, and add the key with `concordat consortium add-key`. If it was "
+                "generated with --recover, another member must run `concordat consortium "
+                "recover-key` instead. Try again once that record is certified."
+            ),
         )
-    os.replace(drawn[at], folder / "record.key")
-    for path in drawn[at + 1 :]:
+    os.replace(paths[index], directory / "record.key")
+    for path in paths[index + 1 :]:
         path.unlink()
-    return old.hex(), keys[at].hex()
+    return old.hex(), keys[index].hex()
 
 
-def load_identity(folder: Path) -> Identity:
-    """Load the keys in `folder`. Raises IdentityInvalid or KeysLost with the file that is wrong."""
-    spent = read_spent(folder)
-    if spent is not None and not (folder / "checkpoint.key").exists():
+def load_identity(directory: Path) -> Identity:
+    """Load a node's keys. Raises `IdentityInvalid` or `KeysLost`, naming the faulty file."""
+    marker = read_disabled_marker(directory)
+    if marker is not None and not (directory / "checkpoint.key").exists():
         raise IdentityInvalid(
-            f"{spent[1]}: the keys in {folder} are destroyed",
-            remedy="There is nothing to run any more; `concordat-node init` with `--join` makes a "
-            "new node in a new folder.",
+            f"{marker[1]}: the keys in {directory} have been destroyed",
+            remedy=(
+                "This node cannot run again. Create a new one in a new directory with "
+                "`concordat-node init` and `--join`."
+            ),
         )
-    return Identity({name: read_secret(folder / f"{name}.key") for name in _ALL})
+    return Identity({name: read_secret(directory / f"{name}.key") for name in _ALL_KEYS})
 
 
 def read_secret(path: Path) -> bytes:
-    """Read 32 bytes from a file of mode 0600.
+    """Read a 32-byte key or secret from a file of mode 0600.
 
-    Raises KeysLost if there are none, IdentityInvalid if others may read them, Unavailable if the
-    file is there and cannot be read.
+    Raises:
+        KeysLost: The file is missing or malformed.
+        IdentityInvalid: Other users have access to the file.
+        Unavailable: The file exists but cannot be read.
     """
     try:
         if path.stat().st_mode & 0o077:
             raise IdentityInvalid(f"{path} can be read by others", remedy=f"chmod 600 {path}")
         content = bytes.fromhex(path.read_text(encoding="ascii").strip())
     except FileNotFoundError:
-        raise KeysLost(f"cannot read {path}: it is not there") from None
+        raise KeysLost(f"cannot read {path}: it does not exist") from None
     except OSError as error:
         raise unavailable(error, path) from None
     except ValueError:
@@ -283,29 +312,30 @@ def read_secret(path: Path) -> bytes:
     return content
 
 
-def mark_spent(folder: Path, *, standing: str, detail: str) -> None:
-    """Mark the keys in `folder` as never to be used again. The mark is durable on return.
+def mark_keys_disabled(directory: Path, *, status: str, detail: str) -> None:
+    """Durably mark the keys as disabled for good. An existing marker is not overwritten.
 
-    The first mark stays. Raises Unavailable if it cannot be written.
+    Raises:
+        Unavailable: The marker cannot be written.
     """
-    path = folder / "spent.json"
+    path = directory / "disabled.json"
     if path.exists():
         return
-    content = json.dumps({"standing": standing, "detail": detail}, indent=2) + "\n"
+    content = json.dumps({"status": status, "detail": detail}, indent=2) + "\n"
     try:
-        write_whole(path, content.encode(), mode=0o600)
+        write_atomically(path, content.encode(), mode=0o600)
     except Unavailable as error:
         raise Unavailable(
-            f"the keys cannot be marked as spent: {error}",
-            remedy="Do not start this node again under these keys.",
+            f"cannot mark the keys as disabled: {error}",
+            remedy="Do not start this node again with these keys.",
         ) from None
 
 
-def destroy_keys(folder: Path) -> None:
-    """Destroy a retired node's signing keys. Record key and secret stay, for the department."""
-    for name in _ALL:
-        path = folder / f"{name}.key"
-        if name in _KEPT_BY_DEPARTMENT or not path.exists():
+def destroy_keys(directory: Path) -> None:
+    """Destroy a retired node's keys, except the department's record key and secret."""
+    for name in _ALL_KEYS:
+        path = directory / f"{name}.key"
+        if name in _DEPARTMENT_KEYS or not path.exists():
             continue
         with path.open("r+b") as file:
             file.write(bytes(path.stat().st_size))
@@ -314,39 +344,40 @@ def destroy_keys(folder: Path) -> None:
         path.unlink()
 
 
-def read_spent(folder: Path) -> tuple[str, str] | None:
-    """Return standing and detail if the keys are spent, else None. A damaged mark counts as one."""
-    path = folder / "spent.json"
+def read_disabled_marker(directory: Path) -> tuple[str, str] | None:
+    """Return the status and reason if the keys are disabled, otherwise None.
+
+    An unreadable marker counts as a rollback.
+    """
+    path = directory / "disabled.json"
     try:
         content = json.loads(path.read_text(encoding="utf-8"))
-        return str(content["standing"]), str(content["detail"])
+        return str(content["status"]), str(content["detail"])
     except FileNotFoundError:
         return None
     except (OSError, ValueError, KeyError, TypeError):
-        return "rolled-back", f"{path} is there and cannot be read"
+        return "rolled-back", f"{path} exists but cannot be read"
 
 
 def load_genesis(path: Path) -> GenesisFile:
-    """Load a genesis file and check it against the rules. Raises ConfigInvalid or LedgerError."""
+    """Load and validate a genesis file. Raises `ConfigInvalid` or `LedgerError`."""
     try:
         content = path.read_bytes()
     except FileNotFoundError:
         raise ConfigInvalid(
-            f"{path} is not there",
-            remedy="Put the signed genesis file beside node.toml. If it has another name, correct "
-            "node.genesis.",
+            f"{path} does not exist",
+            remedy=(
+                "Put the signed genesis file next to node.toml, or set node.genesis to its path."
+            ),
         ) from None
     except OSError as error:
         raise ConfigInvalid(f"cannot read {path}: {error.strerror}") from None
-    return _checked_genesis(content)
+    return _parse_and_validate_genesis(content)
 
 
 @lru_cache(maxsize=1)
-def _checked_genesis(content: bytes) -> GenesisFile:
-    """Parse and check a genesis file. A running node reads the same one every ten seconds.
-
-    Raises LedgerError.
-    """
+def _parse_and_validate_genesis(content: bytes) -> GenesisFile:
+    """Parse and validate a genesis file. Cached, because the health checks reload it regularly."""
     genesis = parse_genesis_file(content)
     genesis.check()
     for file in genesis.lineage:
@@ -354,28 +385,17 @@ def _checked_genesis(content: bytes) -> GenesisFile:
     return genesis
 
 
-def enrolment_path(folder: Path, department: str) -> Path:
-    """Return the path of a department's enrolment. Its name differs from other departments'."""
-    return folder / f"{department}.enrolment.json"
+def enrolment_path(directory: Path, department: str) -> Path:
+    """Return the path of a department's enrolment file."""
+    return directory / f"{department}.enrolment.json"
 
 
 def is_hosted(config: Config) -> bool:
-    """Return True if the department has enrolled without a node, because another one hosts it.
+    """Return True if the department enrolled without a node, to be hosted by another one.
 
-    False if its enrolment cannot be read.
+    Returns False if its enrolment file cannot be read.
     """
     path = enrolment_path(config.base, config.node.department)
     with suppress(OSError, LedgerError):
         return not parse_enrolment_file(path.read_bytes()).enrolment.department.nodes
     return False
-
-
-# Records that the node builds and signs for its clients.
-#
-# The nonce comes from the client's token and its `Idempotency-Key`. So a retry makes the same
-# nonce, even after a restart. If the ledger has a record with that nonce, it is the first try.
-# Until then the node remembers the record that it built for a key, while its window lasts and the
-# ledger allows it.
-#
-# A try from before a restart may still be on its way when the node builds the retry. Then there are
-# two records with one nonce. The contracts accept one of them, and from then on the ledger decides.

@@ -1,4 +1,12 @@
-"""Builds and signs a department's records."""
+"""Builds and signs a department's records, with support for idempotency keys.
+
+The nonce is derived from the client's token and its `Idempotency-Key`, so a retry produces the same
+nonce even after a restart. If the ledger has a record with that nonce, that record is returned.
+Until then the signer caches the record that it built, for as long as it is valid.
+
+An attempt from before a restart may still be in flight when the retry is built. There are then two
+records with the same nonce, and the contracts accept only one of them.
+"""
 
 import secrets
 from dataclasses import dataclass
@@ -17,38 +25,39 @@ from ledger.store_keys import read_leaf
 from node.credentials.identity import Identity
 from node.replica.ports import Clock, StoreReader
 
-REMEMBERED_MAX = 10_000
-"""Limit of idempotency keys whose records are remembered."""
+CACHE_ENTRIES_MAX = 10_000
+"""Maximum number of idempotency keys whose records are cached."""
 
 
-REMEMBERED_BYTES_MAX = 64 * 1024 * 1024
-"""Limit of the attachments of these records, in bytes."""
+CACHE_BYTES_MAX = 64 * 1024 * 1024
+"""Maximum total size of the cached records' attachments."""
 
 
 VALID_MS = 120_000
-"""Validity of the records that a node builds, in milliseconds, unless the ledger's is shorter.
+"""Validity period of the records that a node builds, unless the ledger's limit is shorter.
 
-Until it ends, any member can hand in a refused record again. After a longer outage, a retry builds
-another record with the same nonce.
+Until it expires, any member can resubmit a refused record. After a longer outage, a retry builds a
+new record with the same nonce.
 """
 
 
-WINDOW_REMEMBERED_MS = 1_000
-"""Time for which the ledger's window is remembered, in milliseconds. It saves a read a record."""
+WINDOW_CACHE_TTL_MS = 1_000
+"""How long the ledger's `record-window-ms` setting is cached. This saves one read per record."""
 
 
 _WINDOW_KEY = store_keys.state_key(setting_key("record-window-ms"))
 
 
 class KeyReused(Exception):
-    """An idempotency key that came again with another content."""
+    """An idempotency key was reused with different content."""
 
 
 @dataclass(frozen=True, slots=True)
 class UnsignedRecord:
-    """A record's content as a client wants it. items and document exclude each other.
+    """The content of a record to be signed. `items` and `document` are mutually exclusive.
 
-    items_root: Merkle root of the items, if it is known.
+    Attributes:
+        items_root: The Merkle root of the items, if it is already known.
     """
 
     kind: str
@@ -61,14 +70,11 @@ class UnsignedRecord:
 
 def _cache_cost(entry: tuple[bytes, Record]) -> int:
     # The minimum cost makes the byte limit bound the number of entries as well.
-    return max(len(entry[1].attached or b""), REMEMBERED_BYTES_MAX // REMEMBERED_MAX)
+    return max(len(entry[1].attached or b""), CACHE_BYTES_MAX // CACHE_ENTRIES_MAX)
 
 
 class RecordSigner:
-    """A builder and signer of records, with this node's record key of a department.
-
-    department: in whose name it signs. identity: the keys that it uses.
-    """
+    """Builds records in a department's name, and signs them with its record key on this node."""
 
     def __init__(
         self,
@@ -86,73 +92,80 @@ class RecordSigner:
         self._clock = clock
         self._store = store
         self._valid_ms = valid_ms
-        self._agreed_ms = valid_ms
-        self._agreed_read_ms: int | None = None
+        self._ledger_window_ms = valid_ms
+        self._ledger_window_read_ms: int | None = None
         # A retry of an evicted record builds another one with the same nonce. The ledger accepts
         # only one of them.
-        self._built: FIFOCache[bytes, tuple[bytes, Record]] = FIFOCache(
-            REMEMBERED_BYTES_MAX, getsizeof=_cache_cost
+        self._cache: FIFOCache[bytes, tuple[bytes, Record]] = FIFOCache(
+            CACHE_BYTES_MAX, getsizeof=_cache_cost
         )
 
     def build(self, draft: UnsignedRecord, *, idempotency: tuple[str, str] | None = None) -> Record:
         """Build a signed record.
 
-        idempotency: token name and key. None: every call makes another record. Raises KeyReused, or
-        Malformed if the draft is too large.
+        Args:
+            idempotency: The token name and idempotency key. With None, every call builds a new
+                record.
+
+        Raises:
+            KeyReused: The key was used before with different content.
+            Malformed: The draft is too large.
         """
         if idempotency is None:
             return self._sign(draft, secrets.token_bytes(16))
         token, key = idempotency
-        nonce = self._nonce(token, key)
-        content = _digest(draft)
-        stored = self._stored(nonce)
+        nonce = self._derive_nonce(token, key)
+        content_digest = _digest(draft)
+        stored = self._find_on_ledger(nonce)
         if stored is not None:
-            if not _is_same(stored, draft):
+            if not _matches_draft(stored, draft):
                 raise KeyReused(key)
             return stored
-        known = self._built.get(nonce)
-        if known is not None:
-            if known[0] != content:
+        cached = self._cache.get(nonce)
+        if cached is not None:
+            if cached[0] != content_digest:
                 raise KeyReused(key)
-            if self._still_counts(known[1].header):
-                return known[1]
+            if self._is_still_valid(cached[1].header):
+                return cached[1]
         record = self._sign(draft, nonce)
-        self._built[nonce] = (content, record)
+        self._cache[nonce] = (content_digest, record)
         return record
 
     def renew(self, record: Record) -> Record:
-        """Sign a record anew, with the same nonce, for this ledger and to be valid from now on."""
-        return self._signed(record.header, attached=record.attached)
+        """Re-sign a record for this ledger, with the same nonce and a new validity period."""
+        return self._sign_header(record.header, attached=record.attached)
 
-    def first_try(self, token: str, key: str) -> RecordHeader | None:
-        """Return the header of a key's record: that on the ledger, else the last built, or None."""
-        nonce = self._nonce(token, key)
-        record = self._stored(nonce) or self._built.get(nonce, (b"", None))[1]
+    def find_first_attempt(self, token: str, key: str) -> RecordHeader | None:
+        """Return the header for an idempotency key from the ledger or else the cache, or None."""
+        nonce = self._derive_nonce(token, key)
+        record = self._find_on_ledger(nonce) or self._cache.get(nonce, (b"", None))[1]
         return None if record is None else record.header
 
-    def _nonce(self, token: str, key: str) -> bytes:
+    def _derive_nonce(self, token: str, key: str) -> bytes:
         return self.identity.derive("nonce", token.encode(), key.encode())[:16]
 
-    def _stored(self, nonce: bytes) -> Record | None:
+    def _find_on_ledger(self, nonce: bytes) -> Record | None:
         """Return the record in the ledger that used this nonce, or None."""
-        place = self._store.get(store_keys.nonce_key(self.identity.record_key, nonce))
-        if place is None:
+        leaf_index = self._store.get(store_keys.nonce_key(self.identity.record_key, nonce))
+        if leaf_index is None:
             return None
-        return parse_leaf(read_leaf(self._store.get, store_keys.read_number(place)))
+        return parse_leaf(read_leaf(self._store.get, store_keys.read_number(leaf_index)))
 
-    def _still_counts(self, header: RecordHeader) -> bool:
+    def _is_still_valid(self, header: RecordHeader) -> bool:
         now_ms = self._clock.now_ms()
         window_ms = header.valid_until_ms - header.created_ms
         return header.valid_until_ms > now_ms and window_ms <= self._window_ms(now_ms)
 
     def _window_ms(self, now_ms: int) -> int:
-        """Return the validity of a record built now, within the longest that the ledger allows."""
-        read_ms = self._agreed_read_ms
-        if read_ms is None or not 0 <= now_ms - read_ms < WINDOW_REMEMBERED_MS:
-            agreed = self._store.get(_WINDOW_KEY)
-            self._agreed_ms = self._valid_ms if agreed is None else store_keys.read_number(agreed)
-            self._agreed_read_ms = now_ms
-        return min(self._valid_ms, self._agreed_ms)
+        """Return the validity period for a new record, capped by the ledger's limit."""
+        read_ms = self._ledger_window_read_ms
+        if read_ms is None or not 0 <= now_ms - read_ms < WINDOW_CACHE_TTL_MS:
+            setting = self._store.get(_WINDOW_KEY)
+            self._ledger_window_ms = (
+                self._valid_ms if setting is None else store_keys.read_number(setting)
+            )
+            self._ledger_window_read_ms = now_ms
+        return min(self._valid_ms, self._ledger_window_ms)
 
     def _sign(self, draft: UnsignedRecord, nonce: bytes) -> Record:
         attached = data = None
@@ -173,10 +186,10 @@ class RecordSigner:
             body=msgspec.Raw(encode(draft.body)),
             attached=attached,
         )
-        return self._signed(header, attached=data)
+        return self._sign_header(header, attached=data)
 
-    def _signed(self, header: RecordHeader, *, attached: bytes | None) -> Record:
-        """Sign a header with this node's key, to be valid from now on."""
+    def _sign_header(self, header: RecordHeader, *, attached: bytes | None) -> Record:
+        """Sign a header with this node's key, with a validity period that starts now."""
         now_ms = self._clock.now_ms()
         window_ms = self._window_ms(now_ms)
         header = msgspec.structs.replace(
@@ -197,7 +210,7 @@ def _digest(draft: UnsignedRecord) -> bytes:
     return digest.digest()
 
 
-def _is_same(record: Record, draft: UnsignedRecord) -> bool:
+def _matches_draft(record: Record, draft: UnsignedRecord) -> bool:
     header = record.header
     attached = None
     if draft.items:

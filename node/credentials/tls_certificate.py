@@ -1,4 +1,4 @@
-"""The TLS certificate of the HTTP interface. It may be renewed on disk while the node runs."""
+"""The TLS certificate of the HTTP API, which may be renewed on disk while the node runs."""
 
 import ssl
 from pathlib import Path
@@ -7,72 +7,73 @@ from typing import TypeAlias
 from node.config import Config
 from node.errors import ConfigInvalid
 
-Stamp: TypeAlias = tuple[tuple[int, int, int], ...]
-"""Time of the last change, size and inode of each file."""
+FileVersion: TypeAlias = tuple[tuple[int, int, int], ...]
+"""The modification time, size and inode of each file, for detecting changes."""
 
 
-class AppCertificate:
-    """The TLS certificate for new connections of apps. Its methods block.
+class HttpCertificate:
+    """The TLS certificate for new HTTP connections. Its methods block.
 
-    context: None if HTTP is plain. Files that cannot be used change nothing.
+    Attributes:
+        context: None for plain HTTP. A failed reload leaves it unchanged.
     """
 
     def __init__(self, config: Config) -> None:
-        """Load the files. Raises ConfigInvalid."""
+        """Load the certificate and key. Raises `ConfigInvalid`."""
         self.context: ssl.SSLContext | None = None
         self._config = config
-        self._stamp: Stamp = ()
+        self._version: FileVersion = ()
         self.load(config)
 
     def load(self, config: Config) -> None:
-        """Load the files that a configuration names. Raises ConfigInvalid."""
+        """Load the configured certificate and key. Raises `ConfigInvalid`."""
         files = tls_files(config)
-        stamp = _stamp(files)
-        context = make_context(*files) if files else None
-        self._config, self._stamp, self.context = config, stamp, context
+        version = _read_version(files)
+        context = create_tls_context(*files) if files else None
+        self._config, self._version, self.context = config, version, context
 
-    def changed(self) -> Stamp | None:
-        """Return the stamp of the files if they have changed since they were loaded, else None."""
+    def detect_change(self) -> FileVersion | None:
+        """Return the files' new version if they have changed since loading, otherwise None."""
         try:
-            stamp = _stamp(tls_files(self._config))
+            version = _read_version(tls_files(self._config))
         except ConfigInvalid:
             return ()
-        return None if stamp == self._stamp else stamp
+        return None if version == self._version else version
 
 
 def tls_files(config: Config) -> tuple[Path, ...]:
-    """Return the paths of certificate and key, or nothing if HTTP is plain.
+    """Return the paths of the certificate and key, or an empty tuple for plain HTTP.
 
-    Symbolic links are not resolved: a renewal may change their targets.
+    Symbolic links are not resolved, because a renewal may change their targets.
     """
     http = config.http
-    return tuple(config.base / each for each in (http.tls_certificate, http.tls_key) if each)
+    return tuple(config.base / name for name in (http.tls_certificate, http.tls_key) if name)
 
 
-def make_context(certificate: Path, key: Path) -> ssl.SSLContext:
-    """Make a server's TLS context from these PEM files. Raises ConfigInvalid."""
+def create_tls_context(certificate: Path, key: Path) -> ssl.SSLContext:
+    """Create a server TLS context from PEM files. Raises `ConfigInvalid`."""
 
-    def refuse() -> str:
+    def reject_password_prompt() -> str:
         raise ConfigInvalid(
-            f"{key} is encrypted, and nobody is there to type a password",
+            f"{key} is encrypted, and the node cannot prompt for a password",
             remedy="Decrypt it with `openssl pkey`, into a file of mode 0600.",
         )
 
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     try:
-        context.load_cert_chain(certificate, key, refuse)
+        context.load_cert_chain(certificate, key, reject_password_prompt)
     except OSError as error:
         reason = getattr(error, "reason", None) or error.strerror
         raise ConfigInvalid(
             f"http.tls_certificate and http.tls_key cannot be used: {reason}",
-            remedy=f"Are {certificate} and {key} PEM files that belong together?",
+            remedy=f"Check that {certificate} and {key} are matching PEM files.",
         ) from None
     return context
 
 
-def _stamp(files: tuple[Path, ...]) -> Stamp:
+def _read_version(files: tuple[Path, ...]) -> FileVersion:
     try:
-        found = [path.stat() for path in files]
+        stats = [path.stat() for path in files]
     except OSError as error:
         raise ConfigInvalid(f"cannot read {error.filename}: {error.strerror}") from None
-    return tuple((each.st_mtime_ns, each.st_size, each.st_ino) for each in found)
+    return tuple((stat.st_mtime_ns, stat.st_size, stat.st_ino) for stat in stats)

@@ -1,18 +1,18 @@
-"""Bearer tokens: who may ask this node for what. The node keeps only their hashes.
+"""Bearer tokens for API authentication. The node stores only their hashes.
 
-| role       | may                                                                     |
-|------------|-------------------------------------------------------------------------|
+| role       | permissions                                                              |
+|------------|--------------------------------------------------------------------------|
 | `app`      | exchange data, read the catalogue and grants                             |
-| `steward`  | what an app may; publish datasets, request and decide grants             |
-| `delegate` | propose, vote and change the department's record keys, in its name       |
+| `steward`  | those of `app`; publish datasets, request and decide grants              |
+| `delegate` | propose, vote and change record keys on the department's behalf          |
 | `auditor`  | read everything on the ledger                                            |
-| `operator` | see the node's state and metrics                                         |
-| `portal`   | show people the uses of their data, once they have signed in             |
+| `operator` | read the node's status and metrics                                       |
+| `portal`   | show signed-in data subjects the access log of their data                |
 
-All but `portal` may read the ledger.
+Every role except `portal` may read the ledger.
 
-A token is 32 random bytes. Its file holds the SHA-256 of it, so the file lets nobody in. If the
-file becomes unreadable, a running node keeps the tokens that it read last.
+A token is 32 random bytes. The token file contains its SHA-256 hash, so reading the file grants no
+access. If the file becomes unreadable, a running node keeps using the tokens that it last loaded.
 """
 
 import fcntl
@@ -32,7 +32,7 @@ import structlog
 
 from node.errors import ConfigInvalid
 from node.roles import Role
-from node.system.files import unavailable, write_whole
+from node.system.files import unavailable, write_atomically
 
 PREFIX = "cct_"
 
@@ -41,10 +41,12 @@ log = structlog.get_logger("concordat")
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """One token. name: for people, and the actor of the token's records.
+    """An entry in the token file.
 
-    expires_at_ms: Unix time. datasets: "publisher/name" of those that exchanges may use, empty for
-    all.
+    Attributes:
+        name: A human-readable name, which is also the actor of the token's records.
+        expires_at_ms: Unix time of expiry.
+        datasets: The datasets that its exchanges may use, as "publisher/name". Empty for all.
     """
 
     name: str
@@ -55,64 +57,73 @@ class Token:
 
 
 class Tokens:
-    """The token file, read again when it changes.
+    """The token file, which is reloaded whenever it changes.
 
-    path: of the file; it may be set anew. gone: tokens that counted here and do so no more.
+    Attributes:
+        path: The file's location. It may be reassigned.
+        removed: Tokens that were loaded earlier and have since been revoked or changed.
     """
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._stamp: tuple[int, int, int] | None = None
+        self._file_version: tuple[int, int, int] | None = None
         self._tokens: dict[str, Token] = {}
-        self._fault = ""
-        self.gone: set[Token] = set()
+        self._last_error = ""
+        self.removed: set[Token] = set()
 
     def find(self, secret: str) -> Token | None:
-        """Return the token of this secret, expired or not. Returns None if it is unknown."""
-        return self.known(_digest(secret))
+        """Return the token with this secret, even if it has expired, or None if it is unknown."""
+        return self.find_by_digest(_digest(secret))
 
-    def known(self, digest: str) -> Token | None:
-        """Return the token whose secret has this SHA-256 (hexadecimal), expired or not, or None.
+    def find_by_digest(self, digest: str) -> Token | None:
+        """Return the token with this hexadecimal SHA-256 hash, even if it has expired, or None.
 
-        If the file is unreadable, logs the fault once and uses the tokens read last.
+        If the file is unreadable, this logs the error once and uses the tokens last loaded.
         """
         try:
             self._refresh()
-            self._fault = ""
+            self._last_error = ""
         except ConfigInvalid as error:
-            if str(error) != self._fault:
-                self._fault = str(error)
-                log.error("the tokens read last count", why=self._fault, remedy=error.remedy)
-        found = self._tokens.get(digest)
-        if found is not None and hmac.compare_digest(found.sha256, digest):
-            return found
+            if str(error) != self._last_error:
+                self._last_error = str(error)
+                log.error(
+                    "cannot reload the token file, using the tokens last loaded",
+                    error=self._last_error,
+                    remedy=error.remedy,
+                )
+        token = self._tokens.get(digest)
+        if token is not None and hmac.compare_digest(token.sha256, digest):
+            return token
         return None
 
-    def still_count(self, token: Token, now_ms: int) -> bool:
-        """Return True if a token that was found before has neither changed nor expired since."""
-        return self.known(token.sha256) == token and now_ms < token.expires_at_ms
+    def is_still_valid(self, token: Token, now_ms: int) -> bool:
+        """Return True if a previously loaded token is unchanged and has not expired."""
+        return self.find_by_digest(token.sha256) == token and now_ms < token.expires_at_ms
 
     def all(self) -> tuple[Token, ...]:
-        """Return all tokens, by name."""
+        """Return all tokens, sorted by name."""
         self._refresh()
         return tuple(sorted(self._tokens.values(), key=lambda token: token.name))
 
     def add(
         self, *, name: str, role: Role, expires_at_ms: int, datasets: tuple[str, ...] = ()
     ) -> str:
-        """Make a token and return its secret, which is not kept. Raises ConfigInvalid for a taken
-        name, or a dataset that is not "publisher/name"."""
+        """Create a token and return its secret, which is not stored.
+
+        Raises:
+            ConfigInvalid: The name is taken, or a dataset is not of the form "publisher/name".
+        """
         for dataset in datasets:
             if re.fullmatch("[a-z0-9-]+/[a-z0-9-]+", dataset) is None:
                 raise ConfigInvalid(
-                    f"{dataset!r} names no dataset",
-                    remedy="Write publisher/name: --dataset civil-affairs/residents",
+                    f"{dataset!r} is not a valid dataset name",
+                    remedy="Use the form publisher/name, as in --dataset civil-affairs/residents",
                 )
-        with self._alone():
+        with self._locked():
             if any(token.name == name for token in self._tokens.values()):
                 command = f"concordat-node token revoke {quote(name)}"
                 raise ConfigInvalid(
-                    f"there is a token named {name} already",
+                    f"a token named {name} already exists",
                     remedy=f"Choose another name, or first run `{command}`.",
                 )
             secret = PREFIX + secrets.token_urlsafe(32)
@@ -121,27 +132,27 @@ class Tokens:
             return secret
 
     def revoke(self, name: str) -> bool:
-        """Remove a token. Returns False if there was none."""
-        with self._alone():
-            kept = [token for token in self._tokens.values() if token.name != name]
-            if len(kept) == len(self._tokens):
+        """Remove a token. Return False if it does not exist."""
+        with self._locked():
+            remaining = [token for token in self._tokens.values() if token.name != name]
+            if len(remaining) == len(self._tokens):
                 return False
-            self._write(kept)
+            self._write(remaining)
             return True
 
     @contextmanager
-    def _alone(self) -> Iterator[None]:
-        """Lock the file against changes by any process, and read it again."""
+    def _locked(self) -> Iterator[None]:
+        """Lock the file against changes by other processes, and reload it."""
         try:
-            folder = os.open(self.path.parent, os.O_RDONLY)
+            directory = os.open(self.path.parent, os.O_RDONLY)
         except OSError as error:
             raise unavailable(error) from None
         try:
-            fcntl.flock(folder, fcntl.LOCK_EX)
+            fcntl.flock(directory, fcntl.LOCK_EX)
             self._refresh()
             yield
         finally:
-            os.close(folder)
+            os.close(directory)
 
     def _refresh(self) -> None:
         try:
@@ -155,8 +166,8 @@ class Tokens:
             raise ConfigInvalid(
                 f"{self.path} can be read by others", remedy=f"chmod 600 {self.path}"
             )
-        stamp = (status.st_mtime_ns, status.st_size, status.st_ino)
-        if stamp == self._stamp:
+        file_version = (status.st_mtime_ns, status.st_size, status.st_ino)
+        if file_version == self._file_version:
             return
         try:
             entries = json.loads(self.path.read_text(encoding="utf-8"))
@@ -172,21 +183,21 @@ class Tokens:
             ]
         except (OSError, ValueError, KeyError, TypeError) as error:
             raise ConfigInvalid(f"{self.path} is unreadable: {error}") from None
-        self._replace({token.sha256: token for token in tokens}, stamp)
+        self._replace({token.sha256: token for token in tokens}, file_version)
 
-    def _replace(self, tokens: dict[str, Token], stamp: tuple[int, int, int] | None) -> None:
-        self.gone |= set(self._tokens.values()).difference(tokens.values())
-        self._tokens, self._stamp = tokens, stamp
+    def _replace(self, tokens: dict[str, Token], file_version: tuple[int, int, int] | None) -> None:
+        self.removed |= set(self._tokens.values()).difference(tokens.values())
+        self._tokens, self._file_version = tokens, file_version
 
     def _write(self, tokens: list[Token]) -> None:
         content = json.dumps([asdict(token) for token in tokens], indent=1)
-        write_whole(self.path, content.encode(), mode=0o600)
-        self._stamp = None
+        write_atomically(self.path, content.encode(), mode=0o600)
+        self._file_version = None
         self._refresh()
 
 
-def holder(department: str, name: str) -> str:
-    """Return the name under which a token's requests are counted, apart for each department."""
+def principal_key(department: str, name: str) -> str:
+    """Return the key for a token's concurrency and rate limits, unique across departments."""
     return f"{name} of {department}"
 
 

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 import structlog
 from msgspec.structs import replace
 
-from audit.cedar import ENGINE, decide
+from audit.cedar import ENGINE, evaluate_policy
 from contracts.catalogue import Dataset, get_dataset
 from contracts.grants import Grant, GrantAmend, get_grant
 from contracts.limits import Limits
@@ -97,12 +97,12 @@ class AutoApprover:
 
     async def run(self) -> None:
         """Decide requests until cancelled. Decisions already submitted still reach the ledger."""
-        await self._node.until_whole()  # policies are stored in older blocks
-        self._node.events.on_request.append(self._on_grant_request)
+        await self._node.wait_for_backfill()  # policies are stored in older blocks
+        self._node.events.grant_request_listeners.append(self._on_grant_request)
         try:
             await self._decide_all()
         finally:
-            self._node.events.on_request.remove(self._on_grant_request)
+            self._node.events.grant_request_listeners.remove(self._on_grant_request)
             for task in self._decision_tasks:
                 task.cancel()
             await asyncio.gather(*self._decision_tasks, return_exceptions=True)
@@ -268,11 +268,11 @@ def _evaluate_policy(policy_input: _PolicyInput, text: str) -> Format | None:
     """Return the body of the decision record, or None if a steward has to decide."""
     grant = policy_input.grant
     assert grant.pending is not None, "the grant has a pending version"
-    decision = decide(
+    decision = evaluate_policy(
         text,
         consumer=grant.consumer,
         request=grant.latest_request,
-        offered=policy_input.dataset,
+        dataset=policy_input.dataset,
     )
     if decision.verdict == "steward" or (
         decision.verdict == "permit" and policy_input.stacks_limits

@@ -27,7 +27,7 @@ from typing import Any
 
 from node.storage.side_store import SideStore
 from node.system.alarms import Alarms
-from node.system.files import private_folder, unavailable
+from node.system.files import make_private_directory, unavailable
 
 WRITE_BUFFER_BYTES = 8 * 1024 * 1024
 
@@ -67,7 +67,7 @@ class BulkJournal:
         """
         self._store = SideStore(
             path,
-            if_damaged=CORRUPTION_REMEDY,
+            corruption_remedy=CORRUPTION_REMEDY,
             alarms=alarms,
             write_buffer_size=WRITE_BUFFER_BYTES,
             max_file_size=FILE_BYTES,
@@ -75,12 +75,12 @@ class BulkJournal:
             bloom_filter_bits=10,
         )
         self._pending_directory = path.with_name(f"{path.name}-pending")
-        private_folder(self._pending_directory)
+        make_private_directory(self._pending_directory)
         self._filter: _BloomFilter | None = None
 
     async def ready(self) -> None:
         """Prepare the journal for reads on the event loop, or raise `Unavailable`."""
-        await self._store.ready()
+        await self._store.ensure_ready()
 
     def load(self) -> None:
         """Fill the Bloom filter on the first call. Blocks for 0.3 s per million exchanges."""

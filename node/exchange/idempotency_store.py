@@ -181,7 +181,7 @@ class IdempotencyStore:
         """Flush pending writes and close the store."""
         for timer in self._timers.values():
             timer.cancel()
-        await self._writer.idle()
+        await self._writer.flush()
         self._store.close()
 
     def _admit(self, name: bytes, entry: IdempotencyEntry) -> bool:
@@ -259,8 +259,8 @@ def _chunk_key(name: bytes, number: int) -> bytes:
 
 def _open_or_reset(path: Path, alarms: Alarms) -> SideStore:
     try:
-        return SideStore(path, if_damaged=_REMEDY, alarms=alarms)
+        return SideStore(path, corruption_remedy=_REMEDY, alarms=alarms)
     except StoreCorrupt as error:
         log.warning("idempotency store is corrupt and was reset", error=str(error))
         shutil.rmtree(path)
-        return SideStore(path, if_damaged=_REMEDY, alarms=alarms)
+        return SideStore(path, corruption_remedy=_REMEDY, alarms=alarms)

@@ -5,7 +5,7 @@ Each export scans the whole vault. Exports are rare, so there is no index for th
 
 from collections.abc import Iterator
 
-from audit.openings import Asked, Opening
+from audit.openings import Opening, RequestOpening
 from contracts.catalogue import QueryRefused, SourceField, get_dataset, named_subjects, parse_query
 from contracts.grants import get_grant, get_subject_tag_key
 from contracts.state import View
@@ -34,7 +34,7 @@ def export_openings(
             grant_id=entry.grant_id.hex(),
             tags=[tag.hex() for tag in entry.subject_tags],
             blinding=entry.subjects_blinding.hex(),
-            asked=_open_request(vault, view, entry) if queries else None,
+            request=_open_request(vault, view, entry) if queries else None,
         )
 
 
@@ -52,11 +52,11 @@ def queried_subjects(view: View, entry: Entry) -> frozenset[str]:
     return named_subjects(query, dataset.subject_field) or frozenset()
 
 
-def _open_request(vault: Vault, view: View, entry: ProviderEntry) -> Asked:
+def _open_request(vault: Vault, view: View, entry: ProviderEntry) -> RequestOpening:
     key = get_subject_tag_key(view, entry.grant_id, entry.subjects_epoch)
     subjects = sorted(queried_subjects(view, entry))
     proofs = {subject: vault.get_tag_proof(key, subject) for subject in subjects if key}
-    return Asked(
+    return RequestOpening(
         fields=list(entry.fields),
         query=entry.query.decode("utf-8", "replace"),
         request_blinding=entry.request_blinding.hex(),

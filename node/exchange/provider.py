@@ -49,7 +49,7 @@ from node.exchange.subject_tags import TagKeys
 from node.exchange.task_set import TaskSet
 from node.exchange.vault import Vault
 from node.exchange.voids import VoidRecorder
-from node.peers.rpc import Part, RpcError
+from node.peers.rpc import ResponsePart, RpcError
 from node.runtime.node import Node
 from node.sources.base import Sources
 
@@ -154,7 +154,7 @@ class Provider:
         await self._voids.stop()
         await self._vault.flush()
 
-    async def serve(self, sender: bytes, body: bytes) -> AsyncIterator[Part]:
+    async def serve(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
         """Handle the `exchange` RPC: yield the release for a signed request.
 
         Args:
@@ -184,7 +184,7 @@ class Provider:
         async for part in self._release(exchange, start=0):
             yield part
 
-    async def resume(self, sender: bytes, body: bytes) -> AsyncIterator[Part]:
+    async def resume(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
         """Handle the `resume` RPC: continue an interrupted release under the same receipt.
 
         If the data is still being read, the response waits for it.
@@ -307,7 +307,9 @@ class Provider:
         )
         return exchange
 
-    async def _release(self, exchange: ProviderExchange, *, start: int) -> AsyncIterator[Part]:
+    async def _release(
+        self, exchange: ProviderExchange, *, start: int
+    ) -> AsyncIterator[ResponsePart]:
         """Yield the chunks from number `start` on. The header passes the gate with the first.
 
         Each part is a function that the RPC server calls in the loop iteration in which it writes

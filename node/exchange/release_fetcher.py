@@ -24,7 +24,7 @@ from node.exchange.spool import (
     SpooledResult,
     matches_hash,
 )
-from node.peers.rpc import PeerUnavailable, RpcError, method_at
+from node.peers.rpc import PeerUnavailable, RpcError, method_name_at
 from node.runtime.node import Node
 
 RESUMPTIONS_MAX = 20
@@ -149,7 +149,7 @@ class ReleaseFetcher:
         for node_id in nodes:
             try:
                 if node_id != self._node.identity.node_id:
-                    await network.reach(node_id, timeout_s=timeout_s)
+                    await network.get_rpc_client(node_id, timeout_s=timeout_s)
                 if attempt.node_id is None:
                     attempt.node_id = node_id
                     if persist is not None:
@@ -183,7 +183,7 @@ class ReleaseFetcher:
         for _ in range(RESUMPTIONS_MAX):
             transfer.last_activity_s = self._now()
             try:
-                name = method_at(self._node.executed_view(), node_id, method, provider)
+                name = method_name_at(self._node.executed_view(), node_id, method, provider)
                 await transfer.receive(network.call(node_id, name, body, timeout_s=timeout_s))
                 return transfer.finish()
             except RpcError as error:

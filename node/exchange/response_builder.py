@@ -72,7 +72,7 @@ from node.exchange.vault import (
 from node.peers.rpc import RpcError
 from node.runtime.node import Node
 from node.sources.base import (
-    RowLimits,
+    RowLimiter,
     Source,
     SourceBroken,
     SourceMisbehaved,
@@ -255,7 +255,7 @@ class ResponseBuilder:
         key = await self._tag_keys.get_or_create(grant) if dataset.needs_tags else None
         result = self._spool.begin(owner=(request.consumer,))
         timeout_s = self._limits.source_timeout_ms / 1000 + 1.0
-        metrics, name, started_s = self._node.measures, dataset.offer.name, time.monotonic()
+        metrics, name, started_s = self._node.metrics, dataset.offer.name, time.monotonic()
         is_short = job.named is not None and len(job.named) <= SHORT_QUERY_SUBJECTS_MAX
         future = (self._short_pool if is_short else self._long_pool).read(
             partial(self._run_job, request, grant, dataset, job, key, result),
@@ -416,7 +416,7 @@ class ResponseBuilder:
         job: _ReadJob,
         collector: _SubjectCollector,
         result: SpooledResult,
-    ) -> RowLimits:
+    ) -> RowLimiter:
         """Stream the rows into the result, and collect their subjects. Blocking."""
         limits, query, rows_max = self._limits, job.query, self._limits.result_rows_max
         if query.offset is not None and query.limit is not None:  # an extra row detects more data
@@ -429,7 +429,7 @@ class ResponseBuilder:
             bytes_max=limits.result_bytes_max,
             timeout_s=limits.source_timeout_ms / 1000,
         )
-        limited_rows = RowLimits(rows, query, rows_max=rows_max, bytes_max=limits.result_bytes_max)
+        limited_rows = RowLimiter(rows, query, rows_max=rows_max, bytes_max=limits.result_bytes_max)
         with contextlib.closing(rows):  # otherwise a traceback would keep it open
             for chunk in encode_chunks(
                 request.fields, collector.collect(iter(limited_rows), width=len(request.fields))
@@ -573,10 +573,10 @@ def _translate_error(error: Exception, name: str) -> Exception:
             return RpcError("source-unavailable", "the department's source is down")
         case SourceBroken():
             log.error("source broken", dataset=name, error=str(error))
-            return RpcError("source-invalid-data", error.told)
+            return RpcError("source-invalid-data", error.public_detail)
         case SourceMisbehaved():
             log.error("source returned invalid data", dataset=name, error=str(error))
-            return Denied("source-invalid-data", error.told)
+            return Denied("source-invalid-data", error.public_detail)
     return error
 
 

@@ -30,7 +30,7 @@ from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.errors import Unavailable
 from node.exchange.batcher import ACTOR, DISK_UNAVAILABLE, TIMEOUT_S
 from node.exchange.vault import TagKey, Vault
-from node.peers.rpc import Part, PeerUnavailable, RpcError, first_chunk, method_at
+from node.peers.rpc import PeerUnavailable, ResponsePart, RpcError, first_chunk, method_name_at
 from node.replica import ports
 from node.runtime.node import Node, OutcomeUnknown
 
@@ -118,7 +118,7 @@ class TagKeys:
             await self.get_or_create(grant)
         return seed
 
-    async def serve(self, sender: bytes, body: bytes) -> AsyncIterator[Part]:
+    async def serve(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
         """Handle the `tag-key` RPC for the other nodes of this department."""
         if sender not in self._peer_nodes():
             raise RpcError("not-the-provider", "only nodes of the same department share keys")
@@ -214,7 +214,7 @@ class TagKeys:
         return await first_chunk(network.call(node_id, method, body, timeout_s=timeout_s))
 
     def _method(self, node_id: bytes) -> str:
-        return method_at(self._node.view(), node_id, TAG_KEY_METHOD, self._author.department)
+        return method_name_at(self._node.view(), node_id, TAG_KEY_METHOD, self._author.department)
 
     def _peer_nodes(self) -> tuple[bytes, ...]:
         """Return the ids of the other nodes that serve this department."""

@@ -43,7 +43,7 @@ from node.replica.errors import StoreCorrupt
 from node.storage.group_commit import GroupCommitWriter
 from node.storage.side_store import SideStore
 from node.system.alarms import Alarms
-from node.system.files import write_whole
+from node.system.files import write_atomically
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,7 +198,7 @@ def open_vault(path: Path, identity: Identity, *, keys: Path, alarms: Alarms) ->
     check_vault_exists(path, keys=keys)
     vault = Vault(path, identity, alarms)
     if not marker.exists():
-        write_whole(marker, b"", mode=0o600)
+        write_atomically(marker, b"", mode=0o600)
     return vault
 
 
@@ -234,13 +234,13 @@ class Vault:
         self._identity = identity
         self._subject_count_lock = threading.Lock()
         self._cipher = ChaCha20Poly1305(identity.derive("vault"))
-        self._store = SideStore(path, if_damaged=CORRUPTION_REMEDY, alarms=alarms)
+        self._store = SideStore(path, corruption_remedy=CORRUPTION_REMEDY, alarms=alarms)
         self._writer = GroupCommitWriter(self._store.write)
         self._field_usage: LRUCache[bytes, FieldUsage] = LRUCache(CACHED_GRANTS_MAX)
 
     async def ready(self) -> None:
         """Prepare the vault for writes and for reads on the event loop, or raise `Unavailable`."""
-        await self._store.ready()
+        await self._store.ensure_ready()
 
     def put_entry(self, exchange_id: bytes, entry: Entry) -> asyncio.Future[None]:
         """Store the entry of an exchange. A consumer's entry is indexed by case and actor."""
@@ -484,7 +484,7 @@ class Vault:
 
     async def flush(self) -> None:
         """Write all queued changes, as far as the disk allows."""
-        await self._writer.idle()
+        await self._writer.flush()
 
     def close(self) -> None:
         """Close the vault."""

@@ -21,7 +21,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ledger.quotas import FairQuota
 from node.config import HttpSection
-from node.credentials.tokens import Token, holder
+from node.credentials.tokens import Token, principal_key
 from node.http.availability import check_backfilled, check_in_service
 from node.http.json_limits import check_json
 from node.http.problems import Problem
@@ -200,7 +200,9 @@ class AdmissionMiddleware:
             return
         department, token = await self._authenticate(path, headers)
         scope["state"].update(department=department, token=token)
-        with self._slot(scope, holder(department.signer.department, token.name)) as principal:
+        with self._slot(
+            scope, principal_key(department.signer.department, token.name)
+        ) as principal:
             if path.startswith(UPLOAD_PREFIX):
                 await self._api(scope, receive, send)
                 return
@@ -222,7 +224,11 @@ class AdmissionMiddleware:
         headers = Headers(scope=scope)
         cookies = headers.get("cookie", "")
         user = console.get_session(cookies)
-        name = None if user is None else holder(user.department.signer.department, user.token.name)
+        name = (
+            None
+            if user is None
+            else principal_key(user.department.signer.department, user.token.name)
+        )
         bytes_max = ANONYMOUS_FORM_BYTES_MAX if user is None else SESSION_FORM_BYTES_MAX
         with ExitStack() as slots:
             try:

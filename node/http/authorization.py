@@ -9,7 +9,7 @@ from typing import Annotated
 
 from fastapi import Depends, Path, Request
 
-from audit.id_prefix import ids_of
+from audit.id_prefix import find_ids
 from node.credentials.tokens import Token
 from node.http.problems import Problem
 from node.http.schemas.sharing import ShortId
@@ -81,7 +81,7 @@ def resolve_id(department: Department, prefix: str, *, what: str) -> str:
         raise Problem("invalid-request", f"a {what} ID has up to 64 hexadecimal digits")
     if len(prefix) == 64:
         return prefix
-    ids = ids_of(department.node.store, prefix, what=what)
+    ids = find_ids(department.node.store, prefix, kind=what)
     if not ids:
         raise Problem("not-found", f"there is no {what} {prefix}…")
     if len(ids) > 1:

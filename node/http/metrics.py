@@ -23,7 +23,7 @@ def render_metrics(department: Department) -> bytes:
     registry = CollectorRegistry()
     ProcessCollector(registry=registry)
     registry.register(_NodeCollector(department))
-    return generate_latest(registry) + generate_latest(department.node.measures.registry)
+    return generate_latest(registry) + generate_latest(department.node.metrics.registry)
 
 
 class _NodeCollector(Collector):
@@ -52,7 +52,7 @@ class _NodeCollector(Collector):
             "check",
             ((name, max(results)) for name, results in states.items()),
         )
-        alarm_counts = Counter({code: len(alarms.of(code)) for code in alarms.codes})
+        alarm_counts = Counter({code: len(alarms.get_details(code)) for code in alarms.codes})
         yield _labelled_gauge("alarms", "Active alarms by code", "code", alarm_counts.items())
         build = GaugeMetricFamily(
             "concordat_build_info", "Always 1", labels=("version", "rules_known")
@@ -65,7 +65,9 @@ class _NodeCollector(Collector):
         raft, events = node.replica.raft, node.events
         is_leader = raft.leader == node.identity.node_id
         yield _gauge(
-            "ready", "1 if records can be certified", self._department.health.obstacle() is None
+            "ready",
+            "1 if records can be certified",
+            self._department.health.not_ready_reason() is None,
         )
         yield _gauge("height", "Height of the last executed and persisted block", events.height)
         yield _gauge(
@@ -90,7 +92,7 @@ class _NodeCollector(Collector):
     def _peers(self) -> Iterator[Metric]:
         node, peers = self._department.node, self._department.health.peers
         peer_counts = Counter(peer.department for peer in peers)
-        connected_counts = Counter(peer.department for peer in peers if peer.missing is None)
+        connected_counts = Counter(peer.department for peer in peers if peer.dial_failure is None)
         yield _labelled_gauge(
             "peers", "Other nodes by department", "department", peer_counts.items()
         )
@@ -108,7 +110,7 @@ class _NodeCollector(Collector):
         yield _gauge(
             "clock_skew_seconds",
             "How far this node's clock is ahead of most others; 0 within the tolerance",
-            node.watch.own_apart_ms / 1000,
+            node.peer_monitor.own_skew_ms / 1000,
         )
 
     def _exchanges(self) -> Iterator[Metric]:
@@ -119,7 +121,7 @@ class _NodeCollector(Collector):
         yield _gauge("exchanges_in_flight", "Exchanges in progress", department.in_flight)
         yield _counter("exchanges_served", "Exchanges whose data was released", served)
         yield _counter("exchanges_denied", "Exchanges denied by this provider", denied)
-        failing = department.node.alarms.about("source-incompatible")
+        failing = department.node.alarms.get_subjects("source-incompatible")
         yield _labelled_gauge(
             "source_up",
             "1 if the last attempt to read the dataset's source succeeded",
@@ -132,7 +134,7 @@ class _NodeCollector(Collector):
         )
 
     def _files(self) -> Iterator[Metric]:
-        facts = self._department.health.facts
+        facts = self._department.health.local_stats
         free = ((disk.name, disk.free_bytes) for disk in facts.disks)
         size = ((disk.name, disk.size_bytes) for disk in facts.disks)
         yield _labelled_gauge(

@@ -102,7 +102,9 @@ class RequestMiddleware:
         finally:
             if status is not None and scope["path"] not in STREAM_PATHS:
                 duration_s = time.monotonic() - started_s
-                self._node.measures.answered(_metric_kind(scope), f"{status // 100}xx", duration_s)
+                self._node.metrics.observe_request(
+                    _metric_kind(scope), f"{status // 100}xx", duration_s
+                )
 
     def _default_headers(self, request_id: str) -> list[tuple[bytes, bytes]]:
         node = self._node

@@ -19,7 +19,7 @@ from ledger.codec import Format, text_error
 from ledger.errors import Malformed
 from ledger.records import RECORD_BYTES_MAX, Record, parse_record
 from node.credentials.record_signer import KeyReused, UnsignedRecord
-from node.credentials.tokens import Token, holder
+from node.credentials.tokens import Token, principal_key
 from node.errors import Unavailable
 from node.http.problems import Problem
 from node.http.schemas.sharing import DryRunResult, WriteResult
@@ -117,7 +117,7 @@ def _first_attempt_body(
     """Return the body of the first attempt with this idempotency key, if its kind matches."""
     if options.dry_run or options.key is None:
         return None
-    header = department.signer.first_try(token.name, options.key)
+    header = department.signer.find_first_attempt(token.name, options.key)
     if header is None or header.kind != kind:
         return None
     body: Format = CONTRACTS[kind].body.decode(bytes(header.body))
@@ -293,7 +293,7 @@ async def _submit(
         [record],
         wait=wait,
         timeout_s=timeout_s,
-        sender=holder(department.signer.department, sender),
+        sender=principal_key(department.signer.department, sender),
     )
     if isinstance(outcome, ports.Accepted):
         return WriteResult(

@@ -1,4 +1,4 @@
-"""Connections between nodes: TLS 1.3 with pinned keys, and frames of limited size.
+"""Peer-to-peer transport: mutual TLS 1.3 with pinned keys, and length-prefixed frames.
 
     frame = length of the rest (4 bytes, big-endian) ‖ type (1 byte) ‖ payload
 
@@ -6,32 +6,36 @@
       hello [version, ledger, node, purpose] ─>
                                             <─ hello, or goodbye with a reason
       purpose "messages":  message, ping ───>  (one direction; the listener dials back for its own)
-      purpose "bulk":      message ─────────>  (the large ones)
+      purpose "bulk":      message ─────────>  (large messages)
       purpose "rpc":       request ─────────>
                            <──── chunk … chunk, end | error
                            cancel ──────────>
 
-Each side identifies the other by the key in its certificate. The ledger must name that key; there
-is no certificate authority. Small messages, large messages and RPC use separate connections. So
-neither an entry of megabytes nor an answer delays a heartbeat on a narrow line. Messages of one
-peer may overtake each other. Queues are limited. Messages that do not fit are dropped, because the
-replica can bear the loss of any message. RPCs that do not fit are refused.
+Each side identifies the other by the public key in its certificate, which must be registered on the
+ledger. There is no certificate authority.
 
-| task                                            | module       |
-|-------------------------------------------------|--------------|
-| send messages and call peers (start here)       | `network`    |
-| callbacks to the rest of the node               | `events`     |
-| queue outgoing messages                         | `send_queue` |
-| dial, reconnect, send and ping                  | `outbound`   |
-| accept, authenticate and serve                  | `inbound`    |
-| make and check hellos                           | `handshake`  |
-| identify peers by their keys                    | `tls`        |
-| open and close TLS streams                      | `streams`    |
-| encode and limit frames                         | `frames`     |
-| hand on messages as their bytes come            | `direct`     |
-| find a peer's address                           | `routes`     |
-| interleave requests and long answers            | `rpc`        |
-| call an address whose key may be unknown        | `one_shot`   |
+Small messages, large messages and RPCs use separate connections, so that a large log entry or
+response cannot delay a heartbeat on a slow link (head-of-line blocking). As a result, messages from
+one peer may arrive out of order. All queues are bounded: excess messages are dropped, which the
+replica tolerates, and excess RPCs are rejected.
+
+| task                                            | module              |
+|-------------------------------------------------|---------------------|
+| send messages and call peers (start here)       | `network`           |
+| callbacks to the rest of the node               | `events`            |
+| queue outgoing messages                         | `send_queue`        |
+| dial, reconnect, send and ping                  | `outbound`          |
+| accept, authenticate and serve                  | `inbound`           |
+| build and validate hello frames                 | `handshake`         |
+| authenticate peers by their keys                | `tls`               |
+| open and close TLS streams                      | `streams`           |
+| encode and parse frames                         | `frames`            |
+| deliver incoming messages, with backpressure    | `receiver`          |
+| schedule socket reads fairly                    | `read_scheduler`    |
+| batch small writes                              | `coalescing_writer` |
+| resolve and connect to a peer's address         | `dialer`            |
+| multiplex requests and streamed responses       | `rpc`               |
+| call an address whose key may be unknown        | `one_shot`          |
 """
 
 from node.peers.dialer import DialFailure

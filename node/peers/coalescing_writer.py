@@ -7,42 +7,42 @@ import asyncio
 from typing import Protocol
 
 COALESCED_BYTES_MAX = 64 * 1024
-"""Limit of bytes that wait until the loop's iteration ends. Beyond it they leave at once."""
+"""Buffer limit. A larger buffer is flushed immediately, not at the end of the loop iteration."""
 
 
 class ByteWriter(Protocol):
-    """A stream's writer, or a transport."""
+    """A stream writer or a transport."""
 
     def write(self, data: bytes) -> None:
-        """Write without waiting."""
+        """Write without blocking."""
 
     def is_closing(self) -> bool:
-        """Return True if the connection has ended or is about to."""
+        """Return True if the connection is closed or closing."""
 
 
 class CoalescingWriter:
-    """The bytes that are written to a connection in one iteration of the loop."""
+    """Buffers the writes to a connection during one event loop iteration."""
 
-    __slots__ = ("_size_bytes", "_waiting", "_writer")
+    __slots__ = ("_pending", "_size_bytes", "_writer")
 
     def __init__(self, writer: ByteWriter) -> None:
         self._writer = writer
-        self._waiting: list[bytes] = []
+        self._pending: list[bytes] = []
         self._size_bytes = 0
 
     def add(self, data: bytes) -> None:
-        """Add bytes. They leave with the next flush, at the latest when this iteration is over."""
-        if not self._waiting:
+        """Buffer data until the next flush, at the latest until the end of this loop iteration."""
+        if not self._pending:
             asyncio.get_running_loop().call_soon(self.flush)
-        self._waiting.append(data)
+        self._pending.append(data)
         self._size_bytes += len(data)
         if self._size_bytes > COALESCED_BYTES_MAX:
             self.flush()
 
     def flush(self, data: bytes = b"") -> None:
-        """Write the waiting bytes and `data` now. A connection that has ended gets nothing."""
-        waiting, self._waiting, self._size_bytes = self._waiting, [], 0
+        """Write the buffer and `data` now. Both are discarded if the connection is closing."""
+        pending, self._pending, self._size_bytes = self._pending, [], 0
         if data:
-            waiting.append(data)
-        if waiting and not self._writer.is_closing():
-            self._writer.write(waiting[0] if len(waiting) == 1 else b"".join(waiting))
+            pending.append(data)
+        if pending and not self._writer.is_closing():
+            self._writer.write(pending[0] if len(pending) == 1 else b"".join(pending))

@@ -1,12 +1,12 @@
-"""The route to a peer: looks up its name and tries all its addresses, none for long.
+"""Resolves a peer's host name and connects to it with Happy Eyeballs (RFC 8305).
 
-Addresses are tried as in RFC 8305: IPv6 and IPv4 in turn, the next one ATTEMPT_S after the last
-unless that has failed before. First comes the address at which the peer itself answered last. It is
-enough if no name server answers. An address at which somebody else answered comes last.
+IPv6 and IPv4 addresses are interleaved. Each attempt starts ATTEMPT_DELAY_S after the previous one,
+or as soon as that fails. The address at which the peer last authenticated is tried first, and is
+used even if DNS is down. An address whose handshake failed is tried last.
 
-A name server that is down delays a lookup for seconds. So lookups have threads of their own: at
-most LOOKUPS_MAX, one for a name, and LOOKUPS_OF_ONE_MAX for a peer: that can tell new names without
-end. They end with the process.
+An unresponsive name server blocks a lookup for seconds, so lookups run in dedicated daemon threads:
+at most LOOKUPS_MAX in total, one per name, and LOOKUPS_PER_PEER_MAX per peer, because a peer can
+advertise any number of names.
 """
 
 import asyncio
@@ -25,25 +25,25 @@ from node.config import parse_address
 from node.errors import LocalizedText
 
 Address = tuple[int, Any]
-"""A socket family, and the address in its form."""
+"""A socket family and a socket address of that family."""
 
-ATTEMPT_S = 0.25
+ATTEMPT_DELAY_S = 0.25
 """Delay before the next address is tried, in seconds (RFC 8305 §5)."""
 
 ADDRESSES_MAX = 16
-"""Limit of the addresses of one name that are tried."""
+"""Maximum number of resolved addresses to try."""
 
 LOOKUPS_MAX = 8
-LOOKUPS_OF_ONE_MAX = 2
-LOOKUP_S = 20.0
-"""Longest wait for a name, in seconds: two dead name servers take ten."""
+LOOKUPS_PER_PEER_MAX = 2
+LOOKUP_TIMEOUT_S = 20.0
+"""DNS timeout in seconds. Two unresponsive name servers take ten."""
 
-KNOWN_S = 1.0
-"""Longest wait for a name if its peer has answered at one of its addresses before."""
+REFRESH_TIMEOUT_S = 1.0
+"""Shorter DNS timeout, used if another address of the peer is already known."""
 
 
 class Resolver:
-    """Name lookups for one event loop. getaddrinfo: `socket.getaddrinfo`."""
+    """Runs DNS lookups in threads for one event loop, sharing concurrent lookups of a name."""
 
     def __init__(self, getaddrinfo: Callable[..., Any] = socket.getaddrinfo) -> None:
         self._getaddrinfo = getaddrinfo
@@ -51,124 +51,151 @@ class Resolver:
         self._lookups: dict[tuple[str, int], asyncio.Task[list[Address]]] = {}
         self._peers: dict[tuple[str, int], Hashable] = {}
 
-    async def addresses(
+    async def resolve(
         self, host: str, port: int, *, timeout_s: float, peer: Hashable = None
     ) -> list[Address]:
-        """Look up a host. Raises socket.gaierror, TimeoutError.
+        """Resolve a host name.
 
-        After a timeout the lookup goes on, for the next caller. peer: the one that named the host,
-        None if the operator did.
+        After a timeout the lookup continues, so that the next caller can use its result.
+
+        Args:
+            peer: The peer that advertised the host, or None if the operator specified it.
+
+        Raises:
+            socket.gaierror: The name cannot be resolved, or the peer has too many pending lookups.
+            TimeoutError: The lookup took longer than `timeout_s`.
         """
         with contextlib.suppress(socket.gaierror):
-            return self._found(host, port, flags=socket.AI_NUMERICHOST)
-        place = (host, port)
-        if place not in self._lookups:
-            if peer is not None and [*self._peers.values()].count(peer) >= LOOKUPS_OF_ONE_MAX:
-                raise socket.gaierror(socket.EAI_AGAIN, "no name server answers for earlier names")
-            self._peers[place] = peer
-            lookup = self._lookups[place] = asyncio.create_task(self._look_up(host, port))
-            lookup.add_done_callback(partial(self._ended, place))
+            return self._resolve_blocking(host, port, flags=socket.AI_NUMERICHOST)
+        host_port = (host, port)
+        if host_port not in self._lookups:
+            if peer is not None and [*self._peers.values()].count(peer) >= LOOKUPS_PER_PEER_MAX:
+                raise socket.gaierror(socket.EAI_AGAIN, "earlier DNS lookups are still pending")
+            self._peers[host_port] = peer
+            lookup = self._lookups[host_port] = asyncio.create_task(self._look_up(host, port))
+            lookup.add_done_callback(partial(self._on_lookup_done, host_port))
         async with asyncio.timeout(timeout_s):
-            return await asyncio.shield(self._lookups[place])
+            return await asyncio.shield(self._lookups[host_port])
 
     def close(self) -> None:
         """Cancel all lookups."""
         for lookup in self._lookups.values():
             lookup.cancel()
 
-    def _ended(self, place: tuple[str, int], lookup: asyncio.Task[list[Address]]) -> None:
-        del self._lookups[place], self._peers[place]
+    def _on_lookup_done(
+        self, host_port: tuple[str, int], lookup: asyncio.Task[list[Address]]
+    ) -> None:
+        del self._lookups[host_port], self._peers[host_port]
         if not lookup.cancelled():
-            lookup.exception()  # those who still wait get it
+            lookup.exception()  # mark it as retrieved; remaining waiters still receive it
 
     async def _look_up(self, host: str, port: int) -> list[Address]:
         async with self._threads:
             loop = asyncio.get_running_loop()
             done: asyncio.Future[list[Address]] = loop.create_future()
 
-            def settle(found: list[Address] | Exception) -> None:
+            def settle(resolved: list[Address] | Exception) -> None:
                 if done.cancelled():
                     return
-                if isinstance(found, Exception):
-                    done.set_exception(found)
+                if isinstance(resolved, Exception):
+                    done.set_exception(resolved)
                 else:
-                    done.set_result(found)
+                    done.set_result(resolved)
 
-            def work() -> None:
+            def run_lookup() -> None:
                 try:
-                    found: list[Address] | Exception = self._found(host, port)
+                    resolved: list[Address] | Exception = self._resolve_blocking(host, port)
                 except (OSError, UnicodeError) as error:
-                    found = error
-                with contextlib.suppress(RuntimeError):  # the loop has ended
-                    loop.call_soon_threadsafe(settle, found)
+                    resolved = error
+                with contextlib.suppress(RuntimeError):  # the event loop is closed
+                    loop.call_soon_threadsafe(settle, resolved)
 
-            Thread(target=work, name="names", daemon=True).start()
+            Thread(target=run_lookup, name="names", daemon=True).start()
             return await done
 
-    def _found(self, host: str, port: int, *, flags: int = 0) -> list[Address]:
-        found = self._getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=flags)
-        return [(family, address) for family, _, _, _, address in found]
+    def _resolve_blocking(self, host: str, port: int, *, flags: int = 0) -> list[Address]:
+        resolved = self._getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=flags)
+        return [(family, address) for family, _, _, _, address in resolved]
 
 
 class Dialer:
-    """The route to one peer, and its last good and bad address.
+    """Connects to one peer, and remembers its last good and last bad socket address.
 
-    address: host:port, as the ledger or the configuration names it; it may be set anew. told: as
-    the peer itself names it once it has moved; None if it has not. peer: its id, None if the
-    operator names the address.
+    Attributes:
+        address: The host:port from the ledger or the configuration. It may be reassigned.
+        advertised_address: The host:port from the peer's hello if it has moved, else None.
     """
 
     def __init__(self, address: str, peer: Hashable = None) -> None:
         self.address = address
         self._peer = peer
-        self.told: str | None = None
-        self._good: Address | None = None
-        self._bad: Address | None = None
+        self.advertised_address: str | None = None
+        self._last_good: Address | None = None
+        self._last_bad: Address | None = None
 
-    async def connect(self, names: Resolver, *, timeout_s: float) -> tuple[Address, socket.socket]:
-        """Connect to the first address that accepts. Returns the address and the socket.
+    async def connect(
+        self, resolver: Resolver, *, timeout_s: float
+    ) -> tuple[Address, socket.socket]:
+        """Connect to the first address that accepts, and return it with the socket.
 
-        timeout_s: for all attempts; lookups have their own. Raises OSError, UnicodeError,
-        ConfigInvalid.
+        Args:
+            timeout_s: Covers all connection attempts. DNS lookups have their own timeouts.
+
+        Raises:
+            OSError: The lookup or all attempts failed.
+            UnicodeError: The host name cannot be encoded.
+            ConfigInvalid: The address is not a valid host:port.
         """
-        found: list[Address] = []
-        for name in dict.fromkeys((self.address, self.told or self.address)):
+        resolved: list[Address] = []
+        for name in dict.fromkeys((self.address, self.advertised_address or self.address)):
             host, port = parse_address("peer", name)
-            known_s = LOOKUP_S if self._good is None and not found else KNOWN_S
+            lookup_timeout_s = (
+                LOOKUP_TIMEOUT_S if self._last_good is None and not resolved else REFRESH_TIMEOUT_S
+            )
             try:
-                found += await names.addresses(host, port, timeout_s=known_s, peer=self._peer)
+                resolved += await resolver.resolve(
+                    host, port, timeout_s=lookup_timeout_s, peer=self._peer
+                )
             except (OSError, UnicodeError) as error:
-                if self._good is None and not found and self.told in {None, name}:
+                if (
+                    self._last_good is None
+                    and not resolved
+                    and self.advertised_address in {None, name}
+                ):
                     if isinstance(error, TimeoutError):
-                        raise socket.gaierror(socket.EAI_AGAIN, "no name server answers") from None
+                        raise socket.gaierror(socket.EAI_AGAIN, "DNS lookup timed out") from None
                     raise
         async with asyncio.timeout(timeout_s):
-            return await _connect_first(self._in_order(found))
+            return await _connect_first(self._sort_addresses(resolved))
 
-    def answered(self, address: Address) -> None:
-        """Remember an address at which the peer itself answered."""
-        self._good = address
-        if self._bad == address:
-            self._bad = None
+    def record_success(self, address: Address) -> None:
+        """Record that the peer authenticated at this address."""
+        self._last_good = address
+        if self._last_bad == address:
+            self._last_bad = None
 
-    def failed(self, address: Address) -> None:
-        """Remember an address at which somebody else or nobody answered."""
-        self._bad = address
-        if self._good == address:
-            self._good = None
+    def record_failure(self, address: Address) -> None:
+        """Record that the TLS handshake at this address failed."""
+        self._last_bad = address
+        if self._last_good == address:
+            self._last_good = None
 
-    def _in_order(self, found: Sequence[Address]) -> list[Address]:
-        families = [[each for each in found if each[0] == family] for family in _families(found)]
-        turns = [each for turn in zip_longest(*families) for each in turn if each is not None]
-        first = [] if self._good is None else [self._good]
-        last = [each for each in turns if each == self._bad]
-        others = [each for each in turns if each not in (self._good, self._bad)]
+    def _sort_addresses(self, resolved: Sequence[Address]) -> list[Address]:
+        families = [
+            [entry for entry in resolved if entry[0] == family] for family in _families(resolved)
+        ]
+        interleaved = [
+            entry for group in zip_longest(*families) for entry in group if entry is not None
+        ]
+        first = [] if self._last_good is None else [self._last_good]
+        last = [entry for entry in interleaved if entry == self._last_bad]
+        others = [entry for entry in interleaved if entry not in (self._last_good, self._last_bad)]
         return [*first, *others[:ADDRESSES_MAX], *last]
 
 
-def _families(found: Sequence[Address]) -> list[int]:
-    """Return each family once, in the order in which the system prefers them."""
-    return list(dict.fromkeys(family for family, _ in found))
+def _families(resolved: Sequence[Address]) -> list[int]:
+    """Return the distinct address families, in the system's order of preference."""
+    return list(dict.fromkeys(family for family, _ in resolved))
 
 
 async def _connect_first(addresses: Sequence[Address]) -> tuple[Address, socket.socket]:
@@ -188,7 +215,7 @@ async def _connect_first(addresses: Sequence[Address]) -> tuple[Address, socket.
 
     winner = await aiohappyeyeballs.start_connection(
         [(family, socket.SOCK_STREAM, 0, "", sockaddr) for family, sockaddr in addresses],
-        happy_eyeballs_delay=ATTEMPT_S,
+        happy_eyeballs_delay=ATTEMPT_DELAY_S,
         # Already interleaved. Doing it again could move the last bad address forward.
         interleave=0,
         socket_factory=create_socket,
@@ -196,62 +223,65 @@ async def _connect_first(addresses: Sequence[Address]) -> tuple[Address, socket.
     return address_of[winner], winner
 
 
-# Reasons why a peer cannot be reached, with remedies.
-
-
 class DialFailure(NamedTuple):
-    """Why a peer is missing.
+    """Why a peer is unreachable.
 
-    why: continues "cannot be reached: ". remedy: whole sentences.
+    Attributes:
+        reason: A clause that follows "cannot be reached: ".
+        remedy: Advice for the operator, in full sentences.
     """
 
-    why: str
+    reason: str
     remedy: str
 
 
-OTHER_KEY = DialFailure(
-    LocalizedText("who answers there has another key than the ledger names"),
-    LocalizedText("Is the address still that node's, and does it run with its own keys?"),
+KEY_MISMATCH = DialFailure(
+    LocalizedText("the server's TLS key differs from the key on the ledger"),
+    LocalizedText(
+        "Check that the address still belongs to that node, and that the node uses its own keys."
+    ),
 )
 
 
-def why_missing(error: Exception) -> DialFailure:
-    """Explain the error that a dial raised."""
+def explain_dial_error(error: Exception) -> DialFailure:
+    """Translate a connection error into a reason and a remedy for the operator."""
     match error:
         case socket.gaierror():
             return DialFailure(
-                LocalizedText("its name is not found (%(error)s)", error=error.strerror),
+                LocalizedText("its host name cannot be resolved (%(error)s)", error=error.strerror),
                 LocalizedText(
-                    "Is the name right, and do this machine's name servers answer? [peers] in the "
-                    "node's configuration can give another address."
+                    "Check the host name and this machine's DNS servers. [peers] in the node's "
+                    "configuration can override the address."
                 ),
             )
         case TimeoutError():
             return DialFailure(
-                LocalizedText("nothing answers there"),
+                LocalizedText("the connection timed out"),
                 LocalizedText(
-                    "Is that machine up, is the address still right, and do all firewalls between "
-                    "let TCP through? [peers] in the node's configuration can give another address."
+                    "Check that the machine is up, that the address is correct and that "
+                    "firewalls allow the TCP connection. [peers] in the node's configuration can "
+                    "override the address."
                 ),
             )
         case ssl.SSLError():
-            return OTHER_KEY
+            return KEY_MISMATCH
         case ConnectionRefusedError() if error.errno is not None:
             return DialFailure(
-                LocalizedText("nobody listens there"),
+                LocalizedText("the connection was refused"),
                 LocalizedText(
-                    "Does that node run, and on this port? Its department's operator sees its log."
+                    "Check that the node is running and listens on this port. Its operator can "
+                    "check its log."
                 ),
             )
         case OSError() if error.strerror or type(error) is OSError:
             # A plain OSError without `strerror` lists the different errors of several addresses.
-            remedy = LocalizedText("See to this machine's network and its routes.")
+            remedy = LocalizedText("Check this machine's network connection and routing.")
             return DialFailure(error.strerror or str(error), remedy)
-    ended = isinstance(error, EOFError) or not str(error)
+    was_closed = isinstance(error, EOFError) or not str(error)
     return DialFailure(
-        LocalizedText("the connection ended at once") if ended else str(error),
+        LocalizedText("the connection was closed immediately") if was_closed else str(error),
         LocalizedText(
-            "If this node still has to be admitted, that comes first. If not, see `peer problem` "
+            "If this node has not been admitted yet, do that first. Otherwise see `peer problem` "
             "in the logs of both nodes, and docs/reference/errors.md under Peers."
         ),
     )

@@ -8,7 +8,7 @@ from node.peers.dialer import DialFailure
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """Another node: its id and TLS key as the ledger names them, and its host:port."""
+    """Another node: its id and TLS key as registered on the ledger, and its host:port."""
 
     node_id: bytes
     tls_key: bytes
@@ -23,8 +23,8 @@ class PeerEvents:
         on_message: Called with the sender's node id and the payload.
         on_connected: Called with the peer's node id and the negotiated protocol version.
         on_problem: Called with an error code, a detail and the peer's node id.
-        on_missing: Called after each failed dial, once the peer has been unreachable for
-            `PeerLimits.missing_s`.
+        on_unreachable: Called after each failed dial, once the peer has been unreachable for
+            `PeerLimits.unreachable_after_s`.
         on_time: Called with the peer's node id, the local time at which a ping was sent and the
             peer's time in the reply, both in Unix milliseconds.
     """
@@ -32,5 +32,5 @@ class PeerEvents:
     on_message: Callable[[bytes, bytes], None]
     on_connected: Callable[[bytes, int], None]
     on_problem: Callable[[str, str, bytes], None]
-    on_missing: Callable[[Peer, DialFailure], None]
+    on_unreachable: Callable[[Peer, DialFailure], None]
     on_time: Callable[[bytes, int, int], None]

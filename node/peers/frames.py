@@ -1,18 +1,18 @@
-"""Frames between nodes: their types, their payloads, and how to read them within limits.
+"""The framing of peer connections: frame types, payload formats and size-limited parsing.
 
     frame = length of what follows (4 bytes) ‖ type (1 byte) ‖ payload
 
-| type | payload                              | connection                                         |
-|------|--------------------------------------|----------------------------------------------------|
-| 1    | Hello                                | any, first                                         |
-| 2    | Goodbye                              | any, last; also the answer to a Hello that is wrong|
-| 3    | empty, or Unix milliseconds (8 bytes)| messages: a ping, and its answer                   |
-| 4    | a peer message                       | messages                                           |
-| 5    | Request                              | rpc: `exchange`, `resume`, `key`, `blocks`         |
-| 6    | Chunk                                | rpc; of `blocks` together a CertifiedBlocks        |
-| 7    | Ended                                | rpc: the answer's end                              |
-| 8    | Failed                               | rpc                                                |
-| 9    | Ended                                | rpc: the caller wants no more                      |
+| type | payload                               | connection and use                                |
+|------|---------------------------------------|---------------------------------------------------|
+| 1    | Hello                                 | any: the first frame                              |
+| 2    | Goodbye                               | any: the last frame; also rejects an invalid Hello|
+| 3    | empty, or Unix milliseconds (8 bytes) | messages: a ping, or its reply                    |
+| 4    | a peer message                        | messages                                          |
+| 5    | Request                               | rpc: `exchange`, `resume`, `key`, `blocks`        |
+| 6    | Chunk                                 | rpc: those of `blocks` form a CertifiedBlocks     |
+| 7    | StreamEnd                             | rpc: the end of a response                        |
+| 8    | ErrorResponse                         | rpc                                               |
+| 9    | StreamEnd                             | rpc: the caller cancels its request               |
 """
 
 import asyncio
@@ -30,47 +30,51 @@ from ledger.genesis import Address
 from ledger.types import Hash, Natural, NodeId
 
 OLDEST_VERSION = 1
-"""The oldest protocol version that this code still speaks. `consensus.messages` has the newest."""
+"""The oldest supported protocol version. `consensus.messages` defines the newest."""
 
 FRAME_BYTES_MAX = 17 * 1024 * 1024
-"""Limit of a frame, in bytes; greater than the largest peer message."""
+"""Maximum frame size. It exceeds the largest peer message."""
 
 HELLO_BYTES_MAX = 1024
 
 REQUEST_BYTES_MAX = 256 * 1024
-"""Limit of a frame with a peer's request, in bytes. Many may be under way at once."""
+"""Maximum size of a request frame. It is lower because many requests may be in flight."""
 
 READ_BYTES = 256 * 1024
-"""Limit of bytes read from a connection at a time."""
+"""Maximum size of one read from a connection."""
 
 Purpose = Literal["messages", "bulk", "rpc"]
 """The purpose of a connection."""
 
-FRAMES_AT_ONCE = 64
-"""Limit of one connection's frames that are processed before the event loop does other work."""
+FRAME_BATCH_MAX = 64
+"""Maximum number of frames processed per connection before yielding to the event loop."""
 
-REST_S = 0.001
-"""Seconds that a stream of frames rests after so many, so that no flood takes the whole loop."""
+BATCH_PAUSE_S = 0.001
+"""Pause after each FRAME_BATCH_MAX frames, so that a flood cannot monopolize the event loop."""
 
-PIECE_BYTES_MIN = 16 * 1024
-"""Smaller pieces of a frame are joined as they come. Apart they could fill the memory."""
+CHUNK_BYTES_MIN = 16 * 1024
+"""Smaller chunks of a frame are merged on arrival, to bound the per-object memory overhead."""
 
-FULL_BYTES = 64 * 1024
-"""Unsent bytes in a connection from which on nothing more is written to it."""
+WRITE_BUFFER_BYTES_MAX = 64 * 1024
+"""High-water mark of a connection's write buffer. Above it, writers must wait."""
 
 
 @dataclass(frozen=True, slots=True)
 class PeerLimits:
-    """Limits of queues, connections and times. `node.peers` says what is dropped or refused.
+    """Queue limits, connection limits and timeouts. `node.peers` describes overload behaviour.
 
-    bulk_bytes_min: messages of this size or more use the connection for large ones.
-    connections_max: accepted connections. Strangers in their handshake give way to newer ones.
-    connections_per_peer_max: connections that one peer dialled. A new one replaces the oldest.
-    ping_s: time between pings. silence_s: longest time without a frame from the other side; a large
-    frame gets more, as if it came with frame_bytes_per_s_min.
-    redial_s: shortest and longest pause before a peer is dialled again, before jitter.
-    close_s: time for the last written bytes to leave.
-    missing_s: how long a peer is dialled in vain before that is reported.
+    Attributes:
+        bulk_bytes_min: Messages of at least this size use the bulk connection.
+        connections_max: Limit on inbound connections. At the limit, a new connection evicts an
+            unauthenticated one.
+        connections_per_peer_max: Limit on inbound connections per peer. At the limit, a new
+            connection replaces the oldest.
+        ping_interval_s: Time between pings.
+        idle_timeout_s: Maximum time without a frame from the other side.
+        frame_bytes_per_s_min: The transfer rate at which a large frame extends the idle timeout.
+        reconnect_backoff_s: Minimum and maximum delay before reconnecting, before jitter.
+        close_timeout_s: Time allowed for flushing the write buffer on close.
+        unreachable_after_s: How long dialling must fail before the peer is reported unreachable.
     """
 
     queue_messages_max: int = 4_096
@@ -80,12 +84,12 @@ class PeerLimits:
     connections_max: int = 512
     connections_per_peer_max: int = 8
     handshake_timeout_s: float = 5.0
-    ping_s: float = 5.0
-    silence_s: float = 15.0
+    ping_interval_s: float = 5.0
+    idle_timeout_s: float = 15.0
     frame_bytes_per_s_min: int = 16 * 1024
-    redial_s: tuple[float, float] = (0.05, 2.0)
-    close_s: float = 1.0
-    missing_s: float = 10.0
+    reconnect_backoff_s: tuple[float, float] = (0.05, 2.0)
+    close_timeout_s: float = 1.0
+    unreachable_after_s: float = 10.0
 
 
 class FrameType(IntEnum):
@@ -103,11 +107,16 @@ class FrameType(IntEnum):
 
 
 class Hello(Format, frozen=True):
-    """The first frame of each side.
+    """The first frame that each side sends.
 
-    version: the newest that the sender speaks. Both continue in the older of the two. purpose:
-    `bulk` for large messages. software: for people. address: host:port under which others reach the
-    sender, if it has moved since it was enrolled; else None.
+    Attributes:
+        version: The newest protocol version that the sender supports. Both sides use the lower of
+            the two.
+        ledger_id: The sender's ledger.
+        node_id: The sender.
+        purpose: What the connection carries: `messages`, `bulk` (large messages) or `rpc`.
+        software: The sender's software name and version, for information only.
+        address: The sender's host:port if it has moved since its enrolment, else None.
     """
 
     version: Natural
@@ -118,41 +127,42 @@ class Hello(Format, frozen=True):
     address: Address | None = None
 
 
-PEER_FAULTS: dict[str, Explanation] = {
+PEER_ERRORS: dict[str, Explanation] = {
     "wrong-version": Explanation(
-        "The other node speaks an older peer protocol than this one still does.",
+        "The other node uses a peer protocol version that this node no longer supports.",
         "Upgrade that node.",
     ),
     "wrong-ledger": Explanation(
         "The other node belongs to another ledger.",
         "Compare the fingerprints of both genesis files.",
     ),
-    "ledger-continued": Explanation(
-        "The other node is in a ledger that continues this node's.",
-        "Nothing: this node asks it for the proof, and then says what to do.",
+    "ledger-superseded": Explanation(
+        "The other node is on a successor of this node's ledger.",
+        "No action yet: this node requests the proof from that node, and then reports what to do.",
     ),
     "wrong-node": Explanation(
-        "The hello names another node than the TLS key belongs to.",
-        "Check the keys folder of that node.",
+        "The node id in the hello does not match the TLS key.",
+        "Check the key directory of that node.",
     ),
     "wrong-key": Explanation(
-        "The address answers with another key than the ledger names.",
-        "Check the address in `[peers]` or genesis, and who answers there.",
+        "The server at this address presents a TLS key that differs from the key on the ledger.",
+        "Check the address in `[peers]` or genesis, and which server listens there.",
     ),
     "malformed": Explanation(
-        "A peer sent a frame or message that does not have the required form, or that has no place "
-        "there. A malformed frame ends the connection; a malformed message in a good frame does "
-        "not.",
-        "Run the same version on both sides; if it is, report that node.",
+        "A peer sent a malformed or unexpected frame or message. A malformed frame closes the "
+        "connection; a malformed message in a valid frame does not.",
+        "Run the same version on both nodes. If they already match, report that node.",
     ),
 }
-"""Faults of a connection or a message between nodes, by code."""
+"""Explanations of peer connection and message errors, by error code."""
 
 
 class Goodbye(Format, frozen=True):
-    """The reason why a connection ends.
+    """The reason why the sender closes the connection.
 
-    code: one of `PEER_FAULTS`.
+    Attributes:
+        code: A key of `PEER_ERRORS`.
+        detail: A human-readable explanation.
     """
 
     code: Annotated[str, Meta(max_length=40)]
@@ -160,30 +170,36 @@ class Goodbye(Format, frozen=True):
 
 
 class Request(Format, frozen=True):
-    """An RPC. number: the caller's, unique on the connection."""
+    """An RPC request.
 
-    number: Natural
+    Attributes:
+        request_id: Chosen by the caller, unique on the connection.
+        method: The RPC method's name.
+        body: The method's encoded argument.
+    """
+
+    request_id: Natural
     method: Annotated[str, Meta(max_length=80)]
     body: bytes
 
 
 class Chunk(Format, frozen=True):
-    """A part of an answer."""
+    """A chunk of the response to the request with this id."""
 
-    number: Natural
+    request_id: Natural
     data: bytes
 
 
-class Ended(Format, frozen=True):
-    """The end of an answer, or the caller's cancellation of its request."""
+class StreamEnd(Format, frozen=True):
+    """The end of a response, or the caller's cancellation of its request."""
 
-    number: Natural
+    request_id: Natural
 
 
-class Failed(Format, frozen=True):
-    """An answer that is an error."""
+class ErrorResponse(Format, frozen=True):
+    """An error that ends a response."""
 
-    number: Natural
+    request_id: Natural
     code: Annotated[str, Meta(max_length=64)]
     detail: Annotated[str, Meta(max_length=2000)]
 
@@ -192,104 +208,114 @@ HELLO: Decoder[Hello] = Decoder(Hello, what="hello", bytes_max=HELLO_BYTES_MAX)
 GOODBYE: Decoder[Goodbye] = Decoder(Goodbye, what="goodbye", bytes_max=HELLO_BYTES_MAX)
 REQUEST: Decoder[Request] = Decoder(Request, what="request", bytes_max=FRAME_BYTES_MAX)
 CHUNK: Decoder[Chunk] = Decoder(Chunk, what="chunk", bytes_max=FRAME_BYTES_MAX)
-ENDED: Decoder[Ended] = Decoder(Ended, what="end", bytes_max=64)
-FAILED: Decoder[Failed] = Decoder(Failed, what="error", bytes_max=8192)
+STREAM_END: Decoder[StreamEnd] = Decoder(StreamEnd, what="end", bytes_max=64)
+ERROR_RESPONSE: Decoder[ErrorResponse] = Decoder(ErrorResponse, what="error", bytes_max=8192)
 
 
-def frame(kind: FrameType, payload: bytes = b"") -> bytes:
-    """Return a frame's bytes. payload: less than FRAME_BYTES_MAX bytes."""
-    assert len(payload) < FRAME_BYTES_MAX, "no node takes such a frame"
+def encode_frame(kind: FrameType, payload: bytes = b"") -> bytes:
+    """Encode a frame. The payload must be shorter than FRAME_BYTES_MAX."""
+    assert len(payload) < FRAME_BYTES_MAX, "peers would reject a frame of this size"
     return (len(payload) + 1).to_bytes(4, "big") + bytes([kind]) + payload
 
 
-def frame_of(kind: FrameType, value: Format) -> bytes:
-    """Return a frame with a format's bytes as payload."""
-    return frame(kind, encode(value))
+def encode_format_frame(kind: FrameType, value: Format) -> bytes:
+    """Encode a frame whose payload is a wire format."""
+    return encode_frame(kind, encode(value))
 
 
 class FrameBuffer:
-    """A buffer that joins the pieces of a stream into frames.
+    """An incremental parser that reassembles frames from the chunks of a byte stream.
 
-    bytes_max: of one frame. missing: bytes that the incomplete frame still lacks, at least; None
-    between frames.
+    Attributes:
+        missing_bytes: A lower bound on the bytes needed to complete the current frame, or None
+            between frames.
     """
 
-    __slots__ = ("_bytes_max", "_pieces", "missing")
+    __slots__ = ("_bytes_max", "_chunks", "missing_bytes")
 
     def __init__(self, *, bytes_max: int = FRAME_BYTES_MAX) -> None:
         self._bytes_max = bytes_max
-        self._pieces = [b""]
-        self.missing: int | None = None
+        self._chunks = [b""]
+        self.missing_bytes: int | None = None
 
     def feed(self, data: bytes) -> Iterator[tuple[FrameType, bytes]]:
-        """Add data and yield the frames that are complete now, in order. Raises Malformed.
+        """Add data and yield the frames that it completes, in order.
 
-        All have to be taken before the next call.
+        The iterator must be exhausted before the next call.
+
+        Raises:
+            Malformed: A frame has an invalid size or an unknown type.
         """
-        if len(self._pieces[-1]) < PIECE_BYTES_MIN:
-            self._pieces[-1] += data
+        if len(self._chunks[-1]) < CHUNK_BYTES_MIN:
+            self._chunks[-1] += data
         else:
-            self._pieces.append(data)
-        if self.missing is not None and len(data) < self.missing:
-            self.missing -= len(data)
+            self._chunks.append(data)
+        if self.missing_bytes is not None and len(data) < self.missing_bytes:
+            self.missing_bytes -= len(data)
             return
-        data = b"".join(self._pieces)
+        data = b"".join(self._chunks)
         start, end = 0, len(data)
         while end - start >= 4:
-            stop = start + 4 + _size(data[start : start + 4], self._bytes_max)
+            stop = start + 4 + _parse_size(data[start : start + 4], self._bytes_max)
             if stop > end:
                 break
-            yield _type(data[start + 4]), data[start + 5 : stop]
+            yield _parse_type(data[start + 4]), data[start + 5 : stop]
             start = stop
-        rest = data[start:]
-        self._pieces = [rest]
-        if not rest:
-            self.missing = None
-        elif len(rest) < 4:
-            self.missing = 4 - len(rest)
+        remainder = data[start:]
+        self._chunks = [remainder]
+        if not remainder:
+            self.missing_bytes = None
+        elif len(remainder) < 4:
+            self.missing_bytes = 4 - len(remainder)
         else:
-            self.missing = 4 + _size(rest[:4], self._bytes_max) - len(rest)
+            self.missing_bytes = 4 + _parse_size(remainder[:4], self._bytes_max) - len(remainder)
 
 
-async def frames_of(
+async def iter_frames(
     reader: asyncio.StreamReader, *, bytes_max: int = FRAME_BYTES_MAX
 ) -> AsyncIterator[tuple[FrameType, bytes]]:
-    """Yield all frames from here on. Raises Malformed, IncompleteReadError if the stream ends.
+    """Yield all remaining frames of a stream.
 
-    One read may bring several. Nothing more is read while the caller handles one. After each
-    FRAMES_AT_ONCE, the stream rests for REST_S.
+    Nothing is read while the caller handles a frame (backpressure). After every FRAME_BATCH_MAX
+    frames, reading pauses for BATCH_PAUSE_S.
+
+    Raises:
+        Malformed: A frame has an invalid size or an unknown type.
+        IncompleteReadError: The stream ended.
     """
     frames = FrameBuffer(bytes_max=bytes_max)
     count = 0
     while data := await reader.read(READ_BYTES):
-        for frame in frames.feed(data):
-            yield frame
+        for parsed in frames.feed(data):
+            yield parsed
             count += 1
-            if count % FRAMES_AT_ONCE == 0:
-                await asyncio.sleep(REST_S)
+            if count % FRAME_BATCH_MAX == 0:
+                await asyncio.sleep(BATCH_PAUSE_S)
     raise asyncio.IncompleteReadError(b"", None)
 
 
 async def read_frame(
     reader: asyncio.StreamReader, *, bytes_max: int = FRAME_BYTES_MAX
 ) -> tuple[FrameType, bytes]:
-    """Read the first frame, which is a hello or the answer to one. `frames_of` reads all others.
+    """Read exactly one frame. This is for the handshake; use `iter_frames` afterwards.
 
-    Raises Malformed, or IncompleteReadError if the stream ends.
+    Raises:
+        Malformed: The frame has an invalid size or an unknown type.
+        IncompleteReadError: The stream ended.
     """
-    size = _size(await reader.readexactly(4), bytes_max)
+    size = _parse_size(await reader.readexactly(4), bytes_max)
     content = await reader.readexactly(size)
-    return _type(content[0]), content[1:]
+    return _parse_type(content[0]), content[1:]
 
 
-def _size(head: bytes, bytes_max: int) -> int:
-    size = int.from_bytes(head, "big")
+def _parse_size(header: bytes, bytes_max: int) -> int:
+    size = int.from_bytes(header, "big")
     if not 1 <= size <= bytes_max:
         raise Malformed("frame", f"{size} bytes, 1 to {bytes_max} allowed")
     return size
 
 
-def _type(number: int) -> FrameType:
+def _parse_type(number: int) -> FrameType:
     kind = _TYPES.get(number)
     if kind is None:
         raise Malformed("frame", f"unknown type {number}")
@@ -300,14 +326,14 @@ _TYPES = {int(kind): kind for kind in FrameType}
 
 
 def close(writer: asyncio.StreamWriter) -> None:
-    """End a connection once all written bytes have left, unless it is ending already.
+    """Close a connection after flushing its write buffer, unless it is already closing.
 
-    A TLS transport of CPython 3.11 that is closed twice forgets its socket, and cannot be aborted.
+    In CPython 3.11, a TLS transport that is closed twice loses its socket and cannot be aborted.
     """
     if not writer.is_closing():
         writer.close()
 
 
 def abort(writer: asyncio.StreamWriter) -> None:
-    """End a connection at once, even one that is ending already."""
+    """Close a connection immediately, even if a graceful close is in progress."""
     writer.transport.abort()

@@ -21,7 +21,7 @@ class LocalNode:
         tls_seed: The Ed25519 seed of the node's TLS key, 32 bytes.
         version: The newest protocol version that this node supports.
         address: The host:port at which peers reach this node if it has moved, else None.
-        earlier: The ids of the predecessor ledgers, each with the only RPC method that a node
+        predecessors: The ids of the predecessor ledgers, each with the only RPC method that a node
             still on that ledger may call.
         now_ms: Returns the Unix time in milliseconds, which pings compare between nodes.
     """
@@ -31,7 +31,7 @@ class LocalNode:
     tls_seed: bytes = field(repr=False)
     version: int
     address: str | None
-    earlier: Mapping[bytes, str]
+    predecessors: Mapping[bytes, str]
     now_ms: Callable[[], int]
 
     def hello(self, purpose: Purpose) -> Hello:
@@ -48,10 +48,10 @@ class LocalNode:
             return Goodbye(
                 "wrong-version", f"protocol {hello.version} is older than {OLDEST_VERSION}"
             )
-        if hello.ledger_id in self.earlier:
-            return Goodbye("ledger-continued", f"ledger {self.ledger_id.hex()} continues it")
+        if hello.ledger_id in self.predecessors:
+            return Goodbye("ledger-superseded", f"ledger {self.ledger_id.hex()} is its successor")
         if hello.ledger_id != self.ledger_id:
-            return Goodbye("wrong-ledger", f"ledger {hello.ledger_id.hex()} is another one")
+            return Goodbye("wrong-ledger", f"ledger {hello.ledger_id.hex()} is a different ledger")
         if hello.node_id != node_id:
-            return Goodbye("wrong-node", "the hello names another node than the certificate")
+            return Goodbye("wrong-node", "the node id in the hello does not match the certificate")
         return None

@@ -14,11 +14,11 @@ from node.peers.frames import (
     FRAME_BYTES_MAX,
     FrameType,
     PeerLimits,
-    frame,
+    encode_frame,
 )
 from node.peers.handshake import LocalNode
 from node.peers.inbound import InboundServer
-from node.peers.one_shot import ask_stranger
+from node.peers.one_shot import call_address
 from node.peers.outbound import OutboundConnector
 from node.peers.read_scheduler import ReadScheduler
 from node.peers.rpc import (
@@ -30,15 +30,15 @@ from node.peers.rpc import (
 from node.peers.send_queue import PeerConnection
 from node.peers.streams import DIAL_ERRORS
 
-WAIT_S = 0.05
-"""Longest delay of a message that can wait, in seconds."""
+DEFER_S = 0.05
+"""Maximum delay of a deferred message, in seconds."""
 
 
 class PeerNetwork:
-    """Keeps the set of peers, queues messages for them and routes calls to them.
+    """Maintains the set of peers, queues messages for them and routes RPCs to them.
 
-    `InboundServer` serves the connections that peers dial, `OutboundConnector` those that this
-    node dials.
+    `InboundServer` serves the connections that peers dial, `OutboundConnector` those that this node
+    dials.
 
     Attributes:
         superseded: The number of messages dropped so far in favour of newer ones.
@@ -55,14 +55,14 @@ class PeerNetwork:
         on_message: Callable[[bytes, bytes], None],
         on_connected: Callable[[bytes, int], None],
         on_problem: Callable[[str, str, bytes], None],
-        on_missing: Callable[[Peer, DialFailure], None] = lambda _, __: None,
+        on_unreachable: Callable[[Peer, DialFailure], None] = lambda _, __: None,
         on_time: Callable[[bytes, int, int], None] = lambda _, __, ___: None,
         now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
         handlers: Mapping[str, RpcHandler],
         limits: PeerLimits | None = None,
         version: int = PROTOCOL_VERSION,
         address: str | None = None,
-        earlier: Mapping[bytes, str] | None = None,
+        predecessors: Mapping[bytes, str] | None = None,
     ) -> None:
         """Prepare the network. `start` opens the connections.
 
@@ -81,72 +81,81 @@ class PeerNetwork:
             tls_seed=tls_seed,
             version=version,
             address=address,
-            earlier=earlier or {},
+            predecessors=predecessors or {},
             now_ms=now_ms,
         )
         self._listen = parse_address("listen", listen)
         self._limits = limits or PeerLimits()
         self._handlers = handlers
         self._connections = {peer.node_id: PeerConnection(peer, self._limits) for peer in peers}
-        self._names = Resolver()
-        events = PeerEvents(on_message, on_connected, on_problem, on_missing, on_time)
-        reading = ReadScheduler()
+        self._resolver = Resolver()
+        events = PeerEvents(on_message, on_connected, on_problem, on_unreachable, on_time)
+        read_scheduler = ReadScheduler()
         self._inbound = InboundServer(
             self._local,
             limits=self._limits,
             events=events,
             handlers=handlers,
             connections=self._connections,
-            reading=reading,
+            read_scheduler=read_scheduler,
             spawn=self._spawn,
         )
         self._outbound = OutboundConnector(
-            self._local, limits=self._limits, events=events, names=self._names, reading=reading
+            self._local,
+            limits=self._limits,
+            events=events,
+            resolver=self._resolver,
+            read_scheduler=read_scheduler,
         )
         self._tasks: set[asyncio.Task[None]] = set()
         self._dial_tasks: dict[bytes, asyncio.Task[None]] = {}
         self._stopped = False
-        self._unwritten: dict[bytes, PeerConnection] = {}
-        self._late: asyncio.TimerHandle | None = None
+        self._unflushed: dict[bytes, PeerConnection] = {}
+        self._deferred_flush: asyncio.TimerHandle | None = None
         self.superseded = 0
 
     @property
     def connected(self) -> frozenset[bytes]:
-        """Peers to which messages can be sent now."""
+        """Peers to which messages can currently be sent."""
         return frozenset(
             node for node, connection in self._connections.items() if connection.connected
         )
 
     @property
-    def reached_by(self) -> frozenset[bytes]:
-        """Peers that hold a connection to this node which they dialled."""
+    def inbound_peers(self) -> frozenset[bytes]:
+        """Peers that have an open inbound connection to this node."""
         return frozenset(node for node in self._connections if self._inbound.is_connected(node))
 
     @property
     def queued_bytes(self) -> int:
-        """Bytes that wait for all peers."""
+        """Total size of all send queues."""
         return sum(connection.bytes_total for connection in self._connections.values())
 
     async def start(self) -> None:
-        """Listen, and begin to dial every peer. Raises Unavailable if the port is taken."""
+        """Open the peer port and start dialling every peer.
+
+        Raises:
+            Unavailable: The port is in use.
+        """
         self._inbound.start(*self._listen)
         for connection in self._connections.values():
             self._start_dialling(connection)
 
     def update(self, peers: Sequence[Peer]) -> None:
-        """Replace the peers, their keys and their addresses.
+        """Replace the set of peers, with their keys and addresses.
 
-        A removed peer still gets its queue. Then its connections end at once. A peer that has only
-        another address keeps them: its key says who it is. So a wrong address cuts nobody off.
+        A removed peer's queue is flushed, and then its connections are closed. If only a peer's
+        address changes, its connections stay open, because the key identifies it. A wrong address
+        therefore does not disconnect anyone.
         """
-        wanted = {peer.node_id: peer for peer in peers}
+        new_peers = {peer.node_id: peer for peer in peers}
         for node_id, connection in list(self._connections.items()):
-            peer = wanted.get(node_id)
+            peer = new_peers.get(node_id)
             if peer is None or peer.tls_key != connection.peer.tls_key:
                 self._remove_peer(connection)
             else:
-                connection.peer, connection.route.address = peer, peer.address
-        for peer in wanted.values():
+                connection.peer, connection.dialer.address = peer, peer.address
+        for peer in new_peers.values():
             if peer.node_id not in self._connections:
                 connection = self._connections[peer.node_id] = PeerConnection(peer, self._limits)
                 self._inbound.add_peer(peer)
@@ -166,11 +175,11 @@ class PeerNetwork:
             self._spawn(connection.rpc.close())
 
     async def stop(self) -> None:
-        """End all connections. Open calls fail."""
+        """Close all connections. Pending calls fail."""
         self._stopped = True
-        if self._late is not None:
-            self._late.cancel()
-        self._names.close()
+        if self._deferred_flush is not None:
+            self._deferred_flush.cancel()
+        self._resolver.close()
         await self._inbound.close()
         for task in list(self._tasks):
             task.cancel()
@@ -180,75 +189,85 @@ class PeerNetwork:
                 await connection.rpc.close()
 
     def send(self, peer: bytes, payload: bytes, kind: str = "") -> bool:
-        """Queue a message for the loop's next iteration. Returns False if it is dropped.
+        """Queue a message, to be written in the next event loop iteration.
 
-        kind: if not "", older messages of that kind are dropped if there is no room for this one.
+        Args:
+            kind: If not empty and the queue is full, older messages of this kind are dropped in
+                favour of this one.
+
+        Returns:
+            False if the message was dropped.
         """
-        if not self._unwritten:
-            asyncio.get_running_loop().call_soon(self.write_out)
+        if not self._unflushed:
+            asyncio.get_running_loop().call_soon(self.flush)
         return self.queue(peer, payload, kind)
 
-    def queue(self, peer: bytes, payload: bytes, kind: str = "", *, can_wait: bool = False) -> bool:
-        """Queue a message as `send` does, but let the caller write it with `write_out`.
+    def queue(self, peer: bytes, payload: bytes, kind: str = "", *, deferred: bool = False) -> bool:
+        """Queue a message like `send`, but leave it to the caller to call `flush`.
 
-        can_wait: write it together with the next message to this peer, or after WAIT_S.
+        Args:
+            deferred: Write it with the next message to this peer, or after DEFER_S at the latest.
         """
         connection = self._connections.get(peer)
         if connection is None or len(payload) >= FRAME_BYTES_MAX:
             return False
-        data = frame(FrameType.MESSAGE, payload)
+        data = encode_frame(FrameType.MESSAGE, payload)
         if not connection.put(data, kind):
-            freed = connection.make_room(kind) if kind else 0
-            self.superseded += freed
-            if not freed or not connection.put(data, kind):
+            dropped = connection.drop(kind) if kind else 0
+            self.superseded += dropped
+            if not dropped or not connection.put(data, kind):
                 return False
-        if not can_wait:
-            self._unwritten[peer] = connection
-        elif self._late is None:
-            self._late = asyncio.get_running_loop().call_later(WAIT_S, self._write_late)
+        if not deferred:
+            self._unflushed[peer] = connection
+        elif self._deferred_flush is None:
+            self._deferred_flush = asyncio.get_running_loop().call_later(
+                DEFER_S, self._flush_deferred
+            )
         return True
 
-    def _write_late(self) -> None:
-        """Write all queued messages, because the delay is over."""
-        self._late = None
+    def _flush_deferred(self) -> None:
+        self._deferred_flush = None
         for connection in self._connections.values():
-            connection.write_out()
+            connection.flush()
 
-    def write_out(self) -> None:
-        """Write the queued messages, those to one peer together."""
-        connections, self._unwritten = self._unwritten, {}
+    def flush(self) -> None:
+        """Write the queued messages, with one write per peer."""
+        connections, self._unflushed = self._unflushed, {}
         for connection in connections.values():
-            connection.write_out()
+            connection.flush()
 
     async def call(
         self, peer: bytes, method: str, body: bytes, *, timeout_s: float
     ) -> AsyncGenerator[bytes, None]:
-        """Call a peer's method and yield the answer's chunks. Raises RpcError, PeerUnavailable.
+        """Call an RPC method on a peer and yield the chunks of the response.
 
-        peer: may be this node itself, which serves several departments. timeout_s: longest wait for
-        the connection and for each chunk.
+        Args:
+            peer: The node id. It may be this node's own, because a node can host several
+                departments.
+            timeout_s: Maximum wait for the connection, and for each chunk.
+
+        Raises:
+            RpcError: The peer returned an error.
+            PeerUnavailable: The peer is unreachable or timed out.
         """
         if peer == self._local.node_id:
-            address, answer = "this node", self._call_locally(method, body, timeout_s=timeout_s)
+            address, response = "this node", self._call_locally(method, body, timeout_s=timeout_s)
         else:
-            client = await self.reach(peer, timeout_s=timeout_s)
+            client = await self.get_rpc_client(peer, timeout_s=timeout_s)
             address = self._connections[peer].peer.address
-            answer = client.call(method, body, timeout_s=timeout_s)
+            response = client.call(method, body, timeout_s=timeout_s)
         try:
-            async for chunk in answer:
+            async for chunk in response:
                 yield chunk
         except TimeoutError:
-            raise PeerUnavailable(f"{address} does not answer in time") from None
+            raise PeerUnavailable(f"{address} did not respond in time") from None
         finally:
-            await answer.aclose()
+            await response.aclose()
 
     async def _call_locally(
         self, method: str, body: bytes, *, timeout_s: float
     ) -> AsyncGenerator[bytes, None]:
-        """Call one of this node's own methods, without a connection.
-
-        Raises RpcError, TimeoutError.
-        """
+        """Call one of this node's own RPC handlers, without a connection."""
         handler = self._handlers.get(method)
         if handler is None:
             raise RpcError("unknown-method", method)
@@ -261,23 +280,27 @@ class PeerNetwork:
             for chunk in (part,) if isinstance(part, bytes) else part():
                 yield chunk
 
-    async def ask_stranger(
+    async def call_address(
         self, address: str, method: str, body: bytes, *, timeout_s: float
     ) -> bytes:
-        """Call a method at an address of unknown keys. Raises RpcError, PeerUnavailable."""
-        return await ask_stranger(
+        """Call a method at an address, accepting any TLS key. See `one_shot.call_address`."""
+        return await call_address(
             address,
             method,
             body,
             tls_seed=self._local.tls_seed,
             hello=self._local.hello("rpc"),
             limits=self._limits,
-            names=self._names,
+            resolver=self._resolver,
             timeout_s=timeout_s,
         )
 
-    async def reach(self, peer: bytes, *, timeout_s: float) -> RpcClient:
-        """Return the connection to a peer for calls. Make it if needed. Raises PeerUnavailable."""
+    async def get_rpc_client(self, peer: bytes, *, timeout_s: float) -> RpcClient:
+        """Return the RPC client for a peer, connecting first if necessary.
+
+        Raises:
+            PeerUnavailable: The peer is unknown or unreachable.
+        """
         connection = self._connections.get(peer)
         if connection is None:
             raise PeerUnavailable("there is no such peer")
@@ -285,11 +308,11 @@ class PeerNetwork:
             return connection.rpc
         try:
             async with asyncio.timeout(timeout_s):
-                return await self._rpc_client(connection)
+                return await self._connect_rpc(connection)
         except TimeoutError:
-            raise PeerUnavailable(f"{connection.peer.address} does not answer") from None
+            raise PeerUnavailable(f"{connection.peer.address} does not respond") from None
 
-    async def _rpc_client(self, connection: PeerConnection) -> RpcClient:
+    async def _connect_rpc(self, connection: PeerConnection) -> RpcClient:
         async with connection.rpc_lock:
             if connection.rpc is None or connection.rpc.closed:
                 try:
@@ -299,11 +322,11 @@ class PeerNetwork:
                 connection.rpc = RpcClient(reader, writer)
             if self._stopped or self._connections.get(connection.peer.node_id) is not connection:
                 await connection.rpc.close()
-                raise PeerUnavailable("this node stops, or the peer was removed")
+                raise PeerUnavailable("this node is shutting down, or the peer was removed")
             return connection.rpc
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = asyncio.create_task(work)
+    def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = asyncio.create_task(coroutine)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task

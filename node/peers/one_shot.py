@@ -18,16 +18,16 @@ from node.peers.frames import (
     Hello,
     PeerLimits,
     abort,
-    frame_of,
+    encode_format_frame,
     read_frame,
 )
 from node.peers.read_scheduler import ReadScheduler
-from node.peers.rpc import PeerUnavailable, RpcClient, whole
+from node.peers.rpc import PeerUnavailable, RpcClient, read_response
 from node.peers.streams import start_tls
-from node.peers.tls import make_context
+from node.peers.tls import create_tls_context
 
 
-async def ask_stranger(
+async def call_address(
     address: str,
     method: str,
     body: bytes,
@@ -35,31 +35,37 @@ async def ask_stranger(
     tls_seed: bytes,
     hello: Hello,
     limits: PeerLimits,
-    names: Resolver,
+    resolver: Resolver,
     timeout_s: float,
     tls_key: bytes | None = None,
 ) -> bytes:
-    """Call a method at an address. Returns the whole answer, at most FRAME_BYTES_MAX bytes.
+    """Call a method at an address and return the whole response, at most FRAME_BYTES_MAX bytes.
 
-    timeout_s: for all of it. tls_key: the only one to believe, or None for any. Raises RpcError,
-    PeerUnavailable, and SSLCertVerificationError if another key answers.
+    Args:
+        timeout_s: Covers the whole call.
+        tls_key: The only server key to accept, or None to accept any.
+
+    Raises:
+        RpcError: The server returned an error.
+        PeerUnavailable: The server is unreachable or rejected the connection.
+        SSLCertVerificationError: The server's key is not `tls_key`.
     """
-    context = make_context(tls_seed, () if tls_key is None else (tls_key,), server=False)
+    context = create_tls_context(tls_seed, () if tls_key is None else (tls_key,), server=False)
     if tls_key is None:
         context.verify_mode = ssl.CERT_NONE
     try:
         async with asyncio.timeout(timeout_s):
-            _, sock = await Dialer(address).connect(names, timeout_s=timeout_s)
+            _, sock = await Dialer(address).connect(resolver, timeout_s=timeout_s)
             reader, writer = await start_tls(sock, context, ReadScheduler(), limits)
             try:
-                writer.write(frame_of(FrameType.HELLO, hello))
+                writer.write(encode_format_frame(FrameType.HELLO, hello))
                 kind, payload = await read_frame(reader, bytes_max=HELLO_BYTES_MAX)
                 if (
                     kind is not FrameType.HELLO
                     or HELLO.decode(payload).ledger_id != hello.ledger_id
                 ):
-                    raise PeerUnavailable(f"{address} does not want to talk")
-                return await _answer(RpcClient(reader, writer), method, body, timeout_s)
+                    raise PeerUnavailable(f"{address} rejected the handshake")
+                return await _call_and_close(RpcClient(reader, writer), method, body, timeout_s)
             finally:
                 abort(writer)
     except ssl.SSLCertVerificationError:
@@ -68,8 +74,8 @@ async def ask_stranger(
         raise PeerUnavailable(f"{address}: {error}") from None
 
 
-async def _answer(client: RpcClient, method: str, body: bytes, timeout_s: float) -> bytes:
+async def _call_and_close(client: RpcClient, method: str, body: bytes, timeout_s: float) -> bytes:
     try:
-        return await whole(client.call(method, body, timeout_s=timeout_s), FRAME_BYTES_MAX)
+        return await read_response(client.call(method, body, timeout_s=timeout_s), FRAME_BYTES_MAX)
     finally:
         await client.close()

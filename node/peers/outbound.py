@@ -6,7 +6,7 @@ import random
 import ssl
 
 from ledger.errors import Malformed
-from node.peers.dialer import Resolver, why_missing
+from node.peers.dialer import Resolver, explain_dial_error
 from node.peers.events import PeerEvents
 from node.peers.frames import (
     GOODBYE,
@@ -17,17 +17,17 @@ from node.peers.frames import (
     PeerLimits,
     Purpose,
     abort,
-    frame,
-    frame_of,
-    frames_of,
+    encode_format_frame,
+    encode_frame,
+    iter_frames,
     read_frame,
 )
 from node.peers.handshake import LocalNode
 from node.peers.read_scheduler import ReadScheduler
 from node.peers.send_queue import PeerConnection
-from node.peers.streams import CONNECTION_ERRORS, DIAL_ERRORS, close_gently, start_tls
-from node.peers.tls import make_context, peer_key
-from node.system.listener import notice_silence
+from node.peers.streams import CONNECTION_ERRORS, DIAL_ERRORS, close_gracefully, start_tls
+from node.peers.tls import create_tls_context, get_peer_key
+from node.system.listener import enable_keepalive
 
 TIME_BYTES = 8
 """Size of the time in the reply to a ping: Unix time in milliseconds, big-endian."""
@@ -42,55 +42,57 @@ class OutboundConnector:
         *,
         limits: PeerLimits,
         events: PeerEvents,
-        names: Resolver,
-        reading: ReadScheduler,
+        resolver: Resolver,
+        read_scheduler: ReadScheduler,
     ) -> None:
         self._local = local
         self._limits = limits
         self._events = events
-        self._names = names
-        self._reading = reading
+        self._resolver = resolver
+        self._read_scheduler = read_scheduler
 
     async def dial(
         self, connection: PeerConnection, purpose: Purpose
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """Connect to a peer and exchange both hellos.
+        """Connect to a peer and exchange hello frames.
 
-        Raises ConnectionRefusedError, after reporting why, if one side refuses the other.
+        Raises:
+            ConnectionRefusedError: One side rejected the other's hello. The reason is also reported
+                through `on_problem`.
         """
-        patience_s = self._limits.handshake_timeout_s
+        timeout_s = self._limits.handshake_timeout_s
         if connection.context is None:
-            connection.context = make_context(
+            connection.context = create_tls_context(
                 self._local.tls_seed, [connection.peer.tls_key], server=False
             )
-        address, sock = await connection.route.connect(self._names, timeout_s=patience_s)
-        async with asyncio.timeout(patience_s):
+        address, sock = await connection.dialer.connect(self._resolver, timeout_s=timeout_s)
+        async with asyncio.timeout(timeout_s):
             try:
                 reader, writer = await start_tls(
-                    sock, connection.context, self._reading, self._limits
+                    sock, connection.context, self._read_scheduler, self._limits
                 )
             except BaseException:
-                connection.route.failed(address)
+                connection.dialer.record_failure(address)
                 raise
             try:
-                if peer_key(writer.get_extra_info("ssl_object")) != connection.peer.tls_key:
-                    raise ssl.SSLError("the certificate has another key than the ledger names")
-                connection.route.answered(address)
-                notice_silence(
+                if get_peer_key(writer.get_extra_info("ssl_object")) != connection.peer.tls_key:
+                    raise ssl.SSLError("the certificate's key differs from the key on the ledger")
+                connection.dialer.record_success(address)
+                enable_keepalive(
                     writer.get_extra_info("socket"),
-                    probe_s=self._limits.ping_s,
-                    silence_s=self._limits.silence_s,
+                    probe_s=self._limits.ping_interval_s,
+                    timeout_s=self._limits.idle_timeout_s,
                 )
-                writer.write(frame_of(FrameType.HELLO, self._local.hello(purpose)))
+                writer.write(encode_format_frame(FrameType.HELLO, self._local.hello(purpose)))
                 kind, payload = await read_frame(reader, bytes_max=HELLO_BYTES_MAX)
                 if kind is FrameType.GOODBYE:
-                    raise self._refused(connection, GOODBYE.decode(payload))
+                    raise self._report_rejection(connection, GOODBYE.decode(payload))
                 if kind is not FrameType.HELLO:
-                    raise Malformed("hello", "another frame came first")
+                    raise Malformed("hello", "the first frame is not a hello")
                 hello = HELLO.decode(payload)
-                fault = self._local.check_hello(hello, connection.peer.node_id)
-                if fault is not None:
-                    raise self._refused(connection, fault)
+                rejection = self._local.check_hello(hello, connection.peer.node_id)
+                if rejection is not None:
+                    raise self._report_rejection(connection, rejection)
                 connection.version = min(hello.version, self._local.version)
             except BaseException:
                 abort(writer)
@@ -98,15 +100,15 @@ class OutboundConnector:
         return reader, writer
 
     async def keep_connected(self, connection: PeerConnection) -> None:
-        """Keep a connection to a peer, with back-off.
+        """Keep a connection to a peer open, reconnecting with exponential backoff.
 
-        If the peer dials this node, the back-off ends. So a peer is ready up to 2 s sooner after a
-        restart. This node still waits for the shortest pause between two attempts.
+        An inbound connection from the peer cuts the backoff short, down to the minimum delay, so a
+        restarted peer is reconnected up to 2 s sooner.
         """
-        shortest, longest = self._limits.redial_s
-        pause = shortest
+        backoff_s_min, backoff_s_max = self._limits.reconnect_backoff_s
+        backoff_s = backoff_s_min
         clock = asyncio.get_running_loop().time
-        seen_s = clock()
+        last_connected_s = clock()
         while True:
             connection.has_dialled.clear()
             try:
@@ -118,31 +120,31 @@ class OutboundConnector:
                     )
                 elif isinstance(error, Malformed):
                     self._report_problem("malformed", str(error), connection)
-                if clock() - seen_s >= self._limits.missing_s:
-                    self._events.on_missing(connection.peer, why_missing(error))
+                if clock() - last_connected_s >= self._limits.unreachable_after_s:
+                    self._events.on_unreachable(connection.peer, explain_dial_error(error))
             else:
-                pause, connection.last_problem = shortest, ("", "")
+                backoff_s, connection.last_problem = backoff_s_min, ("", "")
                 await self._send_messages(connection, reader, writer)
-                seen_s = clock()
-            await asyncio.sleep(_jittered(shortest))
+                last_connected_s = clock()
+            await asyncio.sleep(_jittered(backoff_s_min))
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_jittered(pause - shortest)):
+                async with asyncio.timeout(_jittered(backoff_s - backoff_s_min)):
                     await connection.has_dialled.wait()
-            pause = min(longest, pause * 2)
+            backoff_s = min(backoff_s_max, backoff_s * 2)
 
     async def _send_messages(
         self, connection: PeerConnection, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        """Send queued messages until the connection breaks or the other side is silent too long."""
+        """Send queued messages until the connection is lost or the idle timeout expires."""
 
         def on_disconnect(_: asyncio.Task[None]) -> None:
-            """Wake the loop below, wherever it waits: for a message, or for room to write one."""
+            """Wake the loop below, whether it waits for a message or for the buffer to drain."""
             if not replies.cancelled():
                 abort(writer)
                 connection.small.wake.set()
 
         connection.small.drain()
-        connection.writer, connection.pinged_ms, connection.unanswered = writer, None, 0
+        connection.writer, connection.pinged_ms, connection.pending_pings = writer, None, 0
         bulk = asyncio.create_task(self._send_bulk_messages(connection))
         replies = asyncio.create_task(self._read_ping_replies(connection, reader))
         replies.add_done_callback(on_disconnect)
@@ -163,24 +165,24 @@ class OutboundConnector:
             await asyncio.gather(*helpers, return_exceptions=True)
             if not writer.is_closing():
                 writer.write(connection.small.drain())
-            await close_gently(writer, self._limits)
+            await close_gracefully(writer, self._limits)
 
     async def _ping(self, connection: PeerConnection) -> None:
-        """Ping a peer for ever, at the same time as all others: so an idle node wakes up once."""
-        clock, period_s = asyncio.get_running_loop().time, self._limits.ping_s
+        """Ping a peer periodically. Pings to all peers are aligned, so an idle node wakes once."""
+        clock, period_s = asyncio.get_running_loop().time, self._limits.ping_interval_s
         while True:
             if connection.pinged_ms is None:
                 connection.pinged_ms = self._local.now_ms()
-            connection.unanswered += 1
-            connection.small.put(frame(FrameType.PING), "")
-            connection.write_out()
+            connection.pending_pings += 1
+            connection.small.put(encode_frame(FrameType.PING), "")
+            connection.flush()
             await asyncio.sleep(period_s - clock() % period_s)
 
     async def _send_bulk_messages(self, connection: PeerConnection) -> None:
-        """Send large messages, one at a time, while the small ones have their connection.
+        """Send large messages one at a time, for as long as the main connection is up.
 
-        This connection brings no answers. The connection for small messages shows whether the other
-        side is there. Messages that cannot be sent are lost.
+        The bulk connection carries no replies; liveness is checked on the main connection. Messages
+        that cannot be sent are dropped.
         """
         queue = connection.bulk
         writer: asyncio.StreamWriter | None = None
@@ -190,14 +192,14 @@ class OutboundConnector:
                 try:
                     if writer is None:
                         _, writer = await self.dial(connection, "bulk")
-                    writer.write(queue.take())
+                    writer.write(queue.pop())
                     await writer.drain()
                 except (*DIAL_ERRORS, Malformed):
                     queue.drain()
                     if writer is not None:
                         abort(writer)
                     writer = None
-                    await asyncio.sleep(self._limits.redial_s[0])
+                    await asyncio.sleep(self._limits.reconnect_backoff_s[0])
         finally:
             queue.drain()
             if writer is not None:
@@ -206,38 +208,40 @@ class OutboundConnector:
     async def _read_ping_replies(
         self, connection: PeerConnection, reader: asyncio.StreamReader
     ) -> None:
-        """Read answers to pings until the other side closes or is silent for too long.
+        """Read ping replies until the peer closes the connection or the idle timeout expires.
 
-        Each ping gets one answer at most. A peer that sends more loses the connection.
+        A peer that sends more replies than it received pings is disconnected.
         """
-        frames = frames_of(reader, bytes_max=HELLO_BYTES_MAX)
+        frames = iter_frames(reader, bytes_max=HELLO_BYTES_MAX)
         with contextlib.suppress(*CONNECTION_ERRORS):
             try:
                 while True:
-                    async with asyncio.timeout(self._limits.silence_s):
+                    async with asyncio.timeout(self._limits.idle_timeout_s):
                         kind, payload = await anext(frames)
                     if kind is FrameType.GOODBYE:
                         goodbye = GOODBYE.decode(payload)
                         self._report_problem(goodbye.code, goodbye.detail, connection)
                         return
                     if kind is not FrameType.PING:
-                        raise Malformed("frame", f"{kind.name.lower()} has no place here")
-                    connection.unanswered -= 1
-                    if connection.unanswered < 0:
-                        raise Malformed("ping", "it answers none of this node's pings")
+                        raise Malformed("frame", f"unexpected {kind.name.lower()} frame")
+                    connection.pending_pings -= 1
+                    if connection.pending_pings < 0:
+                        raise Malformed("ping", "unsolicited reply")
                     if len(payload) == TIME_BYTES and connection.pinged_ms is not None:
-                        told_ms = int.from_bytes(payload, "big")
-                        asked_ms, connection.pinged_ms = connection.pinged_ms, None
-                        self._events.on_time(connection.peer.node_id, asked_ms, told_ms)
+                        peer_time_ms = int.from_bytes(payload, "big")
+                        sent_ms, connection.pinged_ms = connection.pinged_ms, None
+                        self._events.on_time(connection.peer.node_id, sent_ms, peer_time_ms)
             except Malformed as error:
                 self._report_problem("malformed", str(error), connection)
 
-    def _refused(self, connection: PeerConnection, goodbye: Goodbye) -> ConnectionRefusedError:
+    def _report_rejection(
+        self, connection: PeerConnection, goodbye: Goodbye
+    ) -> ConnectionRefusedError:
         self._report_problem(goodbye.code, goodbye.detail, connection)
         return ConnectionRefusedError(goodbye.detail)
 
     def _report_problem(self, code: str, detail: str, connection: PeerConnection) -> None:
-        """Report why a peer is not connected, once until it is reached or the reason changes."""
+        """Report a connection problem once, until the peer connects or the problem changes."""
         if connection.last_problem != (code, detail):
             connection.last_problem = (code, detail)
             self._events.on_problem(

@@ -20,137 +20,152 @@ import uvloop
 from node.system.listener import ConnectionSlot
 from node.system.rate_limit import RateLimiter
 
-FREE_PIECE_BYTES = 256 * 1024
-"""Limit of the bytes that a connection reads at a time. Tiny TLS records make that some 40 ms."""
+CHUNK_BYTES_MAX = 256 * 1024
+"""Maximum size of one read. With tiny TLS records, processing it takes about 40 ms."""
 
-PIECE_BYTES = 32 * 1024
-"""The same limit while others wait for their turn."""
+CONTENDED_CHUNK_BYTES_MAX = 32 * 1024
+"""Maximum size of one read while other connections are queued."""
 
-SHORT_BYTES = 1_024
-"""A piece is short if it has fewer bytes. Heartbeats and most requests are that short."""
+SMALL_CHUNK_BYTES = 1_024
+"""Chunks below this size count as small. Heartbeats and most requests are small."""
 
-READING_BURST_S = 0.02
-"""Seconds for which the connections of a port may read without a pause."""
+READ_BURST_S = 0.02
+"""How long the connections of a port may read without a pause, in seconds."""
 
-PIECE_S_MAX = 0.05
-"""Limit of the pause for one piece, in seconds. Other work may have delayed a slower piece."""
+PAUSE_S_MAX = 0.05
+"""Maximum pause charged for one chunk, in seconds. A slow chunk may have had unrelated causes."""
 
-_Kind: TypeAlias = tuple[bool, bool]
-"""The kind of a piece: whether its connection is known, and whether it is short."""
+_ChunkClass: TypeAlias = tuple[bool, bool]
+"""The scheduling class of a chunk: (its connection is authenticated, it is small)."""
 
 
 class ReadScheduler:
-    """The turns of the connections of one port. After a burst, they pause as long as they read.
+    """Round-robin scheduler and rate limiter for the socket reads of one port.
 
-    A connection is known if it was served, or if this node has dialled it. Three kinds of pieces
-    take turns: long pieces of known connections, and short and long pieces of others.
-    Within a kind the source
-    addresses take turns, and then their connections. A connection whose piece waits reads no more.
+    After a burst, reading pauses for as long as it took. A connection counts as authenticated once
+    it is being served, or if this node dialled it.
 
-    Short pieces of known connections never wait, so no flood delays a heartbeat that arrives alone.
-    That is safe because each peer may have only a few connections.
+    Small chunks of authenticated connections bypass the queue, so a flood cannot delay a heartbeat
+    that arrives on its own. This is safe because each peer has only a few connections. All other
+    chunks are scheduled round-robin on three levels: by class (large authenticated, small
+    unauthenticated, large unauthenticated), by source address, and by connection. A connection with
+    a queued chunk is not read any further (backpressure).
 
-    waiting: the open connections whose pieces wait, by kind and source, the next one first.
-    Invariant: while a piece waits, `_is_due` is True: `_go_on` is scheduled or runs.
+    Invariant: while a chunk is queued, `_is_scheduled` is True and `_process_queue` is scheduled or
+    running.
+
+    Attributes:
+        waiting: The open connections with a queued chunk, by class and source address, in
+            scheduling order.
     """
 
     def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
         self._clock = clock
-        self._pace = RateLimiter(READING_BURST_S)
-        self.waiting: dict[_Kind, dict[str, dict[_Reader, None]]] = {}
-        self._is_due = False
-        self._buffer = memoryview(bytearray(FREE_PIECE_BYTES))
+        self._rate_limiter = RateLimiter(READ_BURST_S)
+        self.waiting: dict[_ChunkClass, dict[str, dict[_Reader, None]]] = {}
+        self._is_scheduled = False
+        self._buffer = memoryview(bytearray(CHUNK_BYTES_MAX))
 
     async def open(
         self,
         connection: socket.socket,
         protocol: asyncio.Protocol,
         *,
-        place: ConnectionSlot | None,
+        slot: ConnectionSlot | None,
         tls: ssl.SSLContext | None,
-        handshake_s: float,
-        close_s: float,
+        handshake_timeout_s: float,
+        close_timeout_s: float,
     ) -> asyncio.Transport:
-        """Give a connection to its protocol, under TLS after the handshake. Raises OSError.
+        """Attach a protocol to a socket, after the TLS handshake if `tls` is given.
 
-        place: of an accepted connection, None if this node has dialled. handshake_s, close_s:
-        longest time of a TLS handshake, and of its end. Returns the protocol's transport.
+        Args:
+            slot: The slot of an inbound connection, or None if this node dialled it.
+
+        Returns:
+            The protocol's transport.
+
+        Raises:
+            OSError: The connection or the handshake failed.
         """
         loop = asyncio.get_running_loop()
         if tls is None:
-            reader = _Reader(self, protocol, place, self._buffer)
+            reader = _Reader(self, protocol, slot, self._buffer)
             await loop.connect_accepted_socket(lambda: reader, connection)
             return cast("asyncio.Transport", reader.transport)
-        # No public interface puts a protocol between a socket and its TLS.
-        kind: Any = vars(uvloop.loop if isinstance(loop, uvloop.Loop) else sslproto)["SSLProtocol"]
-        has_shaken_hands = loop.create_future()
-        secured = kind(
-            *(loop, protocol, tls, has_shaken_hands),
-            server_side=place is not None,
-            ssl_handshake_timeout=handshake_s,
-            ssl_shutdown_timeout=close_s,
+        # There is no public API for inserting a protocol between a socket and its TLS layer.
+        module = uvloop.loop if isinstance(loop, uvloop.Loop) else sslproto
+        protocol_class: Any = vars(module)["SSLProtocol"]
+        handshake_done = loop.create_future()
+        tls_protocol = protocol_class(
+            *(loop, protocol, tls, handshake_done),
+            server_side=slot is not None,
+            ssl_handshake_timeout=handshake_timeout_s,
+            ssl_shutdown_timeout=close_timeout_s,
         )
-        transport = secured._get_app_transport()
-        # TLS keeps what comes with its handshake or during a pause, and decrypts it outside a turn.
-        # So it gets one short piece then, and stops the socket at its first byte.
+        transport = tls_protocol._get_app_transport()
+        # The TLS layer buffers data that arrives during the handshake or while paused, and later
+        # decrypts it outside the scheduler. So it gets only one small chunk at those times, and
+        # pauses the socket at the first buffered byte.
         transport.set_read_buffer_limits(high=1)
-        reader = _SecuredReader(self, secured, place, secured.get_buffer(FREE_PIECE_BYTES))
+        reader = _TlsReader(self, tls_protocol, slot, tls_protocol.get_buffer(CHUNK_BYTES_MAX))
         try:
             await loop.connect_accepted_socket(lambda: reader, connection)
-            await has_shaken_hands
+            await handshake_done
             if transport.get_extra_info("ssl_object") is None:
-                raise ConnectionResetError("the connection was cut in its handshake")
+                raise ConnectionResetError("the connection was reset during the TLS handshake")
         except BaseException:
-            has_shaken_hands.cancel()
+            handshake_done.cancel()
             transport.abort()
             raise
-        reader.takes_at_once = transport.is_reading
+        reader.is_consuming = transport.is_reading
         return cast("asyncio.Transport", transport)
 
     def add(self, reader: "_Reader", size_bytes: int) -> None:
-        """Let a connection take the piece that it has just read, now or in its turn."""
-        is_known = reader.place is None or reader.place.served
-        is_short = size_bytes < SHORT_BYTES
-        if is_known and is_short:
-            reader.take(size_bytes)
+        """Deliver the chunk that a connection has just read, or queue it."""
+        is_authenticated = reader.slot is None or reader.slot.served
+        is_small = size_bytes < SMALL_CHUNK_BYTES
+        if is_authenticated and is_small:
+            reader.deliver(size_bytes)
             return
         if not self.waiting:
-            began_s = self._clock()
-            if not self._pace.wait_s(began_s):
-                reader.take(size_bytes)
-                self._count(began_s)
+            started_s = self._clock()
+            if not self._rate_limiter.wait_s(started_s):
+                reader.deliver(size_bytes)
+                self._charge(started_s)
                 return
-        reader.keep(size_bytes)
-        sources = self.waiting.setdefault((is_known, is_short), {})
+        reader.defer(size_bytes)
+        sources = self.waiting.setdefault((is_authenticated, is_small), {})
         sources.setdefault(reader.source, {})[reader] = None
-        if not self._is_due:
-            self._is_due = True
-            asyncio.get_running_loop().call_soon(self._go_on)
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            asyncio.get_running_loop().call_soon(self._process_queue)
 
     def remove(self, reader: "_Reader") -> None:
-        """Forget a connection that has ended. So no more pieces wait than the port has places."""
-        for kind, sources in list(self.waiting.items()):
+        """Remove a closed connection, so that queued chunks never outnumber the slots."""
+        for chunk_class, sources in list(self.waiting.items()):
             readers = sources.get(reader.source, {})
             readers.pop(reader, None)
             if not readers:
                 sources.pop(reader.source, None)
             if not sources:
-                del self.waiting[kind]
+                del self.waiting[chunk_class]
 
-    def _go_on(self) -> None:
+    def _process_queue(self) -> None:
         while self.waiting:
-            began_s = self._clock()
-            if wait_s := self._pace.wait_s(began_s):
-                asyncio.get_running_loop().call_later(wait_s + READING_BURST_S / 4, self._go_on)
+            started_s = self._clock()
+            if wait_s := self._rate_limiter.wait_s(started_s):
+                asyncio.get_running_loop().call_later(
+                    wait_s + READ_BURST_S / 4, self._process_queue
+                )
                 return
-            self._next().take_kept()
-            self._count(began_s)
-        self._is_due = False
+            self._dequeue().deliver_deferred()
+            self._charge(started_s)
+        self._is_scheduled = False
 
-    def _next(self) -> "_Reader":
-        """Return the connection whose turn it is. Its kind and its source go to the end."""
-        kind = next(iter(self.waiting))
-        sources = self.waiting.pop(kind)
+    def _dequeue(self) -> "_Reader":
+        """Dequeue the next connection, and move its class and its source to the back."""
+        chunk_class = next(iter(self.waiting))
+        sources = self.waiting.pop(chunk_class)
         source = next(iter(sources))
         readers = sources.pop(source)
         reader = next(iter(readers))
@@ -158,45 +173,50 @@ class ReadScheduler:
         if readers:
             sources[source] = readers
         if sources:
-            self.waiting[kind] = sources
+            self.waiting[chunk_class] = sources
         return reader
 
-    def _count(self, began_s: float) -> None:
-        """Count the time of a piece, and as much again for a pause."""
-        took_s = self._clock() - began_s
-        self._pace.spend(began_s, took_s + min(took_s, PIECE_S_MAX))
+    def _charge(self, started_s: float) -> None:
+        """Charge the rate limiter for a chunk's processing time plus an equally long pause."""
+        elapsed_s = self._clock() - started_s
+        self._rate_limiter.spend(started_s, elapsed_s + min(elapsed_s, PAUSE_S_MAX))
 
 
 class _Reader(asyncio.BufferedProtocol):
-    """The protocol of a socket, which passes its pieces on to the real protocol in their turns.
+    """A socket protocol that forwards chunks to the wrapped protocol when the scheduler allows.
 
-    buffer: takes each piece. takes_at_once(): False while the real protocol would only store one.
-    TLS does that during its handshake and during a pause.
+    Attributes:
+        is_consuming: Returns False while the wrapped protocol would only buffer a chunk, as TLS
+            does during its handshake and while paused.
     """
 
     transport: Any
 
     def __init__(
-        self, turns: ReadScheduler, protocol: Any, place: ConnectionSlot | None, buffer: memoryview
+        self,
+        scheduler: ReadScheduler,
+        protocol: Any,
+        slot: ConnectionSlot | None,
+        buffer: memoryview,
     ) -> None:
-        self._turns = turns
+        self._scheduler = scheduler
         self._protocol = protocol
         self._buffer = buffer
-        self._kept = b""
-        self.place = place
-        self.source = "" if place is None else place.source
-        is_plain = not isinstance(self, _SecuredReader)
-        self.takes_at_once: Callable[[], bool] = lambda: is_plain
+        self._deferred = b""
+        self.slot = slot
+        self.source = "" if slot is None else slot.source
+        is_plain = not isinstance(self, _TlsReader)
+        self.is_consuming: Callable[[], bool] = lambda: is_plain
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.transport = _Pausable(transport)
-        if self.place is not None:
-            self.place.transport = self.transport  # so it can be cut while its piece waits
+        self.transport = _PausableTransport(transport)
+        if self.slot is not None:
+            self.slot.transport = self.transport  # so it can be evicted while queued
         self._protocol.connection_made(self.transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._kept = b""
-        self._turns.remove(self)
+        self._deferred = b""
+        self._scheduler.remove(self)
         self._protocol.connection_lost(exc)
 
     def eof_received(self) -> Any:
@@ -209,51 +229,53 @@ class _Reader(asyncio.BufferedProtocol):
         self._protocol.resume_writing()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        if not self.takes_at_once():
-            return self._buffer[:SHORT_BYTES]
-        return self._buffer[:PIECE_BYTES] if self._turns.waiting else self._buffer
+        if not self.is_consuming():
+            return self._buffer[:SMALL_CHUNK_BYTES]
+        return self._buffer[:CONTENDED_CHUNK_BYTES_MAX] if self._scheduler.waiting else self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        self._turns.add(self, nbytes)
+        self._scheduler.add(self, nbytes)
 
-    def take(self, size_bytes: int) -> None:
-        """Pass on the piece in the buffer."""
+    def deliver(self, size_bytes: int) -> None:
+        """Deliver the chunk in the buffer."""
         self._protocol.data_received(bytes(self._buffer[:size_bytes]))
 
-    def keep(self, size_bytes: int) -> None:
-        """Keep the piece in the buffer until its turn, and read no more."""
-        self._kept = bytes(self._buffer[:size_bytes])  # other connections may share the buffer
+    def defer(self, size_bytes: int) -> None:
+        """Save the chunk in the buffer for later delivery, and pause reading."""
+        self._deferred = bytes(self._buffer[:size_bytes])  # the buffer may be shared
         self.transport.pause_reading()
-        if self.place is not None:
-            self.place.is_behind = True
+        if self.slot is not None:
+            self.slot.is_behind = True
 
-    def take_kept(self) -> None:
-        """Pass the kept piece on, and read again. A fault ends only this connection."""
-        piece, self._kept = self._kept, b""
-        if self.place is not None:
-            self.place.is_behind = False
+    def deliver_deferred(self) -> None:
+        """Deliver the saved chunk and resume reading. An error aborts only this connection."""
+        chunk, self._deferred = self._deferred, b""
+        if self.slot is not None:
+            self.slot.is_behind = False
         try:
             if not self.transport.is_closing():
-                self._buffer[: len(piece)] = piece
-                self.take(len(piece))
+                self._buffer[: len(chunk)] = chunk
+                self.deliver(len(chunk))
                 self.transport.resume_reading()
-        except Exception as error:  # noqa: BLE001 - the loop does the same for a piece that it reads
+        except Exception as error:  # noqa: BLE001 - as the event loop does for its own reads
             self.transport.abort()
             loop = asyncio.get_running_loop()
-            loop.call_exception_handler({"message": "a piece was not read", "exception": error})
+            loop.call_exception_handler(
+                {"message": "failed to process a chunk", "exception": error}
+            )
 
 
-class _SecuredReader(_Reader):
-    """A reader whose real protocol is TLS. The buffer belongs to that protocol."""
+class _TlsReader(_Reader):
+    """A reader that wraps the TLS protocol and reads directly into that protocol's buffer."""
 
-    def take(self, size_bytes: int) -> None:
+    def deliver(self, size_bytes: int) -> None:
         self._protocol.buffer_updated(size_bytes)
 
 
-class _Pausable:
-    """A transport that reads only while neither its reader nor its protocol has paused it.
+class _PausableTransport:
+    """A transport wrapper that counts pauses, so that two parties can pause it independently.
 
-    It counts the pauses. So each caller resumes once for each of its pauses.
+    Reading resumes once every `pause_reading` has been matched by a `resume_reading`.
     """
 
     def __init__(self, transport: Any) -> None:

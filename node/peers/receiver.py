@@ -1,13 +1,13 @@
-"""Messages of a peer, handed on as their bytes come, without a task that waits for each.
+"""Delivers incoming peer messages directly from the transport's callback, with backpressure.
 
-A connection begins as a stream, for both hellos. From then on all bytes go straight to
-`FrameReceiver`. The connection's task only reads earlier bytes, notices the end, and limits the
-silence.
+A connection starts as an ordinary stream, for the hello frames. After that, incoming data goes
+straight to a `FrameReceiver`, without waking a task for each message. The connection's task only
+drains previously buffered data, detects EOF and enforces the idle timeout.
 
-A peer may send more than this node can process. So the node processes at most FRAMES_AT_ONCE
-messages of a connection in one turn of the event loop, and none after HEARD_S. If a peer's messages
-took longer, the node pauses all connections of that peer for as long again, at most REST_S_MAX. It
-reads no more from a connection until the rest is processed.
+A peer may send faster than this node can process. Each event loop iteration therefore handles at
+most FRAME_BATCH_MAX messages per connection, within TIME_SLICE_S. If a peer's messages overrun the
+time slice, all its connections are paused for as long as they took, up to PAUSE_S_MAX. A connection
+is not read until its backlog has been processed.
 """
 
 import asyncio
@@ -16,62 +16,69 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import SupportsIndex
 
 from ledger.errors import Malformed
-from node.peers.frames import FRAMES_AT_ONCE, FULL_BYTES, FrameBuffer, FrameType, PeerLimits, frame
+from node.peers.frames import (
+    FRAME_BATCH_MAX,
+    WRITE_BUFFER_BYTES_MAX,
+    FrameBuffer,
+    FrameType,
+    PeerLimits,
+    encode_frame,
+)
 
-HEARD_S = 0.002
-"""Seconds after which a connection's next message waits for another turn of the event loop."""
+TIME_SLICE_S = 0.002
+"""Processing time after which a connection's next message waits for the next loop iteration."""
 
-REST_S_MAX = 0.1
-"""Longest pause of a peer, in seconds.
+PAUSE_S_MAX = 0.1
+"""Maximum time for which a peer is paused, in seconds.
 
-It is short: something else may have caused the delay, and the peer may be the leader.
+It is short because the delay may have had another cause, and the peer may be the leader.
 """
 
 
 class DirectReader(asyncio.StreamReader):
-    """A stream whose bytes may go to a `FrameReceiver` instead. `read` raises the errors of that."""
+    """A stream reader that can divert its data to a `FrameReceiver`, whose errors `read` raises."""
 
-    _heard: "FrameReceiver | None" = None
+    _receiver: "FrameReceiver | None" = None
     _is_paused = False
 
-    def hand_to(self, heard: "FrameReceiver | None") -> None:
-        """Give all bytes to `heard` from now on. None: let them wait for `read` again.
+    def set_receiver(self, receiver: "FrameReceiver | None") -> None:
+        """Divert all further data to `receiver`, or with None, buffer it for `read` again.
 
-        Bytes that wait already must be read before more can come.
+        Data that is already buffered must be read before more can arrive.
         """
-        self._heard = heard
-        if heard is None:
-            self._pause(paused=False)
+        self._receiver = receiver
+        if receiver is None:
+            self._set_paused(paused=False)
 
     def feed_data(self, data: Iterable[SupportsIndex]) -> None:
-        """Take bytes from the connection."""
-        if self._heard is None:
+        """Accept data from the transport."""
+        if self._receiver is None:
             super().feed_data(data)
             return
-        self._heard.receive(bytes(data))
+        self._receiver.receive(bytes(data))
         if not self._is_paused:
-            self._hear()
+            self._process()
 
-    def _hear(self) -> None:
-        """Process the next messages. Read on once all that came are processed."""
-        if self._heard is None:
+    def _process(self) -> None:
+        """Process a batch of messages, and resume reading once the backlog is empty."""
+        if self._receiver is None:
             return
         loop = asyncio.get_running_loop()
-        if self._heard.rests_until_s > loop.time():
-            self._pause(paused=True)
-            loop.call_at(self._heard.rests_until_s, self._hear)
+        if self._receiver.paused_until_s > loop.time():
+            self._set_paused(paused=True)
+            loop.call_at(self._receiver.paused_until_s, self._process)
             return
         try:
-            left = self._heard.hear()
+            has_more = self._receiver.process()
         except Malformed as error:
-            self.hand_to(None)
+            self.set_receiver(None)
             self.set_exception(error)
             return
-        self._pause(paused=left)
-        if left:
-            loop.call_soon(self._hear)
+        self._set_paused(paused=has_more)
+        if has_more:
+            loop.call_soon(self._process)
 
-    def _pause(self, *, paused: bool) -> None:
+    def _set_paused(self, *, paused: bool) -> None:
         transport: asyncio.ReadTransport | None = self._transport  # type: ignore[attr-defined]
         if paused == self._is_paused or transport is None or transport.is_closing():
             return
@@ -83,10 +90,11 @@ class DirectReader(asyncio.StreamReader):
 
 
 class FrameReceiver:
-    """The messages of a peer on one connection.
+    """Parses and dispatches the frames that a peer sends on one connection.
 
-    due_s: the loop's time from which the peer has been silent for too long; None: no limit. It is
-    never less than one silence after the last bytes.
+    Attributes:
+        deadline_s: The event loop time at which the connection times out, or None for no limit. It
+            is at least one idle timeout after the last data.
     """
 
     def __init__(
@@ -95,98 +103,106 @@ class FrameReceiver:
         writer: asyncio.StreamWriter,
         *,
         limits: PeerLimits,
-        silence_s: float | None,
+        idle_timeout_s: float | None,
         clock: Callable[[], float],
-        take: Callable[[bytes, bytes], None],
+        on_message: Callable[[bytes, bytes], None],
         now_ms: Callable[[], int],
-        rests: dict[bytes, float],
+        paused_until_s: dict[bytes, float],
     ) -> None:
-        """Begin to count the silence.
+        """Start the idle timer.
 
-        silence_s: longest time between frames; None: no limit. take(sender, payload): takes a
-        message. now_ms: Unix time for answers to pings. rests: by peer, the clock's time until
-        which it is paused; all connections share it.
+        Args:
+            idle_timeout_s: Maximum time between frames, or None for no limit.
+            on_message: Called with the sender and the payload of each message.
+            now_ms: Returns the Unix time for ping replies.
+            paused_until_s: The time until which each peer is paused, by `clock`. Shared by all
+                connections.
         """
-        self._rests = rests
+        self._paused_until_s = paused_until_s
         self._now_ms = now_ms
         self._sender = sender
         self._writer = writer
         self._limits = limits
-        self._silence_s = silence_s
+        self._idle_timeout_s = idle_timeout_s
         self._clock = clock
-        self._take = take
+        self._on_message = on_message
         self._frames = FrameBuffer()
-        self._came: deque[bytes] = deque()
-        self._under_way: Iterator[tuple[FrameType, bytes]] | None = None
-        self._lacked: int | None = None
-        self.due_s = None if silence_s is None else clock() + silence_s
+        self._backlog: deque[bytes] = deque()
+        self._parsed_frames: Iterator[tuple[FrameType, bytes]] | None = None
+        self._missing_before: int | None = None
+        self.deadline_s = None if idle_timeout_s is None else clock() + idle_timeout_s
 
     def receive(self, data: bytes) -> None:
-        """Add bytes for `hear`."""
-        self._came.append(data)
+        """Buffer data for `process`."""
+        self._backlog.append(data)
 
     @property
-    def rests_until_s(self) -> float:
-        """Time by the clock until which this peer is paused."""
-        return self._rests.get(self._sender, 0.0)
+    def paused_until_s(self) -> float:
+        """The time until which this peer is paused."""
+        return self._paused_until_s.get(self._sender, 0.0)
 
-    def hear(self) -> bool:
-        """Process at most FRAMES_AT_ONCE frames. Returns True if there may be more.
+    def process(self) -> bool:
+        """Process up to FRAME_BATCH_MAX frames, and return True if more may be pending.
 
-        Raises Malformed.
+        Raises:
+            Malformed: A frame is invalid or unexpected.
         """
-        began_s = self._clock()
-        left = self._hear_until(began_s + HEARD_S)
+        started_s = self._clock()
+        has_more = self._process_until(started_s + TIME_SLICE_S)
         ended_s = self._clock()
-        if ended_s > began_s + HEARD_S:
-            self._rests[self._sender] = ended_s + min(ended_s - began_s, REST_S_MAX)
-        return left
+        if ended_s > started_s + TIME_SLICE_S:
+            self._paused_until_s[self._sender] = ended_s + min(ended_s - started_s, PAUSE_S_MAX)
+        return has_more
 
-    def _hear_until(self, end_s: float) -> bool:
-        for _ in range(FRAMES_AT_ONCE):
+    def _process_until(self, end_s: float) -> bool:
+        for _ in range(FRAME_BATCH_MAX):
             if self._clock() > end_s:
                 return True
-            heard = self._next()
-            if heard is None:
+            frame = self._next_frame()
+            if frame is None:
                 return False
-            kind, payload = heard
+            kind, payload = frame
             if kind is FrameType.MESSAGE:
-                self._take(self._sender, payload)
+                self._on_message(self._sender, payload)
             elif kind is FrameType.PING:
-                self._answer_ping()
+                self._reply_to_ping()
             else:
-                raise Malformed("frame", f"{kind.name.lower()} has no place here")
+                raise Malformed("frame", f"unexpected {kind.name.lower()} frame")
         return True
 
-    def _next(self) -> tuple[FrameType, bytes] | None:
-        """Return the next whole frame, or None once all bytes are used.
+    def _next_frame(self) -> tuple[FrameType, bytes] | None:
+        """Return the next complete frame, or None once all buffered data is consumed.
 
-        `_lacked` is what the incomplete frame lacked before the newest bytes. It is None if another
-        frame has begun since.
+        `_missing_before` is how many bytes the incomplete frame needed before the latest data, or
+        None if a new frame has started since.
         """
         while True:
-            if self._under_way is not None:
-                heard = next(self._under_way, None)
-                if heard is not None:
-                    self._lacked = None
-                    return heard
-                self._under_way = None
-                self._wait_for_more()
-            if not self._came:
+            if self._parsed_frames is not None:
+                frame = next(self._parsed_frames, None)
+                if frame is not None:
+                    self._missing_before = None
+                    return frame
+                self._parsed_frames = None
+                self._update_deadline()
+            if not self._backlog:
                 return None
-            self._lacked = self._frames.missing
-            self._under_way = self._frames.feed(self._came.popleft())
+            self._missing_before = self._frames.missing_bytes
+            self._parsed_frames = self._frames.feed(self._backlog.popleft())
 
-    def _wait_for_more(self) -> None:
-        """Set the time by which more bytes have to come."""
-        missing = self._frames.missing
+    def _update_deadline(self) -> None:
+        """Set the time by which more data must arrive."""
+        missing = self._frames.missing_bytes
         if missing is None:
-            self.due_s = None if self._silence_s is None else self._clock() + self._silence_s
-        elif self._lacked is None or missing > self._lacked:
-            patience_s = self._limits.silence_s
-            self.due_s = self._clock() + patience_s + missing / self._limits.frame_bytes_per_s_min
+            self.deadline_s = (
+                None if self._idle_timeout_s is None else self._clock() + self._idle_timeout_s
+            )
+        elif self._missing_before is None or missing > self._missing_before:
+            timeout_s = self._limits.idle_timeout_s
+            self.deadline_s = (
+                self._clock() + timeout_s + missing / self._limits.frame_bytes_per_s_min
+            )
 
-    def _answer_ping(self) -> None:
-        """Answer a ping, unless earlier answers are unread. So endless pings fill no memory."""
-        if self._writer.transport.get_write_buffer_size() <= FULL_BYTES:
-            self._writer.write(frame(FrameType.PING, self._now_ms().to_bytes(8, "big")))
+    def _reply_to_ping(self) -> None:
+        """Reply to a ping, unless the write buffer is full, so a ping flood cannot fill memory."""
+        if self._writer.transport.get_write_buffer_size() <= WRITE_BUFFER_BYTES_MAX:
+            self._writer.write(encode_frame(FrameType.PING, self._now_ms().to_bytes(8, "big")))

@@ -1,12 +1,12 @@
-"""Requests and streamed answers over one connection, many at a time.
+"""Multiplexed RPC with streamed responses over one peer connection.
 
-A caller that goes away cancels its request at the other side, which closes the handler. An answer
-flows no faster than the connection takes it, and answers take turns chunk by chunk. Requests beyond
-the limit are refused as "busy". If a caller takes nothing for too long, its connection ends with
-all its requests.
+When a caller abandons a request, it sends a cancellation, which closes the handler on the server.
+Responses are interleaved chunk by chunk, and produced no faster than the connection accepts them
+(backpressure). Requests beyond the concurrency limit are rejected as "busy". If a caller stops
+reading for too long, the server closes the connection and cancels all its requests.
 
-The answers on a connection share one stream. If a caller does not take its chunks, the others wait
-after ANSWER_CHUNKS_MAX of them, until it takes them or goes away.
+All responses on a connection share one stream. Once RESPONSE_CHUNKS_MAX chunks of one response are
+unconsumed, the other responses are blocked until its caller consumes them or cancels.
 """
 
 import asyncio
@@ -22,77 +22,77 @@ from ledger.types import NodeId
 from node.peers.coalescing_writer import CoalescingWriter
 from node.peers.frames import (
     CHUNK,
-    ENDED,
-    FAILED,
-    FULL_BYTES,
+    ERROR_RESPONSE,
     GOODBYE,
     REQUEST,
     REQUEST_BYTES_MAX,
+    STREAM_END,
+    WRITE_BUFFER_BYTES_MAX,
     Chunk,
-    Ended,
-    Failed,
+    ErrorResponse,
     FrameType,
     Request,
+    StreamEnd,
     abort,
     close,
-    frame_of,
-    frames_of,
+    encode_format_frame,
+    iter_frames,
 )
 from node.replica.errors import NodeError
 from node.system.rate_limit import RateLimiter
 
-ANSWER_CHUNKS_MAX = 16
-"""Chunks of one answer that wait for the caller before the connection is read no further."""
+RESPONSE_CHUNKS_MAX = 16
+"""Number of buffered chunks of one response at which the client stops reading the connection."""
 
-REQUESTS_AT_ONCE = 8
-"""Requests of one connection that begin before other connections have their turn.
+REQUEST_BATCH_MAX = 8
+"""Number of requests that a connection starts before yielding to other connections.
 
-Requests that begin together share one wake-up of a source's thread. With 64 exchanges in flight,
-a provider takes a tenth less processor time than if each began alone.
+Requests that start together share one wake-up of a source's thread. With 64 exchanges in flight,
+this saves a provider a tenth of its CPU time.
 """
 
 REQUEST_BYTES_PER_S = 2 * 1024 * 1024
-"""The pace of one peer's requests on all its connections.
+"""Rate limit on one peer's requests, across all its connections.
 
-Handlers parse requests on the event loop. At this pace, even the slowest texts leave it time for
-heartbeats. A request that comes sooner waits, and its connection is read no further meanwhile.
+Handlers parse requests on the event loop. At this rate, even the most expensive input leaves time
+for heartbeats. A request over the limit is delayed, and its connection is not read in the meantime.
 """
 
 REQUEST_BYTES_MIN = 512
-"""A smaller request counts as this many bytes. So a peer makes at most 4,096 requests a second."""
+"""Minimum size charged per request, which limits a peer to 4,096 requests per second."""
 
 BURST_S = 0.01
-"""Seconds by which a peer may be ahead of its pace."""
+"""Burst allowance of the rate limit, in seconds."""
 
-Part = bytes | Callable[[], Sequence[bytes]]
-"""A chunk of an answer, or a function that returns several.
+ResponsePart = bytes | Callable[[], Sequence[bytes]]
+"""A chunk of a response, or a function that returns several chunks.
 
-It is called in the very turn in which its chunks are written, together. It raises RpcError if they
-may not leave any more.
+The function is called in the same event loop iteration in which its chunks are written, together.
+It raises RpcError if they may no longer be released.
 """
 
-RpcHandler = Callable[[bytes, bytes], AsyncIterator[Part]]
-"""A function (sender's node id, body) -> chunks of the answer. It raises RpcError to refuse.
+RpcHandler = Callable[[bytes, bytes], AsyncIterator[ResponsePart]]
+"""Maps the sender's node id and the request body to a response. It raises RpcError to reject.
 
-A caller may cancel before the first chunk is asked for. So a handler must take no place or file
-until then. An asynchronous generator function meets this rule.
+The caller may cancel before the first chunk is requested, so a handler must not acquire a slot or
+open a file until then. An asynchronous generator function satisfies this rule.
 """
 
 
-def method_of(name: str, department: str) -> str:
-    """Return the name of an RPC by which a node serves a department that it hosts."""
+def hosted_method_name(name: str, department: str) -> str:
+    """Return the RPC method name under which a node serves a hosted department."""
     return f"{name}/{department}"
 
 
-def method_at(view: View, node_id: bytes, name: str, department: str) -> str:
-    """Return the name of a department's RPC at a node, which is its own or its host's."""
-    known = get_node(view, NodeId(node_id))
-    is_own = known is not None and known.department == department
-    return name if is_own else method_of(name, department)
+def method_name_at(view: View, node_id: bytes, name: str, department: str) -> str:
+    """Return the RPC method name for a department at a node, which may be its own or its host."""
+    node = get_node(view, NodeId(node_id))
+    is_own = node is not None and node.department == department
+    return name if is_own else hosted_method_name(name, department)
 
 
 class RpcError(Exception):
-    """An error as the other node's answer. code: machine-readable. detail: for a person."""
+    """An error response to an RPC, with a machine-readable code and a human-readable detail."""
 
     def __init__(self, code: str, detail: str) -> None:
         super().__init__(f"{code}: {detail}")
@@ -101,75 +101,82 @@ class RpcError(Exception):
 
 
 class PeerUnavailable(NodeError):
-    """A peer that cannot be reached, or a connection that broke."""
+    """The peer is unreachable, or the connection to it was lost."""
 
     remedy = "Try again; see `concordat node status` for which peers are connected."
 
 
-async def whole(chunks: AsyncGenerator[bytes, None], bytes_max: int) -> bytes:
-    """Join the chunks of an answer. Raises RpcError, also if it has more than `bytes_max`."""
-    answer = bytearray()
+async def read_response(chunks: AsyncGenerator[bytes, None], bytes_max: int) -> bytes:
+    """Concatenate the chunks of a response.
+
+    Raises:
+        RpcError: The call failed, or the response is larger than `bytes_max`.
+    """
+    response = bytearray()
     async with contextlib.aclosing(chunks):
         async for chunk in chunks:
-            answer += chunk
-            if len(answer) > bytes_max:
-                raise RpcError("malformed-response", "it is too long")
-    return bytes(answer)
+            response += chunk
+            if len(response) > bytes_max:
+                raise RpcError("malformed-response", "the response is too large")
+    return bytes(response)
 
 
 async def first_chunk(chunks: AsyncGenerator[bytes, None]) -> bytes | None:
-    """Return the first chunk of an answer, None if there is none, and end the call."""
+    """Return the first chunk of a response, or None if it is empty, and close the call."""
     async with contextlib.aclosing(chunks):
         async for chunk in chunks:
             return chunk
     return None
 
 
-class OneQuestion:
-    """The place of a sender, which may have one question under way. Raises RpcError."""
+class SingleRequestGuard:
+    """A context manager that allows each sender one request at a time.
+
+    Entering it raises RpcError if the sender already has a request in progress.
+    """
 
     def __init__(self, senders: set[bytes], sender: bytes) -> None:
         self._senders, self._sender = senders, sender
 
     async def __aenter__(self) -> None:
         if self._sender in self._senders:
-            raise RpcError("busy", "your last question is under way")
+            raise RpcError("busy", "your previous request is still in progress")
         self._senders.add(self._sender)
 
     async def __aexit__(self, *_: object) -> None:
         self._senders.discard(self._sender)
 
 
-class _ConnectionGone(Exception):
-    """A caller that cannot be reached. It is no OSError: a handler's own work may raise that."""
+class _ConnectionLost(Exception):
+    """The connection to the caller is lost. Not an OSError, which handlers may raise themselves."""
 
 
-class _Answer:
-    """The answer to one call: chunks in their order, then the end.
+class _ResponseQueue:
+    """A bounded queue of the chunks of one response, followed by an end marker.
 
-    The number of waiting chunks is limited. The end needs no room.
+    Adding the end marker never blocks.
     """
 
     def __init__(self) -> None:
         self._parts: deque[bytes | RpcError | PeerUnavailable | None] = deque()
         self._arrival: asyncio.Future[None] | None = None
-        self._room: asyncio.Future[None] | None = None
+        self._capacity: asyncio.Future[None] | None = None
 
     async def add(self, chunk: bytes) -> None:
-        """Add a chunk, and wait until there is room for another one."""
+        """Add a chunk, and wait until there is capacity for another."""
         self._parts.append(chunk)
         _wake(self._arrival)
-        if len(self._parts) >= ANSWER_CHUNKS_MAX:
-            self._room = asyncio.get_running_loop().create_future()
-            await self._room
+        if len(self._parts) >= RESPONSE_CHUNKS_MAX:
+            self._capacity = asyncio.get_running_loop().create_future()
+            await self._capacity
 
-    def end(self, fault: RpcError | PeerUnavailable | None) -> None:
-        """End the answer. fault: None if it is complete."""
-        self._parts.append(fault)
+    def end(self, error: RpcError | PeerUnavailable | None) -> None:
+        """End the response with an error, or with None if it is complete."""
+        self._parts.append(error)
         _wake(self._arrival)
 
     async def next(self, timeout_s: float) -> bytes | RpcError | PeerUnavailable | None:
-        """Return the next chunk, or the end. Raises TimeoutError."""
+        """Return the next chunk or the end marker. Raises TimeoutError after `timeout_s`."""
         if not self._parts:
             loop = asyncio.get_running_loop()
             self._arrival = loop.create_future()
@@ -180,54 +187,58 @@ class _Answer:
                 timer.cancel()
             if not self._parts:
                 raise TimeoutError
-        self.make_room()
+        self.wake_producer()
         return self._parts.popleft()
 
-    def make_room(self) -> None:
-        """Let another chunk come, because one was taken or the caller went away."""
-        _wake(self._room)
+    def wake_producer(self) -> None:
+        """Unblock `add`, because a chunk was consumed or the call was abandoned."""
+        _wake(self._capacity)
 
 
-def _wake(waiting: asyncio.Future[None] | None) -> None:
-    """Continue the task that waits for this future, if there is one."""
-    if waiting is not None and not waiting.done():
-        waiting.set_result(None)
+def _wake(waiter: asyncio.Future[None] | None) -> None:
+    if waiter is not None and not waiter.done():
+        waiter.set_result(None)
 
 
 class RpcClient:
-    """The calling side of a connection."""
+    """The client side of an RPC connection."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
         self._writer = writer
         self._outgoing = CoalescingWriter(writer)
-        self._answers: dict[int, _Answer] = {}
-        self._number = 0
-        self._fault = "it was closed"
+        self._responses: dict[int, _ResponseQueue] = {}
+        self._last_request_id = 0
+        self._close_reason = "it was closed"
         self._task = asyncio.create_task(self._read())
-        self._task.add_done_callback(self._end)
+        self._task.add_done_callback(self._on_closed)
         self.closed = False
 
     async def call(
         self, method: str, body: bytes, *, timeout_s: float
     ) -> AsyncGenerator[bytes, None]:
-        """Call a method and yield the answer's chunks. timeout_s: longest wait for each.
+        """Call a method and yield the chunks of the response.
 
-        Raises RpcError, PeerUnavailable, TimeoutError.
+        Raises:
+            RpcError: The server returned an error.
+            PeerUnavailable: The connection was lost.
+            TimeoutError: A chunk took longer than `timeout_s`.
         """
         if self.closed:
-            raise self._broken()
-        self._number += 1
-        number = self._number
-        answer = self._answers[number] = _Answer()
+            raise self._connection_error()
+        self._last_request_id += 1
+        request_id = self._last_request_id
+        response = self._responses[request_id] = _ResponseQueue()
         finished = False
         try:
-            self._outgoing.add(frame_of(FrameType.REQUEST, Request(number, method, body)))
+            self._outgoing.add(
+                encode_format_frame(FrameType.REQUEST, Request(request_id, method, body))
+            )
             if _is_full(self._writer):
                 async with asyncio.timeout(timeout_s):
                     await self._writer.drain()
             while True:
-                part = await answer.next(timeout_s)
+                part = await response.next(timeout_s)
                 if isinstance(part, bytes):
                     yield part
                     continue
@@ -238,62 +249,66 @@ class RpcClient:
         except TimeoutError:
             raise
         except OSError as error:
-            raise PeerUnavailable(f"the connection broke: {error}") from None
+            raise PeerUnavailable(f"the connection was lost: {error}") from None
         finally:
-            self._answers.pop(number, None)
-            answer.make_room()
+            self._responses.pop(request_id, None)
+            response.wake_producer()
             if not finished and not self.closed:
-                self._outgoing.add(frame_of(FrameType.CANCEL, Ended(number)))
+                self._outgoing.add(encode_format_frame(FrameType.CANCEL, StreamEnd(request_id)))
 
     async def close(self) -> None:
-        """End the connection. Open calls fail."""
+        """Close the connection. Pending calls fail."""
         self._task.cancel()
         await asyncio.gather(self._task, return_exceptions=True)
         abort(self._writer)
 
     async def _read(self) -> None:
         try:
-            async for kind, payload in frames_of(self._reader):
+            async for kind, payload in iter_frames(self._reader):
                 await self._deliver(kind, payload)
         except asyncio.IncompleteReadError:
-            self._fault = "the other side closed it"
+            self._close_reason = "the peer closed it"
         except (OSError, Malformed) as error:
-            self._fault = str(error)
+            self._close_reason = str(error)
 
-    def _broken(self) -> PeerUnavailable:
-        return PeerUnavailable(f"the connection broke: {self._fault}")
+    def _connection_error(self) -> PeerUnavailable:
+        return PeerUnavailable(f"the connection was lost: {self._close_reason}")
 
-    def _end(self, _: asyncio.Task[None]) -> None:
+    def _on_closed(self, _: asyncio.Task[None]) -> None:
         self.closed = True
         close(self._writer)
-        for answer in self._answers.values():
-            answer.end(self._broken())
+        for response in self._responses.values():
+            response.end(self._connection_error())
 
     async def _deliver(self, kind: FrameType, payload: bytes) -> None:
         match kind:
             case FrameType.CHUNK:
                 chunk = CHUNK.decode(payload)
-                if (answer := self._answers.get(chunk.number)) is not None:
-                    await answer.add(chunk.data)
+                if (response := self._responses.get(chunk.request_id)) is not None:
+                    await response.add(chunk.data)
             case FrameType.END:
-                if (answer := self._answers.pop(ENDED.decode(payload).number, None)) is not None:
-                    answer.end(None)
+                if (
+                    response := self._responses.pop(STREAM_END.decode(payload).request_id, None)
+                ) is not None:
+                    response.end(None)
             case FrameType.ERROR:
-                failed = FAILED.decode(payload)
-                if (answer := self._answers.pop(failed.number, None)) is not None:
-                    answer.end(RpcError(failed.code, failed.detail))
+                failure = ERROR_RESPONSE.decode(payload)
+                if (response := self._responses.pop(failure.request_id, None)) is not None:
+                    response.end(RpcError(failure.code, failure.detail))
             case FrameType.GOODBYE:
                 goodbye = GOODBYE.decode(payload)
                 raise ConnectionAbortedError(f"{goodbye.code}: {goodbye.detail}")
             case _:
-                raise Malformed("frame", f"{kind.name.lower()} has no place in an answer")
+                raise Malformed("frame", f"unexpected {kind.name.lower()} frame in a response")
 
 
 class RpcServer:
-    """The answering side of a connection.
+    """The server side of an RPC connection.
 
-    silence_s: longest time in which the caller takes nothing. A large chunk gets more time, as if
-    the caller took it with bytes_per_s_min. pace: shared by the caller's connections.
+    Args:
+        write_timeout_s: Maximum wait for the caller to read what was written.
+        bytes_per_s_min: The transfer rate at which a large chunk extends the write timeout.
+        rate_limiter: Shared by all connections of this caller.
     """
 
     def __init__(
@@ -304,40 +319,40 @@ class RpcServer:
         *,
         handlers: Mapping[str, RpcHandler],
         in_flight_max: int,
-        silence_s: float = 15.0,
+        write_timeout_s: float = 15.0,
         bytes_per_s_min: int = 16 * 1024,
-        pace: RateLimiter | None = None,
+        rate_limiter: RateLimiter | None = None,
     ) -> None:
-        self._pace = pace or RateLimiter(BURST_S)
+        self._rate_limiter = rate_limiter or RateLimiter(BURST_S)
         self._sender = sender
         self._reader = reader
         self._writer = writer
         self._outgoing = CoalescingWriter(writer)
         self._handlers = handlers
         self._in_flight_max = in_flight_max
-        self._silence_s = silence_s
+        self._write_timeout_s = write_timeout_s
         self._bytes_per_s_min = bytes_per_s_min
         self._tasks: dict[int, asyncio.Task[None]] = {}
-        self._sending = asyncio.Lock()
+        self._send_lock = asyncio.Lock()
 
     async def serve(self) -> None:
-        """Answer requests until the connection ends. Raises Malformed and connection errors."""
-        begun = 0
+        """Serve requests until the connection closes. Raises Malformed or a connection error."""
+        started = 0
         try:
-            async for kind, payload in frames_of(self._reader, bytes_max=REQUEST_BYTES_MAX):
+            async for kind, payload in iter_frames(self._reader, bytes_max=REQUEST_BYTES_MAX):
                 if kind is FrameType.REQUEST:
-                    await self._keep_pace(len(payload))
-                    await self._begin(REQUEST.decode(payload))
-                    begun += 1
-                    if begun % REQUESTS_AT_ONCE == 0:
+                    await self._throttle(len(payload))
+                    await self._start_request(REQUEST.decode(payload))
+                    started += 1
+                    if started % REQUEST_BATCH_MAX == 0:
                         await asyncio.sleep(0)
                 elif kind is FrameType.CANCEL:
-                    task = self._tasks.get(ENDED.decode(payload).number)
+                    task = self._tasks.get(STREAM_END.decode(payload).request_id)
                     if task is not None:
                         task.cancel()
                 else:
-                    raise Malformed("frame", f"{kind.name.lower()} has no place among requests")
-        except _ConnectionGone:
+                    raise Malformed("frame", f"unexpected {kind.name.lower()} frame among requests")
+        except _ConnectionLost:
             return
         finally:
             tasks = list(self._tasks.values())
@@ -346,67 +361,71 @@ class RpcServer:
             await asyncio.gather(*tasks, return_exceptions=True)
             self._outgoing.flush()
 
-    async def _keep_pace(self, size_bytes: int) -> None:
-        """Wait until the caller's earlier requests have had their time, and count this one."""
+    async def _throttle(self, size_bytes: int) -> None:
+        """Charge this request to the caller's rate limit, and wait if the limit is exceeded."""
         now_s = asyncio.get_running_loop().time()
-        wait_s = self._pace.wait_s(now_s)
-        self._pace.spend(now_s, max(size_bytes, REQUEST_BYTES_MIN) / REQUEST_BYTES_PER_S)
+        wait_s = self._rate_limiter.wait_s(now_s)
+        self._rate_limiter.spend(now_s, max(size_bytes, REQUEST_BYTES_MIN) / REQUEST_BYTES_PER_S)
         if wait_s:
             await asyncio.sleep(wait_s)
 
-    async def _begin(self, request: Request) -> None:
-        """Start an answer once the caller has taken what was written before.
+    async def _start_request(self, request: Request) -> None:
+        """Start a request's handler once the write buffer has drained.
 
-        So nothing more is read from a caller that reads nothing.
+        This is backpressure: a caller that does not read its responses gets no more requests read.
         """
         await self._drain()
-        number = request.number
-        if number in self._tasks:
-            raise Malformed("request", f"number {number} is under way")
+        request_id = request.request_id
+        if request_id in self._tasks:
+            raise Malformed("request", f"request {request_id} is already in progress")
         handler = self._handlers.get(request.method)
         if handler is None:
-            await self._fail(number, RpcError("unknown-method", request.method))
+            await self._send_error(request_id, RpcError("unknown-method", request.method))
         elif len(self._tasks) >= self._in_flight_max:
-            detail = f"{self._in_flight_max} requests are under way"
-            await self._fail(number, RpcError("busy", detail))
+            detail = f"{self._in_flight_max} requests are already in progress"
+            await self._send_error(request_id, RpcError("busy", detail))
         else:
-            task = asyncio.create_task(self._answer(number, handler(self._sender, request.body)))
-            self._tasks[number] = task
-            task.add_done_callback(lambda _: self._tasks.pop(number, None))
+            task = asyncio.create_task(
+                self._send_response(request_id, handler(self._sender, request.body))
+            )
+            self._tasks[request_id] = task
+            task.add_done_callback(lambda _: self._tasks.pop(request_id, None))
 
-    async def _answer(self, number: int, answer: AsyncIterator[Part]) -> None:
+    async def _send_response(self, request_id: int, response: AsyncIterator[ResponsePart]) -> None:
         try:
-            async for part in answer:
-                await self._send_part(number, part)
-            async with self._sending:
-                self._outgoing.add(frame_of(FrameType.END, Ended(number)))
+            async for part in response:
+                await self._send_part(request_id, part)
+            async with self._send_lock:
+                self._outgoing.add(encode_format_frame(FrameType.END, StreamEnd(request_id)))
                 await self._drain()
         except RpcError as error:
-            await self._fail(number, error)
-        except _ConnectionGone:
+            await self._send_error(request_id, error)
+        except _ConnectionLost:
             return
         except Exception as error:
-            await self._fail(number, RpcError("internal-error", type(error).__name__))
+            await self._send_error(request_id, RpcError("internal-error", type(error).__name__))
             raise
         finally:
-            if isinstance(answer, AsyncGenerator):
-                await answer.aclose()
+            if isinstance(response, AsyncGenerator):
+                await response.aclose()
 
-    async def _fail(self, number: int, error: RpcError) -> None:
-        failed = Failed(number, error.code[:64], _sendable(error.detail)[:2000])
-        with contextlib.suppress(_ConnectionGone):
-            await self._send(frame_of(FrameType.ERROR, failed))
+    async def _send_error(self, request_id: int, error: RpcError) -> None:
+        failure = ErrorResponse(request_id, error.code[:64], _sanitize_detail(error.detail)[:2000])
+        with contextlib.suppress(_ConnectionLost):
+            await self._send(encode_format_frame(FrameType.ERROR, failure))
 
     async def _send(self, data: bytes) -> None:
-        async with self._sending:
+        async with self._send_lock:
             await self._write(data)
 
-    async def _send_part(self, number: int, part: Part) -> None:
-        async with self._sending:
+    async def _send_part(self, request_id: int, part: ResponsePart) -> None:
+        async with self._send_lock:
             if self._writer.is_closing():
-                raise _ConnectionGone  # a part that is made counts as sent
+                raise _ConnectionLost  # check first: a part counts as sent once it is produced
             chunks = (part,) if isinstance(part, bytes) else part()
-            frames = [frame_of(FrameType.CHUNK, Chunk(number, chunk)) for chunk in chunks]
+            frames = [
+                encode_format_frame(FrameType.CHUNK, Chunk(request_id, chunk)) for chunk in chunks
+            ]
             await self._write(b"".join(frames))
 
     async def _write(self, data: bytes) -> None:
@@ -414,25 +433,25 @@ class RpcServer:
         await self._drain(len(data))
 
     async def _drain(self, size_bytes: int = 0) -> None:
-        """Wait until the caller has taken most of what was written. Raises _ConnectionGone."""
+        """Wait until the write buffer has drained. Raises _ConnectionLost on failure or timeout."""
         if not _is_full(self._writer):
             return
         try:
-            async with asyncio.timeout(self._silence_s + size_bytes / self._bytes_per_s_min):
+            async with asyncio.timeout(self._write_timeout_s + size_bytes / self._bytes_per_s_min):
                 await self._writer.drain()
         except TimeoutError:
             abort(self._writer)
-            raise _ConnectionGone from None
+            raise _ConnectionLost from None
         except OSError as error:
-            raise _ConnectionGone from error
+            raise _ConnectionLost from error
 
 
 def _is_full(writer: asyncio.StreamWriter) -> bool:
-    """Return True if a connection has ended, or if much that was written has not left."""
+    """Return True if the connection is closing or its write buffer is above the high-water mark."""
     transport = writer.transport
-    return transport.is_closing() or transport.get_write_buffer_size() > FULL_BYTES
+    return transport.is_closing() or transport.get_write_buffer_size() > WRITE_BUFFER_BYTES_MAX
 
 
-def _sendable(detail: str) -> str:
-    """Return a handler's text within the rules for text. A broken rule would end the connection."""
+def _sanitize_detail(detail: str) -> str:
+    """Escape an error detail that is not valid wire text, or the caller would disconnect."""
     return detail if text_error(detail) is None else ascii(detail)

@@ -12,65 +12,69 @@ from collections import OrderedDict, defaultdict, deque
 
 from node.peers.dialer import Dialer
 from node.peers.events import Peer
-from node.peers.frames import FULL_BYTES, PeerLimits
+from node.peers.frames import WRITE_BUFFER_BYTES_MAX, PeerLimits
 from node.peers.rpc import RpcClient
 
 
 class SendQueue:
-    """Frames that wait for one connection. bytes_total: size of them all.
+    """A FIFO queue of frames for one connection, indexed by message kind.
 
-    wake: set while frames wait that a task has to write out.
-    Invariant: `_numbers` holds the numbers of the waiting frames of each kind, the oldest first.
+    Invariant: `_sequences_by_kind` lists the queued frames of each kind, oldest first.
+
+    Attributes:
+        bytes_total: The size of all queued frames.
+        wake: Set while there are frames that the sending task must write.
     """
 
     def __init__(self) -> None:
         self.bytes_total = 0
         self.wake = asyncio.Event()
         self._frames: OrderedDict[int, tuple[bytes, str]] = OrderedDict()
-        self._numbers: defaultdict[str, deque[int]] = defaultdict(deque)
-        self._next = 0
+        self._sequences_by_kind: defaultdict[str, deque[int]] = defaultdict(deque)
+        self._next_sequence = 0
 
     def __len__(self) -> int:
         return len(self._frames)
 
     def put(self, data: bytes, kind: str) -> None:
         """Queue a frame."""
-        self._frames[self._next] = (data, kind)
-        self._numbers[kind].append(self._next)
-        self._next += 1
+        self._frames[self._next_sequence] = (data, kind)
+        self._sequences_by_kind[kind].append(self._next_sequence)
+        self._next_sequence += 1
         self.bytes_total += len(data)
 
-    def take(self) -> bytes:
-        """Remove and return the next frame. There has to be one."""
+    def pop(self) -> bytes:
+        """Remove and return the oldest frame. The queue must not be empty."""
         _, (data, kind) = self._frames.popitem(last=False)
-        self._numbers[kind].popleft()
+        self._sequences_by_kind[kind].popleft()
         self.bytes_total -= len(data)
         if not self._frames:
             self.wake.clear()
         return data
 
     def drain(self) -> bytes:
-        """Remove and return all frames, joined."""
+        """Remove all frames and return them concatenated."""
         data = b"".join([data for data, _ in self._frames.values()])
         self._frames.clear()
-        self._numbers.clear()
+        self._sequences_by_kind.clear()
         self.bytes_total = 0
         if self.wake.is_set():
             self.wake.clear()
         return data
 
     def drop(self, kind: str) -> int:
-        """Drop all frames of a kind. Returns their number.
+        """Drop all frames of a kind and return their count.
 
-        This takes no longer if many others wait: a peer could cause it for each of its messages.
+        The cost does not depend on the other queued frames, because a peer can trigger this with
+        every message that it sends.
         """
-        numbers = self._numbers.pop(kind, ())
-        for number in numbers:
-            data, _ = self._frames.pop(number)
+        sequences = self._sequences_by_kind.pop(kind, ())
+        for sequence in sequences:
+            data, _ = self._frames.pop(sequence)
             self.bytes_total -= len(data)
         if not self._frames:
             self.wake.clear()
-        return len(numbers)
+        return len(sequences)
 
 
 class PeerConnection:
@@ -81,13 +85,13 @@ class PeerConnection:
         bulk: Larger messages. Their connection lasts no longer than that of the small ones.
         writer: The connection for small messages, or None while disconnected.
         rpc: The connection for calls, opened under `rpc_lock`.
-        route: Resolves and dials the peer's address.
+        dialer: Resolves and dials the peer's address.
         context: The TLS context shared by all connections to this peer.
         last_problem: Code and detail of the problem reported last, so that it is not repeated.
         version: The negotiated protocol version, 0 before the first handshake.
         pinged_ms: A lower bound on the local time at which the next ping to be answered was sent,
             or None if no reply is awaited.
-        unanswered: The number of pings without a reply.
+        pending_pings: The number of pings without a reply.
         has_dialled: Set if the peer has dialled this node since this node last dialled it.
     """
 
@@ -98,12 +102,12 @@ class PeerConnection:
         self.writer: asyncio.StreamWriter | None = None
         self.rpc: RpcClient | None = None
         self.rpc_lock = asyncio.Lock()
-        self.route = Dialer(peer.address, peer.node_id)
+        self.dialer = Dialer(peer.address, peer.node_id)
         self.context: ssl.SSLContext | None = None
         self.last_problem = ("", "")
         self.version = 0
         self.pinged_ms: int | None = None
-        self.unanswered = 0
+        self.pending_pings = 0
         self.has_dialled = asyncio.Event()
         self._limits = limits
 
@@ -114,15 +118,16 @@ class PeerConnection:
 
     @property
     def bytes_total(self) -> int:
-        """Bytes that wait for this peer."""
+        """Total size of the messages queued for this peer."""
         return self.small.bytes_total + self.bulk.bytes_total
 
     def put(self, data: bytes, kind: str) -> bool:
-        """Queue a frame. Returns False if there is no connection or no room for it.
+        """Queue a frame. Return False if the peer is disconnected or the queue is full.
 
-        kind: newer frames of this kind make older ones stale; "" if they do not.
+        Args:
+            kind: Groups frames in which newer ones supersede older ones; "" if none do.
         """
-        if self.writer is None or not self._has_room(data):
+        if self.writer is None or not self._has_capacity(data):
             return False
         if len(data) < self._limits.bulk_bytes_min:
             self.small.put(data, kind)
@@ -131,21 +136,21 @@ class PeerConnection:
             self.bulk.wake.set()
         return True
 
-    def write_out(self) -> None:
-        """Write the small messages that wait. If the connection is full, they wait for room."""
+    def flush(self) -> None:
+        """Write the queued small messages. If the write buffer is full, leave them to the task."""
         if self.writer is None or not self.small:
             return
         transport = self.writer.transport
-        if transport.is_closing() or transport.get_write_buffer_size() > FULL_BYTES:
+        if transport.is_closing() or transport.get_write_buffer_size() > WRITE_BUFFER_BYTES_MAX:
             self.small.wake.set()
         else:
             transport.write(self.small.drain())
 
-    def make_room(self, kind: str) -> int:
-        """Drop all frames of this kind. Returns their number."""
+    def drop(self, kind: str) -> int:
+        """Drop all frames of a kind and return their count."""
         return self.small.drop(kind) + self.bulk.drop(kind)
 
-    def _has_room(self, data: bytes) -> bool:
+    def _has_capacity(self, data: bytes) -> bool:
         small, bulk, limits = self.small, self.bulk, self._limits
         return (
             len(small) + len(bulk) < limits.queue_messages_max

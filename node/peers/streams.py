@@ -16,27 +16,27 @@ DIAL_ERRORS = (*CONNECTION_ERRORS, UnicodeError, ConfigInvalid)
 
 
 async def start_tls(
-    sock: socket.socket, context: ssl.SSLContext, reading: ReadScheduler, limits: PeerLimits
+    sock: socket.socket, context: ssl.SSLContext, read_scheduler: ReadScheduler, limits: PeerLimits
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Begin TLS on a connection that this node has dialled. Raises OSError."""
+    """Perform the TLS handshake on an outbound connection. Raises OSError if it fails."""
     reader = asyncio.StreamReader()
     protocol = asyncio.StreamReaderProtocol(reader)
-    transport = await reading.open(
+    transport = await read_scheduler.open(
         sock,
         protocol,
-        place=None,
+        slot=None,
         tls=context,
-        handshake_s=2 * limits.handshake_timeout_s,  # a dialler's own limit comes first
-        close_s=limits.close_s,
+        handshake_timeout_s=2 * limits.handshake_timeout_s,  # the caller's timeout fires first
+        close_timeout_s=limits.close_timeout_s,
     )
     return reader, asyncio.StreamWriter(transport, protocol, reader, asyncio.get_running_loop())
 
 
-async def close_gently(writer: asyncio.StreamWriter, limits: PeerLimits) -> None:
-    """End a connection, after waiting for a while until all written bytes have left."""
+async def close_gracefully(writer: asyncio.StreamWriter, limits: PeerLimits) -> None:
+    """Close a connection, waiting up to `limits.close_timeout_s` for its buffer to flush."""
     close(writer)
     try:
-        async with asyncio.timeout(limits.close_s):
+        async with asyncio.timeout(limits.close_timeout_s):
             await writer.wait_closed()
     except (OSError, asyncio.IncompleteReadError):
         pass

@@ -21,12 +21,12 @@ from anyio import CapacityLimiter
 from msgspec import Meta
 
 from audit.usage_index import (
-    PersonsUses,
-    ShownUses,
-    UnderGrant,
-    persons_uses,
-    proven_uses,
-    receipt_of,
+    GrantAccesses,
+    SubjectAccessProof,
+    VerifiableAccessLog,
+    prove_access_list,
+    prove_subject_accesses,
+    read_receipt,
 )
 from contracts.catalogue import ACCESS_LOG_DATASET, Description, Field, Query, SourceField
 from contracts.consortium import may_act_for
@@ -43,7 +43,7 @@ from node.exchange.errors import SignInRefused
 from node.exchange.openings import queried_subjects
 from node.exchange.subject_tags import TagKeys
 from node.exchange.vault import ConsumerEntry, ProviderEntry, Vault
-from node.peers.rpc import Part, RpcError
+from node.peers.rpc import ResponsePart, RpcError
 from node.privacy.id_token import LookupRateLimiter, VerifiedSubject, verify_id_token
 from node.privacy.usage_index import UsageIndexer
 from node.runtime.node import Node
@@ -119,8 +119,8 @@ DETAILS_RESPONSE: Decoder[tuple[AccessDetails | None, ...]] = Decoder(
 ACCESS_LOG_BYTES_MAX = 64 * 1024 * 1024
 """Maximum size of the access log that one department returns."""
 
-ACCESS_LOG: Decoder[ShownUses] = Decoder(
-    ShownUses, what="access log", bytes_max=ACCESS_LOG_BYTES_MAX
+ACCESS_LOG: Decoder[VerifiableAccessLog] = Decoder(
+    VerifiableAccessLog, what="access log", bytes_max=ACCESS_LOG_BYTES_MAX
 )
 
 
@@ -160,7 +160,7 @@ class AccessLogService:
             raise SignInRefused("sign-in-refused", "the query names another person")
         return _SingleAccessLogSource(self, person.identifiers, asyncio.get_running_loop())
 
-    async def serve(self, sender: bytes, body: bytes) -> AsyncIterator[Part]:
+    async def serve(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
         """Handle the `access-details` RPC."""
         try:
             request = DETAILS_REQUEST.decode(body)
@@ -212,7 +212,7 @@ class AccessLogService:
 
     def build_access_log(
         self, identifiers: Sequence[str], loop: asyncio.AbstractEventLoop
-    ) -> ShownUses:
+    ) -> VerifiableAccessLog:
         """Prove all accesses to a person's data that are in the latest usage index. Blocking.
 
         Raises:
@@ -220,9 +220,9 @@ class AccessLogService:
         """
         try:
             until_ms, get = self._indexer.published()
-            covered = proven_uses(get, COVERED_GRANTS_KEY)
+            covered = prove_access_list(get, COVERED_GRANTS_KEY)
             keys: dict[tuple[bytes, int], VrfKey] = {}
-            for item in covered.uses:
+            for item in covered.accesses:
                 grant_epoch, seed = (
                     (item[:32], read_number(item[32:40])),
                     self._vault.get_tag_key(item[40:]),
@@ -238,7 +238,7 @@ class AccessLogService:
                     tuple(
                         self._add_requested_fields(
                             ledger.get,
-                            persons_uses(get, key, *grant_epoch, identifier),
+                            prove_subject_accesses(get, key, *grant_epoch, identifier),
                             detailed_count,
                         )
                         for grant_epoch, key in keys.items()
@@ -247,17 +247,19 @@ class AccessLogService:
                 )
         except (RpcError, Unavailable) as error:
             raise SourceUnavailable(str(error)) from None
-        return ShownUses(until_ms, covered, tuple(identifiers), uses)
+        return VerifiableAccessLog(until_ms, covered, tuple(identifiers), uses)
 
     def _add_requested_fields(
-        self, ledger: Get, proven: PersonsUses, detailed_count: int
-    ) -> UnderGrant:
+        self, ledger: Get, proven: SubjectAccessProof, detailed_count: int
+    ) -> GrantAccesses:
         """Add the requested fields to the newest `detailed_count` accesses."""
-        uses = proven.shown.uses
+        uses = proven.access_list.accesses
         detailed = [self._get_requested_fields(ledger, use) for use in uses[-detailed_count:]]
         older = len(uses) - len(detailed)
         fields = ((),) * older + tuple(names for names, _ in detailed)
-        return UnderGrant(proven, fields, (False,) * older + tuple(named for _, named in detailed))
+        return GrantAccesses(
+            proven, fields, (False,) * older + tuple(named for _, named in detailed)
+        )
 
     def _get_requested_fields(self, ledger: Get, use: bytes) -> tuple[tuple[str, ...], bool]:
         """Return the fields that an exchange requested, and whether its query named subjects.
@@ -265,7 +267,7 @@ class AccessLogService:
         Returns `(), False` if this node does not know the exchange.
         """
         try:
-            _, receipt = receipt_of(ledger, use)
+            _, receipt = read_receipt(ledger, use)
         except Malformed:
             return (), False
         entry = self._vault.get(receipt.exchange_id)

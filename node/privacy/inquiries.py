@@ -34,7 +34,7 @@ from node.errors import Unavailable
 from node.exchange.batcher import DISK_UNAVAILABLE
 from node.exchange.errors import SignInRefused
 from node.exchange.vault import Vault
-from node.peers.rpc import Part, PeerUnavailable, RpcError, method_at, whole
+from node.peers.rpc import PeerUnavailable, ResponsePart, RpcError, method_name_at, read_response
 from node.privacy.access_log import AccessLogService
 from node.privacy.id_token import LookupRateLimiter, VerifiedSubject, verify_id_token
 from node.runtime.node import Node
@@ -186,7 +186,7 @@ class InquiryService:
 
     # The receiving department's side.
 
-    async def serve_inquiry(self, sender: bytes, body: bytes) -> AsyncIterator[Part]:
+    async def serve_inquiry(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
         """Handle the `subject-inquiry` RPC: store an inquiry in the vault."""
         try:
             request = _INQUIRY_REQUEST.decode(body)
@@ -217,7 +217,7 @@ class InquiryService:
             raise RpcError("disk-unavailable", DISK_UNAVAILABLE) from None
         yield b"stored"
 
-    async def serve_replies(self, sender: bytes, body: bytes) -> AsyncIterator[Part]:
+    async def serve_replies(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
         """Handle the `subject-replies` RPC: list a person's inquiries with their replies."""
         try:
             request = _REPLIES_REQUEST.decode(body)
@@ -364,10 +364,10 @@ async def call_department(node: Node, department: str, name: str, body: bytes) -
 
     async def call(node_id: bytes) -> bytes | RpcError | None:
         try:
-            method = method_at(view, node_id, name, department)
+            method = method_name_at(view, node_id, name, department)
             async with asyncio.timeout(RPC_TIMEOUT_S):
                 chunks = network.call(node_id, method, body, timeout_s=RPC_TIMEOUT_S)
-                return await whole(chunks, RESPONSE_BYTES_MAX)
+                return await read_response(chunks, RESPONSE_BYTES_MAX)
         except RpcError as error:
             return error
         except (PeerUnavailable, TimeoutError):

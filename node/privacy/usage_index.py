@@ -22,16 +22,16 @@ import structlog
 from audit.proofs.build import Unprovable
 from audit.usage_index import (
     RECEIPTS_MAX,
-    Due,
     OpenedTags,
-    completed,
-    due,
-    extended,
-    left_out,
-    opened_tags,
-    receipt_of,
-    result,
-    shown_value,
+    ReceiptBatch,
+    finalize_index,
+    find_omitted_access,
+    get_index_summary,
+    index_batch,
+    iter_pending_batches,
+    read_for_peer,
+    read_receipt,
+    verify_opened_tags,
 )
 from contracts.consortium import (
     get_active_departments,
@@ -65,14 +65,21 @@ from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.errors import Unavailable
 from node.exchange.batcher import TIMEOUT_S
 from node.exchange.vault import ProviderEntry, Vault
-from node.peers.rpc import OneQuestion, Part, PeerUnavailable, RpcError, method_at, whole
+from node.peers.rpc import (
+    PeerUnavailable,
+    ResponsePart,
+    RpcError,
+    SingleRequestGuard,
+    method_name_at,
+    read_response,
+)
 from node.replica import ports
 from node.replica.ports import Alarm
 from node.runtime.node import Node
-from node.runtime.prover import CertifiedSnapshot, NotCertified, prover_of
+from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 from node.storage.leveldb import StateView
 from node.storage.side_store import SideStore
-from node.system.files import private_folder, write_whole
+from node.system.files import make_private_directory, write_atomically
 from node.system.periodic import run_periodically
 from node.system.threads import in_thread
 
@@ -148,7 +155,7 @@ class UsageIndexer:
 
     async def run(self) -> None:
         """Call `poll` every `POLL_INTERVAL_S`."""
-        await self._node.until_whole()
+        await self._node.wait_for_backfill()
         self._stopping.clear()
         poller = asyncio.create_task(run_periodically(self.poll, interval_s=POLL_INTERVAL_S))
         try:
@@ -234,22 +241,22 @@ class UsageIndexer:
         else:
             self._last_errors.pop(provider, None)
 
-    async def serve_tags(self, sender: bytes, body: bytes) -> AsyncIterator[Part]:
+    async def serve_tags(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
         """Handle the `open-tags` RPC, for one request per sender at a time."""
         until_ms = self._authorize_reader(sender)
         if not body or len(body) % HASH_BYTES or len(body) > HASH_BYTES * OPEN_TAGS_IDS_MAX:
             raise RpcError("malformed-request", f"expected 1 to {OPEN_TAGS_IDS_MAX} exchange ids")
         ids = [body[offset : offset + HASH_BYTES] for offset in range(0, len(body), HASH_BYTES)]
-        async with OneQuestion(self._senders, sender):
+        async with SingleRequestGuard(self._senders, sender):
             response = await in_thread(self._encode_local_openings, ids, until_ms)
             for offset in range(0, len(response), RESPONSE_TARGET_BYTES):
                 yield response[offset : offset + RESPONSE_TARGET_BYTES]
 
-    async def serve_index_entry(self, sender: bytes, key: bytes) -> AsyncIterator[Part]:
+    async def serve_index_entry(self, sender: bytes, key: bytes) -> AsyncIterator[ResponsePart]:
         """Handle the `index-entry` RPC."""
         self._authorize_reader(sender)
         value = await in_thread(
-            lambda: shown_value(self._open_store(self._author.department).get, key)
+            lambda: read_for_peer(self._open_store(self._author.department).get, key)
         )
         if value is not None:
             yield value
@@ -352,8 +359,8 @@ class UsageIndexer:
     def _snapshot_published(self) -> tuple[int, Get] | None:
         """Snapshot the department's index if it matches a recently published one. Blocking."""
         department, view = self._author.department, self._node.view()
-        get = self._open_store(department).as_now()
-        root, _ = result(get)
+        get = self._open_store(department).snapshot_getter()
+        root, _ = get_index_summary(get)
         state = get_latest_index(view, department)
         for _ in range(RECENT_INDEXES_MAX):
             if state is None:
@@ -375,7 +382,7 @@ class UsageIndexer:
             recount = SubjectsRecount(provider, until_ms, root, unopened)
             await self._submit("subjects.recount", recount)
         if (root, unopened) == (state.index.root, state.index.unopened):
-            self._node.alarms.is_over("usage-index-mismatch", about=provider)
+            self._node.alarms.clear("usage-index-mismatch", about=provider)
             return
         self._deadlines_s[provider] = asyncio.get_running_loop().time() + RECOUNT_BUDGET_S
         proof = self._directory / f"{provider}-{until_ms}.json"
@@ -393,7 +400,7 @@ class UsageIndexer:
         detail = f"{index} differs from this node's recount, but no omission could be proven"
         if proof.exists():
             detail = f"{index} omits an access. The proof is {proof}"
-        self._node.alarms.stands(Alarm("usage-index-mismatch", detail), about=provider)
+        self._node.alarms.activate(Alarm("usage-index-mismatch", detail), about=provider)
 
     def _extend_index(self, provider: str, until_ms: int) -> tuple[bytes, int]:
         """Extend a provider's index to `until_ms`. Blocking.
@@ -415,15 +422,15 @@ class UsageIndexer:
                     raise Unavailable("the node is stopping")
                 receipts = [receipt for _, receipt in line.receipts]
                 openings = self._collect_openings(provider, line.ledger_id, receipts)
-                store.write(extended(store.get, line, openings))
+                store.write(index_batch(store.get, line, openings))
                 now_s = time.thread_time()
                 self._stopping.wait(THROTTLE_FACTOR * (now_s - worked_s))
                 worked_s = now_s
         with contextlib.closing(self._node.store.snapshot()) as ledger:
-            added = completed(ledger.get, StateView(ledger), store.get, provider)
+            added = finalize_index(ledger.get, StateView(ledger), store.get, provider)
         if added:
             store.write(added)
-        return result(store.get)
+        return get_index_summary(store.get)
 
     def has_uses(self, provider: str, until_ms: int) -> bool:
         """Return True if a provider's index would not be empty. Blocking."""
@@ -431,11 +438,15 @@ class UsageIndexer:
             return any(True for _ in lines)
 
     @contextlib.contextmanager
-    def _unindexed_lines(self, provider: str, until_ms: int, store: Get) -> Iterator[Iterator[Due]]:
+    def _unindexed_lines(
+        self, provider: str, until_ms: int, store: Get
+    ) -> Iterator[Iterator[ReceiptBatch]]:
         """Provide the receipt lines that are not yet in an index, from a ledger snapshot."""
         with contextlib.closing(self._node.store.snapshot()) as ledger:
             view = StateView(ledger)
-            yield due(ledger.get, view, store, provider=provider, until_ms=until_ms)
+            yield iter_pending_batches(
+                ledger.get, view, store, provider=provider, until_ms=until_ms
+            )
 
     def _collect_openings(
         self, provider: str, ledger_id: bytes, receipts: Sequence[Receipt]
@@ -451,7 +462,7 @@ class UsageIndexer:
             positions: Sequence[int], candidates: Iterable[OpenedTags | None]
         ) -> None:
             for position, opening in zip(positions, candidates, strict=False):
-                if opened_tags(ledger_id, receipts[position], opening) is not None:
+                if verify_opened_tags(ledger_id, receipts[position], opening) is not None:
                     openings[position] = opening
 
         if provider == self._author.department:
@@ -507,21 +518,23 @@ class UsageIndexer:
         serving_member = get_member(view, get_serving_department(view, provider))
         for node_id in () if serving_member is None else serving_member.nodes:
             get_remote = partial(self._call, node_id, provider, INDEX_ENTRY_METHOD)
-            omission = left_out(get_local, get_remote, state.index.root, seed=time.monotonic_ns())
+            omission = find_omitted_access(
+                get_local, get_remote, state.index.root, seed=time.monotonic_ns()
+            )
             if omission is not None:
                 break
         else:
             return
         with contextlib.closing(self._node.store.snapshot()) as ledger:
-            ledger_id, receipt = receipt_of(ledger.get, omission.use)
+            ledger_id, receipt = read_receipt(ledger.get, omission.access)
         [opened] = self._collect_openings(provider, ledger_id, [receipt])
         if opened is None:
             return
         certified = CertifiedSnapshot(self._node)
         with certified as reader:
-            prover = prover_of(self._node, reader, certified.certificate)
+            prover = create_prover(self._node, reader, certified.certificate)
             proof = prover.omission(provider, state.index.until_ms, omission, opened)
-        write_whole(path, proof, mode=0o600)
+        write_atomically(path, proof, mode=0o600)
 
     def _call(self, node_id: bytes, provider: str, name: str, body: bytes) -> bytes | None:
         """Call an RPC of a provider's node from the indexing thread.
@@ -534,7 +547,7 @@ class UsageIndexer:
             PeerUnavailable: The node did not respond in time.
             Malformed: The response is too long.
         """
-        method = method_at(self._node.view(), node_id, name, provider)
+        method = method_name_at(self._node.view(), node_id, name, provider)
 
         async def call() -> bytes | None:
             network = self._node.network
@@ -542,7 +555,7 @@ class UsageIndexer:
             try:
                 async with asyncio.timeout_at(self._deadlines_s.get(provider)):
                     chunks = network.call(node_id, method, body, timeout_s=RPC_TIMEOUT_S)
-                    return await whole(chunks, RESPONSE_BYTES_MAX) or None
+                    return await read_response(chunks, RESPONSE_BYTES_MAX) or None
             except RpcError as error:
                 if method != name and error.code == "unknown-method":
                     return None
@@ -575,9 +588,11 @@ class UsageIndexer:
         with self._stores_lock:  # RPC handlers may open it concurrently
             store = self._stores.get(provider)
             if store is None:
-                private_folder(self._directory)
+                make_private_directory(self._directory)
                 path = self._directory / provider
-                store = SideStore(path, if_damaged=CORRUPTION_REMEDY, alarms=self._node.alarms)
+                store = SideStore(
+                    path, corruption_remedy=CORRUPTION_REMEDY, alarms=self._node.alarms
+                )
                 self._stores[provider] = store
             return store
 

@@ -117,8 +117,8 @@ class ReplicaDriver:
                 cause = StoreCorrupt(str(error))
             case _:
                 cause = InternalError(f"{type(error).__name__}: {error}")
-                log.error("a fault within the node", exc_info=error)
-        log.error("the node stops", error=str(cause), remedy=cause.remedy)
+                log.error("internal error", exc_info=error)
+        log.error("fatal error, stopping the node", error=str(cause), remedy=cause.remedy)
         self.failed.set_result(cause)
 
     def _step(self) -> None:

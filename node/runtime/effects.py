@@ -38,7 +38,7 @@ class EffectExecutor:
         self._notifier = notifier
         self._alarms = alarms
         self._keys = keys
-        self._checker = SignaturePool(self._on_verified, failed=driver.fail)
+        self._signature_pool = SignaturePool(self._on_verified, on_error=driver.fail)
         self._checks_deferred = False
 
     def start(self) -> None:
@@ -48,7 +48,7 @@ class EffectExecutor:
     async def close(self) -> None:
         """Wait for the write in progress, and drop pending signature checks."""
         await self._writer.close()
-        self._checker.close()
+        self._signature_pool.close()
 
     def run(self) -> None:
         """Execute the pending effects, and those that follow from them.
@@ -61,10 +61,10 @@ class EffectExecutor:
                 self._execute(effect)
             self._transport.flush()
             if self._writer.flush() and not self._checks_deferred:
-                self._checks_deferred = self._checker.is_asked
+                self._checks_deferred = self._signature_pool.has_pending
                 return
             self._checks_deferred = False
-            results = self._checker.begin()
+            results = self._signature_pool.dispatch()
             if self._driver.step_scheduled or not results:
                 self._deliver(results)
                 return
@@ -79,19 +79,19 @@ class EffectExecutor:
             case ports.Persist():
                 self._writer.stage(effect.batch)
             case ports.Verify():
-                self._checker.ask(effect)
+                self._signature_pool.enqueue(effect)
             case ports.Settled():
-                self._notifier.settled(effect.record_id, effect.outcome)
+                self._notifier.notify_settled(effect.record_id, effect.outcome)
             case ports.Executed():
-                self._notifier.executed(effect.last)
+                self._notifier.notify_executed(effect.last)
                 if self._replica.chain.grant_request_height >= effect.first:
-                    self._notifier.requested(effect.first, effect.last)
+                    self._notifier.notify_grant_requests(effect.first, effect.last)
             case ports.Certified():
-                self._notifier.certified(effect.height)
+                self._notifier.notify_certified(effect.height)
             case ports.BarrierReady():
-                self._notifier.barrier_ready(effect.token, effect.height)
+                self._notifier.notify_barrier_ready(effect.token, effect.height)
             case ports.Alarm():
-                self._alarms.happened(effect)
+                self._alarms.record_event(effect)
             case ports.MembersChanged():
                 self._transport.on_members_changed()
             case ports.KeyDisabled():

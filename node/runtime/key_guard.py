@@ -3,7 +3,13 @@
 from contextlib import suppress
 from pathlib import Path
 
-from node.credentials.identity import Identity, destroy_keys, load_identity, mark_spent, read_spent
+from node.credentials.identity import (
+    Identity,
+    destroy_keys,
+    load_identity,
+    mark_keys_disabled,
+    read_disabled_marker,
+)
 from node.errors import StoreBehind
 from node.replica.rollback_guard import ReplicaStatus
 from node.storage.leveldb import LevelStore, check_store
@@ -19,9 +25,9 @@ class KeyGuard:
         reason: Why the keys are disabled, for operators. Empty while they are usable.
     """
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         self.reason = ""
-        self._folder = folder
+        self._directory = directory
 
     def load_identity(self) -> Identity:
         """Load the keys.
@@ -30,12 +36,12 @@ class KeyGuard:
             NodeError: The keys are missing or unreadable.
         """
         try:
-            return load_identity(self._folder)
+            return load_identity(self._directory)
         finally:
-            marker = read_spent(self._folder)
+            marker = read_disabled_marker(self._directory)
             if marker is not None and marker[0] == ReplicaStatus.RETIRED.value:
                 with suppress(OSError):  # the node may have been killed before destroying them
-                    destroy_keys(self._folder)
+                    destroy_keys(self._directory)
 
     def check(self, store: LevelStore, watermark: WatermarkFile) -> str | None:
         """Disable the keys if the store is behind its watermark.
@@ -43,7 +49,7 @@ class KeyGuard:
         Returns:
             The status in the marker file, or None if the keys are usable.
         """
-        marker = read_spent(self._folder)
+        marker = read_disabled_marker(self._directory)
         if marker is not None:
             status, self.reason = marker
             return status
@@ -57,9 +63,9 @@ class KeyGuard:
     def disable(self, status: str, reason: str) -> None:
         """Write the marker file, and destroy the keys if the node is retired."""
         self.reason = reason
-        mark_spent(self._folder, standing=status, detail=reason)
+        mark_keys_disabled(self._directory, status=status, detail=reason)
         if status == ReplicaStatus.RETIRED.value:
-            destroy_keys(self._folder)
+            destroy_keys(self._directory)
 
 
 def replica_status(marker_status: str) -> ReplicaStatus:

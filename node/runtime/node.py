@@ -28,7 +28,7 @@ from node.config import Config, replica_settings
 from node.credentials.identity import is_hosted, load_genesis
 from node.errors import IdentityInvalid
 from node.peers import Peer, PeerLimits, PeerNetwork, RpcError
-from node.peers.rpc import Part, RpcHandler
+from node.peers.rpc import ResponsePart, RpcHandler
 from node.replica import ports
 from node.replica.chain import LedgerClock
 from node.replica.errors import NodeError
@@ -49,16 +49,17 @@ from node.storage.leveldb import LevelStore, StateView, open_node_store
 from node.storage.watermark import WatermarkFile
 from node.system.alarms import Alarms
 
-CONTINUATION = "continuation"
-"""The method of `node.tasks.successor_ledger`."""
+SUCCESSOR_GENESIS_METHOD = "successor-genesis"
+"""The RPC method that `node.tasks.successor_ledger` serves."""
 
-WHOLE_S = 1.0
-"""Seconds between two looks whether this node has every block."""
+BACKFILL_POLL_INTERVAL_S = 1.0
+"""Seconds between two checks whether backfill has finished."""
 
-THREAD_SWITCH_S = 0.0005
-"""Seconds after which a thread that waits to run Python gets its turn.
+THREAD_SWITCH_INTERVAL_S = 0.0005
+"""The interpreter's thread switch interval, in seconds.
 
-A thread that has written or checked something only has to report it, and the loop waits for that.
+It is short because the event loop waits for writer and verifier threads, which need the GIL only to
+report their results.
 """
 
 log = structlog.get_logger("concordat")
@@ -76,7 +77,7 @@ class SystemClock:
 
 @dataclass(frozen=True, slots=True)
 class OutcomeUnknown:
-    """The outcome of a record that is not known in time. The record may still be accepted."""
+    """The result of a submission that timed out. The record may still be accepted."""
 
     record_id: bytes
 
@@ -88,9 +89,9 @@ class Node:
         clock: This machine's wall clock.
         ledger_clock: The clock for record timestamps and for the ledger's rules.
         tile_roots: Cache of the roots of full Merkle tiles. Thread-safe.
-        watch: Reachability and clock skew of the peers.
+        peer_monitor: Reachability and clock skew of the peers.
         events: Notifications of record outcomes and block heights.
-        measures: Counters and latencies since the start.
+        metrics: Counters and latencies since the start.
         in_maintenance: While true, the node transfers leadership to another voter.
     """
 
@@ -106,20 +107,20 @@ class Node:
         """
         self_test()
         self.config = config
-        keys_folder = config.path(config.node.keys)
-        self._keys = KeyGuard(keys_folder)
+        keys_directory = config.path(config.node.keys)
+        self._keys = KeyGuard(keys_directory)
         self.identity = self._keys.load_identity()
         self.genesis = load_genesis(config.path(config.node.genesis))
         self.ledger_id = self.genesis.ledger_id
         self.department = config.node.department
         self.clock = SystemClock()
-        self.store = store or open_node_store(config.path(config.node.data), keys=keys_folder)
+        self.store = store or open_node_store(config.path(config.node.data), keys=keys_directory)
         self.tile_roots: TileRoots = GenerationalCache(TILE_ROOTS_MAX)
-        self._watermark = WatermarkFile(keys_folder / "watermark")
+        self._watermark = WatermarkFile(keys_directory / "watermark")
         self.alarms = Alarms()
-        self.measures = Metrics()
+        self.metrics = Metrics()
         self.in_maintenance = False
-        self._thread = get_ident()
+        self._loop_thread_id = get_ident()
         try:
             self.replica = self._open_replica()
             self._check_membership()
@@ -128,21 +129,21 @@ class Node:
             self._watermark.close()
             raise
         self.ledger_clock = LedgerClock(self.clock, self.replica.chain)
-        self.watch = PeerMonitor(
+        self.peer_monitor = PeerMonitor(
             self.replica,
             self.alarms,
             self.clock,
             clock_tolerance_ms=config.rpc.clock_tolerance_ms,
         )
-        writer = StoreWriter(self.store, self._watermark, self.measures)
+        writer = StoreWriter(self.store, self._watermark, self.metrics)
         election_s = config.rpc.election_ticks * config.rpc.tick_ms / 1000
         self._driver: ReplicaDriver = ReplicaDriver(
             self.replica,
             tick_ms=config.rpc.tick_ms,
             run_effects=lambda: self._effects.run(),
-            check_clocks=self.watch.look,
+            check_clocks=self.peer_monitor.check_clocks,
             must_abdicate=lambda: writer.pending_s > election_s,  # the disk has stalled (R47)
-            must_hand_over=lambda: self.in_maintenance and self.leads_others,
+            must_hand_over=lambda: self.in_maintenance and self.can_transfer_leadership,
         )
         self.events = Notifier(
             height=self.replica.durable_height,
@@ -150,7 +151,7 @@ class Node:
             on_wait=self._driver.certify_at_once,
         )
         self._transport = ReplicaTransport(
-            self.replica, self._driver, self.watch, list_peers=self._peers
+            self.replica, self._driver, self.peer_monitor, list_peers=self._list_peers
         )
         self._effects: EffectExecutor = EffectExecutor(
             self.replica,
@@ -167,23 +168,28 @@ class Node:
     async def start(
         self, handlers: Mapping[str, RpcHandler], *, always: Mapping[str, RpcHandler] | None = None
     ) -> None:
-        """Listen, dial and tick. Raises Unavailable if the peers' port is taken.
+        """Listen on the peer port, connect to the peers and start ticking.
 
-        always: handlers that answer also once this node's key is spent.
+        Args:
+            handlers: RPC handlers by method, served while the node is in service.
+            always: RPC handlers that are also served when it is out of service.
+
+        Raises:
+            Unavailable: The peer port is in use.
         """
         self._effects.start()
-        sys.setswitchinterval(THREAD_SWITCH_S)
+        sys.setswitchinterval(THREAD_SWITCH_INTERVAL_S)
         network = PeerNetwork(
             ledger_id=self.ledger_id,
             node_id=self.identity.node_id,
             tls_seed=self.identity.tls_seed,
             listen=self.config.rpc.listen,
-            peers=self._peers(),
+            peers=self._list_peers(),
             on_message=self._transport.on_message,
             on_connected=self._transport.on_connected,
             on_problem=self._transport.on_problem,
-            on_missing=self.watch.missing,
-            on_time=self.watch.told_time,
+            on_unreachable=self.peer_monitor.on_unreachable,
+            on_time=self.peer_monitor.on_peer_time,
             now_ms=self.clock.now_ms,
             handlers={
                 **{name: self._while_serving(handler) for name, handler in handlers.items()},
@@ -195,7 +201,9 @@ class Node:
             ),
             version=min(self.config.rpc.protocol_version, PROTOCOL_VERSION),
             address=self.config.rpc.address or None,
-            earlier={file.ledger_id: CONTINUATION for file in self.genesis.lineage[:-1]},
+            predecessors={
+                file.ledger_id: SUCCESSOR_GENESIS_METHOD for file in self.genesis.lineage[:-1]
+            },
         )
         await self._transport.start(network)
         self._driver.start()
@@ -205,11 +213,11 @@ class Node:
             node=self.identity.node_id.hex()[:16],
             ledger=self.ledger_id.hex()[:16],
             height=self.events.height,
-            waits_for=len(self.replica.members) // 2,
+            peers_needed=len(self.replica.members) // 2,
         )
 
     async def stop(self) -> None:
-        """Stop in order: hand over leadership, take no more input, wait for the write under way."""
+        """Shut down gracefully: transfer leadership, stop all input, finish the pending write."""
         if self._driver.stopped:
             return
         await self._driver.hand_over(ticks_max=self.config.rpc.election_ticks + 1)
@@ -218,15 +226,15 @@ class Node:
         await self._transport.stop()
         await self._effects.close()
         if not self.failed.done():
-            nonce_filter_file.keep(self.store, self.replica.nonces)
+            nonce_filter_file.save(self.store, self.replica.nonces)
         self.store.close()
         self._watermark.close()
         log.info("node stopped", height=self.events.height)
 
     def _while_serving(self, handler: RpcHandler) -> RpcHandler:
-        """Wrap a handler so that it ends as soon as this node's key is spent."""
+        """Wrap an RPC handler so that it aborts as soon as the node goes out of service."""
 
-        async def answer(sender: bytes, body: bytes) -> AsyncGenerator[Part, None]:
+        async def guarded(sender: bytes, body: bytes) -> AsyncGenerator[ResponsePart, None]:
             chunks = handler(sender, body)
             try:
                 self._check_serving()
@@ -237,7 +245,7 @@ class Node:
                 if isinstance(chunks, AsyncGenerator):
                     await chunks.aclose()
 
-        return answer
+        return guarded
 
     def _check_serving(self) -> None:
         reason = self.out_of_service
@@ -257,34 +265,35 @@ class Node:
         return self._transport.network
 
     @property
-    def continued_by(self) -> set[bytes]:
+    def peers_on_successor(self) -> set[bytes]:
         """Ids of the peers that claim to run a successor of this ledger."""
-        return self._transport.continued_by
+        return self._transport.peers_on_successor
 
     def view(self) -> StateView:
-        """Return the durable state, as of each read."""
+        """Return a live view of the durable state."""
         return StateView(self.store)
 
     def executed_view(self) -> View:
-        """Return the state that this node has executed, durable or not.
+        """Return a view of the executed state, which may not be durable yet.
 
-        Another thread than the loop's gets the durable one: it must not touch the replica.
+        Other threads must not touch the replica, so off the event loop this returns the durable
+        state.
         """
-        return self.replica.chain.view if get_ident() == self._thread else self.view()
+        return self.replica.chain.view if get_ident() == self._loop_thread_id else self.view()
 
     def tip(self) -> Tip:
         """Return the last executed, durable block and the data on which the next one builds."""
         value = self.store.get(store_keys.TIP_MARK)
         return self.replica.chain.tip if value is None else parse_tip(value)
 
-    async def until_whole(self) -> None:
-        """Wait until this node has every block. One that has joined by state lacks older ones."""
+    async def wait_for_backfill(self) -> None:
+        """Wait until this node has every block. After a state sync, older blocks are missing."""
         while self.replica.blocks_missing:
-            await asyncio.sleep(WHOLE_S)
+            await asyncio.sleep(BACKFILL_POLL_INTERVAL_S)
 
     @property
     def messages_dropped(self) -> int:
-        """Number of messages to peers without a connection or room, or that newer ones replaced."""
+        """Number of peer messages that could not be queued or were superseded by newer ones."""
         return self._transport.messages_dropped
 
     @property
@@ -293,35 +302,38 @@ class Node:
         return self.replica.certificate
 
     @property
-    def standing(self) -> ReplicaStatus:
-        """The node's standing. In a final one it serves nobody."""
+    def status(self) -> ReplicaStatus:
+        """The replica's status. A final status takes the node out of service."""
         return self.replica.status
 
     @property
-    def leads_others(self) -> bool:
-        """True if this node leads, and there is another voter that could."""
+    def can_transfer_leadership(self) -> bool:
+        """True if this node is the leader and there is another voter to transfer leadership to."""
         return self.replica.is_leader and len(self.tip().voters.voters) > 1
 
     @property
     def out_of_service(self) -> str | None:
-        """Why this node serves nobody, in words for a person, or None while it serves."""
-        if not self.standing.is_final:
+        """A human-readable reason why the node is out of service, or None if it is in service."""
+        if not self.status.is_final:
             return None
-        if self.standing is ReplicaStatus.OUTDATED:
-            return "this node has to be updated: the ledger's rules are newer than its version"
-        if self.standing is ReplicaStatus.SUPERSEDED:
-            return "the departments continue this ledger in another one, without this node so far"
-        return f"this node's key is spent ({self.standing.value}): {self._keys.reason}"
+        if self.status is ReplicaStatus.OUTDATED:
+            return "this node must be upgraded: it does not support the ledger's rules version"
+        if self.status is ReplicaStatus.SUPERSEDED:
+            return (
+                "this ledger has been replaced by a successor ledger that this node has not joined"
+            )
+        return f"this node's keys are disabled ({self.status.value}): {self._keys.reason}"
 
     # Inputs.
 
     async def submit(
         self, raw: bytes, *, wait: Wait, timeout_s: float | None
     ) -> ports.Accepted | ports.Rejected | OutcomeUnknown:
-        """Bring this node's own record to the ledger and wait for its outcome.
+        """Submit a serialized record on this node's own behalf, and wait for its outcome.
 
-        timeout_s: None to wait until the ledger has the record, has refused it, or can accept it no
-        more, however long an outage lasts. Then the outcome is Unknown only if the node stops.
+        Args:
+            timeout_s: With None, wait through any outage until the record is accepted, rejected or
+                expired. The result is then `OutcomeUnknown` only if the node stops.
         """
         parsed = parse_candidate(raw)
         if parsed.record is None:
@@ -337,28 +349,31 @@ class Node:
         timeout_s: float | None,
         sender: str = "",
     ) -> list[ports.Accepted | ports.Rejected | OutcomeUnknown]:
-        """Bring records to the ledger at once and wait for their outcomes, in order.
+        """Submit several records together, and return their outcomes in the same order.
 
-        timeout_s: as `submit`. sender: the token of the app that brings them; "" for this node
-        itself.
+        Args:
+            timeout_s: As for `submit`.
+            sender: Identifies the submitting application's token. Empty for the node itself.
         """
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         self._driver.schedule_step()
         try:
-            taken = [self.replica.submit(record, sender) for record in records]
+            submitted = [self.replica.submit(record, sender) for record in records]
         except Exception as error:
             self._driver.fail(error)
             raise
-        record_ids = [each for each in taken if isinstance(each, bytes)]
-        found = await self.events.outcomes(
+        record_ids = [result for result in submitted if isinstance(result, bytes)]
+        settled = await self.events.wait_for_outcomes(
             record_ids, certified=wait == "certified", timeout_s=timeout_s
         )
-        if wait == "certified" and found:
-            self.measures.certification.observe(time.monotonic() - began_s)
-        outcomes = iter(found)
+        if wait == "certified" and settled:
+            self.metrics.certification.observe(time.monotonic() - started_s)
+        outcomes = iter(settled)
         return [
-            each if isinstance(each, ports.Rejected) else next(outcomes) or OutcomeUnknown(each)
-            for each in taken
+            result
+            if isinstance(result, ports.Rejected)
+            else next(outcomes) or OutcomeUnknown(result)
+            for result in submitted
         ]
 
     async def read_barrier(self, *, timeout_s: float) -> int | None:
@@ -366,7 +381,7 @@ class Node:
 
         Returns None if no leader confirms it in time.
         """
-        token, future = self.events.barrier()
+        token, future = self.events.create_barrier()
         self._driver.feed(lambda: self.replica.read_barrier(token))
         try:
             async with asyncio.timeout(timeout_s):
@@ -374,38 +389,36 @@ class Node:
         except TimeoutError:
             return None
 
-    def fetched(self, blocks: CertifiedBlocks) -> bool:
-        """Take blocks from outside the ledger. Returns True if they are proved."""
-        news = False
+    def on_blocks_fetched(self, blocks: CertifiedBlocks) -> bool:
+        """Pass blocks from a non-member node to the replica. Return True if they are valid."""
+        accepted = False
 
-        def give() -> None:
-            nonlocal news
-            news = self.replica.on_blocks_fetched(blocks)
+        def deliver() -> None:
+            nonlocal accepted
+            accepted = self.replica.on_blocks_fetched(blocks)
 
-        self._driver.feed(give)
-        return news
+        self._driver.feed(deliver)
+        return accepted
 
     def certify_at_once(self) -> None:
-        """Let this node certify each block at once for a while. Safe from any thread."""
+        """Make the node certify each block immediately for a while. Thread-safe."""
         self.failed.get_loop().call_soon_threadsafe(self._driver.certify_at_once)
 
-    def continued(self) -> None:
-        """Take no part any more, because it is proved that another ledger continues this one."""
+    def mark_superseded(self) -> None:
+        """Take the node out of service, because a successor ledger has been verified."""
         self._driver.feed(self.replica.on_superseded)
 
     def reconfigure(self, config: Config) -> None:
-        """Take the settings that may change while the node runs
-        (`node.config.apply_reloadable`).
-        """
+        """Apply a reloaded configuration (see `node.config.apply_reloadable`)."""
         self.config = config
         self._transport.update_peers()
 
-    # Opening.
+    # Initialization.
 
     def _open_replica(self) -> Replica:
         disabled = self._keys.check(self.store, self._watermark)
         if disabled is not None:
-            self.alarms.happened(ports.Alarm(disabled, self._keys.reason))
+            self.alarms.record_event(ports.Alarm(disabled, self._keys.reason))
         return Replica(
             genesis=self.genesis,
             node_id=self.identity.node_id,
@@ -417,39 +430,42 @@ class Node:
             random_ticks=random.SystemRandom().randrange,
             settings=replica_settings(self.config),
             key_disabled=None if disabled is None else replica_status(disabled),
-            saved_nonces=nonce_filter_file.kept(self.store),
+            saved_nonces=nonce_filter_file.load(self.store),
         )
 
     def _check_membership(self) -> None:
-        """Check that this node belongs to its department, or to none until it is admitted.
+        """Check that the node belongs to the configured department, or is not a member yet.
 
-        The ledger decides, or the genesis while there is no ledger here. Raises IdentityInvalid.
+        Membership is read from the ledger, or from the genesis while the store is empty.
+
+        Raises:
+            IdentityInvalid: The node belongs to another department, or its department is hosted.
         """
-        known = get_node(self.replica.chain.view, self.identity.node_id)
-        if known is not None and known.department != self.department:
+        member = get_node(self.replica.chain.view, self.identity.node_id)
+        if member is not None and member.department != self.department:
             raise IdentityInvalid(
-                f"the ledger names this node as {known.department}'s, not {self.department}'s",
-                remedy="Is this the right configuration, and the right folder of keys?",
+                f"the ledger lists this node under {member.department}, not {self.department}",
+                remedy="Check that the configuration and the key directory belong to this node.",
             )
-        if known is None and is_hosted(self.config):
+        if member is None and is_hosted(self.config):
             raise IdentityInvalid(
-                f"{self.department} has no node of its own, and this folder is for its host's",
+                f"{self.department} is a hosted department and has no node of its own",
                 remedy=(
-                    "Name it under [hosted_departments] in the host's node.toml, and start the "
-                    "host's node."
+                    "Add this directory to [hosted_departments] in the host's node.toml, and "
+                    "start the host's node."
                 ),
             )
-        if known is None:
+        if member is None:
             log.warning(
                 "this node is not a member yet",
                 node=self.identity.node_id.hex(),
-                remedy="have its enrolment proposed: `concordat consortium propose`",
+                remedy="ask a member to propose its enrolment with `concordat consortium propose`",
             )
 
-    def _peers(self) -> list[Peer]:
-        """Return all other members from the durable state, with the addresses configured here."""
-        is_begun = self.store.get(store_keys.TIP_MARK) is not None
-        view = self.view() if is_begun else self.replica.chain.view
+    def _list_peers(self) -> list[Peer]:
+        """Return the other members from the durable state, with `[peers]` address overrides."""
+        has_blocks = self.store.get(store_keys.TIP_MARK) is not None
+        view = self.view() if has_blocks else self.replica.chain.view
         peers = []
         for node_id in self.replica.members:
             state = get_node(view, node_id)

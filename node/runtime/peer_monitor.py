@@ -1,4 +1,4 @@
-"""Alarms about peers that do not answer and clocks that differ, for as long as that lasts."""
+"""Raises and clears the alarms about unreachable peers and clock skew."""
 
 from collections.abc import Mapping, Set
 from datetime import UTC, datetime
@@ -15,65 +15,62 @@ from node.replica.ports import Alarm, Clock
 from node.replica.replica import Replica
 from node.system.alarms import Alarms
 
-# Alarms for the operator: states last until they are over, events stay.
-
-
 log = structlog.get_logger("concordat")
 
 
-# Clocks of peers that differ from this node's.
-#
-# A peer answers each ping with its time. It read its clock between the ping and the answer. So the
-# clock's lead over this node's lies between two numbers. A slow line only moves them apart, so it
-# never makes a clock look wrong. If most nodes differ in the same direction, this node's clock is
-# wrong.
-
-
 class PeerClocks:
-    """The last known differences of the peers' clocks from this node's.
+    """Estimates the clock skew between this node and its peers.
 
-    apart_ms: by peer, the least possible lead of its clock in milliseconds, negative if it is
-    behind; only if it exceeds the tolerance.
+    A peer answers each ping with its time, which it read at some point during the round trip. That
+    gives a lower and an upper bound on its skew. A slow connection only widens the bounds, so it
+    never makes a clock look wrong. If most nodes are skewed in the same direction, this node's own
+    clock is wrong.
+
+    Attributes:
+        skew_ms: The smallest possible skew of each peer, positive if its clock is ahead. Contains
+            only peers that exceed the tolerance.
     """
 
-    __slots__ = ("_tolerance_ms", "apart_ms")
+    __slots__ = ("_tolerance_ms", "skew_ms")
 
     def __init__(self, *, tolerance_ms: int) -> None:
         self._tolerance_ms = tolerance_ms
-        self.apart_ms: dict[NodeId, int] = {}
+        self.skew_ms: dict[NodeId, int] = {}
 
-    def heard(self, peer: NodeId, *, asked_ms: int, told_ms: int, heard_ms: int) -> None:
-        """Take the time that a peer told. asked_ms, heard_ms: this node's time before and after."""
-        least_ms, most_ms = sorted((told_ms - heard_ms, told_ms - asked_ms))
-        if least_ms > self._tolerance_ms:
-            self.apart_ms[peer] = least_ms
-        elif most_ms < -self._tolerance_ms:
-            self.apart_ms[peer] = most_ms
+    def record(self, peer: NodeId, *, sent_ms: int, peer_time_ms: int, received_ms: int) -> None:
+        """Record a peer's time. `sent_ms` and `received_ms` are local times of the round trip."""
+        lower_ms, upper_ms = sorted((peer_time_ms - received_ms, peer_time_ms - sent_ms))
+        if lower_ms > self._tolerance_ms:
+            self.skew_ms[peer] = lower_ms
+        elif upper_ms < -self._tolerance_ms:
+            self.skew_ms[peer] = upper_ms
         else:
-            self.apart_ms.pop(peer, None)
+            self.skew_ms.pop(peer, None)
 
-    def own_apart_ms(self, *, nodes: int) -> int:
-        """Return how far this node's clock is ahead of most clocks, in milliseconds.
+    def own_skew_ms(self, *, nodes: int) -> int:
+        """Return how far this node's clock is ahead of the majority (negative if behind).
 
-        Negative if it is behind, 0 if it agrees with most. nodes: their number, with this one.
+        Returns 0 if it agrees with the majority. `nodes` is the number of nodes, including this
+        one.
         """
-        ahead = [apart_ms for apart_ms in self.apart_ms.values() if apart_ms > 0]
-        behind = [apart_ms for apart_ms in self.apart_ms.values() if apart_ms < 0]
-        most = max(ahead, behind, key=len)
-        return -median_low(most) if 2 * len(most) > nodes else 0
+        ahead = [skew_ms for skew_ms in self.skew_ms.values() if skew_ms > 0]
+        behind = [skew_ms for skew_ms in self.skew_ms.values() if skew_ms < 0]
+        majority = max(ahead, behind, key=len)
+        return -median_low(majority) if 2 * len(majority) > nodes else 0
 
 
-LATEST_S = 253_402_300_799
-"""Unix time of the end of the year 9999: no later date can be written."""
+TIMESTAMP_MAX_S = 253_402_300_799
+"""Unix time of the end of the year 9999, the latest date that can be formatted."""
 
-LEDGER_AHEAD_MS = 10_000
-"""Lead of the newest block over this node's clock from which there is an alarm, in milliseconds."""
+LEDGER_AHEAD_TOLERANCE_MS = 10_000
+"""How far the newest block's timestamp may be ahead of the local clock without an alarm."""
 
 
 class PeerMonitor:
-    """A watch over peers and clocks, which raises and ends alarms. For the event loop alone.
+    """Monitors peer reachability and clocks, and maintains their alarms. Not thread-safe.
 
-    unreached: the peers that could not be reached for a while, with the reasons.
+    Attributes:
+        unreachable: The peers that have been unreachable for a while, with the reason.
     """
 
     def __init__(
@@ -84,106 +81,110 @@ class PeerMonitor:
         self._clock = clock
         self._ledger_clock = LedgerClock(clock, replica.chain)
         self._clocks = PeerClocks(tolerance_ms=clock_tolerance_ms)
-        self._known: set[NodeId] = set()
-        self.unreached: dict[NodeId, DialFailure] = {}
+        self._seen_peers: set[NodeId] = set()
+        self.unreachable: dict[NodeId, DialFailure] = {}
 
     @property
-    def apart_ms(self) -> Mapping[NodeId, int]:
-        """Peers' clocks that are not within the tolerance: their lead in milliseconds."""
-        return self._clocks.apart_ms
+    def skew_ms(self) -> Mapping[NodeId, int]:
+        """The skew of each peer whose clock exceeds the tolerance, positive if it is ahead."""
+        return self._clocks.skew_ms
 
     @property
-    def own_apart_ms(self) -> int:
-        """Lead of this node's clock over most others in milliseconds, 0 if it agrees with them."""
-        in_force = [each for each in self._replica.members if not self._has_retired(each)]
-        return self._clocks.own_apart_ms(nodes=len(in_force))
+    def own_skew_ms(self) -> int:
+        """How far this node's clock is ahead of the majority, or 0 if it agrees with them."""
+        active = [node_id for node_id in self._replica.members if not self._is_retired(node_id)]
+        return self._clocks.own_skew_ms(nodes=len(active))
 
-    def missing(self, peer: Peer, missing: DialFailure) -> None:
-        """Raise an alarm about a peer that could not be reached for a while, unless it retired."""
-        if self._has_retired(peer.node_id):
+    def on_unreachable(self, peer: Peer, failure: DialFailure) -> None:
+        """Raise an alarm for a peer that has been unreachable for a while, unless it is retired."""
+        if self._is_retired(peer.node_id):
             return
         detail = (
-            f"{self._name(peer.node_id)} at {peer.address} cannot be reached: {missing.why}. "
-            f"{missing.remedy}"
+            f"{self._describe(peer.node_id)} at {peer.address} cannot be reached: "
+            f"{failure.reason}. {failure.remedy}"
         )
-        self._alarms.stands(Alarm("peer-unreachable", detail), about=peer.node_id.hex())
-        self.unreached[peer.node_id] = missing
-        self._known.add(peer.node_id)
+        self._alarms.activate(Alarm("peer-unreachable", detail), about=peer.node_id.hex())
+        self.unreachable[peer.node_id] = failure
+        self._seen_peers.add(peer.node_id)
 
-    def reached(self, peer: NodeId) -> None:
-        """End the alarm about a peer."""
-        self._alarms.is_over("peer-unreachable", about=peer.hex())
-        self.unreached.pop(peer, None)
-        self._known.add(peer)
+    def on_connected(self, peer: NodeId) -> None:
+        """Clear a peer's `peer-unreachable` alarm."""
+        self._alarms.clear("peer-unreachable", about=peer.hex())
+        self.unreachable.pop(peer, None)
+        self._seen_peers.add(peer)
 
-    def members_changed(self, members: Set[NodeId]) -> None:
-        """End the alarms about nodes that are no longer members, or have retired."""
+    def on_members_changed(self, members: Set[NodeId]) -> None:
+        """Clear the alarms of nodes that are retired or no longer members."""
         for peer in {
-            each for each in self._known if each not in members or self._has_retired(each)
+            node_id
+            for node_id in self._seen_peers
+            if node_id not in members or self._is_retired(node_id)
         }:
-            self._known.discard(peer)
-            self._clocks.apart_ms.pop(peer, None)
-            self.unreached.pop(peer, None)
-            self._alarms.is_over("peer-unreachable", about=peer.hex())
-            self._alarms.is_over("clock-skew", about=peer.hex())
+            self._seen_peers.discard(peer)
+            self._clocks.skew_ms.pop(peer, None)
+            self.unreachable.pop(peer, None)
+            self._alarms.clear("peer-unreachable", about=peer.hex())
+            self._alarms.clear("clock-skew", about=peer.hex())
 
-    def told_time(self, peer: NodeId, asked_ms: int, told_ms: int) -> None:
-        """Take the time with which a peer answered a ping. asked_ms: when it was sent."""
-        heard_ms = self._clock.now_ms()
-        self._clocks.heard(peer, asked_ms=asked_ms, told_ms=told_ms, heard_ms=heard_ms)
+    def on_peer_time(self, peer: NodeId, sent_ms: int, peer_time_ms: int) -> None:
+        """Record the time in a peer's response to a ping that was sent at `sent_ms`."""
+        received_ms = self._clock.now_ms()
+        self._clocks.record(
+            peer, sent_ms=sent_ms, peer_time_ms=peer_time_ms, received_ms=received_ms
+        )
 
-    def look(self) -> None:
+    def check_clocks(self) -> None:
         """Compare the clocks of this node, its peers and the ledger. Call it every second."""
-        own_ms = self.own_apart_ms
-        if own_ms:
+        own_skew_ms = self.own_skew_ms
+        if own_skew_ms:
             detail = (
-                f"this node's clock is {apart(own_ms)} those of most other nodes. Set it, and "
-                "have it kept right, as by chrony: until then this node's records may be refused"
+                f"this node's clock is {format_skew(own_skew_ms)} those of most other nodes. "
+                "Correct it and keep it synchronized, for example with chrony. Until then this "
+                "node's records may be refused"
             )
-            self._alarms.stands(Alarm("clock-wrong", detail))
+            self._alarms.activate(Alarm("clock-wrong", detail))
         else:
-            self._alarms.is_over("clock-wrong")
-        for each in self._known:
-            apart_ms = 0 if own_ms else self._clocks.apart_ms.get(each, 0)
-            if apart_ms:
-                detail = f"{self._name(each)} has a clock {apart(apart_ms)} this node's"
-                self._alarms.stands(Alarm("clock-skew", detail), about=each.hex())
+            self._alarms.clear("clock-wrong")
+        for node_id in self._seen_peers:
+            skew_ms = 0 if own_skew_ms else self._clocks.skew_ms.get(node_id, 0)
+            if skew_ms:
+                detail = (
+                    f"the clock of {self._describe(node_id)} is {format_skew(skew_ms)} this node's"
+                )
+                self._alarms.activate(Alarm("clock-skew", detail), about=node_id.hex())
             else:
-                self._alarms.is_over("clock-skew", about=each.hex())
-        self._look_at_ledger(own_ms)
+                self._alarms.clear("clock-skew", about=node_id.hex())
+        self._check_ledger_time(own_skew_ms)
 
-    def _look_at_ledger(self, own_ms: int) -> None:
-        """Check whether the ledger's time is ahead of a clock that is right.
-
-        own_ms: lead of this node's clock over most others.
-        """
+    def _check_ledger_time(self, own_skew_ms: int) -> None:
+        """Raise an alarm if ledger time is ahead of the local clock, unless that clock is wrong."""
         ahead_ms = self._ledger_clock.ahead_ms
-        if own_ms or ahead_ms <= LEDGER_AHEAD_MS:
-            self._alarms.is_over("ledger-ahead")
+        if own_skew_ms or ahead_ms <= LEDGER_AHEAD_TOLERANCE_MS:
+            self._alarms.clear("ledger-ahead")
             return
-        latest_s = min(self._replica.chain.tip.time_ms // 1000, LATEST_S)
+        latest_s = min(self._replica.chain.tip.time_ms // 1000, TIMESTAMP_MAX_S)
         until = datetime.fromtimestamp(latest_s, UTC)
         detail = (
-            f"the newest block is dated {until:%Y-%m-%d %H:%M} UTC, {apart(ahead_ms)} this node's "
-            "clock: most clocks were wrong when it was made. Records are taken on. Until that "
-            "time comes the ledger's time stands still, and with it the hours, rates and ends of "
-            "grants. There is nothing to do if this node's clock is right"
+            f"the newest block is dated {until:%Y-%m-%d %H:%M} UTC, {format_skew(ahead_ms)} this "
+            "node's clock, because most clocks were wrong when it was created. Records are still "
+            "accepted. Until then ledger time is frozen, which affects the permitted hours, rate "
+            "limits and expiry of grants. No action is needed if this node's clock is correct"
         )
-        self._alarms.stands(Alarm("ledger-ahead", detail))
+        self._alarms.activate(Alarm("ledger-ahead", detail))
 
-    def _has_retired(self, peer: NodeId) -> bool:
-        known = get_node(self._replica.chain.view, peer)
-        return known is not None and known.retired_height is not None
+    def _is_retired(self, peer: NodeId) -> bool:
+        member = get_node(self._replica.chain.view, peer)
+        return member is not None and member.retired_height is not None
 
-    def _name(self, peer: NodeId) -> str:
-        known = get_node(self._replica.chain.view, peer)
-        return f"node {peer.hex()}" + ("" if known is None else f" of {known.department}")
+    def _describe(self, peer: NodeId) -> str:
+        member = get_node(self._replica.chain.view, peer)
+        return f"node {peer.hex()}" + ("" if member is None else f" of {member.department}")
 
 
-def apart(apart_ms: int) -> str:
-    """Describe how far a clock is from another: "2.5 s behind"."""
-    seconds = abs(apart_ms) / 1000
+def format_skew(skew_ms: int) -> str:
+    """Format a clock skew, for example as "2.5 s behind"."""
+    seconds = abs(skew_ms) / 1000
     lead = f"{seconds:.1f} s" if seconds < 3600 else f"{seconds / 3600:.1f} h"
-    if apart_ms > 0:
+    if skew_ms > 0:
         return LocalizedText("%(lead)s ahead of", lead=lead)
     return LocalizedText("%(lead)s behind", lead=lead)

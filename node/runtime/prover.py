@@ -1,4 +1,4 @@
-"""Makers of proofs from a running node's own ledger."""
+"""Helpers for building proofs from a running node's ledger."""
 
 import time
 from contextlib import ExitStack, closing
@@ -11,9 +11,9 @@ from ledger.store_keys import TIP_MARK
 from node.replica.ports import StoreReader
 from node.runtime.node import Node
 
-CERTIFIED_TRIES = 200
-CERTIFIED_PAUSE_S = 0.01
-"""A node checks this many times, at this interval, whether its newest block is certified."""
+CERTIFICATION_POLLS_MAX = 200
+CERTIFICATION_POLL_INTERVAL_S = 0.01
+"""How many times, and at what interval, to check whether the newest block is certified."""
 
 
 class NotCertified(Exception):
@@ -21,9 +21,12 @@ class NotCertified(Exception):
 
 
 class CertifiedSnapshot:
-    """A context manager that opens a snapshot of the store whose newest block is certified.
+    """A context manager that opens a store snapshot whose newest block is certified.
 
-    certificate: that block's certificate, once entered.
+    Entering it blocks, and raises `NotCertified` on a timeout.
+
+    Attributes:
+        certificate: That block's certificate, once the context is entered.
     """
 
     def __init__(self, node: Node) -> None:
@@ -32,8 +35,7 @@ class CertifiedSnapshot:
         self.certificate: Certificate | None = None
 
     def __enter__(self) -> StoreReader:
-        """Open the snapshot. Blocks. Raises NotCertified."""
-        for _ in range(CERTIFIED_TRIES):
+        for _ in range(CERTIFICATION_POLLS_MAX):
             reader = self._stack.enter_context(closing(self._node.store.snapshot()))
             tip, newest = reader.get(TIP_MARK), self._node.certificate
             if tip and newest and parse_tip(tip).height == newest.height:
@@ -41,15 +43,15 @@ class CertifiedSnapshot:
                 return reader
             self._stack.close()
             self._node.certify_at_once()
-            time.sleep(CERTIFIED_PAUSE_S)
+            time.sleep(CERTIFICATION_POLL_INTERVAL_S)
         raise NotCertified("the newest block is not certified")
 
     def __exit__(self, *_: object) -> None:
         self._stack.close()
 
 
-def prover_of(node: Node, source: KeyValueReader, certificate: Certificate | None) -> Prover:
-    """Make a prover that neither executes the ledger again nor hashes its tiles each time."""
+def create_prover(node: Node, source: KeyValueReader, certificate: Certificate | None) -> Prover:
+    """Create a prover that does not replay the ledger and uses the node's tile root cache."""
     return Prover(
         node.genesis, source, certificate, include_departments=False, roots=node.tile_roots
     )

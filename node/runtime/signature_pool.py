@@ -1,15 +1,15 @@
-"""Checks of signatures and attachments for the replica, on the event loop and in threads.
+"""Verifies signatures and attachments for the replica, on the event loop and in a thread pool.
 
-libsodium releases the interpreter's lock, so threads use the other processors. But after each
-signature a thread needs the lock again, and takes it from the loop. For the signatures of a usual
-block that costs more than it saves. So the loop checks a part of them itself, and then waits for
-the threads: a record costs 10 % less processor time.
+libsodium releases the GIL, so threads can use other cores. But a thread must take the GIL back from
+the loop after each signature, and for a typical block that costs more than it saves. For small
+workloads the loop therefore verifies one part itself and then blocks on the threads, which saves 10
+% of CPU time per record.
 
-The loop does not wait for more work than that. Threads do it group by group, and the results come
-back in the same way, so that execution need not wait for the last of them.
+Larger workloads run asynchronously in batches. Results are delivered per batch, so execution does
+not have to wait for the last one.
 
-Each group takes the node's own questions first (cosignatures, entries, receipts), then one question
-of each sender in turn. So no sender waits for all that another one has asked.
+Scheduling is fair: a batch takes the node's own requests first (cosignatures, entries, receipts),
+then serves the other senders round-robin, so that no sender waits behind another's whole queue.
 """
 
 import asyncio
@@ -23,128 +23,133 @@ from ledger.attachments import ITEMS_MAX
 from ledger.signatures import verify
 from node.replica import ports
 
-CHUNK = 256
-"""Signatures in a group, for each thread. A larger question is a group of its own."""
+BATCH_SIGNATURES_PER_THREAD = 256
+"""Signatures per thread in one batch. A larger request forms a batch of its own."""
 
-AT_ONCE_MAX = 256
-"""Limit of signatures for which the loop waits: 26 ms of work, divided among the processors."""
+INLINE_SIGNATURES_MAX = 256
+"""Maximum signatures that the loop verifies synchronously: 26 ms of work, spread over the cores."""
 
-PART_MIN = 8
-"""Least signatures that a thread gets. The loop checks fewer sooner than a thread could."""
+PART_SIGNATURES_MIN = 8
+"""Minimum signatures per thread. For fewer, the loop is faster than a thread."""
 
 ITEMS_PER_SIGNATURE = 10
-"""Attached items whose hashes take as long as the check of a signature."""
+"""Number of attached items that take as long to hash as one signature takes to verify."""
 
 BYTES_PER_SIGNATURE = 50_000
-"""Attached bytes whose digest takes as long as the check of a signature."""
+"""Number of attached bytes that take as long to hash as one signature takes to verify."""
 
-GROUPS_MAX = 2
-"""Groups that the threads have at a time: one that they check, and the next one."""
+BATCHES_IN_FLIGHT_MAX = 2
+"""Maximum batches in the thread pool: one being verified, and the next."""
 
 Results = list[tuple[ports.Verify, list[bool]]]
-"""Questions, each with one result for each job."""
+"""Verification requests, each with one result per job."""
 
 
 class SignaturePool:
-    """The signature checks of one replica.
+    """The signature verification queue and thread pool of one replica.
 
-    done(results): called on the loop with the threads' results. failed(error): called if a check
-    could not run, through a fault of its own or of the machine. Those questions are never answered.
+    Args:
+        on_results: Called on the event loop with the results of each asynchronous batch.
+        on_error: Called if a batch raises an exception. Its requests never get a result.
     """
 
     def __init__(
-        self, done: Callable[[Results], None], *, failed: Callable[[Exception], None]
+        self, on_results: Callable[[Results], None], *, on_error: Callable[[Exception], None]
     ) -> None:
-        self._done = done
-        self._failed = failed
+        self._on_results = on_results
+        self._on_error = on_error
         self._threads = max(1, (os.cpu_count() or 2) - 1)
         self._executor = ThreadPoolExecutor(self._threads, thread_name_prefix="verify")
-        self._waiting: dict[ports.Sender, deque[ports.Verify]] = {}
-        self._waiting_work = 0
-        self._groups = 0
+        self._queues: dict[ports.Sender, deque[ports.Verify]] = {}
+        self._queued_cost = 0
+        self._batches_in_flight = 0
 
     @property
-    def is_asked(self) -> bool:
-        """True if questions wait for `begin`."""
-        return bool(self._waiting)
+    def has_pending(self) -> bool:
+        """True if requests are waiting for `dispatch`."""
+        return bool(self._queues)
 
-    def ask(self, effect: ports.Verify) -> None:
-        """Take a question. It is checked together with the others at `begin`."""
-        self._waiting.setdefault(effect.sender, deque()).append(effect)
-        self._waiting_work += _work(effect)
+    def enqueue(self, effect: ports.Verify) -> None:
+        """Queue a request until the next `dispatch`."""
+        self._queues.setdefault(effect.sender, deque()).append(effect)
+        self._queued_cost += _estimate_cost(effect)
 
-    def begin(self) -> Results:
-        """Do the waiting jobs. Returns the results if it is little work.
+    def dispatch(self) -> Results:
+        """Process the queued requests, and return their results if the workload is small.
 
-        Otherwise it returns none, and threads do the work. While they are busy, the loop checks
-        only a few signatures, alone.
+        Otherwise hand them to the threads and return an empty list. While the threads are busy,
+        only workloads of up to `PART_SIGNATURES_MIN` are verified synchronously.
         """
-        if not self._waiting:
+        if not self._queues:
             return []
-        if self._waiting_work <= (PART_MIN if self._groups else AT_ONCE_MAX):
-            effects = self._next()
-            own, *others = _parts(effects, self._threads + 1)
-            asked = [self._executor.submit(check_all, part) for part in others]
-            results = check_all(own)
-            for each in asked:
-                results += each.result()
-            return _by_effect(effects, results)
-        self._hand_out()
+        if self._queued_cost <= (
+            PART_SIGNATURES_MIN if self._batches_in_flight else INLINE_SIGNATURES_MAX
+        ):
+            effects = self._take_batch()
+            inline_part, *thread_parts = _split_jobs(effects, self._threads + 1)
+            futures = [self._executor.submit(check_all, part) for part in thread_parts]
+            results = check_all(inline_part)
+            for future in futures:
+                results += future.result()
+            return _group_by_request(effects, results)
+        self._fill_pool()
         return []
 
     def close(self) -> None:
-        """Drop the questions that no thread has begun."""
-        self._waiting.clear()
+        """Shut down the thread pool, and drop the requests that have not started."""
+        self._queues.clear()
         self._executor.shutdown(cancel_futures=True)
 
-    def _hand_out(self) -> None:
-        """Give the threads as many groups as they may have at a time."""
-        while self._waiting and self._groups < GROUPS_MAX:
-            self._groups += 1
-            self._divide(self._next())
+    def _fill_pool(self) -> None:
+        while self._queues and self._batches_in_flight < BATCHES_IN_FLIGHT_MAX:
+            self._batches_in_flight += 1
+            self._submit_batch(self._take_batch())
 
-    def _next(self) -> list[ports.Verify]:
-        """Return the next group: as much as the threads check at once, or one question alone."""
-        group: list[ports.Verify] = []
+    def _take_batch(self) -> list[ports.Verify]:
+        """Dequeue the next batch: as much as the threads verify at once, or one large request."""
+        batch: list[ports.Verify] = []
         size = 0
-        while self._waiting:
-            sender = "" if "" in self._waiting else next(iter(self._waiting))
-            queued = self._waiting[sender]
-            if group and size + _work(queued[0]) > CHUNK * self._threads:
+        while self._queues:
+            sender = "" if "" in self._queues else next(iter(self._queues))
+            queued = self._queues[sender]
+            if (
+                batch
+                and size + _estimate_cost(queued[0]) > BATCH_SIGNATURES_PER_THREAD * self._threads
+            ):
                 break
-            group.append(queued.popleft())
-            size += _work(group[-1])
-            del self._waiting[sender]
+            batch.append(queued.popleft())
+            size += _estimate_cost(batch[-1])
+            del self._queues[sender]
             if queued:
-                self._waiting[sender] = queued  # behind the others
-        self._waiting_work -= size
-        return group
+                self._queues[sender] = queued  # moves the sender to the back of the queue
+        self._queued_cost -= size
+        return batch
 
-    def _divide(self, effects: Sequence[ports.Verify]) -> None:
-        """Divide a group among the threads."""
+    def _submit_batch(self, effects: Sequence[ports.Verify]) -> None:
+        """Split a batch among the threads, and deliver its results when all have finished."""
         loop = asyncio.get_running_loop()
-        parts = _parts(effects, self._threads)
+        parts = _split_jobs(effects, self._threads)
         gathered = asyncio.gather(
             *(loop.run_in_executor(self._executor, check_all, part) for part in parts)
         )
 
-        def checked(results: asyncio.Future[list[list[bool]]]) -> None:
+        def on_done(results: asyncio.Future[list[list[bool]]]) -> None:
             try:
-                valid = [each for part in results.result() for each in part]
+                valid = [result for part in results.result() for result in part]
             except asyncio.CancelledError:
-                return  # closed
-            except Exception as error:  # noqa: BLE001 - whatever it is
-                self._failed(error)
+                return  # the pool was closed
+            except Exception as error:  # noqa: BLE001 - reported to the owner
+                self._on_error(error)
                 return
-            self._groups -= 1
-            self._hand_out()
-            self._done(_by_effect(effects, valid))
+            self._batches_in_flight -= 1
+            self._fill_pool()
+            self._on_results(_group_by_request(effects, valid))
 
-        gathered.add_done_callback(checked)
+        gathered.add_done_callback(on_done)
 
 
 def check_all(jobs: Sequence[ports.Job], check: ports.SignatureChecker = verify) -> list[bool]:
-    """Do each job, in order. True means: the signature is valid, or the attached bytes fit."""
+    """Run the jobs in order. A result is True if the signature or attachment is valid."""
     return [
         find_attachment_error(job.record, job.attached) is None
         if isinstance(job, ports.AttachmentJob)
@@ -153,33 +158,33 @@ def check_all(jobs: Sequence[ports.Job], check: ports.SignatureChecker = verify)
     ]
 
 
-def _parts(effects: Sequence[ports.Verify], count: int) -> list[list[ports.Job]]:
-    """Divide the jobs of a group, in order, into at most `count` parts of about the same length.
+def _split_jobs(effects: Sequence[ports.Verify], count: int) -> list[list[ports.Job]]:
+    """Split a batch's jobs, in order, into at most `count` parts of similar length.
 
-    Returns fewer parts if they would have fewer than PART_MIN jobs each, but at least one.
+    Returns fewer parts, but at least one, if they would be shorter than `PART_SIGNATURES_MIN`.
     """
     jobs = [job for effect in effects for job in effect.jobs]
-    count = max(1, min(count, len(jobs) // PART_MIN))
+    count = max(1, min(count, len(jobs) // PART_SIGNATURES_MIN))
     size = -(-len(jobs) // count)
-    return [jobs[:size], *(jobs[at : at + size] for at in range(size, len(jobs), size))]
+    return [jobs[:size], *(jobs[start : start + size] for start in range(size, len(jobs), size))]
 
 
-def _work(effect: ports.Verify) -> int:
-    """Return the work of an effect's jobs, in signatures."""
-    work = len(effect.jobs)
+def _estimate_cost(effect: ports.Verify) -> int:
+    """Estimate the cost of a request, in signature verifications."""
+    cost = len(effect.jobs)
     for job in effect.jobs:
         if isinstance(job, ports.AttachmentJob):
             announced = job.record.header.attached
             items = 0 if announced is None else min(announced.count, ITEMS_MAX)
-            work += items // ITEMS_PER_SIGNATURE + len(job.attached) // BYTES_PER_SIGNATURE
-    return work
+            cost += items // ITEMS_PER_SIGNATURE + len(job.attached) // BYTES_PER_SIGNATURE
+    return cost
 
 
-def _by_effect(effects: Sequence[ports.Verify], results: list[bool]) -> Results:
-    found: Results = []
+def _group_by_request(effects: Sequence[ports.Verify], results: list[bool]) -> Results:
+    grouped: Results = []
     start = 0
     for effect in effects:
         end = start + len(effect.jobs)
-        found.append((effect, results[start:end]))
+        grouped.append((effect, results[start:end]))
         start = end
-    return found
+    return grouped

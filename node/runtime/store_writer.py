@@ -70,11 +70,11 @@ class StoreWriter:
             write_batch()
             self._watermark.write(batch.watermark)
 
-        self._writer.begin(batch.number, write, small=keys <= SMALL_KEYS_MAX)
+        self._writer.stage(batch.number, write, small=keys <= SMALL_KEYS_MAX)
 
     def flush(self) -> bool:
         """Start writing the staged batch, if any. Return True if it was written synchronously."""
-        return self._writer.go()
+        return self._writer.flush()
 
     async def close(self) -> None:
         """Wait for the write in progress, and stop the writer thread."""

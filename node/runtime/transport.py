@@ -27,7 +27,7 @@ class ReplicaTransport:
 
     Attributes:
         network: None until `start` is called.
-        continued_by: Ids of the peers that claim to run a successor of this ledger.
+        peers_on_successor: Ids of the peers that claim to run a successor of this ledger.
     """
 
     def __init__(
@@ -39,7 +39,7 @@ class ReplicaTransport:
         list_peers: Callable[[], list[Peer]],
     ) -> None:
         self.network: PeerNetwork | None = None
-        self.continued_by: set[bytes] = set()
+        self.peers_on_successor: set[bytes] = set()
         self._replica = replica
         self._driver = driver
         self._monitor = monitor
@@ -74,13 +74,13 @@ class ReplicaTransport:
         if self._last_encoded[0] is not message:
             self._last_encoded = (message, encode(message))
         kind, can_wait = coalescing_key(message), self._replica.can_delay(effect)
-        if not self.network.queue(effect.peer, self._last_encoded[1], kind, can_wait=can_wait):
+        if not self.network.queue(effect.peer, self._last_encoded[1], kind, deferred=can_wait):
             self._messages_unsent += 1
 
     def flush(self) -> None:
         """Write the queued messages to their connections."""
         assert self.network is not None, "the transport has been started"
-        self.network.write_out()
+        self.network.flush()
 
     def update_peers(self) -> None:
         """Apply a change of the members or of their configured addresses."""
@@ -90,7 +90,7 @@ class ReplicaTransport:
     def on_members_changed(self) -> None:
         """Connect to new members, and forget former ones."""
         self.update_peers()
-        self._monitor.members_changed(set(self._replica.members))
+        self._monitor.on_members_changed(set(self._replica.members))
 
     def on_message(self, sender: bytes, payload: bytes) -> None:
         """Pass a peer's message to the replica. A malformed one is logged and dropped."""
@@ -103,19 +103,19 @@ class ReplicaTransport:
 
     def on_connected(self, peer: bytes, version: int) -> None:
         """Tell the replica that a peer has connected with the given protocol version."""
-        self.continued_by.discard(peer)  # the handshake shows that it runs this ledger
+        self.peers_on_successor.discard(peer)  # the handshake shows that it runs this ledger
         self._log(peer, log.info, "peer connected", version=version)
-        self._monitor.reached(peer)
+        self._monitor.on_connected(peer)
         self._driver.feed(partial(self._replica.on_connected, peer, version))
 
     def on_problem(self, code: str, detail: str, peer: bytes) -> None:
         """Log a failed handshake or a protocol violation."""
-        if code == "ledger-continued":
-            self.continued_by.add(peer)
+        if code == "ledger-superseded":
+            self.peers_on_successor.add(peer)
         self._log(peer, log.warning, "peer problem", code=code, detail=detail)
 
     def _log(self, peer: bytes, write: Callable[..., None], event: str, **details: object) -> None:
         """Log with a per-peer rate limit, so that no peer can flood the log."""
-        suppressed = self._log_limiter.left_out(peer, now_s=asyncio.get_running_loop().time())
+        suppressed = self._log_limiter.admit(peer, now_s=asyncio.get_running_loop().time())
         if suppressed is not None:
-            write(event, peer=peer.hex()[:16], lines_left_out=suppressed, **details)
+            write(event, peer=peer.hex()[:16], lines_suppressed=suppressed, **details)

@@ -23,10 +23,10 @@ from node.credentials.record_signer import UnsignedRecord
 from node.credentials.tokens import Token
 from node.replica.errors import NodeError
 from node.replica.ports import Accepted
-from node.system.files import write_whole
+from node.system.files import write_atomically
 from node.system.periodic import run_periodically
 from node.tasks.department import Department
-from node.tasks.health_checks import backup_ms
+from node.tasks.health_checks import read_last_backup_ms
 
 FLUSH_INTERVAL_S = 60.0
 """Interval between flushes. Each writes at most one record of changes, and one per sign-in."""
@@ -89,7 +89,7 @@ class AdminLog:
         if department_of_key(node.view(), signer.identity.record_key) != signer.department:
             return  # a hosted department that has not yet authorized its host's key
         await self._log_sign_ins()
-        revoked_tokens = set(self._department.tokens.gone)
+        revoked_tokens = set(self._department.tokens.removed)
         current, revoked_names = self._current_digests(), set(map(_token_label, revoked_tokens))
         changed = [
             name
@@ -116,10 +116,12 @@ class AdminLog:
             self._logged_digests.pop(name, None)
             if name in current:
                 self._logged_digests[name] = current[name]
-        self._department.tokens.gone -= {
+        self._department.tokens.removed -= {
             token for token in revoked_tokens if _token_label(token) in changed
         }
-        write_whole(self._path, json.dumps(self._logged_digests, indent=1).encode(), mode=0o600)
+        write_atomically(
+            self._path, json.dumps(self._logged_digests, indent=1).encode(), mode=0o600
+        )
 
     async def _log_sign_ins(self) -> None:
         """Submit one record per sign-in, with the user as its actor."""
@@ -154,7 +156,7 @@ class AdminLog:
                 value = getattr(getattr(config, section), entry.name)
                 if value != entry.default:
                     items[f"setting {section}.{entry.name}"] = value
-        backup = backup_ms(config)
+        backup = read_last_backup_ms(config)
         if backup is not None:
             items["backup"] = backup
         derive = self._department.signer.identity.derive

@@ -42,7 +42,7 @@ async def serve(department: Department, sender: bytes, body: bytes) -> AsyncGene
         return
     if body:
         node.in_maintenance = body == b"on"
-    yield msgspec.json.encode(DrainStatus(node.leads_others, department.in_flight))
+    yield msgspec.json.encode(DrainStatus(node.can_transfer_leadership, department.in_flight))
 
 
 async def enter_maintenance(
@@ -83,12 +83,12 @@ async def _request(config: Config, body: bytes) -> DrainStatus:
     identity = load_identity(config.path(config.node.keys))
     probe = PeerProbe(identity, load_genesis(config.path(config.node.genesis)))
     own_key = identity.description(rpc_address="").tls_key
-    response = await probe.ask(
+    response = await probe.request(
         config.rpc.listen, own_key, DrainStatus, method=MAINTENANCE, body=body
     )
     if isinstance(response, DialFailure):
         raise Unavailable(
-            f"the node does not answer at {config.rpc.listen}: {response.why}",
+            f"the node does not answer at {config.rpc.listen}: {response.reason}",
             remedy=(
                 "A stopped node does not need to be drained. If it should be running, run "
                 "`concordat-node doctor`."

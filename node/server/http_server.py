@@ -64,7 +64,7 @@ class AppServer:
         self._listener = Listener(
             bound_socket,
             lambda slot: _CountedProtocol(self._uvicorn, slot),
-            places_max=lambda: connection_limit(department.node.config.http),
+            connections_max=lambda: connection_limit(department.node.config.http),
             tls=tls,
             handshake_s=TLS_TIMEOUT_S,
             close_s=TLS_TIMEOUT_S,
@@ -111,5 +111,5 @@ class _CountedProtocol(H11Protocol):
         super().connection_made(transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._slot.leave()
+        self._slot.release()
         super().connection_lost(exc)

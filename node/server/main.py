@@ -9,7 +9,7 @@ from collections.abc import Callable
 import structlog
 
 from node.config import Config, parse_address
-from node.credentials.tls_certificate import AppCertificate
+from node.credentials.tls_certificate import HttpCertificate
 from node.replica.errors import StateSyncDiverged
 from node.server.http_server import AppServer
 from node.server.reload import hot_reload
@@ -17,7 +17,7 @@ from node.server.wiring import run_node
 from node.system.listener import bind
 from node.system.rlimits import raise_descriptor_limit
 from node.tasks.department import Department
-from node.tasks.state_sync import NOBODY, find_giver, open_store_unless
+from node.tasks.state_sync import NO_SOURCE, open_store_unless_stopped, wait_for_snapshot_source
 
 GC_THRESHOLD = 20_000
 """Threshold of the youngest garbage collector generation (allocations minus deallocations).
@@ -73,10 +73,10 @@ async def _serve_once(
     Returns:
         The `snapshot_source` for the next run, or None to exit.
     """
-    certificate = AppCertificate(config)
+    certificate = HttpCertificate(config)
     listener = bind_http_socket(config.http.listen)
     try:
-        store = await open_store_unless(stop, config, snapshot_source)
+        store = await open_store_unless_stopped(stop, config, snapshot_source)
         if store is None:
             return None
         async with (
@@ -91,7 +91,7 @@ async def _serve_once(
                 ready(department)
             failed = department.node.failed
             finding_source = asyncio.create_task(
-                find_giver(department.node, tried=snapshot_source is not None)
+                wait_for_snapshot_source(department.node, tried=snapshot_source is not None)
             )
             stopping = asyncio.create_task(stop.wait())
             exit_conditions = (failed, finding_source, serving, stopping)
@@ -106,7 +106,7 @@ async def _serve_once(
                 error = failed.result()
                 if isinstance(error, StateSyncDiverged):
                     log.warning("state sync diverged; replaying all blocks instead", why=str(error))
-                    return NOBODY
+                    return NO_SOURCE
                 raise error
         return snapshot_source
     finally:

@@ -14,7 +14,7 @@ from functools import partial
 import structlog
 
 from node.config import apply_reloadable, load_config, load_hosted_config
-from node.credentials.tls_certificate import AppCertificate, Stamp
+from node.credentials.tls_certificate import FileVersion, HttpCertificate
 from node.credentials.tokens import Tokens
 from node.replica.errors import NodeError
 from node.replica.ports import Alarm
@@ -36,7 +36,7 @@ log = structlog.get_logger("concordat")
 
 @asynccontextmanager
 async def hot_reload(
-    department: Department, certificate: AppCertificate, sighup: asyncio.Event
+    department: Department, certificate: HttpCertificate, sighup: asyncio.Event
 ) -> AsyncIterator[None]:
     """Reload the configuration and monitor the sources while the context is active.
 
@@ -56,11 +56,11 @@ async def hot_reload(
 class _Reloader:
     """Performs reloads one at a time, reading files in worker threads."""
 
-    def __init__(self, department: Department, certificate: AppCertificate) -> None:
+    def __init__(self, department: Department, certificate: HttpCertificate) -> None:
         self._department = department
         self._certificate = certificate
         self._retired_sources: set[Sources] = set()
-        self._last_signature: Stamp | None = None
+        self._last_signature: FileVersion | None = None
 
     async def watch_sighup(self, sighup: asyncio.Event) -> None:
         """Reload everything on each SIGHUP, until cancelled."""
@@ -79,7 +79,7 @@ class _Reloader:
 
     async def _check_certificate(self) -> None:
         """Load changed files once they are stable: certificate and key are written separately."""
-        signature = await asyncio.to_thread(self._certificate.changed)
+        signature = await asyncio.to_thread(self._certificate.detect_change)
         if signature is not None and signature == self._last_signature:
             await self._try_reload(self._renew_certificate, CERTIFICATE)
         self._last_signature = signature
@@ -120,8 +120,8 @@ class _Reloader:
             self._department.departments, configs, loaded, strict=True
         ):
             department.tokens.path = department_config.base / department_config.node.tokens
-            self._retire(department.sources.renew(sources))
-        node.alarms.is_over("reload-failed", about=CERTIFICATE)
+            self._retire(department.sources.replace_all(sources))
+        node.alarms.clear("reload-failed", about=CERTIFICATE)
         log.info("configuration reloaded", needs_restart=needs_restart)
 
     def _retire(self, sources: Sources) -> None:
@@ -157,8 +157,10 @@ class _Reloader:
                     f"{node_error.remedy}"
                 )
                 is_requested = about == CONFIGURATION
-                alarms.stands(Alarm("reload-failed", detail), about=about, asked=is_requested)
+                alarms.activate(
+                    Alarm("reload-failed", detail), about=about, always_log=is_requested
+                )
             except Exception:
                 log.exception("unexpected error during reload; the previous configuration is kept")
             else:
-                alarms.is_over("reload-failed", about=about)
+                alarms.clear("reload-failed", about=about)

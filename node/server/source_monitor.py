@@ -60,18 +60,18 @@ def _source_fields(dataset: catalogue.Dataset) -> tuple[SourceField, ...]:
 
 
 def check_source(
-    dataset: str, source: Source, fields: tuple[SourceField, ...], *, names_rows: bool = False
+    dataset: str, source: Source, fields: tuple[SourceField, ...], *, identify_rows: bool = False
 ) -> list[NodeError]:
     """Return the reasons why a source cannot serve its dataset, if any. Performs blocking I/O.
 
     Args:
         fields: The published fields. If empty, only the connection is checked.
-        names_rows: See `Source.sample`. Alarms do not identify rows, because they end up in logs
+        identify_rows: See `Source.sample`. Alarms do not identify rows, because they end up in logs
             and emails.
     """
     try:
         source.probe()
-        mismatches = source.sample(fields, names_rows=names_rows) if fields else {}
+        mismatches = source.sample(fields, identify_rows=identify_rows) if fields else {}
     except (SourceUnavailable, SourceMisbehaved) as error:
         return [ConfigInvalid(f"sources.{error}", remedy=_CONNECTION_REMEDY)]
     fields_by_reason: dict[str, list[str]] = {}
@@ -122,7 +122,7 @@ class SourceMonitor:
         sources = dict(self._department.sources)
         for name in set(self._results) - set(sources):
             del self._results[name]
-            node.alarms.is_over("source-incompatible", about=qualify(name))
+            node.alarms.clear("source-incompatible", about=qualify(name))
         for name, source in sources.items():
             try:
                 await self._check_if_due(name, source)
@@ -132,7 +132,7 @@ class SourceMonitor:
     async def _check_if_due(self, name: str, source: Source) -> None:
         node, qualified_name = self._department.node, self._department.qualified_name(name)
         now_s = asyncio.get_running_loop().time
-        in_thread = self._department.sources.in_thread
+        in_thread = self._department.sources.run_in_thread
         fields = published_fields(node.view(), self._department.signer.department, name)
         inputs = (source, await in_thread(source.version), fields)
         last = self._results.get(name)
@@ -151,6 +151,6 @@ class SourceMonitor:
         self._results[name] = _CheckResult(inputs, not errors, interval_s, now_s() + interval_s)
         if errors:
             detail = " ".join(f"{error}. {error.remedy}" for error in errors)
-            node.alarms.stands(Alarm("source-incompatible", detail), about=qualified_name)
+            node.alarms.activate(Alarm("source-incompatible", detail), about=qualified_name)
         else:
-            node.alarms.is_over("source-incompatible", about=qualified_name)
+            node.alarms.clear("source-incompatible", about=qualified_name)

@@ -23,24 +23,24 @@ from node.exchange.provider import Provider
 from node.exchange.spool import Spool
 from node.exchange.subject_tags import TAG_KEY_METHOD, TagKeys
 from node.exchange.vault import open_vault
-from node.peers.rpc import RpcHandler, method_of
+from node.peers.rpc import RpcHandler, hosted_method_name
 from node.privacy.access_log import DETAILS_METHOD, AccessLogService
 from node.privacy.inquiries import INQUIRY_METHOD, REPLIES_METHOD, InquiryService
 from node.privacy.portal_grants import PortalGrantManager
 from node.privacy.usage_index import INDEX_ENTRY_METHOD, OPEN_TAGS_METHOD, UsageIndexer
-from node.runtime.node import CONTINUATION, Node
+from node.runtime.node import SUCCESSOR_GENESIS_METHOD, Node
 from node.server import drain
 from node.server.admin_log import AdminLog
 from node.sources.config import load_sources
 from node.storage.leveldb import LevelStore
-from node.system.files import private_folder
+from node.system.files import make_private_directory
 from node.system.periodic import Worker, background_tasks
 from node.tasks.announcer import announce
-from node.tasks.block_sync import BLOCKS, BlockFetcher
+from node.tasks.block_sync import BLOCKS_METHOD, BlockFetcher
 from node.tasks.department import Department, SharedComponents
-from node.tasks.health import HEALTH, Health
+from node.tasks.health import HEALTH_METHOD, Health
 from node.tasks.state_sync import SnapshotServer
-from node.tasks.successor_ledger import serve_continuation, watch_continuation
+from node.tasks.successor_ledger import create_genesis_handler, watch_for_successor
 from node.tasks.usage_stats import UsageStats
 from node.tasks.witness_client import WitnessClient
 
@@ -70,10 +70,10 @@ async def run_node(config: Config, store: LevelStore | None = None) -> AsyncIter
         await node.start(
             _department_rpc_handlers(owner)
             | snapshot_server.handlers
-            | {BLOCKS: block_fetcher.serve},
+            | {BLOCKS_METHOD: block_fetcher.serve},
             always={
-                HEALTH: owner.health.serve,
-                CONTINUATION: serve_continuation(node),
+                HEALTH_METHOD: owner.health.serve,
+                SUCCESSOR_GENESIS_METHOD: create_genesis_handler(node),
                 drain.MAINTENANCE: partial(drain.serve, owner),
             },
         )
@@ -114,7 +114,7 @@ def _background_workers(
         *(AdminLog(department).run for department in owner.departments),
         *(department.usage_indexer.run for department in owner.departments),
         *(department.portals.run for department in owner.departments),
-        partial(watch_continuation, node),
+        partial(watch_for_successor, node),
     ]
     if owner.usage_stats is not None:
         workers.append(owner.usage_stats.run)
@@ -148,7 +148,9 @@ def _department_rpc_handlers(owner: Department) -> dict[str, RpcHandler]:
             (INQUIRY_METHOD, department.inquiries.serve_inquiry),
             (REPLIES_METHOD, department.inquiries.serve_replies),
         ):
-            handlers[method_of(name, department_name) if department.is_hosted else name] = serve
+            handlers[
+                hosted_method_name(name, department_name) if department.is_hosted else name
+            ] = serve
     return handlers
 
 
@@ -188,7 +190,7 @@ def _assemble_department(shared: SharedComponents, *, hosted_config: Config | No
     tokens.all()  # fail early if the file is invalid
     sources = load_sources(config.sources, config.base, file=config.file)
     spool_dir = config.path(config.node.spool)
-    private_folder(spool_dir)
+    make_private_directory(spool_dir)
     vault = open_vault(spool_dir / "vault", identity, keys=keys, alarms=node.alarms)
     journal = BulkJournal(spool_dir / "bulk", node.alarms)
 

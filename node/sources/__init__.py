@@ -1,10 +1,17 @@
-"""A department's own systems, read under a grant: SQL databases, HTTP interfaces, CSV and Parquet.
+"""Read-only connectors to a department's own systems: SQL databases, HTTP APIs, CSV and Parquet.
 
-A source is declared in its node's configuration and never on the ledger. The node reads only the
-granted columns, with bound parameters, and never writes. It checks every answer against the
-dataset's description before it counts.
+A source is declared in its node's configuration, never on the ledger. The node reads only the
+granted columns, uses bound parameters, and validates every row against the dataset's description
+before releasing it.
 
-Modules: `port` the interface of every source · `values` types of values, and conditions · `sql`
-with `dialects` · `http` with `paging` · `files` · `notation` how texts write numbers and dates ·
-`registry` loads the sources from the configuration.
+| task                                              | module                                  |
+|---------------------------------------------------|-----------------------------------------|
+| the `Source` interface (start here)               | `base`                                  |
+| create sources from the configuration             | `config`                                |
+| convert values and evaluate conditions            | `coercion`                              |
+| parse localized numbers and dates                 | `locale_formats`                        |
+| SQL databases                                     | `sql`, `dialects`                       |
+| CSV and Parquet files                             | `files`                                 |
+| HTTP APIs                                         | `http`, `pagination`, `deadline_client` |
+| draft a dataset from a source's columns           | `schema_inference`                      |
 """

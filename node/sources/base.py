@@ -1,4 +1,4 @@
-"""The interface of every source, and the checks of its rows."""
+"""The `Source` interface, and the row validation, filtering and limits that all sources share."""
 
 import asyncio
 import codecs
@@ -15,74 +15,87 @@ from typing import Any, TypeVar
 
 from contracts.catalogue import FieldType, Query, QueryRefused, SourceField, Value
 from node.errors import did_you_mean
-from node.sources.coercion import CoercionError, tests_of, to_value
-from node.sources.locale_formats import Notation, TextColumns
+from node.sources.coercion import CoercionError, build_matchers, to_value
+from node.sources.locale_formats import Notation, NotationDetector
 
 Row = tuple[Value, ...]
 Result = TypeVar("Result")
 
 
-PROBE_S = 5.0
-"""Limit of the wait for a source that is only opened, in seconds."""
+PROBE_TIMEOUT_S = 5.0
+"""Timeout for probing or sampling a source, in seconds."""
 
 SAMPLE_ROWS = 1_001
-"""Rows by which a source is judged before anybody asks for it. One more than many interfaces send
-at once, so that a truncated answer shows."""
+"""Number of rows sampled to validate a source.
+
+It is one more than a common API page size, so that a truncated response is detected.
+"""
 
 SAMPLE_BYTES = 64 * 1024 * 1024
-"""Limit of the bytes that a source may send for them."""
+"""Maximum size of a sample."""
 
-SAMPLES_AT_ONCE = 2
-"""Limit of the threads that describe and check sources. A source that hangs keeps them busy, and
-not those that write to the vault."""
+SAMPLE_THREADS = 2
+"""Size of the thread pool that describes and validates sources.
 
-ROWS_BETWEEN_LOOKS = 16
-"""Rows that are judged between two checks of the deadline."""
+It is a separate pool, so that a hanging source cannot block the threads that write to the vault.
+"""
 
-ROWS_AT_FIRST, ROWS_AT_ONCE = 16, 1_000
-"""Rows of the first page that is fetched, and limit of those of a later one."""
+DEADLINE_CHECK_ROWS = 16
+"""Number of rows processed between two deadline checks."""
+
+FIRST_PAGE_ROWS, PAGE_ROWS_MAX = 16, 1_000
+"""Size of the first page fetched from a cursor, and maximum size of later pages."""
 
 PAGE_BYTES = 1024 * 1024
-"""Size of a page in memory, if its rows are as large as those of the page before."""
+"""Target size of a page in memory, estimated from the rows of the previous page."""
 
 
 class SourceUnavailable(Exception):
-    """The source is down, slow or refuses the login."""
+    """The source is down, too slow, or rejects the login."""
 
-    remedy = "Try again later; the provider's operator sees the cause in the node's log."
+    remedy = "Try again later. The provider's operator can find the cause in the node's log."
 
 
 class SourceMisbehaved(Exception):
-    """The source returned something else than its dataset describes.
+    """The source returned data that does not match its dataset's description.
 
-    told: the part of the text that the consumer may read. It names no row and nothing configured.
-    row: names the row, perhaps by a person's identifier. So it is for the operator's screen, and
-    never for a log.
+    Attributes:
+        public_detail: The explanation that the consumer may see. It reveals neither the row nor the
+            configuration.
+        row: Identifies the row, possibly by a personal identifier. It may be shown to the operator,
+            but must never be logged.
     """
 
-    remedy = "The provider's steward has to compare the source with the dataset's description."
+    remedy = "The provider's steward must compare the source with the dataset's description."
 
     def __init__(
-        self, text: str, *, told: str = "the source broke its description", row: str = ""
+        self,
+        text: str,
+        *,
+        public_detail: str = "the source does not match its description",
+        row: str = "",
     ) -> None:
         super().__init__(text)
-        self.told = told
+        self.public_detail = public_detail
         self.row = row
 
 
 class SourceBroken(SourceMisbehaved):
-    """The source fails in this way whichever rows match, as without its table or a column.
+    """The source fails regardless of which rows match, for example because a column is missing.
 
-    So the failure says nothing about the data, and leaves no record. When in doubt, raise
-    SourceMisbehaved: it counts against the grant.
+    Such a failure reveals nothing about the data, so it is not recorded. When in doubt, raise
+    SourceMisbehaved, which counts against the grant.
     """
 
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """A column of the source. type: of the field that it can feed unchanged, None if there is none.
+    """A column of a source.
 
-    native: its type as the source names it. is_key: whether it is part of the primary key.
+    Attributes:
+        type: The field type that the column maps to without conversion, or None if there is none.
+        native: The source's own name for the column's type.
+        is_key: Whether the column is part of the primary key.
     """
 
     name: str
@@ -93,7 +106,7 @@ class Column:
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """An answer: field names, and rows of values in that order."""
+    """A query result: field names, and rows of values in the same order."""
 
     fields: tuple[str, ...]
     rows: tuple[Row, ...]
@@ -101,23 +114,23 @@ class Rows:
 
 @dataclass(frozen=True, slots=True)
 class Notations:
-    """The notations of a source's numbers and dates. Each is None unless it is configured."""
+    """A source's configured number and date formats, each None if not configured."""
 
     numbers: Notation | None = None
     dates: Notation | None = None
 
-    def of(self, field: SourceField) -> Notation | None:
-        """Return the notation of a field's values, or None. Texts and booleans have none."""
+    def for_field(self, field: SourceField) -> Notation | None:
+        """Return the notation of a field's values, or None. Text and boolean fields have none."""
         if field.type in ("integer", "decimal"):
             return self.numbers
         return self.dates if field.type in ("date", "timestamp") else None
 
 
-PLAIN = Notations()
+NO_NOTATIONS = Notations()
 
 
 class Source(ABC):
-    """One table of a department's system. All methods block."""
+    """One table in a department's system. All methods are blocking."""
 
     name: str
 
@@ -131,28 +144,37 @@ class Source(ABC):
         bytes_max: int,
         timeout_s: float,
     ) -> Generator[Row, None, None]:
-        """Yield the rows that the query wants, with exactly `fields`.
+        """Yield the values of `fields` for the rows that match the query.
 
-        Their order depends on the rows alone. A query with a limit and no offset may get any
-        matching rows, in any order. rows_max, bytes_max: limits of what the caller uses. The caller
-        closes it, because it may hold a connection and locks. Raises QueryRefused,
-        SourceUnavailable, SourceMisbehaved.
+        The order is deterministic for the same data, except that a query with a limit and no offset
+        may return any matching rows in any order. The caller must close the generator, because it
+        may hold a connection and locks.
+
+        Args:
+            rows_max: The most rows that the caller will use.
+            bytes_max: The most bytes that the caller will use.
+
+        Raises:
+            QueryRefused: The query cannot be evaluated as given.
+            SourceUnavailable: The source is down or timed out.
+            SourceMisbehaved: The source does not match the dataset's description.
         """
 
     @abstractmethod
     def describe(self) -> tuple[Column, ...]:
-        """List the source's columns in order. Raises SourceUnavailable, SourceMisbehaved."""
+        """List the source's columns in order. Raises SourceUnavailable or SourceMisbehaved."""
 
     @abstractmethod
     def probe(self) -> None:
-        """Open the source once, as configured. Does not compare it with the dataset's description.
+        """Check that the source can be opened, without comparing it with the dataset's description.
 
-        Raises SourceUnavailable, SourceMisbehaved.
+        Raises:
+            SourceUnavailable: The source is down or timed out.
+            SourceMisbehaved: The source does not match its configuration.
         """
 
     def version(self) -> object:
-        """Return a value that changes once the source is replaced or written to, or None if
-        unknown."""
+        """Return a value that changes when the source is modified, or None if unknown."""
         return None
 
     @abstractmethod
@@ -168,35 +190,39 @@ class Source(ABC):
         bytes_max: int,
         timeout_s: float,
     ) -> Rows:
-        """Return the same rows together. Raises QueryRefused if more match than the limits
-        allow."""
-        found = self.stream(
+        """Collect the rows of `stream`. Raises QueryRefused if they exceed the limits."""
+        rows = self.stream(
             fields=fields, query=query, rows_max=rows_max, bytes_max=bytes_max, timeout_s=timeout_s
         )
-        with closing(found):
-            cut = RowLimits(found, query, rows_max=rows_max, bytes_max=bytes_max)
-            return Rows(tuple(field.name for field in fields), tuple(cut))
+        with closing(rows):
+            limited = RowLimiter(rows, query, rows_max=rows_max, bytes_max=bytes_max)
+            return Rows(tuple(field.name for field in fields), tuple(limited))
 
     def sample(
         self,
         fields: Sequence[SourceField],
         *,
         rows: int = SAMPLE_ROWS,
-        timeout_s: float = PROBE_S,
-        names_rows: bool = False,
+        timeout_s: float = PROBE_TIMEOUT_S,
+        identify_rows: bool = False,
     ) -> dict[str, str]:
-        """Return the reason for each field that the source cannot deliver, judged by a sample.
+        """Read a sample, and return an error message for each field that the source cannot deliver.
 
-        timeout_s: for each field. names_rows: whether a reason says in which row, perhaps with a
-        person's identifier. Raises SourceUnavailable.
+        Args:
+            timeout_s: Applies to each field separately.
+            identify_rows: Whether messages identify the offending row, possibly by a personal
+                identifier.
+
+        Raises:
+            SourceUnavailable: The source is down or timed out.
         """
 
-        def fault(several: Sequence[SourceField]) -> str | None:
-            asked = Query(limit=rows, published=tuple(fields))
+        def try_read(subset: Sequence[SourceField]) -> str | None:
+            query = Query(limit=rows, published=tuple(fields))
             try:
                 for _ in self.stream(
-                    fields=several,
-                    query=asked,
+                    fields=subset,
+                    query=query,
                     rows_max=rows,
                     bytes_max=SAMPLE_BYTES,
                     timeout_s=timeout_s,
@@ -205,27 +231,27 @@ class Source(ABC):
             except QueryRefused as error:
                 return str(error)
             except SourceMisbehaved as error:
-                return f"{error}: {error.row}" if names_rows and error.row else str(error)
+                return f"{error}: {error.row}" if identify_rows and error.row else str(error)
             return None
 
-        if fault(fields) is None:
+        if try_read(fields) is None:
             return {}
-        subjects = [field for field in fields if field.is_subject and fault([field]) is None]
-        faults = {field.name: fault(list(dict.fromkeys([field, *subjects]))) for field in fields}
-        return {name: found for name, found in faults.items() if found is not None}
+        subjects = [field for field in fields if field.is_subject and try_read([field]) is None]
+        errors = {field.name: try_read(list(dict.fromkeys([field, *subjects]))) for field in fields}
+        return {name: message for name, message in errors.items() if message is not None}
 
 
 class Sources:
-    """All sources of a node, by the dataset that they feed."""
+    """The registry of a node's sources, by dataset name."""
 
     def __init__(self, by_dataset: Mapping[str, Source]) -> None:
         self._by_dataset = dict(by_dataset)
-        self._threads = ThreadPoolExecutor(SAMPLES_AT_ONCE, thread_name_prefix="sample")
+        self._threads = ThreadPoolExecutor(SAMPLE_THREADS, thread_name_prefix="sample")
 
-    async def in_thread(self, work: Callable[..., Result], *arguments: object) -> Result:
-        """Call a function that describes or checks a source, in a thread for that alone."""
+    async def run_in_thread(self, function: Callable[..., Result], *arguments: object) -> Result:
+        """Run a function that describes or validates a source in the dedicated thread pool."""
         loop = asyncio.get_running_loop()
-        return await loop.run_in_executor(self._threads, work, *arguments)
+        return await loop.run_in_executor(self._threads, function, *arguments)
 
     def for_dataset(self, name: str) -> Source | None:
         """Return the source of a dataset of this department, or None."""
@@ -240,12 +266,11 @@ class Sources:
         """Yield each dataset with its source."""
         return iter(sorted(self._by_dataset.items()))
 
-    def renew(self, others: "Sources") -> "Sources":
-        """Replace the sources by those of `others`. Returns the former ones, which are still
-        open."""
-        former = Sources(self._by_dataset)
+    def replace_all(self, others: "Sources") -> "Sources":
+        """Switch to the sources of `others`, and return the previous ones without closing them."""
+        previous = Sources(self._by_dataset)
         self._by_dataset = dict(others)
-        return former
+        return previous
 
     def close(self) -> None:
         """Close every source."""
@@ -253,175 +278,194 @@ class Sources:
             source.close()
 
 
-class RowLimits:
-    """A filter that passes rows within the limits of one exchange.
+class RowLimiter:
+    """An iterator that enforces the row and size limits of one exchange.
 
-    If a query asks for a window (`offset`), it gets as many rows as fit, and `more` tells whether
-    others are left. Any other query that matches more is refused.
+    A paginated query (one with an `offset`) gets as many rows as the limits allow. Any other query
+    that exceeds them is refused.
+
+    Attributes:
+        count: The number of rows yielded so far.
+        more: Whether further rows remain after this page.
     """
 
     def __init__(self, rows: Iterable[Row], query: Query, *, rows_max: int, bytes_max: int) -> None:
         self._rows = rows
-        self._windowed = query.offset is not None
+        self._is_paginated = query.offset is not None
         self._rows_max = rows_max
         self._bytes_max = bytes_max
         self.count = 0
         self.more = False
 
     def __iter__(self) -> Iterator[Row]:
-        """Yield the rows. Raises QueryRefused, and the source's errors."""
+        """Yield the rows. Raises QueryRefused, and propagates the source's errors."""
         size = 0
         for row in self._rows:
             size += sum(len(value.encode()) if isinstance(value, str) else 8 for value in row)
-            beyond = None
+            exceeded = None
             if self.count >= self._rows_max:
-                beyond = f"more than {self._rows_max} rows match"
+                exceeded = f"more than {self._rows_max} rows match"
             elif size > self._bytes_max:
-                beyond = f"more than {self._bytes_max} bytes match"
-            if beyond is not None:
-                if self._windowed and self.count:
+                exceeded = f"more than {self._bytes_max} bytes match"
+            if exceeded is not None:
+                if self._is_paginated and self.count:
                     self.more = True
                     return
-                raise QueryRefused(f"{beyond}; narrow the query, or ask for windows with offset")
+                raise QueryRefused(f"{exceeded}; narrow the query, or paginate with offset")
             self.count += 1
             yield row
 
 
-def pages(fetch: Callable[[int], Sequence[Sequence[Any]]]) -> Iterator[Sequence[Sequence[Any]]]:
-    """Fetch all rows, fewer at once if they are large. The last page may be empty.
+def fetch_pages(
+    fetch: Callable[[int], Sequence[Sequence[Any]]],
+) -> Iterator[Sequence[Sequence[Any]]]:
+    """Fetch all rows in pages whose size adapts to the size of the rows.
 
-    fetch: returns the next rows, as many as requested unless they end.
+    The last page may be empty.
+
+    Args:
+        fetch: Returns the requested number of rows, or fewer at the end.
     """
-    wanted = ROWS_AT_FIRST
+    page_rows = FIRST_PAGE_ROWS
     while True:
-        page = fetch(wanted)
+        page = fetch(page_rows)
         yield page
-        if len(page) < wanted:
+        if len(page) < page_rows:
             return
         size = max(1, sum(map(sys.getsizeof, chain.from_iterable(page))))
-        wanted = max(1, min(2 * wanted, ROWS_AT_ONCE, wanted * PAGE_BYTES // size))
+        page_rows = max(1, min(2 * page_rows, PAGE_ROWS_MAX, page_rows * PAGE_BYTES // size))
 
 
-def checked(
+def convert_and_filter(
     fields: Sequence[SourceField],
     raw: Iterable[Sequence[object]],
     *,
     query: Query,
     deadline_s: float,
-    written: Callable[[SourceField], Notation | TextColumns | None],
+    notation_for: Callable[[SourceField], Notation | NotationDetector | None],
     position: Callable[[Sequence[object]], str] | None = None,
     key: Callable[[Sequence[object]], str | None] = lambda _: None,
 ) -> Iterator[Row]:
-    """Convert a source's rows to the form in which they are sent, and yield the wanted ones.
+    """Convert raw rows to canonical values, and apply the query's conditions, offset and limit.
 
-    raw: values of `needed(fields, query)`, in that order, and others that only `position` and `key`
-    use. An error says where the row is: what `position` returns for its values, or its number. For
-    the operator it also names the row: by what `key` returns, or by its subject. deadline_s: by the
-    monotonic clock. written: see `to_value`. Raises SourceMisbehaved, SourceUnavailable,
-    QueryRefused.
+    Args:
+        raw: Rows with the values of `required_fields(fields, query)` in that order, optionally
+            followed by values that only `position` and `key` use.
+        deadline_s: A `time.monotonic` value.
+        notation_for: Returns a field's `notation` argument for `to_value`.
+        position: Describes a row's location for error messages. The default is the row number.
+        key: Identifies a row for the operator. The fallback is the row's data subject.
+
+    Raises:
+        SourceMisbehaved: A value does not match its field's type.
+        SourceUnavailable: The deadline has passed.
+        QueryRefused: A condition depends on an unspecified time zone.
     """
-    columns = needed(fields, query)
-    forms = [(field, written(field)) for field in columns]
-    places = {field.name: place for place, field in enumerate(columns)}
-    tests = [(places[name], test) for name, test in tests_of(query)]
+    columns = required_fields(fields, query)
+    notations = [(field, notation_for(field)) for field in columns]
+    indexes = {field.name: index for index, field in enumerate(columns)}
+    matchers = [(indexes[name], matches) for name, matches in build_matchers(query)]
     zoned: dict[int, bool | None] = {
-        place: None for place, field in enumerate(columns) if field.type == "timestamp"
+        index: None for index, field in enumerate(columns) if field.type == "timestamp"
     }
-    skipped = taken = 0
+    skipped = yielded = 0
     for number, values in enumerate(raw):
-        if number % ROWS_BETWEEN_LOOKS == 0 and time.monotonic() > deadline_s:
-            raise SourceUnavailable("it took too long; a narrower query may be quicker")
+        if number % DEADLINE_CHECK_ROWS == 0 and time.monotonic() > deadline_s:
+            raise SourceUnavailable("the query timed out; a narrower one may be faster")
         try:
-            whole = [
-                to_value(field, value, form)
-                for (field, form), value in zip(forms, values, strict=False)
+            converted = [
+                to_value(field, value, notation)
+                for (field, notation), value in zip(notations, values, strict=False)
             ]
-            for place, before in zoned.items():
-                zoned[place] = _is_zoned(columns[place], whole[place], before)
+            for index, previous in zoned.items():
+                zoned[index] = _check_time_zone(columns[index], converted[index], previous)
         except CoercionError as error:
-            where = position(values) if position else f"row {number + 1} of the answer"
-            row = key(values) or _subject(columns, values) or ""
-            raise SourceMisbehaved(f"{error} ({where})", told=str(error), row=row) from None
-        if not all(test(whole[place]) for place, test in tests):
+            where = position(values) if position else f"row {number + 1} of the result"
+            row = key(values) or _describe_by_subject(columns, values) or ""
+            raise SourceMisbehaved(
+                f"{error} ({where})", public_detail=str(error), row=row
+            ) from None
+        if not all(matches(converted[index]) for index, matches in matchers):
             continue
         if skipped < (query.offset or 0):
             skipped += 1
             continue
-        taken += 1
-        yield tuple(whole[: len(fields)])
-        if taken == query.limit:
+        yielded += 1
+        yield tuple(converted[: len(fields)])
+        if yielded == query.limit:
             return
 
 
-def _is_zoned(field: SourceField, moment: Value, before: bool | None) -> bool | None:
-    """Return whether a column's times have a time zone. before: the same of the rows before.
+def _check_time_zone(field: SourceField, timestamp: Value, previous: bool | None) -> bool | None:
+    """Return whether a column's timestamps have a time zone, given the result for earlier rows.
 
-    Raises CoercionError if only some of them have one, because no query can find both.
+    Raises:
+        CoercionError: The column mixes aware and naive timestamps, so no query could match both.
     """
-    if moment is None:
-        return before
-    found = str(moment).endswith("+00:00")
-    if before not in (None, found):
+    if timestamp is None:
+        return previous
+    is_aware = str(timestamp).endswith("+00:00")
+    if previous not in (None, is_aware):
         raise CoercionError(
-            f"{field.name} has times with and without a time zone; write all in one way"
+            f"{field.name} has times with and without a time zone; use one format for all"
         )
-    return found
+    return is_aware
 
 
-def _subject(fields: Sequence[SourceField], values: Sequence[object]) -> str | None:
-    """Name a row by the person that it is about, if its dataset has such a field."""
+def _describe_by_subject(fields: Sequence[SourceField], values: Sequence[object]) -> str | None:
+    """Identify a row by its data subject, if the dataset has a subject field."""
     for field, value in zip(fields, values, strict=False):
         if field.is_subject and value is not None:
-            return named_row({field.name: value})
+            return describe_row({field.name: value})
     return None
 
 
-def named_row(key: Mapping[str, object]) -> str:
-    """Name a row by the values of its key."""
+def describe_row(key: Mapping[str, object]) -> str:
+    """Describe a row by its key values, for error messages."""
     return "the row with " + ", ".join(f"{name} = {value}" for name, value in key.items())
 
 
-def needed(fields: Sequence[SourceField], query: Query) -> list[SourceField]:
-    """Return the fields to read: the requested ones in order, then those of the query's
-    conditions."""
+def required_fields(fields: Sequence[SourceField], query: Query) -> list[SourceField]:
+    """Return the fields to read: the requested ones in order, then those used in conditions."""
     names = {field.name for field in fields}
     extra = {c.field.name: c.field for c in query.conditions if c.field.name not in names}
     return [*fields, *extra.values()]
 
 
-def found_column(name: str, known: Sequence[str], *, source: str) -> str:
-    """Return the column of this name, or the only one that differs just by case or Unicode form.
+def find_column(name: str, available: Sequence[str], *, source: str) -> str:
+    """Return the column with this name, or the only one that differs in case or Unicode form.
 
-    Raises SourceMisbehaved, with the column that may be meant.
+    Raises:
+        SourceBroken: The column is missing or the name is not unique.
     """
-    if known.count(name) > 1:
-        raise SourceBroken(f"{source}: {known.count(name)} columns have the name {name}")
-    if name in known:
+    if available.count(name) > 1:
+        raise SourceBroken(f"{source}: {available.count(name)} columns have the name {name}")
+    if name in available:
         return name
-    alike = [each for each in known if _folded(each) == _folded(name)]
-    if len(alike) == 1:
-        return alike[0]
-    raise missing(source, "column", name, known)
+    similar = [candidate for candidate in available if _fold_name(candidate) == _fold_name(name)]
+    if len(similar) == 1:
+        return similar[0]
+    raise not_found_error(source, "column", name, available)
 
 
-def codec_of(encoding: str) -> str:
-    """Return the codec of an encoding. Raises LookupError.
+def get_codec(encoding: str) -> str:
+    """Return Python's codec name for an encoding. Raises LookupError if it is unknown.
 
-    Texts that are called Latin-1 are read as Windows-1252: it has `€`, `Š` and `–` where Latin-1
-    has control characters (WHATWG Encoding §4.2).
+    Latin-1 is read as Windows-1252, which has `€`, `Š` and `–` where Latin-1 has control characters
+    (WHATWG Encoding §4.2).
     """
     name = codecs.lookup(encoding).name
     return "cp1252" if name == "iso8859-1" else name
 
 
-def _folded(name: str) -> str:
+def _fold_name(name: str) -> str:
     return unicodedata.normalize("NFC", name).casefold()
 
 
-def missing(source: str, thing: str, name: str, known: Sequence[str]) -> SourceBroken:
-    """Make the error for a missing table or column. It suggests the one that may be meant."""
-    alike = [each for each in known if _folded(each) == _folded(name)]
-    hint = did_you_mean(name, alike or known[:50])
+def not_found_error(source: str, kind: str, name: str, available: Sequence[str]) -> SourceBroken:
+    """Build the error for a missing table or column, suggesting a similar name."""
+    similar = [candidate for candidate in available if _fold_name(candidate) == _fold_name(name)]
+    hint = did_you_mean(name, similar or available[:50])
     return SourceBroken(
-        f"{source}: there is no {thing} {name}{hint} (the source's configuration names it)"
+        f"{source}: there is no {kind} {name}{hint} (the source's configuration names it)"
     )

@@ -1,4 +1,4 @@
-"""The sources of a node's configuration: a table for each, with secrets in files of their own.
+"""Parses the `[sources]` section of a node's configuration and creates the sources.
 
     [sources.residents]
     kind = "sql"                  # or "http", "csv", "parquet"
@@ -7,7 +7,8 @@
     table = "residents"
     columns = { id_number = "ID_NO" }
 
-Only nodes with a SQL source load SQLAlchemy, which takes an eighth of a node's start.
+Secrets are stored in separate files. SQLAlchemy is imported only if there is a SQL source, because
+it accounts for an eighth of a node's start-up time.
 """
 
 from collections.abc import Callable, Mapping
@@ -29,7 +30,7 @@ from node.sources.pagination import Pagination
 from node.system.files import read_secret
 
 DELIMITER_BYTES_MAX = 4
-"""Limit of a CSV file's delimiter, in bytes. DuckDB takes no more."""
+"""Maximum size of a CSV delimiter that DuckDB supports."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -110,20 +111,20 @@ def load_sources(tables: Mapping[str, Any], base: Path, *, file: Path | None = N
     Raises:
         ConfigInvalid: A setting is invalid, or two sources feed the same dataset.
     """
-    found: dict[str, Source] = {}
+    by_dataset: dict[str, Source] = {}
     try:
         for name, table in tables.items():
             settings = _parse_settings(f"sources.{name}", table)
-            if settings.dataset in found:
+            if settings.dataset in by_dataset:
                 raise ConfigInvalid(
                     f"sources.{name}: the dataset {settings.dataset} has a source already"
                 )
-            found[settings.dataset] = _create_source(name, settings, base)
+            by_dataset[settings.dataset] = _create_source(name, settings, base)
     except ConfigInvalid as error:
         if file is None:
             raise
         raise ConfigInvalid(f"{file}: {error}", remedy=error.remedy) from None
-    return Sources(found)
+    return Sources(by_dataset)
 
 
 def _parse_settings(name: str, value: object) -> SourceSettings:
@@ -149,7 +150,7 @@ def _create_source(name: str, settings: SourceSettings, base: Path) -> Source:
         return FileSource(
             name,
             path=base / settings.path,
-            form="parquet",
+            file_format="parquet",
             columns=settings.columns,
             notations=settings.notations,
         )
@@ -162,7 +163,7 @@ def _http_source(name: str, settings: HttpSettings, base: Path) -> Source:
         return HttpSource(
             name,
             url=settings.url,
-            token=_secret(name, settings.token_file, base),
+            token=_secret_reader(name, settings.token_file, base),
             ca_file=None if settings.ca_file is None else str(base / settings.ca_file),
             columns=settings.columns,
             paging=Pagination(
@@ -194,7 +195,7 @@ def _csv_source(name: str, settings: CsvSettings, base: Path) -> Source:
     return FileSource(
         name,
         path=base / settings.path,
-        form="csv",
+        file_format="csv",
         columns=settings.columns,
         delimiter=delimiter,
         encoding=settings.encoding,
@@ -211,11 +212,11 @@ def _sql_source(name: str, settings: SqlSettings, base: Path) -> Source:
     try:
         return SqlSource(
             name,
-            url=_placed(settings.url, base),
+            url=_resolve_sqlite_url(settings.url, base),
             table=settings.table,
             schema=settings.schema,
             columns=settings.columns,
-            password=_secret(name, settings.password_file, base),
+            password=_secret_reader(name, settings.password_file, base),
             notations=settings.notations,
         )
     except (ArgumentError, NoSuchModuleError) as error:
@@ -227,7 +228,7 @@ def _sql_source(name: str, settings: SqlSettings, base: Path) -> Source:
         ) from None
 
 
-def _placed(url: str, base: Path) -> str:
+def _resolve_sqlite_url(url: str, base: Path) -> str:
     """Resolve the path of a SQLite file relative to the configuration."""
     prefix = "sqlite:///"
     if not url.startswith(prefix):
@@ -235,19 +236,22 @@ def _placed(url: str, base: Path) -> str:
     return prefix + str(Path(quote(str(base))) / url.removeprefix(prefix))
 
 
-def _secret(name: str, file: str | None, base: Path) -> Callable[[], str] | None:
-    """Return the reader of a password or token, which may be renewed. Raises ConfigInvalid.
+def _secret_reader(name: str, file: str | None, base: Path) -> Callable[[], str] | None:
+    """Return a function that re-reads a password or token file, so that it can be rotated.
 
-    While the file cannot be used, the reader returns what it read last.
+    If the file becomes unusable later, the function returns the last value that it read.
+
+    Raises:
+        ConfigInvalid: The file is unusable now.
     """
     if file is None:
         return None
     last = read_secret(f"sources.{name}", base / file)
 
-    def renewed() -> str:
+    def read_current() -> str:
         nonlocal last
         with suppress(ConfigInvalid):
             last = read_secret(f"sources.{name}", base / file)
         return last
 
-    return renewed
+    return read_current

@@ -1,10 +1,10 @@
-"""An HTTP client whose requests end at a deadline, however slowly the other side sends.
+"""An HTTP client that enforces an overall deadline, however slowly the server sends.
 
-The library's timeouts count anew from each byte. With them, an upstream that sends a header now and
-then would hold the thread that waits for it for days.
+The library's timeouts restart with every byte received, so an upstream that trickles its headers
+could block the calling thread for days.
 
-A name may have an address at which nobody answers. It gets only half of the time that is left, and
-comes later once another one has answered.
+If a host has several addresses, each but the last gets only half of the remaining time. The address
+that last accepted a connection is tried first.
 """
 
 import socket
@@ -19,19 +19,18 @@ from typing import Any
 import httpcore2
 import httpx2
 
-KEPT_S = 5.0
+KEEPALIVE_S = 5.0
 """Seconds that an idle connection is kept for the next request."""
 
 
-class Addresses:
-    """The addresses of names: first the one that took the last connection, and last one that then
-    fell silent. For any threads."""
+class HostResolver:
+    """A thread-safe resolver that tries the last good address first and a timed-out one last."""
 
     def __init__(self) -> None:
         self._answered: dict[tuple[str, int], str] = {}
         self._silent: dict[tuple[str, int], str] = {}
 
-    def of(self, host: str, port: int) -> list[str]:
+    def resolve(self, host: str, port: int) -> list[str]:
         """Look up a host. Returns at least one address. Raises OSError, UnicodeError."""
         found = [place for *_, place in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
         # An address of IPv6 that counts on one line alone also has that line's number.
@@ -42,13 +41,13 @@ class Addresses:
         good, bad = self._answered.get((host, port)), self._silent.get((host, port))
         return sorted(dict.fromkeys(texts), key=lambda each: (each == bad, each != good))
 
-    def answered(self, host: str, port: int, address: str) -> None:
+    def record_success(self, host: str, port: int, address: str) -> None:
         """Remember the address at which a host took a connection."""
         self._answered[host, port] = address
         if self._silent.get((host, port)) == address:
             del self._silent[host, port]
 
-    def fell_silent(self, host: str, port: int, address: str) -> None:
+    def record_timeout(self, host: str, port: int, address: str) -> None:
         """Remember an address whose connection did not answer in time."""
         self._silent[host, port] = address
 
@@ -109,7 +108,7 @@ class _Stream(httpcore2.NetworkStream):
 class _Backend(httpcore2.SyncBackend):
     def __init__(self, due: _Due) -> None:
         self._due = due
-        self._addresses = Addresses()
+        self._addresses = HostResolver()
 
     def connect_tcp(
         self,
@@ -123,12 +122,12 @@ class _Backend(httpcore2.SyncBackend):
             stream = super(_Backend, self).connect_tcp(
                 address, port, left_s, local_address, socket_options
             )
-            self._addresses.answered(host, port, address)
-            fell_silent = partial(self._addresses.fell_silent, host, port, address)
+            self._addresses.record_success(host, port, address)
+            fell_silent = partial(self._addresses.record_timeout, host, port, address)
             return _Stream(stream, self._due, fell_silent)
 
         try:
-            *others, last = self._addresses.of(host, port)
+            *others, last = self._addresses.resolve(host, port)
         except (OSError, UnicodeError) as error:
             raise httpcore2.ConnectError(str(error)) from error
         for address in others:
@@ -142,7 +141,7 @@ class _Transport(httpx2.HTTPTransport):
         self._pool = httpcore2.ConnectionPool(
             ssl_context=context,
             max_connections=None,
-            keepalive_expiry=KEPT_S,
+            keepalive_expiry=KEEPALIVE_S,
             network_backend=_Backend(due),
         )
 
@@ -159,7 +158,7 @@ class _Transport(httpx2.HTTPTransport):
 
 
 class DeadlineClient(httpx2.Client):
-    """A client for any threads. Each of them calls `end_at` before a request."""
+    """A client for any threads. Each of them calls `set_deadline` before a request."""
 
     def __init__(self, *, headers: Mapping[str, str], context: ssl.SSLContext) -> None:
         """Make a client that reads no settings from the environment."""
@@ -167,6 +166,6 @@ class DeadlineClient(httpx2.Client):
         transport = _Transport(context, self._due)
         super().__init__(headers=headers, transport=transport, trust_env=False)
 
-    def end_at(self, deadline_s: float) -> None:
+    def set_deadline(self, deadline_s: float) -> None:
         """Let this thread's next requests end at a time of the monotonic clock."""
         self._due.until_s = deadline_s

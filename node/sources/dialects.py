@@ -1,4 +1,4 @@
-"""The differences between SQL databases: connections, errors, types of columns, and conditions."""
+"""Database-specific SQL support: connections, errors, column types and predicate pushdown."""
 
 import codecs
 import os
@@ -28,49 +28,47 @@ from node.sources.base import (
     SourceBroken,
     SourceMisbehaved,
     SourceUnavailable,
-    missing,
-    pages,
+    fetch_pages,
+    not_found_error,
 )
-from node.sources.coercion import DAY, near, spellings
-from node.sources.deadline_client import Addresses
+from node.sources.coercion import DAY, float_bounds, unicode_variants
+from node.sources.deadline_client import HostResolver
 
-# Connections: read-only, limited in time, with translated errors.
+# Connections: read-only, with timeouts and translated errors.
 #
-# Some values of PostgreSQL have no exact equivalent in Python (`infinity`, enum, inet, json, arrays
-# …). They arrive as the texts that PostgreSQL writes itself. Sessions keep the database's own time
-# zone, because a view may make days of moments.
+# PostgreSQL values without an exact Python equivalent (`infinity`, enum, inet, json, arrays ...)
+# are loaded in PostgreSQL's own text representation. Sessions keep the database's time zone,
+# because a view may convert timestamps to dates.
 
 PROGRESS_STEPS = 10_000
-"""Instructions of SQLite's virtual machine between two checks of the deadline."""
+"""Number of SQLite virtual machine instructions between two deadline checks."""
 
-SETTLED_S = 2.0
-"""Time after a change of an SQLite file in which another change may leave the same time stamp, in
-seconds. FAT counts in steps of two."""
+FILE_TIME_RESOLUTION_S = 2.0
+"""Worst-case resolution of file timestamps (FAT). Changes closer together may look like one."""
 
-STAYS_OPEN_S = 1
-"""Seconds after which the next read opens an SQLite file anew. A network file system may show a
-change late."""
+SQLITE_RECYCLE_S = 1
+"""Maximum age of a pooled SQLite connection. A network file system may report changes late."""
 
-CONNECT_S = 5
-"""Limit of the wait for a connection, in seconds."""
+CONNECT_TIMEOUT_S = 5
+"""Timeout for connecting to a database, in seconds."""
 
 _READ_ONLY = (
     "SELECT set_config('transaction_read_only', 'on', true),"
     " set_config('statement_timeout', %s, true)"
 )
-"""Settings of PostgreSQL until the end of the transaction."""
+"""Makes the current PostgreSQL transaction read-only and sets its statement timeout."""
 
-_OWN_TYPES = frozenset(
+_NATIVE_TYPES = frozenset(
     ["bool", "bytea", "float4", "float8", "int2", "int4", "int8", "numeric", "oid", "uuid"]
 )
-"""Types of PostgreSQL that have the same values in Python. All others arrive as texts."""
+"""PostgreSQL types with exact Python equivalents. All others are loaded as strings."""
 
-_NOT_THERE = frozenset(["42P01", "42703", "42501", "3F000"])
-_MYSQL_NOT_THERE = frozenset([1054, 1142, 1143, 1146])
-"""Codes for a table or column that is not there, or that the node may not read."""
+_NOT_FOUND = frozenset(["42P01", "42703", "42501", "3F000"])
+_MYSQL_NOT_FOUND = frozenset([1054, 1142, 1143, 1146])
+"""Error codes for a table or column that is missing, or that the node may not read."""
 
 _UNAVAILABLE = frozenset(["08", "28", "3D", "40", "53", "55", "57", "58", "XX"])
-"""Classes of SQLSTATE that mean that the database fails, not the statement or the data."""
+"""SQLSTATE classes that indicate a failure of the database, not of the statement or the data."""
 
 _MYSQL_UNAVAILABLE = frozenset(
     [
@@ -80,70 +78,76 @@ _MYSQL_UNAVAILABLE = frozenset(
         *range(2000, 3000),
     ]
 )
-"""Errors of MariaDB and its client that mean the same."""
+"""The corresponding error codes of MariaDB and its client library."""
 
 _MYSQL_DATA = frozenset([1264, 1292, 1365, 1366, 1406, 1411, 1690, 1918])
-_MYSQL_TOO_LONG = frozenset([1969, 3024])
+_MYSQL_TIMEOUT = frozenset([1969, 3024])
 
 _SQLITE_MISBEHAVED = (sqlite3.SQLITE_ERROR, sqlite3.SQLITE_TOOBIG, sqlite3.SQLITE_MISMATCH)
 
 _SQLITE_UNWRITABLE = (sqlite3.SQLITE_READONLY_DIRECTORY, sqlite3.SQLITE_READONLY_CANTINIT)
-"""SQLite has to write files beside a database in WAL mode to read it, and may not."""
+"""Errors raised when SQLite cannot create the auxiliary files of a database in WAL mode."""
 
 
-def engines(
-    address: sqlalchemy.URL, password: Callable[[], str] | None = None
+def create_engines(
+    url: sqlalchemy.URL, password: Callable[[], str] | None = None
 ) -> tuple[str, sqlalchemy.Engine, sqlalchemy.Engine]:
-    """Return the dialect, the engine that reads data, and the engine that reads the columns' types.
+    """Return the dialect's name, an engine for queries and an engine for schema reflection.
 
-    password: reads it for each new connection. Raises ValueError, and
-    ImportError if the driver is not installed.
+    Args:
+        password: Returns the current password. It is called for each new connection.
+
+    Raises:
+        ValueError: The URL is invalid.
+        ImportError: The driver is not installed.
     """
-    dialect = address.get_backend_name()
-    # Two for each thread that reads: a read may have to look at a whole column beside.
-    room: dict[str, Any] = {"pool_size": 4, "max_overflow": 12}
-    pooled = {**room, "pool_pre_ping": True}
+    dialect = url.get_backend_name()
+    # Two connections per reader thread: a query may need to sample a whole column as well.
+    pool_size: dict[str, Any] = {"pool_size": 4, "max_overflow": 12}
+    pooled = {**pool_size, "pool_pre_ping": True}
     if dialect == "sqlite":
-        if not address.database:
-            raise ValueError("the URL names no file")
+        if not url.database:
+            raise ValueError("the URL does not specify a file")
         engine = sqlalchemy.create_engine(
             sqlalchemy.URL.create(
                 "sqlite",
-                database=f"file:{quote(address.database)}",
+                database=f"file:{quote(url.database)}",
                 query={"mode": "ro", "uri": "true"},
             ),
             connect_args={"check_same_thread": False},
             paramstyle="named",
-            pool_reset_on_return=None,  # a read begins no transaction
-            pool_recycle=STAYS_OPEN_S,
-            **room,
+            pool_reset_on_return=None,  # reads do not start a transaction
+            pool_recycle=SQLITE_RECYCLE_S,
+            **pool_size,
         )
-        sqlalchemy.event.listen(engine, "connect", _let_it_read_only)
-        _keep_while_unchanged(engine, address.database)
+        sqlalchemy.event.listen(engine, "connect", _set_sqlite_read_only)
+        _invalidate_on_file_change(engine, url.database)
         return dialect, engine, engine
     if dialect == "postgresql":
-        address = address.set(drivername="postgresql+psycopg")
-        options = {"connect_timeout": CONNECT_S, "client_encoding": "utf8"}
-        engine = sqlalchemy.create_engine(address, connect_args=options, **pooled)
-        sqlalchemy.event.listen(engine, "connect", _let_it_give_texts)
-        inspected = sqlalchemy.create_engine(
-            address, connect_args=options, poolclass=sqlalchemy.NullPool
+        url = url.set(drivername="postgresql+psycopg")
+        options = {"connect_timeout": CONNECT_TIMEOUT_S, "client_encoding": "utf8"}
+        engine = sqlalchemy.create_engine(url, connect_args=options, **pooled)
+        sqlalchemy.event.listen(engine, "connect", _configure_postgresql_loaders)
+        reflection_engine = sqlalchemy.create_engine(
+            url, connect_args=options, poolclass=sqlalchemy.NullPool
         )
-        sqlalchemy.event.listen(inspected, "connect", _let_it_end_in_time)
-        for each in (engine, inspected):
-            _renew(password, each)
-            sqlalchemy.event.listen(each, "do_connect", _connect_for_a_time)
-        return dialect, engine, inspected
+        sqlalchemy.event.listen(reflection_engine, "connect", _set_statement_timeout)
+        for each in (engine, reflection_engine):
+            _refresh_password_on_connect(password, each)
+            sqlalchemy.event.listen(each, "do_connect", _connect_postgresql)
+        return dialect, engine, reflection_engine
     if dialect in ("mysql", "mariadb"):
-        engine = _mysql_engine(address, pooled)
-        _renew(password, engine)
+        engine = _create_mysql_engine(url, pooled)
+        _refresh_password_on_connect(password, engine)
         return "mysql", engine, engine
-    engine = sqlalchemy.create_engine(address, **pooled)
-    _renew(password, engine)
+    engine = sqlalchemy.create_engine(url, **pooled)
+    _refresh_password_on_connect(password, engine)
     return dialect, engine, engine
 
 
-def _renew(password: Callable[[], str] | None, engine: sqlalchemy.Engine) -> None:
+def _refresh_password_on_connect(
+    password: Callable[[], str] | None, engine: sqlalchemy.Engine
+) -> None:
     if password is None:
         return
 
@@ -153,111 +157,113 @@ def _renew(password: Callable[[], str] | None, engine: sqlalchemy.Engine) -> Non
     sqlalchemy.event.listen(engine, "do_connect", renew)
 
 
-def _connect_for_a_time(_: object, __: object, arguments: Any, options: Any) -> Any:
-    """Connect to PostgreSQL by a connection that ends if the database hangs.
+def _connect_postgresql(_: object, __: object, arguments: Any, options: Any) -> Any:
+    """Connect to PostgreSQL with a client-side timeout.
 
-    If the host has several addresses, none takes all the time, and the one that answered last comes
-    first.
+    If the host has several addresses, each gets only part of the connect timeout, and the one that
+    last succeeded is tried first.
     """
     host = options.get("host", "")
     is_name = host and "hostaddr" not in options and not set(host) & set("/,")
-    port = int(options.get("port", 5432)) if is_name else 0  # several hosts have several ports
-    found: list[str] = []
-    with suppress(OSError, UnicodeError):  # the driver raises it as an error of its own
-        found = _ADDRESSES.of(host, port) if is_name else []
-    if len(found) < 2:
-        return _limited_connection().connect(*arguments, **options)
+    port = int(options.get("port", 5432)) if is_name else 0  # a host list has a port list
+    addresses: list[str] = []
+    with suppress(OSError, UnicodeError):  # the driver will raise its own error
+        addresses = _RESOLVER.resolve(host, port) if is_name else []
+    if len(addresses) < 2:
+        return _timeout_connection_class().connect(*arguments, **options)
     options = {
         **options,
-        "host": ",".join([host] * len(found)),
-        "hostaddr": ",".join(found),
-        "connect_timeout": max(1, int(CONNECT_S / 2)),
+        "host": ",".join([host] * len(addresses)),
+        "hostaddr": ",".join(addresses),
+        "connect_timeout": max(1, int(CONNECT_TIMEOUT_S / 2)),
     }
-    connection = _limited_connection().connect(*arguments, **options)
-    _ADDRESSES.answered(host, port, connection.info.hostaddr)
+    connection = _timeout_connection_class().connect(*arguments, **options)
+    _RESOLVER.record_success(host, port, connection.info.hostaddr)
     return connection
 
 
-_ADDRESSES = Addresses()
+_RESOLVER = HostResolver()
 
 
 @cache
-def _limited_connection() -> Any:
+def _timeout_connection_class() -> Any:
     import psycopg
 
-    class Limited(psycopg.Connection[Any]):
-        """A connection that waits for each answer for at most `patience_s` seconds.
+    class TimeoutConnection(psycopg.Connection[Any]):
+        """A connection that waits at most `response_timeout_s` for each response.
 
-        The database's own limit does not help if its machine hangs or the network drops packets.
+        The server's statement timeout does not help if its machine hangs or packets are dropped.
         """
 
-        patience_s = CONNECT_S + 1.0
+        response_timeout_s = CONNECT_TIMEOUT_S + 1.0
 
         def wait(self, gen: Any, *arguments: Any, **options: Any) -> Any:
-            return super().wait(self._limited(gen), *arguments, **options)
+            return super().wait(self._with_timeout(gen), *arguments, **options)
 
-        def _limited(self, steps: Any) -> Any:
-            until_s = time.monotonic() + self.patience_s
+        def _with_timeout(self, steps: Any) -> Any:
+            until_s = time.monotonic() + self.response_timeout_s
             try:
-                wanted = next(steps)
+                wait_for = next(steps)
                 while True:
-                    ready = yield wanted
+                    ready = yield wait_for
                     if not ready and time.monotonic() > until_s:
                         self.pgconn.finish()
-                        raise psycopg.OperationalError("the database does not answer any more")
-                    wanted = steps.send(ready)
+                        raise psycopg.OperationalError("the database stopped responding")
+                    wait_for = steps.send(ready)
             except StopIteration as end:
                 return end.value
 
-    return Limited
+    return TimeoutConnection
 
 
-def _mysql_engine(address: sqlalchemy.URL, pooled: dict[str, Any]) -> sqlalchemy.Engine:
-    """Make an engine with PyMySQL that returns dates and times as the database writes them.
+def _create_mysql_engine(url: sqlalchemy.URL, pooled: dict[str, Any]) -> sqlalchemy.Engine:
+    """Create a PyMySQL engine that returns dates and times as strings.
 
-    `0000-00-00` has no other form.
+    Python's types cannot represent `0000-00-00`.
     """
     from pymysql.constants import FIELD_TYPE
     from pymysql.converters import conversions
 
-    written = (FIELD_TYPE.DATE, FIELD_TYPE.TIME, FIELD_TYPE.DATETIME, FIELD_TYPE.TIMESTAMP)
+    temporal_types = (FIELD_TYPE.DATE, FIELD_TYPE.TIME, FIELD_TYPE.DATETIME, FIELD_TYPE.TIMESTAMP)
     engine = sqlalchemy.create_engine(
-        address.set(drivername="mysql+pymysql"),
+        url.set(drivername="mysql+pymysql"),
         connect_args={
-            "connect_timeout": CONNECT_S,
-            "read_timeout": CONNECT_S,
+            "connect_timeout": CONNECT_TIMEOUT_S,
+            "read_timeout": CONNECT_TIMEOUT_S,
             "charset": "utf8mb4",
-            "conv": {key: how for key, how in conversions.items() if key not in written},
+            "conv": {
+                key: converter
+                for key, converter in conversions.items()
+                if key not in temporal_types
+            },
         },
         paramstyle="pyformat",
         **pooled,
     )
-    sqlalchemy.event.listen(engine, "connect", _let_mariadb_read_only)
+    sqlalchemy.event.listen(engine, "connect", _set_mariadb_read_only)
     return engine
 
 
-def _let_mariadb_read_only(driver: Any, _: object) -> None:
-    """Set up a new connection to MariaDB."""
+def _set_mariadb_read_only(driver: Any, _: object) -> None:
     with driver.cursor() as cursor:
         cursor.execute("SET SESSION TRANSACTION READ ONLY")
 
 
-def _keep_while_unchanged(engine: sqlalchemy.Engine, file: str) -> None:
-    """Keep connections to an SQLite file only while it stays as it is. If SQLite cannot open it,
-    the error names it.
+def _invalidate_on_file_change(engine: sqlalchemy.Engine, file: str) -> None:
+    """Pool SQLite connections only while the file is unchanged, and add its path to open errors.
 
-    An open connection would keep rows of a file that was replaced or overwritten since. It would
-    also keep a write-ahead log beside the file, which other programs expect to be merged. Opening a
-    file takes ten times as long as a small query.
+    Pooling matters because opening the file takes ten times as long as a small query. But an open
+    connection would return stale rows after the file is replaced or overwritten. It would also keep
+    a write-ahead log alive that other applications expect to be checkpointed.
     """
 
     def state() -> tuple[int, ...] | None:
-        """Return a value that differs after each later change, or None if there is none."""
+        """Return a value that any later change will alter, or None if that is not guaranteed."""
         try:
             status = os.stat(file)
         except OSError:
             return None
-        if time.time() - status.st_ctime < SETTLED_S:
+        if time.time() - status.st_ctime < FILE_TIME_RESOLUTION_S:
             return None
         return status.st_dev, status.st_ino, status.st_size, status.st_ctime_ns
 
@@ -281,48 +287,47 @@ def _keep_while_unchanged(engine: sqlalchemy.Engine, file: str) -> None:
     sqlalchemy.event.listen(engine, "checkin", check_in)
 
 
-def _let_it_read_only(driver: Any, _: object) -> None:
-    """Set up a new connection to SQLite."""
+def _set_sqlite_read_only(driver: Any, _: object) -> None:
     driver.execute("PRAGMA query_only = ON")
 
 
-def _let_it_give_texts(driver: Any, _: object) -> None:
-    """Set up a new connection to PostgreSQL."""
+def _configure_postgresql_loaders(driver: Any, _: object) -> None:
+    """Configure a new PostgreSQL connection to return values without loss."""
     from psycopg.types.string import TextLoader
 
     driver.execute("SET datestyle TO ISO")
     driver.execute("SET extra_float_digits TO 3")
     driver.commit()
-    for number in _text_types():
-        driver.adapters.register_loader(number, TextLoader)
+    for oid in _text_type_oids():
+        driver.adapters.register_loader(oid, TextLoader)
 
 
-def _let_it_end_in_time(driver: Any, _: object) -> None:
-    """Set up a connection to PostgreSQL that reads columns' types. Other reads wait for it."""
-    driver.execute(f"SET statement_timeout TO {CONNECT_S * 1000}")
+def _set_statement_timeout(driver: Any, _: object) -> None:
+    """Set a statement timeout on a reflection connection, because other reads wait for it."""
+    driver.execute(f"SET statement_timeout TO {CONNECT_TIMEOUT_S * 1000}")
     driver.commit()
 
 
 @cache
-def _text_types() -> tuple[int, ...]:
+def _text_type_oids() -> tuple[int, ...]:
     import psycopg
 
     return tuple(
-        number
+        oid
         for info in psycopg.adapters.types
-        for number in (info.oid, info.array_oid)
-        if number and (number == info.array_oid or info.name not in _OWN_TYPES)
+        for oid in (info.oid, info.array_oid)
+        if oid and (oid == info.array_oid or info.name not in _NATIVE_TYPES)
     )
 
 
 @contextmanager
-def executed(
+def execute(
     dialect: str, connection: Any, text: str, values: Any, timeout_s: float
 ) -> Iterator[Any]:
-    """Run a statement. Yields its rows, which arrive as they are read."""
+    """Execute a statement and provide an iterator that streams its rows."""
     driver = connection.driver_connection
     if dialect == "postgresql":
-        driver.patience_s = timeout_s + 1.0
+        driver.response_timeout_s = timeout_s + 1.0
         driver.execute(_READ_ONLY, [str(int(timeout_s * 1000))])
         cursor = driver.cursor("rows")
     elif dialect == "mysql":
@@ -336,12 +341,12 @@ def executed(
         with closing(cursor):
             cursor.execute(text, values)
             try:
-                # The drivers of MariaDB and SQLite fetch row by row.
+                # The MariaDB and SQLite drivers already fetch row by row.
                 is_paged = dialect == "postgresql"
-                yield chain.from_iterable(pages(cursor.fetchmany)) if is_paged else cursor
+                yield chain.from_iterable(fetch_pages(cursor.fetchmany)) if is_paged else cursor
             finally:
                 if dialect == "mysql" and cursor.fetchone() is not None:
-                    _left_unread(cursor, connection)
+                    _discard_connection(cursor, connection)
     finally:
         if dialect == "sqlite":
             driver.set_progress_handler(None, 0)
@@ -353,43 +358,49 @@ def _mysql_cursor(driver: Any, timeout_s: float) -> Any:
     limit = f"max_execution_time = {int(timeout_s * 1000)}"
     if "MariaDB" in driver.get_server_info():
         limit = f"max_statement_time = {timeout_s}"
-    driver._read_timeout = timeout_s + 1.0  # the server ends the statement before, unless it hangs
+    driver._read_timeout = timeout_s + 1.0  # only a fallback for a server that hangs
     with driver.cursor() as cursor:
         cursor.execute(f"SET SESSION {limit}")
     return driver.cursor(SSCursor)
 
 
-def _left_unread(cursor: Any, connection: Any) -> None:
-    """Close the connection: the cursor would otherwise read all remaining rows before it closes."""
+def _discard_connection(cursor: Any, connection: Any) -> None:
+    """Discard the connection, because closing the cursor would read all remaining rows."""
     cursor._result.unbuffered_active = False
     cursor.connection = None
     connection.invalidate()
 
 
-def translated(name: str, error: Exception) -> Exception:
-    """Convert a database's error: SourceMisbehaved if the steward has to fix statement or data,
-    else SourceUnavailable."""
+def translate_error(name: str, error: Exception) -> Exception:
+    """Translate a database error.
+
+    Returns:
+        SourceMisbehaved if the steward must fix the configuration or the data, else
+        SourceUnavailable.
+    """
     cause = getattr(error, "orig", None) or error
     text = (str(cause).splitlines() or [type(cause).__name__])[0]
     state = getattr(cause, "sqlstate", None)
     code = cause.args[0] if cause.args else None
     is_interrupted = getattr(cause, "sqlite_errorcode", 0) == sqlite3.SQLITE_INTERRUPT
-    if state == "57014" or code in _MYSQL_TOO_LONG or is_interrupted:
-        return SourceUnavailable(f"{name}: it took too long; a narrower query may be quicker")
-    is_of_data = any(each.__name__ == "DataError" for each in type(cause).__mro__)  # PEP 249
-    if is_of_data or (state or "")[:2] == "22" or code in _MYSQL_DATA:  # its text repeats data
-        return SourceMisbehaved(f"{name}: the database fails at its data: {type(cause).__name__}")
-    if isinstance(error, exc.CompileError) or state in _NOT_THERE or code in _MYSQL_NOT_THERE:
+    if state == "57014" or code in _MYSQL_TIMEOUT or is_interrupted:
+        return SourceUnavailable(f"{name}: the query timed out; a narrower one may be faster")
+    is_data_error = any(each.__name__ == "DataError" for each in type(cause).__mro__)  # PEP 249
+    if is_data_error or (state or "")[:2] == "22" or code in _MYSQL_DATA:  # the message quotes data
+        return SourceMisbehaved(
+            f"{name}: the database reports a data error: {type(cause).__name__}"
+        )
+    if isinstance(error, exc.CompileError) or state in _NOT_FOUND or code in _MYSQL_NOT_FOUND:
         return SourceBroken(f"{name}: {text}")
-    if text.startswith(("no such table", "no such column")):  # SQLite has one code for all errors
+    if text.startswith(("no such table", "no such column")):  # SQLite uses one code for these
         return SourceBroken(f"{name}: {text}")
     if getattr(cause, "sqlite_errorcode", 0) in _SQLITE_UNWRITABLE:
         return SourceBroken(
-            f"{name}: the database is in WAL mode, and the node may not write to its folder; run "
-            "PRAGMA journal_mode=DELETE in the database, or let the node write to the folder"
+            f"{name}: the database is in WAL mode, and the node cannot write to its directory; "
+            "run PRAGMA journal_mode=DELETE in the database, or give the node write access"
         )
     if "decode" in text and "UTF-8" in text:
-        return SourceMisbehaved(f"{name}: a text is not UTF-8")
+        return SourceMisbehaved(f"{name}: a string is not UTF-8")
     is_misbehaved = (
         (state is not None and state[:2] not in _UNAVAILABLE)
         or (isinstance(code, int) and code >= 1000 and code not in _MYSQL_UNAVAILABLE)
@@ -398,37 +409,40 @@ def translated(name: str, error: Exception) -> Exception:
     return (SourceMisbehaved if is_misbehaved else SourceUnavailable)(f"{name}: {text}")
 
 
-# The columns of a table: names, types, primary key, and encodings of their texts.
+# Schema reflection: column names, types, primary key and text encodings.
 
-Kind = Literal[
-    "integer", "decimal", "single", "float", "boolean", "date", "moment", "zoned", "text", "padded",
+ColumnKind = Literal[
+    "integer", "decimal", "single", "float", "boolean", "date", "naive", "zoned", "text", "padded",
     "long", "uuid", "other",
 ]  # fmt: skip
-"""single: a 32-bit float. moment: date and time, zoned: with a time zone. padded: char(n). long: a
-text that Oracle or SQL Server neither compares nor sorts."""
+"""A database-independent classification of column types.
 
-FIELD_TYPES: Mapping[Kind, FieldType] = {
+`round_float32` is a 32-bit float, `naive` and `zoned` are timestamps without and with a time zone,
+`padded` is char(n), and `long` is a text type that Oracle or SQL Server cannot compare or sort.
+"""
+
+FIELD_TYPES: Mapping[ColumnKind, FieldType] = {
     "integer": "integer",
     "decimal": "decimal",
     "single": "decimal",
     "float": "decimal",
     "boolean": "boolean",
     "date": "date",
-    "moment": "timestamp",
+    "naive": "timestamp",
     "zoned": "timestamp",
     "text": "text",
     "padded": "text",
     "long": "text",
     "uuid": "text",
 }
-"""The field type that a column of each kind can feed unchanged."""
+"""The field type that each kind of column maps to without conversion."""
 
 _NUMBERS = ("integer", "decimal")
 _FLOATS = ("single", "float")
-_MOMENTS = ("moment", "zoned")
+_TIMESTAMPS = ("naive", "zoned")
 
 
-MYSQL_KINDS: Mapping[str, Kind] = {
+MYSQL_KINDS: Mapping[str, ColumnKind] = {
     **dict.fromkeys(["tinyint", "smallint", "mediumint", "int", "bigint"], "integer"),
     **dict.fromkeys(["char", "varchar", "tinytext", "text", "mediumtext"], "text"),
     **dict.fromkeys(["longtext", "enum", "set"], "text"),
@@ -436,14 +450,14 @@ MYSQL_KINDS: Mapping[str, Kind] = {
     "float": "single",
     "double": "float",
     "date": "date",
-    "datetime": "moment",
+    "datetime": "naive",
     "timestamp": "zoned",
 }
-"""Kinds of MariaDB's types. All others are `other`."""
+"""The kind of each MariaDB type. Unlisted types are `other`."""
 
 
-def kind_of(dialect: str, declared: Any) -> Kind:
-    """Return the kind of a column by its type in SQLAlchemy."""
+def classify_type(dialect: str, declared: Any) -> ColumnKind:
+    """Classify a SQLAlchemy column type."""
     if isinstance(declared, postgresql.DOMAIN):
         declared = declared.data_type
     if dialect == "sqlite":
@@ -452,7 +466,7 @@ def kind_of(dialect: str, declared: Any) -> Kind:
             "integer" if is_integer else "text" if isinstance(declared, types.String) else "other"
         )
     match declared:
-        case types.Integer() if getattr(declared, "scale", 0) == 0:  # Oracle's NUMBER has one
+        case types.Integer() if getattr(declared, "scale", 0) == 0:  # Oracle's NUMBER has a scale
             return "integer"
         case types.Float():
             is_single = isinstance(declared, types.REAL) and dialect != "postgresql"
@@ -462,7 +476,7 @@ def kind_of(dialect: str, declared: Any) -> Kind:
         case types.Boolean():
             return "boolean"
         case types.DateTime():
-            return "zoned" if declared.timezone else "moment"
+            return "zoned" if declared.timezone else "naive"
         case types.Date():
             return "date"
         case types.Uuid():
@@ -480,82 +494,88 @@ def kind_of(dialect: str, declared: Any) -> Kind:
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """A table as it was at `seen_s`. codecs: Python's name for the encoding of a column's texts, if
-    it is not UTF-8; empty if Python does not know it."""
+    """The reflected schema of a table.
 
-    seen_s: float
+    Attributes:
+        reflected_s: When it was read, by the monotonic clock.
+        codecs: Python's codec name by column, "" if Python has none. The default is UTF-8.
+    """
+
+    reflected_s: float
     columns: tuple[Column, ...]
-    kinds: Mapping[str, Kind]
+    kinds: Mapping[str, ColumnKind]
     codecs: Mapping[str, str]
 
     def codec(self, column: str) -> str:
-        """Return a column's encoding. Some databases fail at a text that the column cannot hold."""
+        """Return a column's encoding. Some databases reject strings that it cannot represent."""
         return self.codecs.get(column, "utf-8")
 
 
-def inspected(
+def reflect_table(
     source: str,
     dialect: str,
     engine: sqlalchemy.Engine,
     name: str,
     schema: str | None,
 ) -> Table:
-    """Read a table's columns.
+    """Read a table's schema.
 
-    Raises SourceMisbehaved if there is no such table, and SQLAlchemy's errors.
+    Raises:
+        SourceBroken: The table does not exist.
+        SQLAlchemyError: The database reported an error.
     """
     with warnings.catch_warnings(), engine.connect() as connection:
         warnings.simplefilter("ignore", exc.SAWarning)  # a type that SQLAlchemy does not know
         inspector = sqlalchemy.inspect(connection)
         try:
             if dialect == "mysql":
-                return _mysql_table(connection, name, schema)
-            found = inspector.get_columns(name, schema=schema)
+                return _reflect_mysql_table(connection, name, schema)
+            reflected = inspector.get_columns(name, schema=schema)
             key = inspector.get_pk_constraint(name, schema=schema)["constrained_columns"]
         except exc.NoSuchTableError:
             known = inspector.get_table_names(schema) + inspector.get_view_names(schema)
-            raise missing(source, "table", name, known) from None
-        is_loose = dialect == "sqlite" and name in inspector.get_view_names(schema)
+            raise not_found_error(source, "table", name, known) from None
+        is_untyped = dialect == "sqlite" and name in inspector.get_view_names(schema)
         codec = "utf-8"
         if dialect == "postgresql":
             (encoding,) = connection.exec_driver_sql("SHOW server_encoding").one()
             codec = _codec(encoding.replace("SQL_ASCII", "utf-8").replace("WIN", "cp"))
-    kinds = {each["name"]: kind_of(dialect, each["type"]) for each in found}
+    kinds = {column["name"]: classify_type(dialect, column["type"]) for column in reflected}
     columns = tuple(
         Column(
-            each["name"],
-            FIELD_TYPES.get(kinds[each["name"]]),
-            str(each["type"]),
-            each["name"] in key,
+            column["name"],
+            FIELD_TYPES.get(kinds[column["name"]]),
+            str(column["type"]),
+            column["name"] in key,
         )
-        for each in found
+        for column in reflected
     )
-    if is_loose:  # a view's column has the type of its first SELECT, and any values of the others
+    if is_untyped:  # a view's column types come from its first SELECT; the others may differ
         kinds = dict.fromkeys(kinds, "other")
     return Table(time.monotonic(), columns, kinds, dict.fromkeys(kinds, codec))
 
 
-def _mysql_table(connection: sqlalchemy.Connection, name: str, schema: str | None) -> Table:
-    """Read the columns from the one place that also shows them to a user who may read only some."""
-    found = connection.exec_driver_sql(
+def _reflect_mysql_table(connection: sqlalchemy.Connection, name: str, schema: str | None) -> Table:
+    """Read the schema from information_schema, which also works with column-level privileges."""
+    rows = connection.exec_driver_sql(
         "SELECT column_name, data_type, column_type, column_key, character_set_name"
         " FROM information_schema.columns WHERE table_name = %(name)s"
         " AND table_schema = coalesce(%(schema)s, database()) ORDER BY ordinal_position",
         {"name": name, "schema": schema},
     ).all()
-    if not found:
+    if not rows:
         raise exc.NoSuchTableError(name)
-    kinds = {row[0]: MYSQL_KINDS.get(row[1].lower(), "other") for row in found}
+    kinds = {row[0]: MYSQL_KINDS.get(row[1].lower(), "other") for row in rows}
     return Table(
         time.monotonic(),
         tuple(
             Column(column, FIELD_TYPES.get(kinds[column]), declared, key == "PRI")
-            for column, _, declared, key, _ in found
+            for column, _, declared, key, _ in rows
         ),
         kinds,
         {
             column: _codec(charset.replace("latin1", "cp1252"))
-            for column, _, _, _, charset in found
+            for column, _, _, _, charset in rows
             if charset is not None and not charset.startswith("utf")
         },
     )
@@ -568,24 +588,24 @@ def _codec(charset: str) -> str:
         return ""
 
 
-def changed(
-    rows: Iterable[Sequence[Any]], dialect: str, kinds: Sequence[Kind]
+def correct_values(
+    rows: Iterable[Sequence[Any]], dialect: str, kinds: Sequence[ColumnKind]
 ) -> Iterable[Sequence[Any]]:
-    """Correct the values that a driver returns in another form than the database means."""
-    changes = [_change(dialect, kind) for kind in kinds]
-    if not any(changes):
+    """Correct values that the driver represents differently from the database."""
+    correctors = [_get_corrector(dialect, kind) for kind in kinds]
+    if not any(correctors):
         return rows
     return (
         [
-            value if change is None or value is None else change(value)
-            for value, change in zip(row, changes, strict=True)
+            value if correct is None or value is None else correct(value)
+            for value, correct in zip(row, correctors, strict=True)
         ]
         for row in rows
     )
 
 
-def single(number: float | None) -> float | None:
-    """Round a 32-bit float that a driver widened to the shortest decimal that identifies it."""
+def round_float32(number: float | None) -> float | None:
+    """Round a widened 32-bit float to the shortest decimal that round-trips."""
     if number is None or number - number != 0:
         return number
     for digits in range(6, 9):
@@ -595,21 +615,21 @@ def single(number: float | None) -> float | None:
     return float(f"{number:.9g}")
 
 
-def _change(dialect: str, kind: Kind) -> Callable[[Any], Any] | None:
-    """Return the function that corrects the values of a column, or None if they are right."""
+def _get_corrector(dialect: str, kind: ColumnKind) -> Callable[[Any], Any] | None:
+    """Return the function that corrects a column's values, or None if none is needed."""
     if kind == "padded":
         return lambda text: text.rstrip(" ")
     if kind == "single":
-        return single
+        return round_float32
     if kind == "zoned" and dialect == "mysql":
-        return _moment_of
+        return _format_unix_time
     if kind == "zoned" and dialect == "postgresql":
-        return lambda moment: f"{moment}+00:00"
+        return lambda timestamp: f"{timestamp}+00:00"
     return None
 
 
-def _moment_of(unix_s: Decimal) -> str:
-    """Write a TIMESTAMP of MariaDB in UTC. It has 0 for `0000-00-00`, which no field can hold."""
+def _format_unix_time(unix_s: Decimal) -> str:
+    """Format a MariaDB TIMESTAMP in UTC. Zero means `0000-00-00`, which no field accepts."""
     if not unix_s:
         return "0000-00-00 00:00:00"
     return (
@@ -617,45 +637,53 @@ def _moment_of(unix_s: Decimal) -> str:
     ).isoformat()
 
 
-# The part of a query that the database judges, and the statement for it.
+# Predicate pushdown and statement generation.
 #
-# Each condition becomes a `Predicate`. It passes every row that matches by the rules of `values`:
-# texts in each of their spellings, floats that are nearly equal, times of unknown zones that are a
-# day apart. If a column's type says too little, the gateway judges its condition alone. Every
-# collation treats equal texts as equal, so `=` and `in` use the column's own collation, and its
-# index. Texts are ordered by their bytes.
+# Each condition becomes a `Predicate` that accepts at least the rows that match under the rules of
+# `coercion`: all Unicode variants of a string, nearly equal floats, and times within a day if the
+# zone is unknown. If a column's type is too vague, the condition is evaluated only in Python. Every
+# collation treats identical strings as equal, so `=` and `in` use the column's own collation and
+# index. Strings are ordered by their bytes.
 #
-# A value that does not fit its field may mean the requested one, as the number 37 in a column of
-# texts. So SQLite, which keeps such values, passes them all.
+# A value of the wrong type might be the requested one, such as the number 37 in a text column.
+# SQLite can store such values, so its predicates accept all of them.
 
 
 class Predicate(NamedTuple):
-    """A test for a column. is_exact: whether every row that passes also matches.
+    """A condition that is pushed down to the database.
 
-    form: an operator, or `between` for pairs of values. With `+`, texts beyond ASCII pass as well.
-    A form that begins with `text` compares the column's value as a text.
+    Attributes:
+        operator: A comparison, `in`, or `between` for pairs of values. The suffix `+` also accepts
+            all non-ASCII strings. The prefix `text` compares the column as a string.
+        is_exact: Whether it accepts only rows that match the original condition.
     """
 
     column: str
-    form: str
+    operator: str
     values: tuple[Any, ...]
     is_exact: bool = False
 
 
-def pushed(
-    dialect: str, condition: Condition, column: str, kind: Kind, codec: str
+def push_down(
+    dialect: str, condition: Condition, column: str, kind: ColumnKind, codec: str
 ) -> Predicate | None:
-    """Make the database's part of a condition, or None. codec: encoding of the database's texts."""
+    """Translate a condition into a predicate, or return None if it cannot be pushed down.
+
+    Args:
+        codec: The encoding of the column's strings.
+    """
     operator = condition.operator
     values = condition.value if operator == "in" else (condition.value,)
     match condition.field.type:
         case "integer" if kind == "integer":
             return Predicate(column, operator, values, is_exact=dialect != "sqlite")
         case "integer" | "decimal" if kind in _FLOATS or (dialect, kind) == ("sqlite", "other"):
-            return _between(operator, column, [near(Decimal(value)) for value in values])
-        case "text" if kind not in (*_NUMBERS, *_FLOATS, *_MOMENTS, "date", "boolean"):
-            return _text(dialect, operator, column, kind, values, codec)
-        case _ if dialect == "sqlite":  # it keeps other values as whatever they were inserted as
+            return _range_predicate(
+                operator, column, [float_bounds(Decimal(value)) for value in values]
+            )
+        case "text" if kind not in (*_NUMBERS, *_FLOATS, *_TIMESTAMPS, "date", "boolean"):
+            return _text_predicate(dialect, operator, column, kind, values, codec)
+        case _ if dialect == "sqlite":  # other values are stored in whatever form was inserted
             return None
         case "integer" | "decimal" if kind in _NUMBERS:
             return Predicate(column, operator, tuple(map(Decimal, values)), is_exact=True)
@@ -664,39 +692,40 @@ def pushed(
         case "date" if kind == "date":
             days = tuple(datetime.fromisoformat(value).date() for value in values)
             return Predicate(column, operator, days, is_exact=True)
-        case "date" | "timestamp" if kind in _MOMENTS:
-            return _moments(dialect, condition, column, kind, values)
+        case "date" | "timestamp" if kind in _TIMESTAMPS:
+            return _timestamp_predicate(dialect, condition, column, kind, values)
     return None
 
 
-def _text(
-    dialect: str, operator: str, column: str, kind: Kind, values: Sequence[str], codec: str
+def _text_predicate(
+    dialect: str, operator: str, column: str, kind: ColumnKind, values: Sequence[str], codec: str
 ) -> Predicate | None:
-    is_known = dialect in ("sqlite", "postgresql", "mysql")
-    is_shown = dialect == "postgresql" or (dialect == "sqlite" and kind == "other")
-    if not codec or (kind in ("long", "uuid", "other") and not is_shown):
+    is_supported = dialect in ("sqlite", "postgresql", "mysql")
+    can_cast = dialect == "postgresql" or (dialect == "sqlite" and kind == "other")
+    if not codec or (kind in ("long", "uuid", "other") and not can_cast):
         return None
-    if not is_known and "" in values:  # Oracle takes it for NULL
+    if not is_supported and "" in values:  # Oracle treats "" as NULL
         return None
-    form = "text " if kind in ("uuid", "other") else ""
+    prefix = "text " if kind in ("uuid", "other") else ""
     if operator not in ("=", "in"):
-        if dialect == "sqlite" and not values[0].isascii():  # a file in UTF-16 has another order
+        if dialect == "sqlite" and not values[0].isascii():  # a UTF-16 database sorts differently
             return None
-        written = [value for value in values if _is_written(value, codec)]
+        encodable = [value for value in values if _is_encodable(value, codec)]
         return (
-            Predicate(column, f"text {operator}+", tuple(written)) if is_known and written else None
+            Predicate(column, f"text {operator}+", tuple(encodable))
+            if is_supported and encodable
+            else None
         )
     if kind == "uuid" and all(_is_uuid(value) for value in values):
         return Predicate(column, "in", tuple(values))
-    spelled, is_complete = spellings(values)
-    written = [value for value in spelled if _is_written(value, codec)]
+    variants, is_complete = unicode_variants(values)
+    encodable = [value for value in variants if _is_encodable(value, codec)]
     if is_complete:
-        return Predicate(column, f"{form}in", tuple(written))
-    return Predicate(column, f"{form}in+", tuple(written)) if is_known else None
+        return Predicate(column, f"{prefix}in", tuple(encodable))
+    return Predicate(column, f"{prefix}in+", tuple(encodable)) if is_supported else None
 
 
-def _is_written(text: str, codec: str) -> bool:
-    """Return True if a database with this encoding can hold the text."""
+def _is_encodable(text: str, codec: str) -> bool:
     try:
         text.encode(codec)
     except UnicodeEncodeError:
@@ -711,90 +740,100 @@ def _is_uuid(text: str) -> bool:
         return False
 
 
-def _between(operator: str, column: str, around: Sequence[tuple[Any, Any]]) -> Predicate:
-    """Make a test in which each value stands for all that lie around it."""
-    low, high = around[0]
+def _range_predicate(operator: str, column: str, ranges: Sequence[tuple[Any, Any]]) -> Predicate:
+    """Build a predicate in which each value is widened to a (low, high) range."""
+    low, high = ranges[0]
     if operator in ("<", "<="):
         return Predicate(column, "<=", (high,))
     if operator in (">", ">="):
         return Predicate(column, ">=", (low,))
-    return Predicate(column, "between", tuple(bound for pair in around for bound in pair))
+    return Predicate(column, "between", tuple(bound for pair in ranges for bound in pair))
 
 
-def _moments(
-    dialect: str, condition: Condition, column: str, kind: Kind, values: Sequence[str]
+def _timestamp_predicate(
+    dialect: str, condition: Condition, column: str, kind: ColumnKind, values: Sequence[str]
 ) -> Predicate | None:
-    moments = [datetime.fromisoformat(value) for value in values]
+    timestamps = [datetime.fromisoformat(value) for value in values]
     zone = UTC if kind == "zoned" else None
-    # MariaDB compares a TIMESTAMP in the session's time zone. Others may round the requested time.
-    is_known = dialect == "postgresql" or (dialect == "mysql" and kind == "moment")
-    is_exact = (is_known and condition.field.type == "timestamp") and all(
-        (moment.tzinfo is None) == (zone is None) for moment in moments
+    # MariaDB compares a TIMESTAMP in the session's time zone. Other databases may round the
+    # operand.
+    is_supported = dialect == "postgresql" or (dialect == "mysql" and kind == "naive")
+    is_exact = (is_supported and condition.field.type == "timestamp") and all(
+        (timestamp.tzinfo is None) == (zone is None) for timestamp in timestamps
     )
     if dialect == "mysql":
         zone = None
-    moments = [moment.replace(tzinfo=zone) for moment in moments]
+    timestamps = [timestamp.replace(tzinfo=zone) for timestamp in timestamps]
     if is_exact:
-        return Predicate(column, condition.operator, tuple(moments), is_exact=True)
+        return Predicate(column, condition.operator, tuple(timestamps), is_exact=True)
     try:
-        around = [(moment - DAY, moment + DAY) for moment in moments]
+        ranges = [(timestamp - DAY, timestamp + DAY) for timestamp in timestamps]
     except OverflowError:
         return None
-    return _between(condition.operator, column, around)
+    return _range_predicate(condition.operator, column, ranges)
 
 
-def values_of(tests: Iterable[Predicate]) -> dict[str, Any]:
-    """Return the values for the parameters of a statement with these tests."""
+def bind_values(predicates: Iterable[Predicate]) -> dict[str, Any]:
+    """Return the bind parameters for a statement with these predicates."""
     return {
-        f"value_{place}_{number}": value
-        for place, test in enumerate(tests)
-        for number, value in enumerate(test.values)
+        f"value_{index}_{number}": value
+        for index, predicate in enumerate(predicates)
+        for number, value in enumerate(predicate.values)
     }
 
 
-def statement(
+def build_select(
     dialect: str,
     table: sqlalchemy.TableClause,
-    chosen: Sequence[str],
-    kinds: Mapping[str, Kind],
-    tests: Sequence[Predicate],
+    selected: Sequence[str],
+    kinds: Mapping[str, ColumnKind],
+    predicates: Sequence[Predicate],
     *,
     order: Sequence[str] | None,
-    is_cut: bool,
+    is_limited: bool,
 ) -> sqlalchemy.Select[Any]:
-    """Make the SELECT for the chosen columns of the rows that pass.
+    """Build the SELECT statement for the given columns and predicates.
 
-    order: the key's columns to sort by, empty for all columns, None for any order. is_cut: whether
-    parameters limit and skip rows.
+    Args:
+        order: The key columns to sort by; empty to sort by all selected columns; None for no
+            sorting.
+        is_limited: Whether to add parameters for LIMIT and, if the rows are sorted, OFFSET.
     """
-    asked = sqlalchemy.select(*(_shown(dialect, table.c[name], kinds[name]) for name in chosen))
-    for place, test in enumerate(tests):
-        names = [f"value_{place}_{number}" for number in range(len(test.values))]
+    select = sqlalchemy.select(
+        *(_select_expression(dialect, table.c[name], kinds[name]) for name in selected)
+    )
+    for index, predicate in enumerate(predicates):
+        names = [f"value_{index}_{number}" for number in range(len(predicate.values))]
         binds: list[Any] = [sqlalchemy.bindparam(name) for name in names]
-        column = table.c[test.column]
-        asked = asked.where(_clause(dialect, column, kinds[test.column], test.form, binds))
-    by: list[Any] = []
+        column = table.c[predicate.column]
+        select = select.where(
+            _where_clause(dialect, column, kinds[predicate.column], predicate.operator, binds)
+        )
+    sort_keys: list[Any] = []
     if order is not None:
-        names = [name for name in order or chosen if kinds[name] != "long"]
-        by = [table.c[n] if order else _sorted(dialect, table.c[n], kinds[n]) for n in names]
-        if dialect == "sqlite" and tests:  # it would else read all rows, in the order of an index
-            by = [_without_index(column) for column in by]
-        asked = asked.order_by(*by)
-    if is_cut and dialect == "mssql" and not by:  # it cuts only what is sorted
-        asked = asked.order_by(sqlalchemy.literal_column("(SELECT NULL)"))
-    if is_cut:
-        asked = asked.limit(sqlalchemy.bindparam("rows_wanted", type_=types.BigInteger()))
+        names = [name for name in order or selected if kinds[name] != "long"]
+        sort_keys = [
+            table.c[n] if order else _sort_key(dialect, table.c[n], kinds[n]) for n in names
+        ]
+        if dialect == "sqlite" and predicates:  # or it would scan the whole table in index order
+            sort_keys = [_without_index(column) for column in sort_keys]
+        select = select.order_by(*sort_keys)
+    if is_limited and dialect == "mssql" and not sort_keys:  # its LIMIT requires an ORDER BY
+        select = select.order_by(sqlalchemy.literal_column("(SELECT NULL)"))
+    if is_limited:
+        select = select.limit(sqlalchemy.bindparam("row_limit", type_=types.BigInteger()))
         if order is not None:
-            skipped = sqlalchemy.bindparam("rows_skipped", type_=types.BigInteger())
-            asked = asked.offset(skipped)
-    return asked
+            skipped = sqlalchemy.bindparam("row_offset", type_=types.BigInteger())
+            select = select.offset(skipped)
+    return select
 
 
-def _shown(dialect: str, column: Any, kind: Kind) -> Any:
-    """Select a column in a form that loses nothing.
+def _select_expression(dialect: str, column: Any, kind: ColumnKind) -> Any:
+    """Return an expression that selects a column without loss.
 
-    MariaDB would round a 32-bit float to six digits. Both would show a moment in the session's time
-    zone, where an hour may come twice, and the end of 9999 may be in the year 10000.
+    MariaDB would round a 32-bit float to six digits. MariaDB and PostgreSQL would return a
+    timestamp in the session's time zone, where an hour can repeat and the end of 9999 can fall in
+    the year 10000.
     """
     if dialect == "mysql" and kind == "single":
         return (column + sqlalchemy.literal_column("0e0")).label(None)
@@ -805,35 +844,41 @@ def _shown(dialect: str, column: Any, kind: Kind) -> Any:
     return column
 
 
-def _sorted(dialect: str, column: Any, kind: Kind) -> Any:
-    """Return the expression to sort a column by. It differs for any two different texts."""
+def _sort_key(dialect: str, column: Any, kind: ColumnKind) -> Any:
+    """Return a sort key for a column under which different strings never compare equal."""
     if kind not in ("text", "padded", "other"):
         return column
-    return _bytes(dialect, column, kind) if dialect in ("sqlite", "postgresql", "mysql") else column
+    return (
+        _binary_collated(dialect, column, kind)
+        if dialect in ("sqlite", "postgresql", "mysql")
+        else column
+    )
 
 
-def _bytes(dialect: str, column: Any, kind: Kind) -> Any:
-    """Convert the column's value to a text that is compared byte by byte."""
+def _binary_collated(dialect: str, column: Any, kind: ColumnKind) -> Any:
+    """Return the column as a string with binary collation."""
     if dialect == "postgresql":
-        shown = sqlalchemy.func.concat(column)
-        return (sqlalchemy.func.rtrim(shown) if kind == "padded" else shown).collate("C")
+        as_text = sqlalchemy.func.concat(column)
+        return (sqlalchemy.func.rtrim(as_text) if kind == "padded" else as_text).collate("C")
     if dialect == "sqlite":
         return column.collate("BINARY")
     text = column if kind == "other" else _utf8(column)
     return sqlalchemy.func.convert(text, sqlalchemy.literal_column("BINARY"))
 
 
-def _clause(dialect: str, column: Any, kind: Kind, form: str, binds: Sequence[Any]) -> Any:
+def _where_clause(
+    dialect: str, column: Any, kind: ColumnKind, spec: str, binds: Sequence[Any]
+) -> Any:
     if not binds:
         return sqlalchemy.false()
     left = column
     if dialect == "sqlite" and kind == "other":
         left = _without_index(column)
-    elif kind == "padded" and dialect != "postgresql":  # Oracle compares the blanks, too
+    elif kind == "padded" and dialect != "postgresql":  # Oracle would compare the padding
         left = sqlalchemy.func.rtrim(column)
-    if form.startswith("text "):
-        left = _bytes(dialect, left, kind)
-    operator = form.removeprefix("text ").removesuffix("+")
+    if spec.startswith("text "):
+        left = _binary_collated(dialect, left, kind)
+    operator = spec.removeprefix("text ").removesuffix("+")
     if operator == "between":
         pairs = zip(binds[::2], binds[1::2], strict=True)
         clause = sqlalchemy.or_(*(left.between(low, high) for low, high in pairs))
@@ -841,41 +886,41 @@ def _clause(dialect: str, column: Any, kind: Kind, form: str, binds: Sequence[An
         clause = left.in_(binds)
     else:
         clause = left.op(operator, is_comparison=True)(binds[0])
-    if form[-1] == "+":
-        clause = sqlalchemy.or_(clause, _is_beyond_ascii(dialect, column))
+    if spec[-1] == "+":
+        clause = sqlalchemy.or_(clause, _has_non_ascii(dialect, column))
     if dialect == "sqlite":
-        is_text = kind == "text" or form.startswith("text ")
-        clause = sqlalchemy.or_(clause, _is_unfit(column, kind, is_text=is_text))
+        is_text = kind == "text" or spec.startswith("text ")
+        clause = sqlalchemy.or_(clause, _has_wrong_type(column, kind, is_text=is_text))
     return clause
 
 
 def _without_index(column: Any) -> Any:
-    """Name a column of SQLite so that no index and no declared type influence its use."""
+    """Apply SQLite's unary plus, which disables the column's indexes and type affinity."""
     return expression.UnaryExpression(column, operator=operators.custom_op("+"))
 
 
-def _is_unfit(column: Any, kind: Kind, *, is_text: bool) -> Any:
-    """Make a condition that SQLite keeps a value as something else than a text, or than a number.
+def _has_wrong_type(column: Any, kind: ColumnKind, *, is_text: bool) -> Any:
+    """Build a clause for SQLite values that are not stored as the expected string or number.
 
-    It orders numbers before texts, and texts before BLOBs. So an index finds such values in a
-    table, where a column of texts has no numbers.
+    SQLite sorts numbers before strings and strings before BLOBs. In a table, whose text columns
+    cannot contain numbers, an index can therefore find such values.
     """
     if kind == "other":
-        unfit = "('integer', 'real', 'blob')" if is_text else "('text', 'blob')"
-        return sqlalchemy.func.typeof(column).op("IN")(sqlalchemy.literal_column(unfit))
+        wrong_types = "('integer', 'real', 'blob')" if is_text else "('text', 'blob')"
+        return sqlalchemy.func.typeof(column).op("IN")(sqlalchemy.literal_column(wrong_types))
     return column >= sqlalchemy.literal_column("x''" if is_text else "''")
 
 
-def _is_beyond_ascii(dialect: str, column: Any) -> Any:
-    """Make a condition that the column's value has characters beyond ASCII."""
+def _has_non_ascii(dialect: str, column: Any) -> Any:
+    """Build a clause for values that contain non-ASCII characters."""
     if dialect == "postgresql":
-        beyond: Any = sqlalchemy.literal_column(r"'[^\x01-\x7f]'")
-        return _bytes(dialect, column, "text").op("~")(beyond)
+        pattern: Any = sqlalchemy.literal_column(r"'[^\x01-\x7f]'")
+        return _binary_collated(dialect, column, "text").op("~")(pattern)
     if dialect == "sqlite":
         return column.op("GLOB")(sqlalchemy.literal_column("'*[^\x01-\x7f]*'"))
     return sqlalchemy.func.length(_utf8(column)) != sqlalchemy.func.char_length(column)
 
 
 def _utf8(column: Any) -> Any:
-    """Convert a text of MariaDB to the encoding of the values that it is compared with."""
+    """Convert a MariaDB string to the encoding of the operands, UTF-8."""
     return sqlalchemy.func.convert(column.op("USING")(sqlalchemy.literal_column("utf8mb4")))

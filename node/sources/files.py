@@ -1,10 +1,11 @@
-"""CSV and Parquet files as sources, read by DuckDB without access to extensions or other files.
+"""CSV and Parquet file sources, read by DuckDB with extensions and other file access disabled.
 
-Columns are named by their places, because DuckDB takes names that differ only by case for the same.
-DuckDB judges conditions first, so that few rows arrive, and `checked` judges them again. Rows
-arrive in the file's own order. Errors name the place, but never its content. A file that changes
-while it is read is refused. A file that another program still writes looks complete, so the program
-has to replace it by renaming.
+Columns are addressed by index (`c0`, `c1` ...), because DuckDB's column names are case-insensitive.
+Conditions are pushed down to DuckDB, and `convert_and_filter` evaluates them again. Rows are
+returned in file order. Errors give the location of a problem, but never the file's content.
+
+A read fails if the file changes during it. A partially written file cannot be detected, so writers
+must replace the file atomically by renaming.
 """
 
 import codecs
@@ -29,8 +30,8 @@ import duckdb
 from contracts.catalogue import Condition, FieldType, Query, SourceField
 from node.sources import locale_formats
 from node.sources.base import (
-    PLAIN,
-    PROBE_S,
+    NO_NOTATIONS,
+    PROBE_TIMEOUT_S,
     Column,
     Notations,
     Row,
@@ -38,68 +39,67 @@ from node.sources.base import (
     SourceBroken,
     SourceMisbehaved,
     SourceUnavailable,
-    checked,
-    codec_of,
-    found_column,
-    needed,
-    pages,
+    convert_and_filter,
+    fetch_pages,
+    find_column,
+    get_codec,
+    required_fields,
 )
-from node.sources.coercion import DAY, near, spellings
+from node.sources.coercion import DAY, float_bounds, unicode_variants
 from node.sources.locale_formats import Notation
 
 LINE_BYTES_MAX = 16 * 1024 * 1024
-"""Limit of one line of a CSV file, in bytes."""
+"""Maximum length of a line in a CSV file."""
 
 HEADER_BYTES_MAX = 1024 * 1024
 
 DELIMITERS = (",", ";", "\t", "|")
 
-LEARNING_S = 60.0
-"""Limit of the search through a file for its types and its notation of numbers and dates, in
-seconds."""
+DETECTION_TIMEOUT_S = 60.0
+"""Timeout for scanning a file to detect its column types and its number and date formats."""
 
 _BLANK = r"[\x09-\x0d\x1c-\x1f\x{85}\p{Z}]*"
-"""The characters that Python strips from a cell, as a pattern for DuckDB."""
+"""A DuckDB pattern for the whitespace that Python strips from a cell."""
 
 DIGITS_MAX = 38
-"""Limit of the digits of a decimal in Parquet. DuckDB would round longer ones."""
+"""Maximum precision of a Parquet decimal. DuckDB would round wider ones."""
 
-_REFUSED = {
+_UNSUPPORTED_TYPES = {
     "WIDE DECIMAL": f"has more than {DIGITS_MAX} digits; write it as text",
     "INT96": (
-        "has times of type INT96, which do not say their time zone; write it as TIMESTAMP_MICROS "
+        "has times of type INT96, which have no defined time zone; write it as TIMESTAMP_MICROS "
         "(in Spark: spark.sql.parquet.outputTimestampType)"
     ),
 }
-"""Types of Parquet columns that nobody can read, each with the reason and the remedy."""
+"""Unsupported Parquet column types, each with the reason and the remedy."""
 
 _INTEGERS = re.compile(r"U?(TINY|SMALL|BIG|HUGE)?INT(EGER)?")
-_MOMENTS = re.compile(r"DATE|TIMESTAMP.*")
+_TEMPORAL_TYPES = re.compile(r"DATE|TIMESTAMP.*")
 
-LONG_AGO, FAR_AHEAD = datetime(1, 1, 3), datetime(9999, 12, 29)  # noqa: DTZ001 - clock times
-"""Between these times, Python can represent the times a day earlier and later."""
+SAFE_TIME_MIN, SAFE_TIME_MAX = datetime(1, 1, 3), datetime(9999, 12, 29)  # noqa: DTZ001 - clock times
+"""The range in which a day can be added to or subtracted from a time without overflow."""
 
 _FORMATS = {
     "day-first": "['%d.%m.%Y', '%d/%m/%Y', '%d-%m-%Y']",
     "month-first": "['%m/%d/%Y', '%m-%d-%Y']",
 }
-"""Formats of dates that DuckDB reads. This module judges all others."""
+"""The date formats that DuckDB parses. Dates in other formats are evaluated only in Python."""
 
-GUESSED_ROWS = 100_000
-"""Rows of a CSV file from which its columns' types are guessed."""
+INFERENCE_ROWS = 100_000
+"""Number of CSV rows from which column types are inferred."""
 
-LINES_COUNTED = 1_000_000
-"""Rows of a CSV file whose lines are counted to name a fault's place, in about a second."""
+LINE_COUNT_ROWS_MAX = 1_000_000
+"""Maximum row number for which an error gives the line number. Counting takes about a second."""
 
-GUESSED_AT_ONCE = 16
-"""Columns that one statement guesses. DuckDB's planning time grows with their square."""
+INFERENCE_BATCH_COLUMNS = 16
+"""Number of columns inferred per statement. DuckDB's planning time is quadratic in it."""
 
 _DATES = "|".join(locale_formats.PATTERNS[each] for each in locale_formats.DATES).replace(
     "|[0-9]{8}", ""
 )
-"""Pattern of dates, but for those of eight digits: they may be identifiers."""
+"""A pattern for dates, excluding plain eight-digit values, which may be identifiers."""
 
-_GUESSES: tuple[tuple[FieldType, str], ...] = (
+_TYPE_PATTERNS: tuple[tuple[FieldType, str], ...] = (
     ("boolean", "true|false|True|False|TRUE|FALSE"),
     ("integer", "[+-]?(0|[1-9][0-9]{0,17})"),
     ("decimal", r"[+-]?(0|[1-9][0-9]*|[1-9][0-9]{0,2}([.,][0-9]{3})+)([.,][0-9]+)?"),
@@ -108,29 +108,37 @@ _GUESSES: tuple[tuple[FieldType, str], ...] = (
 )
 
 
-_Texts = tuple[int, str]
-"""The place of a column of texts, and the type of number or date as which they are read."""
+_StringColumn = tuple[int, str]
+"""The index of a string column, and the numeric or temporal field type that it is read as."""
 
 _NUMBERS = ("integer", "decimal")
 
 
 class _Header(NamedTuple):
-    """The header of a CSV file. lines: how many it has, because cells may have line breaks. end:
-    the line break after it. is_plain: whether DuckDB finds its end."""
+    """The header of a CSV file.
+
+    Attributes:
+        lines: The number of lines that it spans, since cells may contain line breaks.
+        line_ending: The line break that follows it.
+        is_plain: Whether its quoting is simple enough for DuckDB to find its end.
+    """
 
     delimiter: str
     names: tuple[str, ...]
     lines: int
-    end: str
+    line_ending: str
     is_plain: bool
 
 
 @dataclass(frozen=True, slots=True)
 class _Table:
-    """An open file. source: the text after FROM. values: its parameters.
+    """An open file.
 
-    check: raises SourceUnavailable if the file has changed since. allow: sets a new time limit in
-    seconds, counted from now.
+    Attributes:
+        source: The SQL expression that follows FROM.
+        values: The parameters of `source`.
+        check_unchanged: Raises SourceUnavailable if the file has changed since it was opened.
+        reset_timeout: Restarts the timeout with the given number of seconds.
     """
 
     connection: duckdb.DuckDBPyConnection
@@ -138,48 +146,58 @@ class _Table:
     types: tuple[str, ...]
     source: str
     values: tuple[Any, ...]
-    check: Callable[[], None] = lambda: None
-    allow: Callable[[float], None] = lambda _: None
+    check_unchanged: Callable[[], None] = lambda: None
+    reset_timeout: Callable[[float], None] = lambda _: None
 
-    def ask(
+    def select(
         self,
-        chosen: str,
+        selected: str,
         *,
-        rest: str = "",
-        before: Sequence[Any] = (),
+        suffix: str = "",
+        select_values: Sequence[Any] = (),
         values: Sequence[Any] = (),
     ) -> Any:
-        """Run a SELECT and return its cursor. before, values: parameters of `chosen` and of
-        `rest`."""
-        statement = f"SELECT {chosen} FROM {self.source} {rest}"  # noqa: S608 - names are places
-        return self.connection.execute(statement, [*before, *self.values, *values])
+        """Run `SELECT {selected} FROM {source} {suffix}` and return its cursor.
+
+        Args:
+            select_values: The parameters of `selected`.
+            values: The parameters of `suffix`.
+        """
+        statement = f"SELECT {selected} FROM {self.source} {suffix}"  # noqa: S608 - columns are named by index
+        return self.connection.execute(statement, [*select_values, *self.values, *values])
 
 
 class FileSource(Source):
-    """One file, read again for each query. columns: column names by field name, if they differ."""
+    """A CSV or Parquet file, re-read for each query.
+
+    Args:
+        columns: Column names by field name, where they differ.
+    """
 
     def __init__(
         self,
         name: str,
         *,
         path: Path,
-        form: Literal["csv", "parquet"],
+        file_format: Literal["csv", "parquet"],
         columns: Mapping[str, str] | None = None,
         delimiter: str | None = None,
         encoding: str = "utf-8",
         skip_lines: int = 0,
-        notations: Notations = PLAIN,
+        notations: Notations = NO_NOTATIONS,
     ) -> None:
         self.name = name
         self._path = path
-        self._form = form
+        self._file_format = file_format
         self._columns = dict(columns or {})
         self._delimiter = delimiter
-        self._encoding = codec_of(encoding)
+        self._encoding = get_codec(encoding)
         self._skip_lines = skip_lines
         self._notations = notations
-        self._learning = threading.Lock()
-        self._seen: tuple[object, dict[_Texts, Notation | locale_formats.Ambiguous]] = (None, {})
+        self._detection_lock = threading.Lock()
+        self._notation_cache: tuple[
+            object, dict[_StringColumn, Notation | locale_formats.AmbiguousNotation]
+        ] = (None, {})
 
     def stream(
         self,
@@ -190,49 +208,53 @@ class FileSource(Source):
         bytes_max: int,
         timeout_s: float,
     ) -> Generator[Row, None, None]:
-        """See `port.Source.stream`."""
-        columns = needed(fields, query)
-        with self._opened(timeout_s) as table:
-            places = {field.name: self._place(table, field.name) for field in columns}
-            written = self._written(table, columns, query.published, timeout_s)
+        """See `Source.stream`."""
+        columns = required_fields(fields, query)
+        with self._open(timeout_s) as table:
+            indexes = {field.name: self._column_index(table, field.name) for field in columns}
+            notations = self._get_notations(table, columns, query.published, timeout_s)
             deadline_s = time.monotonic() + timeout_s
-            tests: list[str] = []
-            if self._form == "csv" and not query.conditions:  # no condition finds an empty row
-                cells = ", ".join(f"c{place}" for place in range(len(table.names)))
-                tests.append(f"coalesce({cells}) IS NOT NULL")
+            clauses: list[str] = []
+            if (
+                self._file_format == "csv" and not query.conditions
+            ):  # skip blank rows, as conditions do
+                cells = ", ".join(f"c{index}" for index in range(len(table.names)))
+                clauses.append(f"coalesce({cells}) IS NOT NULL")
             values: list[Any] = []
             is_exact = True
             for condition in query.conditions:
-                place = places[condition.field.name]
-                test = _pushed(condition, place, table.types[place], written[condition.field.name])
-                is_exact = is_exact and test is not None and test[2]
-                if test is not None:
-                    tests.append(f"({test[0]})")
-                    values += test[1]
-            rest = f"WHERE {' AND '.join(tests)}" if tests else ""
+                index = indexes[condition.field.name]
+                pushed = _push_down(
+                    condition, index, table.types[index], notations[condition.field.name]
+                )
+                is_exact = is_exact and pushed is not None and pushed[2]
+                if pushed is not None:
+                    clauses.append(f"({pushed[0]})")
+                    values += pushed[1]
+            suffix = f"WHERE {' AND '.join(clauses)}" if clauses else ""
             if is_exact:
-                rest += " LIMIT ? OFFSET ?"
+                suffix += " LIMIT ? OFFSET ?"
                 values += [min(query.limit or rows_max + 1, rows_max + 1), query.offset or 0]
                 query = replace(query, offset=None)
-            chosen = [
-                _shown(places[field.name], table.types[places[field.name]], field)
+            selected = [
+                _select_expression(indexes[field.name], table.types[indexes[field.name]], field)
                 for field in columns
             ]
-            found = table.ask(", ".join([*chosen, "number"]), rest=rest, values=values)
-            yield from checked(
+            cursor = table.select(", ".join([*selected, "number"]), suffix=suffix, values=values)
+            yield from convert_and_filter(
                 fields,
-                _rows(found, table.check),
+                _iter_rows(cursor, table.check_unchanged),
                 query=query,
                 deadline_s=deadline_s,
-                written=lambda field: written[field.name],
-                position=lambda row: self._row_named(table, int(str(row[-1]))),
+                notation_for=lambda field: notations[field.name],
+                position=lambda row: self._describe_position(table, int(str(row[-1]))),
             )
 
     def describe(self) -> tuple[Column, ...]:
-        """See `port.Source.describe`. The type of a CSV column is one that all of its cells fit."""
-        with self._opened(LEARNING_S) as table:
-            if self._form == "csv":
-                types: Sequence[FieldType | None] = _guessed(table)
+        """See `Source.describe`. The types of CSV columns are inferred from their cells."""
+        with self._open(DETECTION_TIMEOUT_S) as table:
+            if self._file_format == "csv":
+                types: Sequence[FieldType | None] = _infer_types(table)
             else:
                 types = [_field_type(declared) for declared in table.types]
             return tuple(
@@ -241,152 +263,161 @@ class FileSource(Source):
             )
 
     def probe(self) -> None:
-        """See `port.Source.probe`. Checks that the file has a header and the configured columns."""
-        with self._opened(PROBE_S) as table:
+        """See `Source.probe`. Checks that the file has a header and the configured columns."""
+        with self._open(PROBE_TIMEOUT_S) as table:
             for column in self._columns.values():
-                self._found(column, table)
-            table.ask("1", rest="LIMIT 1").fetchall()
+                self._find_column(column, table)
+            table.select("1", suffix="LIMIT 1").fetchall()
 
     def close(self) -> None:
-        """Do nothing: the database in memory ends with the last read that uses it."""
+        """Do nothing: the in-memory database is freed after the last read that uses it."""
 
-    def _row_named(self, table: _Table, number: int) -> str:
-        """Name a row as an editor does: by its line, if it is among the first `LINES_COUNTED`."""
-        named = f"row {number} below the header"
+    def _describe_position(self, table: _Table, number: int) -> str:
+        """Describe a row's location: by line number if it is within `LINE_COUNT_ROWS_MAX` rows."""
+        by_row = f"row {number} below the header"
         path, delimiter = table.values[0], table.values[-1]
-        if self._form == "parquet":
+        if self._file_format == "parquet":
             return f"row {number} of the file"
-        if number > LINES_COUNTED or len(delimiter) != 1:
-            return named
+        if number > LINE_COUNT_ROWS_MAX or len(delimiter) != 1:
+            return by_row
         last = None
-        # Python's reader refuses long cells, which DuckDB reads. The file may also be gone by now.
+        # Python's reader rejects long cells that DuckDB accepts, and the file may be gone by now.
         with suppress(csv.Error, OSError), open(path, encoding="utf-8-sig", newline="") as file:
             rows = csv.reader(file, delimiter=delimiter)
             filled = (rows.line_num for row in rows if row or len(table.names) == 1)
             last = next(islice(filled, number, None), None)
-        return named if last is None else f"line {last + self._skip_lines} of the file"
+        return by_row if last is None else f"line {last + self._skip_lines} of the file"
 
     @cached_property
     def _database(self) -> duckdb.DuckDBPyConnection:
-        return _database(self._path)
+        return _create_database(self._path)
 
-    def _place(self, table: _Table, field: str) -> int:
-        name = self._found(self._columns.get(field, field), table)
-        place = table.names.index(name)
-        if reason := _REFUSED.get(table.types[place]):
+    def _column_index(self, table: _Table, field: str) -> int:
+        name = self._find_column(self._columns.get(field, field), table)
+        index = table.names.index(name)
+        if reason := _UNSUPPORTED_TYPES.get(table.types[index]):
             raise SourceBroken(f"{self.name}: {name} {reason}")
-        return place
+        return index
 
-    def _found(self, column: str, table: _Table) -> str:
-        """Return the column of this name. Raises SourceBroken. See `found_column`."""
+    def _find_column(self, column: str, table: _Table) -> str:
+        """Call `find_column`, adding a hint to its error if the delimiter may be wrong."""
         try:
-            return found_column(column, table.names, source=self.name)
+            return find_column(column, table.names, source=self.name)
         except SourceBroken as error:
             others = set(DELIMITERS) & set("".join(table.names)) - {table.values[-1]}
-            if self._form == "parquet" or self._delimiter or not others:
+            if self._file_format == "parquet" or self._delimiter or not others:
                 raise
             raise SourceBroken(
                 f"{error}; if other characters separate the cells, set delimiter = "
                 + " or ".join(f'"{each}"' for each in sorted(others))
             ) from None
 
-    def _written(
+    def _get_notations(
         self,
         table: _Table,
         columns: Sequence[SourceField],
         published: Iterable[SourceField],
         timeout_s: float,
     ) -> dict[str, Notation | None]:
-        """Return the notation of each column, or None if its texts need no reading.
+        """Return the notation of each field, or None if its values need no parsing.
 
-        The first read of a new file searches all of it, which may take longer than an exchange
-        waits. The search still ends, and `timeout_s` counts from its end, so the next exchange can
-        use its result. Raises SourceUnavailable, and SourceMisbehaved if the notation is ambiguous.
+        The first read of a new file scans all of it, which may take longer than an exchange waits.
+        The scan still completes, and `timeout_s` restarts after it, so that the next exchange can
+        use the cached result.
+
+        Raises:
+            SourceUnavailable: The scan timed out, or another one is in progress.
+            SourceBroken: A column's notation is ambiguous.
         """
-        written = {field.name: self._notations.of(field) for field in columns}
-        asked: dict[str, _Texts] = {}
+        notations = {field.name: self._notations.for_field(field) for field in columns}
+        undetected: dict[str, _StringColumn] = {}
         for field in columns:
-            place = self._place(table, field.name)
-            if table.types[place] != "VARCHAR":
-                written[field.name] = None
-            elif field.type == "text" and self._form == "csv":
-                written[field.name] = "point"  # see `to_value`
-            elif written[field.name] is None and field.type not in ("text", "boolean"):
-                asked[field.name] = place, field.type
-        if not asked:
-            return written
-        places: dict[bool, set[int]] = {True: set(), False: set()}
+            index = self._column_index(table, field.name)
+            if table.types[index] != "VARCHAR":
+                notations[field.name] = None
+            elif field.type == "text" and self._file_format == "csv":
+                notations[field.name] = "point"  # see `to_value`
+            elif notations[field.name] is None and field.type not in ("text", "boolean"):
+                undetected[field.name] = index, field.type
+        if not undetected:
+            return notations
+        indexes: dict[bool, set[int]] = {True: set(), False: set()}
         for field in published:
             with suppress(SourceMisbehaved):
-                places[field.type in _NUMBERS].add(self._place(table, field.name))
-        others = frozenset(places[False] - places[True])
-        if not self._learning.acquire(timeout=timeout_s):
-            raise SourceUnavailable(f"{self.name}: the file is new and looked through; ask again")
+                indexes[field.type in _NUMBERS].add(self._column_index(table, field.name))
+        non_numeric = frozenset(indexes[False] - indexes[True])
+        if not self._detection_lock.acquire(timeout=timeout_s):
+            raise SourceUnavailable(f"{self.name}: the new file is being scanned; try again")
         try:
-            known = self._learned(table, asked.values(), others)
+            detected = self._detect_notations(table, undetected.values(), non_numeric)
         except duckdb.InterruptException:
             raise SourceUnavailable(
-                f"{self.name}: the file is too large to find out how it writes numbers and dates; "
-                "set decimal_sign and dates in the source's configuration"
+                f"{self.name}: the file is too large to detect its number and date formats; set "
+                "decimal_sign and dates in the source's configuration"
             ) from None
         finally:
-            self._learning.release()
-        for name, texts in asked.items():
-            found = known[texts]
-            if isinstance(found, locale_formats.Ambiguous):
+            self._detection_lock.release()
+        for name, string_column in undetected.items():
+            notation = detected[string_column]
+            if isinstance(notation, locale_formats.AmbiguousNotation):
                 raise SourceBroken(
-                    f"{self.name}: {table.names[texts[0]]} can be read in two ways: {found}"
+                    f"{self.name}: {table.names[string_column[0]]} is ambiguous: {notation}"
                 )
-            written[name] = found
-        table.allow(timeout_s)
-        return written
+            notations[name] = notation
+        table.reset_timeout(timeout_s)
+        return notations
 
-    def _learned(
-        self, table: _Table, columns: Iterable[_Texts], others: frozenset[int]
-    ) -> Mapping[_Texts, Notation | locale_formats.Ambiguous]:
-        """Return the notation of those columns, or the reason why it is ambiguous.
+    def _detect_notations(
+        self, table: _Table, columns: Iterable[_StringColumn], non_numeric: frozenset[int]
+    ) -> Mapping[_StringColumn, Notation | locale_formats.AmbiguousNotation]:
+        """Return the notation of each column or its ambiguity error, cached per file version.
 
-        others: places of columns that are published, but not as numbers.
+        Args:
+            non_numeric: The indexes of columns that are published, but not as numbers.
         """
-        version = self.version(), others
-        table.check()  # else the next read would believe of a new file what this one showed
-        if self._seen[0] != version:
-            self._seen = (version, {})
-        known = self._seen[1]
-        unknown = [each for each in dict.fromkeys(columns) if each not in known]
+        version = self.version(), non_numeric
+        table.check_unchanged()  # never cache an old file's results under a new file's version
+        if self._notation_cache[0] != version:
+            self._notation_cache = (version, {})
+        detected = self._notation_cache[1]
+        unknown = [each for each in dict.fromkeys(columns) if each not in detected]
         if unknown:
-            table.allow(LEARNING_S)
-            fitting = _fitting(table, _odd(table, unknown), others)
-            for texts in unknown:
-                notations = locale_formats.NUMBERS if texts[1] in _NUMBERS else locale_formats.DATES
+            table.reset_timeout(DETECTION_TIMEOUT_S)
+            matching = _match_notations(table, _find_localized_columns(table, unknown), non_numeric)
+            for string_column in unknown:
+                notations = (
+                    locale_formats.NUMBERS if string_column[1] in _NUMBERS else locale_formats.DATES
+                )
                 try:
-                    known[texts] = locale_formats.chosen(notations, fitting.get(texts, ()))
-                except locale_formats.Ambiguous as error:
-                    known[texts] = error
-        return known
+                    detected[string_column] = locale_formats.choose_notation(
+                        notations, matching.get(string_column, ())
+                    )
+                except locale_formats.AmbiguousNotation as error:
+                    detected[string_column] = error
+        return detected
 
     @contextmanager
-    def _opened(self, timeout_s: float) -> Iterator[_Table]:
-        """Open the file as a table for a time. Raises SourceUnavailable, SourceMisbehaved."""
+    def _open(self, timeout_s: float) -> Iterator[_Table]:
+        """Open the file as a table with a timeout, and translate DuckDB's errors."""
         if not self._path.is_file():
-            reason = "a folder; name one file" if self._path.is_dir() else "not there"
+            reason = "a directory; specify a file" if self._path.is_dir() else "missing"
             raise SourceUnavailable(f"{self.name}: {self._path.name} is {reason}")
         version = self.version()
 
-        def check() -> None:
+        def check_unchanged() -> None:
             if self.version() != version:
                 raise SourceUnavailable(
-                    f"{self.name}: the file changed while it was read; ask again. Write a new file "
-                    "beside it and rename that, so that nobody reads half of it"
+                    f"{self.name}: the file changed while it was being read; try again. To update "
+                    "it atomically, write a new file and rename it"
                 )
 
-        with self._readable() as (path, header):
-            database = self._database if path == self._path else _database(path)
+        with self._prepare_file() as (path, header):
+            database = self._database if path == self._path else _create_database(path)
             connection = database.cursor()
             timer = threading.Timer(timeout_s, connection.interrupt)
             timer.start()
 
-            def allow(seconds: float) -> None:
+            def reset_timeout(seconds: float) -> None:
                 nonlocal timer
                 timer.cancel()
                 timer = threading.Timer(seconds, connection.interrupt)
@@ -394,19 +425,23 @@ class FileSource(Source):
 
             failure: type[SourceMisbehaved] = SourceBroken
             try:
-                read = _csv(connection, path, header) if header else _parquet(connection, path)
-                table = replace(read, check=check, allow=allow)
-                failure = SourceMisbehaved  # from here on, it may depend on the rows that match
+                read = (
+                    _open_csv(connection, path, header)
+                    if header
+                    else _open_parquet(connection, path)
+                )
+                table = replace(read, check_unchanged=check_unchanged, reset_timeout=reset_timeout)
+                failure = SourceMisbehaved  # from here on, failures may depend on which rows match
                 yield table
             except duckdb.InterruptException:
-                raise SourceUnavailable(f"{self.name}: it took too long") from None
+                raise SourceUnavailable(f"{self.name}: the query timed out") from None
             except duckdb.IOException:
                 raise SourceUnavailable(f"{self.name}: the file cannot be read") from None
             except (duckdb.Error, UnicodeError) as error:
-                check()
-                reason = _reason(error, self._skip_lines)
+                check_unchanged()
+                reason = _explain_error(error, self._skip_lines)
                 raise failure(
-                    f"{self.name}: the file is not {self._form} as declared{reason}"
+                    f"{self.name}: the file is not valid {self._file_format}{reason}"
                 ) from None
             finally:
                 timer.cancel()
@@ -415,7 +450,7 @@ class FileSource(Source):
                     database.close()
 
     def version(self) -> object:
-        """See `port.Source.version`."""
+        """See `Source.version`."""
         try:
             status = self._path.stat()
         except OSError:
@@ -423,26 +458,26 @@ class FileSource(Source):
         return status.st_mtime_ns, status.st_size, status.st_ino
 
     @contextmanager
-    def _readable(self) -> Iterator[tuple[Path, _Header | None]]:
-        """Yield a path that DuckDB can read, and the header of a CSV file.
+    def _prepare_file(self) -> Iterator[tuple[Path, _Header | None]]:
+        """Yield a path that DuckDB can read, and the header if the file is CSV.
 
-        The path is the file's own, or that of a UTF-8 copy without the lines above the header. A
-        copy has a plain header. In others, DuckDB may take a line break for the end of all rows, or
-        find no row. Raises SourceUnavailable, SourceMisbehaved.
+        The path is the file itself if possible, otherwise a temporary UTF-8 copy that has a
+        simplified header and omits the skipped lines. With complex quoting in the header, DuckDB
+        could stop at a line break or find no rows.
         """
-        encoding = "utf-8" if self._form == "parquet" else self._encoded()
+        encoding = "utf-8" if self._file_format == "parquet" else self._detect_encoding()
         is_utf8 = encoding in ("utf-8", "utf-8-sig", "ascii")
         try:
             header = None
-            if self._form == "csv":
-                header = self._header("utf-8-sig" if is_utf8 else encoding)
+            if self._file_format == "csv":
+                header = self._read_header("utf-8-sig" if is_utf8 else encoding)
             is_readable = header is None or (is_utf8 and not self._skip_lines and header.is_plain)
             if is_readable and not set(str(self._path)) & set("*?["):
                 yield self._path, header
                 return
-            with tempfile.TemporaryDirectory(prefix="concordat-source-") as folder:
-                copy = Path(folder) / "table"
-                if header is None or is_readable:  # DuckDB would take the name for a pattern
+            with tempfile.TemporaryDirectory(prefix="concordat-source-") as directory:
+                copy = Path(directory) / "table"
+                if header is None or is_readable:  # DuckDB would treat the name as a glob
                     copy.symlink_to(self._path.absolute())
                     yield copy, header
                     return
@@ -453,22 +488,25 @@ class FileSource(Source):
                     for _ in range(self._skip_lines + header.lines):
                         old.readline(LINE_BYTES_MAX)
                     new.write(header.delimiter.join("x" * len(header.names)))
-                    new.write(header.end * header.lines)  # each row stays in its line
+                    new.write(header.line_ending * header.lines)  # preserves line numbers
                     shutil.copyfileobj(old, new, 1024 * 1024)
                 yield copy, header
         except UnicodeDecodeError:
             raise SourceBroken(
-                f'{self.name}: the file is not {encoding}; say what it is, as encoding = "cp1252"'
+                f"{self.name}: the file is not {encoding}; specify its encoding, such as encoding "
+                '= "cp1252"'
             ) from None
         except OSError as error:
             raise SourceUnavailable(f"{self.name}: {error.strerror}") from None
 
-    def _encoded(self) -> str:
-        """Return the encoding that the file's bytes show, or the configured one.
+    def _detect_encoding(self) -> str:
+        """Return the encoding that the file's bytes indicate, or else the configured one.
 
-        Exports change to UTF-8 without notice, and other encodings would read that as other names.
+        Exports switch to UTF-8 without notice, and the configured encoding would then garble names.
 
-        Raises SourceUnavailable, and SourceMisbehaved if the file is no text.
+        Raises:
+            SourceUnavailable: The file cannot be read.
+            SourceBroken: The file is an archive or a workbook.
         """
         try:
             with self._path.open("rb") as file:
@@ -482,11 +520,11 @@ class FileSource(Source):
             return "utf-16"
         return "utf-8" if is_utf8 or start.startswith(codecs.BOM_UTF8) else self._encoding
 
-    def _header(self, encoding: str) -> _Header:
-        """Read the header. Raises SourceMisbehaved, OSError, UnicodeDecodeError.
+    def _read_header(self, encoding: str) -> _Header:
+        """Parse the CSV header.
 
-        If no delimiter is configured, it is the one that appears most often in the header, and
-        among several the one that blanks follow least.
+        If no delimiter is configured, the most frequent candidate in the header is used. Ties go to
+        the one that is least often followed by a space.
         """
         with self._path.open(encoding=encoding, newline="") as file:
             for _ in range(self._skip_lines):
@@ -498,28 +536,28 @@ class FileSource(Source):
             delimiter = self._delimiter or max(
                 DELIMITERS, key=lambda each: (line.count(each), -line.count(f"{each} "))
             )
-            sign = delimiter if len(delimiter) == 1 else "\x1f"
+            separator = delimiter if len(delimiter) == 1 else "\x1f"
             cells = csv.reader(
-                (each.replace(delimiter, sign) for each in lines),
-                delimiter=sign,
-                skipinitialspace=sign != " ",
+                (each.replace(delimiter, separator) for each in lines),
+                delimiter=separator,
+                skipinitialspace=separator != " ",
             )
             try:
                 names = next(cells, [])
             except csv.Error as error:
-                raise SourceBroken(f"{self.name}: the header is no CSV: {error}") from None
+                raise SourceBroken(f"{self.name}: the header is not valid CSV: {error}") from None
         if line.lstrip('"').startswith("sep="):
-            raise SourceBroken(f"{self.name}: the first line is no header: set skip_lines = 1")
+            raise SourceBroken(f"{self.name}: the first line is not a header: set skip_lines = 1")
         if not any(names):
             raise SourceBroken(f"{self.name}: the file has no header")
-        *_, last = whole = tuple(islice(read, cells.line_num))
-        if len(whole) > 1 and "".join(whole).count('"') % 2:
+        *_, last = raw_lines = tuple(islice(read, cells.line_num))
+        if len(raw_lines) > 1 and "".join(raw_lines).count('"') % 2:
             raise SourceBroken(f"{self.name}: a quotation mark in the header is not closed")
         between = re.escape(delimiter)
         quoted = rf'(^|{between}) *"[^"\r\n]*" *(?={between}|[\r\n]|$)'
         return _Header(
             delimiter,
-            tuple(name.replace(sign, delimiter).strip() for name in names),
+            tuple(name.replace(separator, delimiter).strip() for name in names),
             cells.line_num,
             last[len(last.rstrip("\r\n")) :],
             '"' not in re.sub(quoted, r"\1", line),
@@ -527,26 +565,28 @@ class FileSource(Source):
 
 
 def _is_utf8(path: Path, declared: str) -> bool:
-    """Return whether a file has characters beyond ASCII, and all are in UTF-8. Raises OSError.
+    """Return whether a file is valid UTF-8 and contains non-ASCII characters.
 
-    declared: the configured encoding. The bytes of `元` in GBK are also a letter of two bytes in
-    UTF-8. Chinese, Japanese, Korean and Thai characters have three there, so one of them has to
-    occur if the configured encoding is made for them.
+    Some GBK characters, such as `元`, are also valid two-byte UTF-8. Chinese, Japanese, Korean and
+    Thai characters take three bytes in UTF-8, so if the `declared` encoding is for those scripts,
+    at least one three-byte character must occur.
     """
     is_wide = min("£".encode().decode(declared, "replace")) > "\u07ff"
-    telling = re.compile("[^\0-\u07ff]" if is_wide else "[^\0-\x7f]")
-    found = False
+    evidence = re.compile("[^\0-\u07ff]" if is_wide else "[^\0-\x7f]")
+    has_evidence = False
     try:
         with path.open(encoding="utf-8", newline="") as file:
             while text := file.read(1024 * 1024):
-                found = found or (not text.isascii() and telling.search(text) is not None)
+                has_evidence = has_evidence or (
+                    not text.isascii() and evidence.search(text) is not None
+                )
     except UnicodeDecodeError:
         return False
-    return found
+    return has_evidence
 
 
-def _database(path: Path) -> duckdb.DuckDBPyConnection:
-    """Make a database in memory that can read only this file. This takes a tenth of a second."""
+def _create_database(path: Path) -> duckdb.DuckDBPyConnection:
+    """Create an in-memory database that can read only this file. This takes about 0.1 s."""
     database = duckdb.connect(
         ":memory:",
         config={
@@ -558,14 +598,13 @@ def _database(path: Path) -> duckdb.DuckDBPyConnection:
     )
     database.execute("SET allowed_paths = [?]", [str(path)])
     database.execute("SET enable_external_access = false")
-    database.execute("SET GLOBAL TimeZone = 'UTC'")  # elsewhere, 9999 may end in the year 10000
+    database.execute("SET GLOBAL TimeZone = 'UTC'")  # or 9999 could overflow into 10000
     database.execute("SET lock_configuration = true")
     return database
 
 
-def _csv(connection: duckdb.DuckDBPyConnection, path: Path, header: _Header) -> _Table:
-    """Open a CSV file."""
-    columns = ", ".join(f"c{place}: 'VARCHAR'" for place in range(len(header.names)))
+def _open_csv(connection: duckdb.DuckDBPyConnection, path: Path, header: _Header) -> _Table:
+    columns = ", ".join(f"c{index}: 'VARCHAR'" for index in range(len(header.names)))
     options = (
         "delim = ?, skip = 0, header = true, all_varchar = true, auto_detect = false, "
         "hive_partitioning = false, "
@@ -577,118 +616,120 @@ def _csv(connection: duckdb.DuckDBPyConnection, path: Path, header: _Header) -> 
     return _Table(connection, header.names, types, source, (str(path), header.delimiter))
 
 
-def _parquet(connection: duckdb.DuckDBPyConnection, path: Path) -> _Table:
-    """Open a Parquet file, with the names in it: DuckDB changes those that differ only by case."""
+def _open_parquet(connection: duckdb.DuckDBPyConnection, path: Path) -> _Table:
+    """Open a Parquet file with its original column names, which DuckDB would deduplicate."""
     schema = connection.execute(
         "SELECT name, num_children, precision, type FROM parquet_schema(?)", [str(path)]
     ).fetchall()
     names: list[str] = []
-    refused = {}
-    place = 1
-    while place < len(schema):
-        if (schema[place][2] or 0) > DIGITS_MAX:
-            refused[len(names)] = "WIDE DECIMAL"
-        elif schema[place][3] == "INT96":
-            refused[len(names)] = "INT96"
-        names.append(schema[place][0])
+    unsupported = {}
+    index = 1
+    while index < len(schema):
+        if (schema[index][2] or 0) > DIGITS_MAX:
+            unsupported[len(names)] = "WIDE DECIMAL"
+        elif schema[index][3] == "INT96":
+            unsupported[len(names)] = "INT96"
+        names.append(schema[index][0])
         inner = 1
-        while inner:  # a nested column is followed by what it is made of
-            inner += (schema[place][1] or 0) - 1
-            place += 1
+        while inner:  # skip the children of a nested column
+            inner += (schema[index][1] or 0) - 1
+            index += 1
     source = "read_parquet(?, file_row_number = true, hive_partitioning = false)"
-    if "file_row_number" in map(str.casefold, names):  # a slower way, which needs no such column
+    if "file_row_number" in map(str.casefold, names):  # the name is taken: use a slower method
         rows = "read_parquet(?, hive_partitioning = false)"
         source = f"(FROM {rows} SELECT *, row_number() OVER () - 1)"
     types = connection.execute(f"DESCRIBE FROM {source}", [str(path)]).fetchall()
-    columns = ", ".join(f"c{place}" for place in range(len(names)))
+    columns = ", ".join(f"c{index}" for index in range(len(names)))
     return _Table(
         connection,
         tuple(names),
-        tuple(refused.get(place, row[1]) for place, row in enumerate(types[:-1])),
+        tuple(unsupported.get(index, row[1]) for index, row in enumerate(types[:-1])),
         f"(FROM {source} AS t({columns}, number) SELECT {columns}, number + 1 AS number)",
         (str(path),),
     )
 
 
-def _shown(place: int, declared: str, field: SourceField) -> str:
-    """Select a column, as DuckDB's text if Python's own type would lose or change something."""
+def _select_expression(index: int, declared: str, field: SourceField) -> str:
+    """Return the SQL that selects a column, via a string where Python's type would be lossy."""
     if declared == "FLOAT":
-        return f"CAST(CAST(c{place} AS VARCHAR) AS DOUBLE)"
-    is_written = field.type in ("date", "timestamp") or (
+        return f"CAST(CAST(c{index} AS VARCHAR) AS DOUBLE)"
+    needs_cast = field.type in ("date", "timestamp") or (
         field.type == "text" and re.match(r"ENUM|TIME|DATE|UUID", declared)
     )
-    return f"CAST(c{place} AS VARCHAR)" if is_written and declared != "VARCHAR" else f"c{place}"
+    return f"CAST(c{index} AS VARCHAR)" if needs_cast and declared != "VARCHAR" else f"c{index}"
 
 
-def _rows(found: Any, check: Callable[[], None]) -> Iterator[Sequence[object]]:
-    """Yield rows as they arrive.
-
-    check: raises if the file has changed. It is called before the rows that were just read are
-    passed on.
-    """
-    for page in pages(found.fetchmany):
-        check()
+def _iter_rows(cursor: Any, check_unchanged: Callable[[], None]) -> Iterator[Sequence[object]]:
+    """Stream a cursor's rows, checking before each page is yielded that the file is unchanged."""
+    for page in fetch_pages(cursor.fetchmany):
+        check_unchanged()
         yield from page
 
 
-def _pushed(
-    condition: Condition, place: int, declared: str, written: Notation | None
+def _push_down(
+    condition: Condition, index: int, declared: str, notation: Notation | None
 ) -> tuple[str, Sequence[Any], bool] | None:
-    """Make DuckDB's part of a condition, or None if it has none.
+    """Translate a condition into a DuckDB clause, or return None if it cannot be pushed down.
 
-    Returns the clause, its values, and whether every row that passes also matches. Values that
-    DuckDB cannot read pass, and texts in another notation, which it may read wrongly. So do numbers
-    that a spreadsheet may have rounded. A column without a notation has none.
+    The clause also accepts values that DuckDB cannot parse, strings in another notation, which it
+    might misread, and, if the column has a notation, numbers that a spreadsheet may have rounded.
+
+    Returns:
+        The clause, its parameters, and whether it accepts only matching rows.
     """
-    column = f"c{place}"
-    rounded = f" OR contains({column}, 'E+') OR contains({column}, 'e+')" if written else ""
+    column = f"c{index}"
+    rounded = f" OR contains({column}, 'E+') OR contains({column}, 'e+')" if notation else ""
     operator = condition.operator
-    wanted = condition.value if operator == "in" else (condition.value,)
+    operands = condition.value if operator == "in" else (condition.value,)
     if condition.field.type == "text" and declared == "VARCHAR":
-        beyond = f"strlen({column}) <> length({column})"
+        non_ascii = f"strlen({column}) <> length({column})"
         if operator not in ("=", "in"):
-            return f"{column} {operator} ? OR {beyond}{rounded}", wanted, False
-        spelled, is_complete = spellings(wanted)
-        clause = f"{column} IN ({', '.join('?' * len(spelled))}){rounded}"
-        return clause if is_complete else f"{clause} OR {beyond}", spelled, False
+            return f"{column} {operator} ? OR {non_ascii}{rounded}", operands, False
+        variants, is_complete = unicode_variants(operands)
+        clause = f"{column} IN ({', '.join('?' * len(variants))}){rounded}"
+        return clause if is_complete else f"{clause} OR {non_ascii}", variants, False
     if condition.field.type in ("integer", "decimal"):
         if condition.field.type == "integer" and _INTEGERS.fullmatch(declared):
-            marks = f"({', '.join('?' * len(wanted))})" if operator == "in" else "?"
-            return f"{column} {operator} {marks}", wanted, True
-        bounds: list[tuple[Any, Any]] = [near(Decimal(value)) for value in wanted]
-        if declared == "VARCHAR" and written is not None:
+            placeholders = f"({', '.join('?' * len(operands))})" if operator == "in" else "?"
+            return f"{column} {operator} {placeholders}", operands, True
+        bounds: list[tuple[Any, Any]] = [float_bounds(Decimal(value)) for value in operands]
+        if declared == "VARCHAR" and notation is not None:
             text = f"trim({column})"
-            if written == "comma":
+            if notation == "comma":
                 text = f"replace(replace({text}, '.', ''), ',', '.')"
-            read = f"TRY_CAST({text} AS DOUBLE)"
-            clause, values, _ = _around(read, operator, bounds, column, written)
+            parsed = f"TRY_CAST({text} AS DOUBLE)"
+            clause, values, _ = _range_clause(parsed, operator, bounds, column, notation)
             return f"{clause}{rounded}", values, False
         if re.match(r"DECIMAL|FLOAT|DOUBLE", declared) or _INTEGERS.fullmatch(declared):
-            return _around(column, operator, bounds)
+            return _range_clause(column, operator, bounds)
     if condition.field.type in ("date", "timestamp"):
-        moments = [datetime.fromisoformat(value).replace(tzinfo=None) for value in wanted]
-        if not all(LONG_AGO < moment < FAR_AHEAD for moment in moments):
+        timestamps = [datetime.fromisoformat(value).replace(tzinfo=None) for value in operands]
+        if not all(SAFE_TIME_MIN < timestamp < SAFE_TIME_MAX for timestamp in timestamps):
             return None
-        bounds = [(moment - DAY, moment + DAY) for moment in moments]
-        if _MOMENTS.fullmatch(declared) or written == "year-first":
-            return _around(f"TRY_CAST({column} AS TIMESTAMP)", operator, bounds, column, written)
-        if written is not None:
-            read = f"try_strptime({column}, {_FORMATS[written]})"
-            return _around(read, operator, bounds, column, written)
+        bounds = [(timestamp - DAY, timestamp + DAY) for timestamp in timestamps]
+        if _TEMPORAL_TYPES.fullmatch(declared) or notation == "year-first":
+            return _range_clause(
+                f"TRY_CAST({column} AS TIMESTAMP)", operator, bounds, column, notation
+            )
+        if notation is not None:
+            parsed = f"try_strptime({column}, {_FORMATS[notation]})"
+            return _range_clause(parsed, operator, bounds, column, notation)
     return None
 
 
-def _around(
+def _range_clause(
     value: str,
     operator: str,
     bounds: Sequence[tuple[Any, Any]],
     cell: str | None = None,
-    written: Notation | None = None,
+    notation: Notation | None = None,
 ) -> tuple[str, Sequence[Any], bool]:
-    """Make a clause in which each requested value stands for all between its bounds.
+    """Build a clause in which each operand is widened to a (low, high) range.
 
-    cell: the column, if `value` may be NULL where it is not. written: the notation of its texts.
-    Other texts pass: of `01.02.24`, DuckDB would make the year 24.
+    Args:
+        cell: The raw column, if `value` is NULL for cells that cannot be parsed.
+        notation: The notation of its strings. Strings in any other are accepted, because DuckDB
+            would read `01.02.24` as the year 24.
     """
     low, high = bounds[0]
     if operator in ("<", "<="):
@@ -700,111 +741,110 @@ def _around(
         values = [bound for pair in bounds for bound in pair]
     if cell is not None:
         clause += f" OR ({value} IS NULL AND {cell} IS NOT NULL)"
-    if written is not None:
+    if notation is not None:
         clause += f" OR NOT regexp_full_match({cell}, ?)"
-        values = [*values, locale_formats.PATTERNS[written]]
+        values = [*values, locale_formats.PATTERNS[notation]]
     return clause, values, False
 
 
-def _odd(table: _Table, columns: Sequence[_Texts]) -> Sequence[_Texts]:
-    """Return the columns that may have an unusual notation: `1.000` may be a thousand.
-
-    Reads the file once.
-    """
+def _find_localized_columns(
+    table: _Table, columns: Sequence[_StringColumn]
+) -> Sequence[_StringColumn]:
+    """Scan the file once for columns that may use a local notation, such as `1.000` for 1000."""
     if not columns:
         return ()
-    tests = [
-        f"bool_or(contains(c{place}, ',') OR c{place} LIKE '%.___%')"
+    clauses = [
+        f"bool_or(contains(c{index}, ',') OR c{index} LIKE '%.___%')"
         if kind in _NUMBERS
-        else f"bool_or(trim(c{place}) NOT LIKE '____-%')"
-        for place, kind in columns
+        else f"bool_or(trim(c{index}) NOT LIKE '____-%')"
+        for index, kind in columns
     ]
-    found = table.ask(", ".join(tests)).fetchone()
-    return [column for column, is_odd in zip(columns, found, strict=True) if is_odd]
+    row = table.select(", ".join(clauses)).fetchone()
+    return [column for column, is_localized in zip(columns, row, strict=True) if is_localized]
 
 
-def _fitting(
-    table: _Table, columns: Sequence[_Texts], others: Collection[int]
-) -> Mapping[_Texts, Collection[Collection[Notation]]]:
-    """Return the notations that the cells of each column fit: each combination that occurs, but
-    none.
+def _match_notations(
+    table: _Table, columns: Sequence[_StringColumn], non_numeric: Collection[int]
+) -> Mapping[_StringColumn, Collection[Collection[Notation]]]:
+    """Return, for each column, the distinct non-empty sets of notations that its cells match.
 
-    A number without point or comma shows nothing. If commas separate the cells and no cell has a
-    decimal comma, the points in decimals are no thousands points. Those in integers may be. Reads
-    the file once or twice. others: places of columns that have no numbers.
+    Numbers without a point or comma give no evidence. If the delimiter is a comma and no cell has a
+    decimal comma, points in decimal columns are not thousands separators, though those in integer
+    columns may be. This scans the file once or twice.
+
+    Args:
+        non_numeric: The indexes of columns that do not contain numbers.
     """
     if not columns:
         return {}
     has_points = (
         table.values[-1] == ","
         and any(kind == "decimal" for _, kind in columns)
-        and not _has_decimal_comma(table, others)
+        and not _has_decimal_comma(table, non_numeric)
     )
     kinds = []
     patterns = []
-    for place, kind in columns:
+    for index, kind in columns:
         is_number = kind in _NUMBERS
         notations = locale_formats.NUMBERS if is_number else locale_formats.DATES
-        tests = dict.fromkeys(notations, f"regexp_full_match(c{place}, ?)")
+        clauses = dict.fromkeys(notations, f"regexp_full_match(c{index}, ?)")
         if kind == "decimal" and has_points:
-            tests["comma"] += f" AND contains(c{place}, ',')"
-        fits = ", ".join(tests.values())
-        has_sign = f"contains(c{place}, '.') OR contains(c{place}, ',')"
-        telling = has_sign if is_number else f"c{place} IS NOT NULL"
-        kinds.append(f"list(DISTINCT [{fits}]) FILTER ({telling})")
+            clauses["comma"] += f" AND contains(c{index}, ',')"
+        matches = ", ".join(clauses.values())
+        has_sign = f"contains(c{index}, '.') OR contains(c{index}, ',')"
+        is_evidence = has_sign if is_number else f"c{index} IS NOT NULL"
+        kinds.append(f"list(DISTINCT [{matches}]) FILTER ({is_evidence})")
         patterns += [f"{_BLANK}({locale_formats.PATTERNS[each]}){_BLANK}" for each in notations]
-    found = table.ask(", ".join(kinds), before=patterns).fetchone()
+    row = table.select(", ".join(kinds), select_values=patterns).fetchone()
     return {
         column: [
             tuple(
                 compress(
-                    locale_formats.NUMBERS if column[1] in _NUMBERS else locale_formats.DATES, fits
+                    locale_formats.NUMBERS if column[1] in _NUMBERS else locale_formats.DATES,
+                    matches,
                 )
             )
-            for fits in combinations or ()
-            if any(fits)
+            for matches in combinations or ()
+            if any(matches)
         ]
-        for column, combinations in zip(columns, found, strict=True)
+        for column, combinations in zip(columns, row, strict=True)
     }
 
 
-def _has_decimal_comma(table: _Table, others: Collection[int]) -> bool:
-    """Return whether a cell is a number only if its comma is the decimal sign.
-
-    others: places of columns that have no numbers.
-    """
-    tests = [
-        f"(contains(c{place}, ',') AND regexp_full_match(c{place}, ?) "
-        f"AND NOT regexp_full_match(c{place}, ?))"
-        for place in range(len(table.names))
-        if place not in others
+def _has_decimal_comma(table: _Table, non_numeric: Collection[int]) -> bool:
+    """Return whether any cell outside `non_numeric` is a number only with a decimal comma."""
+    clauses = [
+        f"(contains(c{index}, ',') AND regexp_full_match(c{index}, ?) "
+        f"AND NOT regexp_full_match(c{index}, ?))"
+        for index in range(len(table.names))
+        if index not in non_numeric
     ]
-    patterns = [locale_formats.PATTERNS["comma"], locale_formats.PATTERNS["point"]] * len(tests)
-    found = table.ask("1", rest=f"WHERE {' OR '.join(tests)} LIMIT 1", values=patterns)
-    return found.fetchone() is not None
+    patterns = [locale_formats.PATTERNS["comma"], locale_formats.PATTERNS["point"]] * len(clauses)
+    cursor = table.select("1", suffix=f"WHERE {' OR '.join(clauses)} LIMIT 1", values=patterns)
+    return cursor.fetchone() is not None
 
 
-def _guessed(table: _Table) -> list[FieldType]:
-    """Guess the type of each CSV column: one that all of its cells fit, except blank ones."""
-    sample = replace(table, source=f"(FROM {table.source} LIMIT {GUESSED_ROWS})")
+def _infer_types(table: _Table) -> list[FieldType]:
+    """Infer for each CSV column the first type that all its sampled non-blank cells match."""
+    sample = replace(table, source=f"(FROM {table.source} LIMIT {INFERENCE_ROWS})")
     types: list[FieldType] = []
-    for first in range(0, len(table.names), GUESSED_AT_ONCE):
-        places = range(first, min(first + GUESSED_AT_ONCE, len(table.names)))
-        fits = ", ".join(
-            f"bool_and(regexp_full_match(trim(c{place}), ?)) FILTER (trim(c{place}) <> '')"
-            for place in places
-            for _ in _GUESSES
+    for first in range(0, len(table.names), INFERENCE_BATCH_COLUMNS):
+        indexes = range(first, min(first + INFERENCE_BATCH_COLUMNS, len(table.names)))
+        matches = ", ".join(
+            f"bool_and(regexp_full_match(trim(c{index}), ?)) FILTER (trim(c{index}) <> '')"
+            for index in indexes
+            for _ in _TYPE_PATTERNS
         )
-        patterns = [pattern for _ in places for _, pattern in _GUESSES]
-        found = iter(sample.ask(fits, before=patterns).fetchone())
-        for _ in places:
-            fitting = [kind for kind, _ in _GUESSES if next(found)]
-            types.append(fitting[0] if fitting else "text")
+        patterns = [pattern for _ in indexes for _, pattern in _TYPE_PATTERNS]
+        results = iter(sample.select(matches, select_values=patterns).fetchone())
+        for _ in indexes:
+            matching = [kind for kind, _ in _TYPE_PATTERNS if next(results)]
+            types.append(matching[0] if matching else "text")
     return types
 
 
 def _field_type(declared: str) -> FieldType | None:
-    """Return the field type that a Parquet column can feed unchanged, or None."""
+    """Return the field type that a Parquet column maps to without conversion, or None."""
     if _INTEGERS.fullmatch(declared):
         return "integer"
     for pattern, kind in _FIELD_TYPES.items():
@@ -822,26 +862,28 @@ _FIELD_TYPES: Mapping[str, FieldType] = {
 }
 
 
-def _reason(error: Exception, skipped: int) -> str:
-    """Return DuckDB's reason for an error, and the file's line. skipped: lines that DuckDB did not
-    see.
+def _explain_error(error: Exception, skipped: int) -> str:
+    """Return the line number and the reason for a DuckDB error.
 
-    The rest of DuckDB's text is left out, because it quotes the file.
+    DuckDB's own message is not included, because it quotes the file.
+
+    Args:
+        skipped: The number of leading lines that DuckDB did not see.
     """
     text = str(error)
     line = re.search(r"CSV Error on Line: ([0-9]+)", text)
-    place = f", at line {int(line[1]) + skipped}" if line else ""
-    for said, reason in _REASONS.items():
-        if found := re.search(said, text):
-            return f"{place}: {found.expand(reason)}"
-    return place
+    index = f", at line {int(line[1]) + skipped}" if line else ""
+    for pattern, reason in _REASONS.items():
+        if match := re.search(pattern, text):
+            return f"{index}: {match.expand(reason)}"
+    return index
 
 
 _REASONS = {
-    "not utf-8 encoded": 'it is not UTF-8; say what it is, as encoding = "cp1252"',
-    r"Original Line: \s*\x1a\s": "a DOS end mark (the character 1A) stands there; remove it",
+    "not utf-8 encoded": 'it is not UTF-8; specify its encoding, such as encoding = "cp1252"',
+    r"Original Line: \s*\x1a\s": "it has a DOS end-of-file marker (the character 1A); remove it",
     r"Line: 2\n(?:.*\n)+?Expected Number of Columns: ([0-9]+) Found: ([0-9]+)": (
-        r"\2 cells under \1 columns; if lines stand above the header, say how many with skip_lines"
+        r"\2 cells under \1 columns; if there are lines above the header, set skip_lines"
     ),
     "Expected Number of Columns: ([0-9]+) Found: ([0-9]+)": (
         r"\2 cells under \1 columns; put a column without empty cells last, because Excel leaves "
@@ -849,5 +891,5 @@ _REASONS = {
     ),
     "unterminated quote": "a quotation mark is not closed",
     "Maximum line size": f"the line has more than {LINE_BYTES_MAX} bytes",
-    "invalid state": "lines end in different ways, or a quotation mark stands in a cell",
+    "invalid state": "line endings are mixed, or a cell contains a stray quotation mark",
 }

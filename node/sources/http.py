@@ -1,16 +1,16 @@
-"""Another system's HTTP interface that answers with JSON, with an object for each row.
+"""A source backed by an HTTP API that returns JSON, with one object per row.
 
     GET url?fields=a,b&field=value&field[>=]=value&limit=n
 
 The node removes other fields and filters the rows again, so an upstream that ignores the query
-cannot widen an answer. It sends no condition that the upstream may judge differently, and follows
-no redirect.
+cannot widen a result. It does not send conditions that the upstream might evaluate differently, and
+does not follow redirects.
 
-An answer is complete or refused. The node follows the pages to the end (`paging`). Some upstreams
-cut their answers and do not say so. So if an answer says nothing about its end, and has as many
-rows as pages often have, the node looks whether the upstream sends more rows at once. If it does
-not, the answer is refused until `page_rows` is configured. For any other number of rows, the node
-asks now and then for a second page, and refuses the answer if there is one.
+A result is either complete or refused. The node follows all pages (see `pagination`), but some
+upstreams truncate silently. If a response has no end marker and its row count is a common page
+size, the node checks whether the upstream can return more rows at once; if not, the result is
+refused until `page_rows` is configured. For any other row count, the node occasionally requests a
+second page, and refuses the result if there is one.
 """
 
 import json
@@ -28,8 +28,8 @@ import httpx2
 
 from contracts.catalogue import Condition, FieldType, Query, SourceField
 from node.sources.base import (
-    PLAIN,
-    PROBE_S,
+    NO_NOTATIONS,
+    PROBE_TIMEOUT_S,
     SAMPLE_ROWS,
     Column,
     Notations,
@@ -38,15 +38,21 @@ from node.sources.base import (
     SourceBroken,
     SourceMisbehaved,
     SourceUnavailable,
-    checked,
-    codec_of,
-    found_column,
-    needed,
+    convert_and_filter,
+    find_column,
+    get_codec,
+    required_fields,
 )
-from node.sources.coercion import CoercionError, spellings, to_value
+from node.sources.coercion import CoercionError, to_value, unicode_variants
 from node.sources.deadline_client import DeadlineClient
-from node.sources.locale_formats import LOOKED_S, TextColumns
-from node.sources.pagination import PAGED, IncompleteResponse, Pagination, notes, part
+from node.sources.locale_formats import DETECTION_TTL_S, NotationDetector
+from node.sources.pagination import (
+    DEFAULT_PAGINATION,
+    IncompleteResponse,
+    Pagination,
+    get_path,
+    iter_leaves,
+)
 
 _PLAIN_ROW_BYTES = 4096
 """Bytes of JSON that a row may have on average, in addition to its content in the answer."""
@@ -196,9 +202,9 @@ class HttpSource(Source):
         token: Callable[[], str] | None = None,
         ca_file: str | None = None,
         columns: Mapping[str, str] | None = None,
-        paging: Pagination = PAGED,
+        paging: Pagination = DEFAULT_PAGINATION,
         filters: Collection[str] = (),
-        notations: Notations = PLAIN,
+        notations: Notations = NO_NOTATIONS,
     ) -> None:
         """Raises ValueError if the URL is invalid, OSError if the CA file cannot be used."""
         self.name = name
@@ -207,9 +213,9 @@ class HttpSource(Source):
         self._paging = paging
         self._filters = frozenset(filters) - {"limit"}  # that would limit the rows
         self._notations = notations
-        self._text_columns = TextColumns(self._look)
+        self._text_columns = NotationDetector(self._look)
         self._most_rows = 0  # of all answers so far
-        self._habits = _Habits(time.monotonic() + LOOKED_S)
+        self._habits = _Habits(time.monotonic() + DETECTION_TTL_S)
         headers = {"Accept": "application/json", "Prefer": "count=exact"}
         context = (
             httpx2.create_ssl_context(trust_env=False)
@@ -231,8 +237,10 @@ class HttpSource(Source):
     ) -> Generator[Row, None, None]:
         """See `port.Source.stream`. Rows come in the upstream's order."""
         if time.monotonic() >= self._habits.until_s:
-            self._habits = _Habits(time.monotonic() + LOOKED_S)
-        names = [self._columns.get(field.name, field.name) for field in needed(fields, query)]
+            self._habits = _Habits(time.monotonic() + DETECTION_TTL_S)
+        names = [
+            self._columns.get(field.name, field.name) for field in required_fields(fields, query)
+        ]
         rows_asked = (query.offset or 0) + rows_max + 1
         if not query.conditions and query.limit is not None:
             rows_asked = min(rows_asked, (query.offset or 0) + query.limit)
@@ -247,12 +255,12 @@ class HttpSource(Source):
             deadline_s=time.monotonic() + timeout_s,
         )
         entries = self._entries([*parameters, ("limit", str(rows_asked))], rows_asked, budget)
-        yield from checked(
+        yield from convert_and_filter(
             fields,
             self._cut(entries, names),
             query=query,
             deadline_s=budget.deadline_s,
-            written=lambda field: self._notations.of(field) or self._text_columns,
+            notation_for=lambda field: self._notations.for_field(field) or self._text_columns,
         )
 
     def sample(self, fields: Sequence[SourceField], **options: Any) -> dict[str, str]:
@@ -271,7 +279,7 @@ class HttpSource(Source):
         """See `port.Source.describe`. Judges by the first rows."""
         values: dict[str, list[object]] = {}
         for entry in self._first(DESCRIBED_ROWS):
-            for path, _, value in notes(entry, depth=ROW_DEPTH):
+            for path, _, value in iter_leaves(entry, depth=ROW_DEPTH):
                 values.setdefault(path, []).append(value)
         for name, found in values.items():
             if any(set(map(str, values.get(above, ()))) - _NOTHING for above in _above(name)):
@@ -282,7 +290,7 @@ class HttpSource(Source):
 
     def probe(self) -> None:
         """See `port.Source.probe`. Any answer will do."""
-        self._client.end_at(time.monotonic() + PROBE_S)
+        self._client.set_deadline(time.monotonic() + PROBE_TIMEOUT_S)
         try:
             self._client.head(self._url, timeout=None)
         except httpx2.HTTPError as error:
@@ -293,7 +301,7 @@ class HttpSource(Source):
         self._client.close()
 
     def _look(self, field: SourceField) -> Sequence[object]:
-        """Return values of a field for `TextColumns`."""
+        """Return values of a field for `NotationDetector`."""
         found: list[object] = []
         names = [self._columns.get(field.name, field.name)]
         with suppress(SourceUnavailable, SourceMisbehaved):
@@ -304,7 +312,7 @@ class HttpSource(Source):
     def _first(self, rows: int) -> Iterator[dict[str, Any]]:
         """Yield so many rows, or fewer if the upstream does not send all of them."""
         size_bytes = _PLAIN_ROW_BYTES * rows * 10
-        budget = _Budget(size_bytes, size_bytes, time.monotonic() + PROBE_S)
+        budget = _Budget(size_bytes, size_bytes, time.monotonic() + PROBE_TIMEOUT_S)
         with suppress(IncompleteResponse, httpx2.InvalidURL):
             first, _ = self._taken([("limit", str(rows))], budget)
             yield from islice(self._pages(first, budget), rows)
@@ -325,7 +333,7 @@ class HttpSource(Source):
             is_sent = is_plain and not _STEERING.fullmatch(name.lower())
             is_sent = is_sent and self._habits.finds.get(name, True)
             is_sent = is_sent or (is_trusted and operator in ("=", "in"))
-            is_sent = is_sent and spellings(values) == (list(values), True)
+            is_sent = is_sent and unicode_variants(values) == (list(values), True)
         else:
             is_sent = field.type == "integer" and is_trusted
         key = name if operator == "=" else f"{name}[{operator}]"
@@ -343,7 +351,7 @@ class HttpSource(Source):
             try:
                 yield [entry[name] for name in names]
             except KeyError:
-                values = {path: value for path, _, value in notes(entry, depth=ROW_DEPTH)}
+                values = {path: value for path, _, value in iter_leaves(entry, depth=ROW_DEPTH)}
                 for name in set(names) - values.keys():
                     self._end_early(name, values)
                 if not others:
@@ -370,13 +378,13 @@ class HttpSource(Source):
             if not wanted <= found:
                 with suppress(SourceMisbehaved):
                     for row in self._first(rows):
-                        found.update(path for path, _, _ in notes(row, depth=ROW_DEPTH))
+                        found.update(path for path, _, _ in iter_leaves(row, depth=ROW_DEPTH))
         return found
 
     def _found(self, name: str, known: Sequence[str]) -> str:
         """Return the name in the answer. Raises SourceMisbehaved if no row has it."""
         try:
-            return found_column(name, known, source=self.name)
+            return find_column(name, known, source=self.name)
         except SourceMisbehaved as error:
             if self._columns.get(name) == name:
                 return name
@@ -403,12 +411,12 @@ class HttpSource(Source):
         except httpx2.InvalidURL as error:
             raise SourceMisbehaved(
                 f"{self.name}: the query or the next page has no valid address: {error}",
-                told="the source cannot be asked so; a shorter query may help",
+                public_detail="the source cannot be asked so; a shorter query may help",
             ) from None
         except IncompleteResponse as error:
             raise SourceMisbehaved(
                 f"{self.name}: the answer may not be complete: {error}",
-                told="the source may not have sent all rows; a narrower query may help",
+                public_detail="the source may not have sent all rows; a narrower query may help",
             ) from None
 
     def _is_broken(self, error: _NoRows, budget: _Budget) -> bool:
@@ -515,7 +523,9 @@ class HttpSource(Source):
         if not page.rows or "fields" in self._url.params or "fields" not in address.params:
             return page
         names = set(address.params["fields"].split(",")) - self._habits.filled
-        filled = {name for name in names if any(part(row, name) is not None for row in page.rows)}
+        filled = {
+            name for name in names if any(get_path(row, name) is not None for row in page.rows)
+        }
         self._habits.filled |= filled
         if filled == names:
             return page
@@ -560,7 +570,7 @@ class HttpSource(Source):
             return
         if says_end and not self._ends_each_page(last.address, budget):
             return
-        is_often = self._is_often(count) or count in self._paging.room_of(last.content)
+        is_often = self._is_often(count) or count in self._paging.page_limits(last.content)
         is_often |= count in _UNASKED and "limit" not in last.address.params
         may_send_more = is_often or count in _UNASKED or self._most_rows > count
         if may_send_more and self._sends_more(count, parameters, budget):
@@ -691,13 +701,13 @@ class HttpSource(Source):
                 f"{self.name}: the answer reports an error or unfinished work", fault="error"
             )
         rows = self._paging.rows
-        found = content if rows is None else part(content, rows)
+        found = content if rows is None else get_path(content, rows)
         if isinstance(found, list):
             return found
         if isinstance(content, dict):
             if rows is not None and found is None:
                 total = self._paging.total_of(headers, content, page=-1)  # a `count` of 0 is one
-                is_null = any(path == rows for path, _, _ in notes(content, depth=ROW_DEPTH))
+                is_null = any(path == rows for path, _, _ in iter_leaves(content, depth=ROW_DEPTH))
                 if is_null or (total is not None and total[0] == 0):
                     return []
             arrays = [name for name, value in content.items() if isinstance(value, list)]
@@ -732,7 +742,7 @@ class HttpSource(Source):
     def _get(self, address: httpx2.URL, budget: _Budget) -> _Page:
         """Read one page, with exact numbers. Raises SourceUnavailable, SourceMisbehaved."""
         body = bytearray()
-        self._client.end_at(budget.deadline_s)
+        self._client.set_deadline(budget.deadline_s)
         try:
             with self._client.stream("GET", address, timeout=None) as answer:
                 if answer.status_code >= 500 or answer.status_code in (401, 403, 429):
@@ -818,7 +828,7 @@ def _text(body: bytes, charset: str | None) -> str:
     except UnicodeDecodeError:
         if charset is None:
             raise
-        return body.decode(codec_of(charset))
+        return body.decode(get_codec(charset))
 
 
 def _named_once(parts: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -852,7 +862,7 @@ def _guessed(values: Iterable[object], notations: Notations) -> FieldType | None
         field = SourceField("", kind)
         try:
             for value in found:
-                to_value(field, value, notations.of(field))
+                to_value(field, value, notations.for_field(field))
         except CoercionError:
             continue
         return kind

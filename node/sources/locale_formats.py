@@ -1,9 +1,10 @@
-"""Notations of numbers and dates in texts: `1,234.5` or `1.234,5`, day or month first.
+"""Locale-specific number and date formats: `1,234.5` or `1.234,5`, day first or month first.
 
-The source's configuration names the notation. If it does not, the cells of a file's column show it,
-if all of them fit only one. Other texts are read as `1234.5` and `2024-01-31`, and refused if they
-can mean something else. Databases and JSON contain texts that programs write. So `59.437` is less
-than 60 there, unless another text of the column has a comma or several points.
+The notation comes from the source's configuration. For a file, it can also be detected, if exactly
+one notation matches all cells of a column. Other strings are parsed in the plain format (`1234.5`,
+`2024-01-31`) and rejected if they are ambiguous. Strings in databases and JSON are usually
+machine-generated, so there `59.437` is read as less than 60, unless another value in the column has
+a comma or several points.
 """
 
 import re
@@ -17,132 +18,150 @@ Notation = Literal["point", "comma", "year-first", "day-first", "month-first"]
 
 _BLANKS = " \u00a0\u202f'’"
 _LEAD = "[1-9][0-9]{0,2}"
-"""Digits before the first group of thousands."""
+"""The digits before the first thousands separator."""
 
-_POWER = "([eE][+-]?[0-9]+)?"
-"""An exponent. Numbers with one have no groups of thousands."""
+_EXPONENT = "([eE][+-]?[0-9]+)?"
+"""An optional exponent. It cannot be combined with thousands separators."""
 
 _MONTH, _DAY, _YEAR = "(0?[1-9]|1[0-2])", "(0?[1-9]|[12][0-9]|3[01])", "([0-9]{4})"
 TIME = r"([T ]+[0-9]{1,2}:[0-9]{2}(:[0-9]{2}([.,][0-9]+)?)?( ?(Z|[+-][0-9]{2}(:?[0-9]{2})?))?)?"
 
-"""Pattern of a time that may follow a date."""
+"""A pattern for the optional time after a date."""
 
 PATTERNS: Mapping[Notation, str] = {
-    "point": rf"[+-]?([0-9]*(\.[0-9]*)?{_POWER}|{_LEAD}([,{_BLANKS}][0-9]{{3}})+(\.[0-9]*)?)",
-    "comma": rf"[+-]?([0-9]*(,[0-9]*)?{_POWER}|{_LEAD}([.{_BLANKS}][0-9]{{3}})+(,[0-9]*)?)",
+    "point": rf"[+-]?([0-9]*(\.[0-9]*)?{_EXPONENT}|{_LEAD}([,{_BLANKS}][0-9]{{3}})+(\.[0-9]*)?)",
+    "comma": rf"[+-]?([0-9]*(,[0-9]*)?{_EXPONENT}|{_LEAD}([.{_BLANKS}][0-9]{{3}})+(,[0-9]*)?)",
     "year-first": rf"{_YEAR}[-/.]{_MONTH}[-/.]{_DAY}{TIME}|[0-9]{{8}}",
     "day-first": rf"{_DAY}[-/.] ?{_MONTH}[-/.] ?{_YEAR}{TIME}",
     "month-first": rf"{_MONTH}[-/]{_DAY}[-/]{_YEAR}{TIME}",
 }
-"""Patterns of cells in each notation, for Python and DuckDB."""
+"""A pattern for each notation, valid in both Python and DuckDB."""
 
 _COMPILED = {notation: re.compile(pattern) for notation, pattern in PATTERNS.items()}
 _SEPARATORS = re.compile(f"[{_BLANKS}]")
 
 UNREADABLE = "?"
-"""Replaces a cell that does not fit its column's notation. It is no number and no date."""
+"""Replaces a cell that does not match its notation. It parses as neither a number nor a date."""
 
 NUMBERS: tuple[Notation, ...] = ("point", "comma")
 DATES: tuple[Notation, ...] = ("year-first", "day-first", "month-first")
 
-LOOKED_S = 3_600.0
-"""Seconds for which the node relies on how a source has written its texts or cut its answers."""
+DETECTION_TTL_S = 3_600.0
+"""How long a source's detected notation or pagination behaviour is cached, in seconds."""
 
 
-class Ambiguous(ValueError):
-    """A column can be read in two ways. The text says why, and which setting decides."""
+class AmbiguousNotation(ValueError):
+    """A column's notation is ambiguous. The message says which setting resolves it."""
 
 
-class TextColumns:
-    """Columns of decimals that a database or JSON has as texts, without a configured notation.
+class NotationDetector:
+    """Detects whether decimals that a database or JSON stores as strings use the plain format.
 
-    The first text with two meanings makes the source read its column, and again after LOOKED_S. If
-    a text there, or one that is read later, is in local notation, all texts with two meanings are
-    refused from then on.
+    It is used if no notation is configured. The first ambiguous value triggers a sample of its
+    column, and the result is cached for DETECTION_TTL_S. Once any value of the column is seen in a
+    local notation, all its ambiguous values are rejected.
+
+    Args:
+        sample_column: Returns many values of a field's column, or none if the source cannot be
+            read.
     """
 
-    def __init__(self, look: Callable[[SourceField], Sequence[object]]) -> None:
-        """look: returns many values of a field's column, or none if the source cannot be read."""
-        self._look = look
-        self._local: set[str] = set()
+    def __init__(self, sample_column: Callable[[SourceField], Sequence[object]]) -> None:
+        self._sample_column = sample_column
+        self._localized_fields: set[str] = set()
         self._plain_until_s: dict[str, float] = {}
 
     def is_plain(self, field: SourceField, cell: str) -> bool:
-        """Return whether a text with two meanings is in plain notation.
+        """Return whether an ambiguous string should be read in the plain format.
 
-        Integers are not, because programs do not write `1.000` for 1.
+        This is never so for integers, because software does not write 1 as `1.000`.
         """
         if field.type != "decimal":
             return False
         if _is_local(cell):
-            self._local.add(field.name)
-        if field.name in self._local:
+            self._localized_fields.add(field.name)
+        if field.name in self._localized_fields:
             return False
         if time.monotonic() < self._plain_until_s.get(field.name, 0.0):
             return True
-        values = self._look(field)
+        values = self._sample_column(field)
         if any(map(_is_local, values)):
-            self._local.add(field.name)
+            self._localized_fields.add(field.name)
         elif values:
-            self._plain_until_s[field.name] = time.monotonic() + LOOKED_S
-        return bool(values) and field.name not in self._local
+            self._plain_until_s[field.name] = time.monotonic() + DETECTION_TTL_S
+        return bool(values) and field.name not in self._localized_fields
 
 
 def _is_local(value: object) -> bool:
-    """Return whether a decimal is a text with a comma or with several points."""
+    """Return whether a value is a string with a comma or with several points."""
     return isinstance(value, str) and ("," in value or value.count(".") > 1)
 
 
-def chosen(notations: tuple[Notation, ...], fitting: Collection[Collection[Notation]]) -> Notation:
-    """Return the only notation that all cells fit, or the first of `notations` without cells.
+def choose_notation(
+    notations: tuple[Notation, ...], matches_by_cell: Collection[Collection[Notation]]
+) -> Notation:
+    """Return the only notation that all cells match, or the first one if there are no cells.
 
-    fitting: the notations that each cell fits. Cells that fit none are left out. Raises Ambiguous
-    if all cells fit several notations, or if no notation fits all cells.
+    Args:
+        matches_by_cell: The notations that each cell matches, omitting cells that match none.
+
+    Raises:
+        AmbiguousNotation: Several notations match all cells, or none does.
     """
-    if not fitting:
+    if not matches_by_cell:
         return notations[0]
-    common = [each for each in notations if all(each in fits for fits in fitting)]
+    common = [
+        notation
+        for notation in notations
+        if all(notation in matches for matches in matches_by_cell)
+    ]
     if len(common) == 1:
         return common[0]
-    reason = "" if common else "some cells are written in one way, others in another; "
-    raise Ambiguous(f"{reason}{_ASKED[notations]} in the source's configuration")
+    reason = "" if common else "the cells use different formats; "
+    raise AmbiguousNotation(f"{reason}{_HINTS[notations]} in the source's configuration")
 
 
-_ASKED = {
+_HINTS = {
     NUMBERS: 'is a comma its decimal sign? Set decimal_sign = "," or "."',
     DATES: 'does the day or the month come first? Set dates = "day-first" or another',
 }
 
 
-def check_plain(field: SourceField, cell: str, columns: TextColumns | None = None) -> None:
-    """Raise Ambiguous if the text of a number or date has two meanings.
+def check_unambiguous(
+    field: SourceField, cell: str, detector: NotationDetector | None = None
+) -> None:
+    """Raise AmbiguousNotation if a number or date string has two possible meanings.
 
-    `1.234` may be more than a thousand, and `01/02/2024` may be in January. columns: knows which
-    decimals are in plain notation; None if unknown.
+    For example, `1.234` may be more than a thousand, and `01/02/2024` may be in January.
+
+    Args:
+        detector: Resolves ambiguous decimals, if available.
     """
     if field.type in ("integer", "decimal"):
-        others = NUMBERS if "," in cell else ("comma",) if "." in cell else ()
+        alternatives = NUMBERS if "," in cell else ("comma",) if "." in cell else ()
         notations = NUMBERS
     else:
-        others = () if cell[4:5] == "-" else ("day-first", "month-first")
+        alternatives = () if cell[4:5] == "-" else ("day-first", "month-first")
         notations = DATES
-    if not any(_COMPILED[each].fullmatch(cell) for each in others):
+    if not any(_COMPILED[notation].fullmatch(cell) for notation in alternatives):
         return
-    if columns is None or not columns.is_plain(field, cell):
-        chosen(notations, [notations])
+    if detector is None or not detector.is_plain(field, cell):
+        choose_notation(notations, [notations])
 
 
-def plain(notation: Notation, cell: str) -> str:
-    """Convert a cell to plain notation, `1234.5` or `2024-01-31`.
+def to_plain(notation: Notation, cell: str) -> str:
+    """Convert a cell to the plain format, `1234.5` or `2024-01-31`.
 
-    Returns UNREADABLE if it does not fit the notation, and "" if it is blank. Dates that are plain
-    already do not change.
+    Dates that are already plain are accepted in any date notation.
+
+    Returns:
+        The converted string, "" if the cell is blank, or UNREADABLE if it does not match.
     """
     cell = cell.strip()
     if notation in DATES[1:] and cell[4:5] == "-":
         notation = "year-first"
-    found = _COMPILED[notation].fullmatch(cell)
-    if found is None:
+    match = _COMPILED[notation].fullmatch(cell)
+    if match is None:
         return UNREADABLE if cell else cell
     if notation in NUMBERS:
         cell = _SEPARATORS.sub("", cell)
@@ -150,12 +169,12 @@ def plain(notation: Notation, cell: str) -> str:
         return cell.replace(thousands, "").replace(sign, ".")
     if cell.isdigit():
         return cell
-    first, second, third = found[1], found[2], found[3]
+    first, second, third = match[1], match[2], match[3]
     year, month, day = {
         "year-first": (first, second, third),
         "day-first": (third, second, first),
         "month-first": (third, first, second),
     }[notation]
-    time = (found[4] or "").strip(" T").replace(",", ".").replace(" ", "")
+    time = (match[4] or "").strip(" T").replace(",", ".").replace(" ", "")
     hour, colon, rest = time.partition(":")
     return f"{year}-{month:0>2}-{day:0>2}" + (f"T{hour:0>2}:{rest}" if colon else "")

@@ -1,7 +1,7 @@
-"""The signs in an HTTP answer that more rows follow.
+"""Detects whether an HTTP response is followed by more rows.
 
-Interfaces say it in many ways: by a link or cursor to the next page, by a total, by the number of
-pages, or not at all. The usual names are known here. `Pagination` has the configured ones.
+APIs signal this in many ways: with a link or cursor to the next page, a total, a page count, or not
+at all. This module recognizes the common names, and `Pagination` holds the configured ones.
 """
 
 import json
@@ -12,8 +12,11 @@ from dataclasses import dataclass
 from itertools import accumulate
 from typing import Any
 
-NOTES_DEPTH = 3
-"""Limit of the objects within each other that `notes` reads. `{"meta": {"total": 7}}` has two."""
+LEAF_DEPTH_MAX = 3
+"""Limit of the objects within each other that `iter_leaves` reads.
+
+`{"meta": {"total": 7}}` has two.
+"""
 
 
 def _named(telling: str, others: str) -> re.Pattern[str]:
@@ -180,7 +183,7 @@ class Pagination:
         total = self.total_of(headers, content, page=page)
         is_all = total is not None and total[0] == count
         link = _link_of(headers) or _linked(signs)
-        cursor = link if self.cursor is None else part(content, self.cursor)
+        cursor = link if self.cursor is None else get_path(content, self.cursor)
         if _meant(cursor):
             return str(cursor) if page or not is_all else None
         if link:
@@ -196,7 +199,7 @@ class Pagination:
             is_after_last = count > 0 and _number(value) in (count, count + 1)
             if (is_all or self.page_rows == 0) and is_after_last and _NEXT.fullmatch(name):
                 continue
-            is_cursor = part(content, path) is not None and not isinstance(told, bool)
+            is_cursor = get_path(content, path) is not None and not isinstance(told, bool)
             if not is_cursor or _CUT.fullmatch(_letters(path)):
                 unfollowed = path  # its value may repeat whom the query names
             else:
@@ -214,7 +217,7 @@ class Pagination:
 
         page: rows of this page. A `count` of them is no total.
         """
-        told: list[_Note] = [(self.total or "", "", part(content, self.total or ""))]
+        told: list[_Note] = [(self.total or "", "", get_path(content, self.total or ""))]
         if self.total is None:
             told = [
                 (path, name, value)
@@ -235,7 +238,7 @@ class Pagination:
         ]
         return max(totals, default=None)
 
-    def room_of(self, content: Any) -> set[int | None]:
+    def page_limits(self, content: Any) -> set[int | None]:
         """Return the numbers of rows that the answer calls the most that a page has."""
         signs = self._signs(content, NO_HEADERS)
         return {_number(value) for _, name, value in signs if _ROOM.fullmatch(name)}
@@ -298,7 +301,7 @@ class Pagination:
         rows, each code and message has to speak of success, or something beside it.
         """
         above = (self.rows or "").split(".")
-        has_rows = bool(part(content, self.rows or ""))
+        has_rows = bool(get_path(content, self.rows or ""))
         signs = self._signs(content, NO_HEADERS)
         fine = {
             path.rpartition(".")[0]
@@ -341,35 +344,35 @@ class Pagination:
         It stands in the headers, near the top of the answer, or near the rows.
         """
         rows = self.rows or ""
-        found = {path: (name, value) for path, name, value in notes(content)}
+        found = {path: (name, value) for path, name, value in iter_leaves(content)}
         for place in (place for place, letter in enumerate(rows) if letter == "."):
             above = rows[:place]
-            near = notes(part(content, above), f"{above}.")
+            near = iter_leaves(get_path(content, above), f"{above}.")
             found |= {path: (name, value) for path, name, value in near}
         found.pop(rows, None)
         for header, text in headers.items():
             found[header] = (header, text)
             if text.startswith("{"):  # X-Pagination of ASP.NET
                 with suppress(ValueError, RecursionError):
-                    inner = notes(json.loads(text), f"{header}.")
+                    inner = iter_leaves(json.loads(text), f"{header}.")
                     found |= {path: (name, value) for path, name, value in inner}
         return [(path, _letters(name), value) for path, (name, value) in found.items()]
 
 
-PAGED = Pagination()
+DEFAULT_PAGINATION = Pagination()
 
 
-def part(content: Any, path: str) -> Any:
+def get_path(content: Any, path: str) -> Any:
     """Return the value at a path, or None. Names in the path may have dots themselves."""
     if not isinstance(content, dict):
         return None
     if path in content:
         return content[path]
     name, dot, rest = path.partition(".")
-    return part(content.get(name), rest) if dot else None
+    return get_path(content.get(name), rest) if dot else None
 
 
-def notes(content: Any, above: str = "", depth: int = NOTES_DEPTH) -> Iterator[_Note]:
+def iter_leaves(content: Any, above: str = "", depth: int = LEAF_DEPTH_MAX) -> Iterator[_Note]:
     """Yield path, name and value of each part of an object that is not an object itself.
 
     The address in `{"next": {"href": "/2"}}` has the name `next`, and the number in
@@ -380,7 +383,7 @@ def notes(content: Any, above: str = "", depth: int = NOTES_DEPTH) -> Iterator[_
         if isinstance(value, dict):
             plain = [each for each in _PLAIN if each in value and not isinstance(value[each], dict)]
             others = {each: inner for each, inner in value.items() if each not in plain}
-            yield from notes(others, f"{path}.", depth - 1)
+            yield from iter_leaves(others, f"{path}.", depth - 1)
             for each in plain:
                 yield f"{path}.{each}", name, value[each]
         else:
@@ -446,7 +449,7 @@ def _meant(value: Any) -> Any:
 
 def _is_least(content: Any, path: str) -> bool:
     """Return whether more than this total match, as Elasticsearch says beyond 10,000."""
-    relation: object = part(content, path.removesuffix("value") + "relation")
+    relation: object = get_path(content, path.removesuffix("value") + "relation")
     return relation == "gte"
 
 

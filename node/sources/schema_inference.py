@@ -1,7 +1,7 @@
-"""Drafts of datasets, made from the columns of a source.
+"""Infers a draft dataset description from the columns of a source.
 
-A person removes the fields that nobody should get, describes the others, and decides how the data
-is classified and shared.
+A steward then removes the fields that must not be shared, describes the others, and chooses the
+classification and the sharing class.
 """
 
 import re
@@ -14,10 +14,10 @@ from typing import Any, NamedTuple
 from contracts.catalogue import FIELDS_MAX, FieldType, SourceField
 from node.sources.base import Column, Source
 
-TRYING_S = 10.0
-"""Seconds for reading columns whose declared types say too little. The rest is left out."""
+SAMPLING_BUDGET_S = 10.0
+"""Time budget for sampling columns with vague types. Columns that remain after it are omitted."""
 
-_LIKELY: tuple[tuple[str, FieldType], ...] = (
+_TYPE_HINTS: tuple[tuple[str, FieldType], ...] = (
     ("bool", "boolean"),
     ("datetime", "timestamp"),
     ("timestamp", "timestamp"),
@@ -28,15 +28,16 @@ _LIKELY: tuple[tuple[str, FieldType], ...] = (
     ("float", "decimal"),
     ("double", "decimal"),
 )
-"""The likely field type of a column, by the beginning of its declared type."""
+"""The likely field type of a column, by the prefix of its declared type."""
 
 
 class DatasetDraft(NamedTuple):
-    """A draft of a dataset. offer: the body of `POST /v1/datasets`, with null where a person has to
-    decide.
+    """A draft dataset description.
 
-    columns: additions to the source's configuration, by field, for columns that the field's name
-    does not find. left_out: columns that no field can deliver, each with the reason.
+    Attributes:
+        offer: The body for `POST /v1/datasets`, with null where the steward must decide.
+        columns: Column names by field name, to be added to the source's configuration.
+        left_out: The columns that cannot be published, each with the reason.
     """
 
     offer: dict[str, Any]
@@ -44,56 +45,65 @@ class DatasetDraft(NamedTuple):
     left_out: list[str]
 
 
-def proposed(source: Source, dataset: str, columns: Mapping[str, str]) -> DatasetDraft:
-    """Draft a dataset. columns: the configured ones, by field. Blocks.
+def infer_draft(source: Source, dataset: str, columns: Mapping[str, str]) -> DatasetDraft:
+    """Draft a dataset description from a source. This call blocks.
 
-    Raises SourceUnavailable, SourceMisbehaved.
+    Args:
+        columns: The configured column names, by field name.
+
+    Raises:
+        SourceUnavailable: The source is down or timed out.
+        SourceMisbehaved: The source does not match its configuration.
     """
-    named_last = sorted(columns.items(), key=lambda pair: pair[0] != pair[1])
-    configured = {column: field for field, column in named_last}
+    identity_first = sorted(columns.items(), key=lambda pair: pair[0] != pair[1])
+    configured = {column: field for field, column in identity_first}
     types: dict[str, str] = {}
     renamed: dict[str, str] = {}
     left_out = []
-    until_s = time.monotonic() + TRYING_S
+    deadline_s = time.monotonic() + SAMPLING_BUDGET_S
     described = source.describe()
-    named = Counter(column.name for column in described)
-    alike = Counter(column.name.casefold() for column in described)
+    name_counts = Counter(column.name for column in described)
+    folded_counts = Counter(column.name.casefold() for column in described)
     for column in described:
         taken = types.keys() | columns.keys()
         name = configured.get(column.name) or _field_name(column.name, taken=taken)
-        kind, why = column.type, ""
-        if named[column.name] > 1:
-            kind, why = None, f"{named[column.name]} columns have this name; rename them"
+        kind, reason = column.type, ""
+        if name_counts[column.name] > 1:
+            kind, reason = None, f"{name_counts[column.name]} columns have this name; rename them"
         elif column.name not in configured and column.name in columns:
-            kind, why = (
+            kind, reason = (
                 None,
                 (
-                    f"the source's configuration reads {columns[column.name]} under this name; "
-                    "give this column another one in `columns`"
+                    f"the source's configuration maps this name to {columns[column.name]}; "
+                    "give this column another name in `columns`"
                 ),
             )
         elif len(types) == FIELDS_MAX:
-            kind, why = None, f"a dataset has at most {FIELDS_MAX} fields"
-        elif kind is None and time.monotonic() < until_s:
-            kind, why = _tried(source, name if column.name in configured else column.name, column)
+            kind, reason = None, f"a dataset has at most {FIELDS_MAX} fields"
+        elif kind is None and time.monotonic() < deadline_s:
+            kind, reason = _infer_type(
+                source, name if column.name in configured else column.name, column
+            )
         elif kind is None:
-            why = f"reading the columns before it took {TRYING_S:.0f} s"
+            reason = f"sampling the earlier columns took {SAMPLING_BUDGET_S:.0f} s"
         if kind is None:
-            left_out.append(f"{column.name or 'no name'} ({column.native}): {why}")
+            left_out.append(f"{column.name or 'no name'} ({column.native}): {reason}")
             continue
         types[name] = kind
-        is_found = name == column.name or (name == column.name.casefold() and alike[name] == 1)
+        is_found = name == column.name or (
+            name == column.name.casefold() and folded_counts[name] == 1
+        )
         if column.name not in configured and not is_found:
             renamed[name] = column.name
-    read = {renamed.get(name, name): name for name in types}
-    names: dict[str, list[str]] = {}
-    for column_name, why in source.sample(
-        [SourceField(column_name, types[name]) for column_name, name in read.items()]
+    field_by_column = {renamed.get(name, name): name for name in types}
+    columns_by_reason: dict[str, list[str]] = {}
+    for column_name, reason in source.sample(
+        [SourceField(column_name, types[name]) for column_name, name in field_by_column.items()]
     ).items():
-        names.setdefault(why, []).append(column_name)
-        del types[read[column_name]]
-        renamed.pop(read[column_name], None)
-    left_out += [f"{', '.join(several)}: {why}" for why, several in names.items()]
+        columns_by_reason.setdefault(reason, []).append(column_name)
+        del types[field_by_column[column_name]]
+        renamed.pop(field_by_column[column_name], None)
+    left_out += [f"{', '.join(names)}: {reason}" for reason, names in columns_by_reason.items()]
     offer = {
         "name": dataset,
         "title": dataset.replace("-", " ").capitalize(),
@@ -106,30 +116,31 @@ def proposed(source: Source, dataset: str, columns: Mapping[str, str]) -> Datase
     return DatasetDraft(offer, renamed, list(dict.fromkeys(left_out)))
 
 
-def _tried(source: Source, name: str, column: Column) -> tuple[FieldType | None, str]:
-    """Find a field type that fits a column's values, if its declared type says too little.
+def _infer_type(source: Source, name: str, column: Column) -> tuple[FieldType | None, str]:
+    """Infer a column's field type from its values, or return None and the reason.
 
-    name: under which the source finds the column. Returns None and the reason if none fits.
+    Args:
+        name: The field name under which the source finds the column.
     """
-    likely = [kind for word, kind in _LIKELY if column.native.casefold().startswith(word)]
+    likely = [kind for prefix, kind in _TYPE_HINTS if column.native.casefold().startswith(prefix)]
     reasons: list[str] = []
     for kind in (*likely[:1], "text"):
-        faults = source.sample([SourceField(name, kind)])
-        if not faults:
+        errors = source.sample([SourceField(name, kind)])
+        if not errors:
             return kind, ""
-        reasons += faults.values()
+        reasons += errors.values()
     return None, reasons[0]
 
 
 def _field_name(column: str, *, taken: Collection[str]) -> str:
-    """Make an unused field name from a column's name."""
+    """Derive an unused field name from a column name."""
     plain = unicodedata.normalize("NFKD", column.casefold()).encode("ascii", "ignore").decode()
     name = re.sub(r"[^a-z0-9]+", "_", plain).strip("_")[:58]
     if not name[:1].isalpha():
         name = f"column_{name}".strip("_")[:58]
     number = 2
-    chosen = name
-    while chosen in taken:
-        chosen = f"{name}_{number}"
+    candidate = name
+    while candidate in taken:
+        candidate = f"{name}_{number}"
         number += 1
-    return chosen
+    return candidate

@@ -1,10 +1,13 @@
-"""A table or view of a SQL database. The node reads only the needed columns, with bound parameters.
+"""A source backed by a SQL table or view.
 
-`dialects` has all that differs between databases. It translates the conditions that a database can
-judge. `checked` judges each row again, so the database may return more rows than match, but never
-fewer. It applies limit and offset only if it judges all conditions exactly. Tests cover SQLite,
-PostgreSQL and MariaDB. SQLAlchemy reads other databases with the driver that the operator installs;
-they judge fewer conditions.
+It selects only the required columns, with bound parameters.
+
+`dialects` contains everything database-specific, including predicate pushdown. `convert_and_filter`
+evaluates the conditions again, so the database may return more rows than match, but never fewer.
+LIMIT and OFFSET are pushed down only if all predicates are exact.
+
+SQLite, PostgreSQL and MariaDB are tested. Other databases work through SQLAlchemy if the operator
+installs a driver, with fewer conditions pushed down.
 """
 
 import threading
@@ -23,41 +26,45 @@ from sqlalchemy import exc
 from contracts.catalogue import Query, SourceField
 from node.sources import dialects
 from node.sources.base import (
-    PLAIN,
-    PROBE_S,
+    NO_NOTATIONS,
+    PROBE_TIMEOUT_S,
     Column,
     Notations,
     Row,
     Source,
     SourceMisbehaved,
     SourceUnavailable,
-    checked,
-    found_column,
-    named_row,
-    needed,
+    convert_and_filter,
+    describe_row,
+    find_column,
+    required_fields,
 )
 from node.sources.dialects import Predicate, Table
-from node.sources.locale_formats import TextColumns
+from node.sources.locale_formats import NotationDetector
 
 STATEMENTS_MAX = 128
-"""Limit of the prepared statements. Queries that differ only in their values share one."""
+"""Size of the compiled statement cache. Queries that differ only in their values share an entry."""
 
-SEEN_S = 10.0
-"""Time after which the types of a table's columns are read again, in seconds."""
+SCHEMA_TTL_S = 10.0
+"""How long a table's reflected schema is cached, in seconds."""
 
-NAMING_S = 0.5
-"""Time for finding the key of an unfit row, in seconds, even if the query has none left."""
+KEY_LOOKUP_S = 0.5
+"""Minimum time allowed for finding an invalid row's key, even after the query's deadline."""
 
-LOOK_ROWS = 100_000
-"""Limit of the rows that show how a column of texts writes decimals."""
+NOTATION_SAMPLE_ROWS = 100_000
+"""Number of rows sampled to detect the notation of decimals in a string column."""
 
-_Form = tuple[tuple[str, ...], tuple[tuple[str, str, int], ...], tuple[str, ...] | None, bool]
+_QueryShape = tuple[tuple[str, ...], tuple[tuple[str, str, int], ...], tuple[str, ...] | None, bool]
 
 
 @dataclass(frozen=True, slots=True)
 class _Statement:
-    """A compiled statement. constants: parameters with fixed values. order: names of all parameters
-    if the driver takes them by position, else None."""
+    """A compiled statement.
+
+    Attributes:
+        constants: The parameters that have fixed values.
+        order: The names of all parameters if the driver takes them by position, else None.
+    """
 
     text: str
     constants: Mapping[str, Any]
@@ -65,8 +72,7 @@ class _Statement:
 
 
 class SqlSource(Source):
-    """One table. columns: column names by field name, if they differ. password: reads it for each
-    new connection."""
+    """A table or view in a SQL database."""
 
     def __init__(
         self,
@@ -77,23 +83,34 @@ class SqlSource(Source):
         schema: str | None = None,
         columns: Mapping[str, str] | None = None,
         password: Callable[[], str] | None = None,
-        notations: Notations = PLAIN,
+        notations: Notations = NO_NOTATIONS,
     ) -> None:
-        """Raises ValueError if the URL names no known database, ImportError without its driver."""
+        """Create the engines, without connecting yet.
+
+        Args:
+            columns: Column names by field name, where they differ.
+            password: Returns the current password. It is called for each new connection.
+
+        Raises:
+            ValueError: The URL does not specify a known database.
+            ImportError: The driver is not installed.
+        """
         self.name = name
-        address = sqlalchemy.make_url(url)
+        parsed_url = sqlalchemy.make_url(url)
         if password is not None:
-            address = address.set(password=password())
-        self._dialect, self._engine, self._inspected = dialects.engines(address, password)
+            parsed_url = parsed_url.set(password=password())
+        self._dialect, self._engine, self._reflection_engine = dialects.create_engines(
+            parsed_url, password
+        )
         self._driver_error: type[Exception] = self._engine.dialect.loaded_dbapi.Error
-        self._name_of_table = table
+        self._table_name = table
         self._schema = schema
         self._columns = dict(columns or {})
         self._notations = notations
-        self._text_columns = TextColumns(self._look)
-        self._preparing = threading.Lock()
+        self._notation_detector = NotationDetector(self._sample_column)
+        self._cache_lock = threading.Lock()
         self._table: Table | None = None
-        self._statements: LRUCache[_Form, _Statement] = LRUCache(STATEMENTS_MAX)
+        self._statements: LRUCache[_QueryShape, _Statement] = LRUCache(STATEMENTS_MAX)
 
     def stream(
         self,
@@ -104,91 +121,95 @@ class SqlSource(Source):
         bytes_max: int,
         timeout_s: float,
     ) -> Generator[Row, None, None]:
-        """See `port.Source.stream`."""
+        """See `Source.stream`."""
         deadline_s = time.monotonic() + timeout_s
-        table = self._seen()
-        known = list(table.kinds)
+        table = self._get_table()
+        available = list(table.kinds)
         by_field = {
-            field.name: found_column(
-                self._columns.get(field.name, field.name), known, source=self.name
+            field.name: find_column(
+                self._columns.get(field.name, field.name), available, source=self.name
             )
-            for field in needed(fields, query)
+            for field in required_fields(fields, query)
         }
         names = tuple(by_field.values())
-        tests = []
+        predicates = []
         for condition in query.conditions:
             column = by_field[condition.field.name]
             kind = table.kinds[column]
             codec = table.codec(column)
-            tests.append(dialects.pushed(self._dialect, condition, column, kind, codec))
-        asked = [test for test in tests if test is not None]
-        values = dialects.values_of(asked)
+            predicates.append(dialects.push_down(self._dialect, condition, column, kind, codec))
+        pushed = [predicate for predicate in predicates if predicate is not None]
+        values = dialects.bind_values(pushed)
         key = tuple(column.name for column in table.columns if column.is_key)
-        is_any = query.limit is not None and query.offset is None
-        order = None if is_any else key if set(key) <= set(names) else ()
-        is_exact = all(test is not None and test.is_exact for test in tests)
+        is_unordered = query.limit is not None and query.offset is None
+        order = None if is_unordered else key if set(key) <= set(names) else ()
+        is_exact = all(predicate is not None and predicate.is_exact for predicate in predicates)
         if is_exact:
-            values["rows_wanted"] = min(query.limit or rows_max + 1, rows_max + 1)
+            values["row_limit"] = min(query.limit or rows_max + 1, rows_max + 1)
             if order is not None:
-                values["rows_skipped"] = query.offset or 0
+                values["row_offset"] = query.offset or 0
             query = replace(query, offset=None)
 
-        read = partial(self._read, table, asked, values, order, is_cut=is_exact)
+        read = partial(self._read, table, pushed, values, order, is_limited=is_exact)
         with read(names, timeout_s) as raw:
-            yield from checked(
+            yield from convert_and_filter(
                 fields,
                 raw,
                 query=query,
                 deadline_s=deadline_s,
-                written=lambda field: self._notations.of(field) or self._text_columns,
-                key=lambda row: _named(row, names, key, read, deadline_s=deadline_s),
+                notation_for=lambda field: (
+                    self._notations.for_field(field) or self._notation_detector
+                ),
+                key=lambda row: _describe_by_key(row, names, key, read, deadline_s=deadline_s),
             )
 
     def describe(self) -> tuple[Column, ...]:
-        """See `port.Source.describe`."""
-        return self._seen(anew=True).columns
+        """See `Source.describe`."""
+        return self._get_table(refresh=True).columns
 
     def probe(self) -> None:
-        """See `port.Source.probe`. Checks that the table exists and has the configured columns."""
-        known = [column.name for column in self.describe()]
-        names = [found_column(name, known, source=self.name) for name in self._columns.values()]
-        table = self._clause(names)
-        chosen = sqlalchemy.select(sqlalchemy.literal_column("1"), *table.c).limit(1)
-        text = str(chosen.compile(self._engine, compile_kwargs={"literal_binds": True}))
-        with self._executed(_Statement(text, {}, None), {}, PROBE_S) as rows:
+        """See `Source.probe`. Checks that the table exists and has the configured columns."""
+        available = [column.name for column in self.describe()]
+        names = [find_column(name, available, source=self.name) for name in self._columns.values()]
+        table = self._table_clause(names)
+        select = sqlalchemy.select(sqlalchemy.literal_column("1"), *table.c).limit(1)
+        text = str(select.compile(self._engine, compile_kwargs={"literal_binds": True}))
+        with self._execute(_Statement(text, {}, None), {}, PROBE_TIMEOUT_S) as rows:
             next(iter(rows), None)
 
     def close(self) -> None:
         """Close all connections."""
         self._engine.dispose()
-        self._inspected.dispose()
+        self._reflection_engine.dispose()
 
-    def _look(self, field: SourceField) -> Sequence[object]:
-        """Return values of the field's column for `TextColumns`."""
+    def _sample_column(self, field: SourceField) -> Sequence[object]:
+        """Return a sample of the field's values for `NotationDetector`."""
         with suppress(SourceUnavailable, SourceMisbehaved):
-            table = self._seen()
+            table = self._get_table()
             name = self._columns.get(field.name, field.name)
-            column = found_column(name, list(table.kinds), source=self.name)
-            statement = self._statement(table, (column,), [], None, is_cut=True)
-            with self._executed(statement, {"rows_wanted": LOOK_ROWS}, PROBE_S) as rows:
+            column = find_column(name, list(table.kinds), source=self.name)
+            statement = self._get_statement(table, (column,), [], None, is_limited=True)
+            with self._execute(
+                statement, {"row_limit": NOTATION_SAMPLE_ROWS}, PROBE_TIMEOUT_S
+            ) as rows:
                 return [value for (value,) in rows]
         return []
 
-    def _seen(self, *, anew: bool = False) -> Table:
-        """Return the table's columns. Raises SourceUnavailable, SourceMisbehaved."""
-        with self._preparing:
+    def _get_table(self, *, refresh: bool = False) -> Table:
+        """Return the table's schema, from the cache unless it has expired."""
+        with self._cache_lock:
             table = self._table
-            if table is None or anew or time.monotonic() - table.seen_s > SEEN_S:
-                known = table
-                with self._translating():
-                    table = dialects.inspected(
+            if table is None or refresh or time.monotonic() - table.reflected_s > SCHEMA_TTL_S:
+                previous = table
+                with self._translate_errors():
+                    table = dialects.reflect_table(
                         self.name,
                         self._dialect,
-                        self._inspected,
-                        self._name_of_table,
+                        self._reflection_engine,
+                        self._table_name,
                         self._schema,
                     )
-                if known is None or known.columns != table.columns:
+                if previous is None or previous.columns != table.columns:
                     self._statements = LRUCache(STATEMENTS_MAX)
                 self._table = table
             return table
@@ -197,107 +218,118 @@ class SqlSource(Source):
     def _read(
         self,
         table: Table,
-        tests: Sequence[Predicate],
+        predicates: Sequence[Predicate],
         values: Mapping[str, Any],
         order: tuple[str, ...] | None,
         names: tuple[str, ...],
         timeout_s: float,
         *,
-        is_cut: bool,
+        is_limited: bool,
     ) -> Iterator[Iterable[Sequence[Any]]]:
-        """Yield the named columns of the rows that pass the tests. See `_statement`."""
-        statement = self._statement(table, names, tests, order, is_cut=is_cut)
-        with self._executed(statement, values, timeout_s) as rows:
-            yield dialects.changed(rows, self._dialect, [table.kinds[name] for name in names])
+        """Provide the given columns of the rows that satisfy the predicates."""
+        statement = self._get_statement(table, names, predicates, order, is_limited=is_limited)
+        with self._execute(statement, values, timeout_s) as rows:
+            yield dialects.correct_values(
+                rows, self._dialect, [table.kinds[name] for name in names]
+            )
 
-    def _statement(
+    def _get_statement(
         self,
         table: Table,
         names: tuple[str, ...],
-        tests: Sequence[Predicate],
+        predicates: Sequence[Predicate],
         order: tuple[str, ...] | None,
         *,
-        is_cut: bool,
+        is_limited: bool,
     ) -> _Statement:
-        """Return the statement for queries of this form. See `dialects.statement`."""
-        form = (names, tuple((t.column, t.form, len(t.values)) for t in tests), order, is_cut)
-        with self._preparing:
-            known = self._statements.get(form)
-            if known is None:
-                select = dialects.statement(
+        """Return the cached statement for queries of this shape. See `dialects.build_select`."""
+        shape = (
+            names,
+            tuple((t.column, t.operator, len(t.values)) for t in predicates),
+            order,
+            is_limited,
+        )
+        with self._cache_lock:
+            statement = self._statements.get(shape)
+            if statement is None:
+                select = dialects.build_select(
                     self._dialect,
-                    self._clause(names),
+                    self._table_clause(names),
                     names,
                     table.kinds,
-                    tests,
+                    predicates,
                     order=order,
-                    is_cut=is_cut,
+                    is_limited=is_limited,
                 )
                 compiled = select.compile(self._engine)
-                places = getattr(compiled, "positiontup", None)
+                positions = getattr(compiled, "positiontup", None)
                 constants = {k: v for k, v in compiled.params.items() if v is not None}
-                order_of = None if places is None else tuple(places)
-                known = _Statement(str(compiled), constants, order_of)
-                self._statements[form] = known
-        return known
+                parameter_order = None if positions is None else tuple(positions)
+                statement = _Statement(str(compiled), constants, parameter_order)
+                self._statements[shape] = statement
+        return statement
 
-    def _clause(self, names: Iterable[str]) -> sqlalchemy.TableClause:
+    def _table_clause(self, names: Iterable[str]) -> sqlalchemy.TableClause:
         columns: list[sqlalchemy.ColumnClause[Any]] = [
             sqlalchemy.column(n) for n in dict.fromkeys(names)
         ]
-        return sqlalchemy.table(self._name_of_table, *columns, schema=self._schema)
+        return sqlalchemy.table(self._table_name, *columns, schema=self._schema)
 
     @contextmanager
-    def _executed(
+    def _execute(
         self, statement: _Statement, values: Mapping[str, Any], timeout_s: float
     ) -> Iterator[Any]:
-        """Run a statement and yield its rows. Raises SourceUnavailable, SourceMisbehaved."""
+        """Execute a statement and provide its rows, translating database errors."""
         order = statement.order
         values = {**statement.constants, **values}
-        given = values if order is None else tuple(values[name] for name in order)
+        parameters = values if order is None else tuple(values[name] for name in order)
         with (
-            self._translating(),
+            self._translate_errors(),
             closing(self._engine.raw_connection()) as connection,
-            dialects.executed(self._dialect, connection, statement.text, given, timeout_s) as rows,
+            dialects.execute(
+                self._dialect, connection, statement.text, parameters, timeout_s
+            ) as rows,
         ):
             yield rows
 
     @contextmanager
-    def _translating(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
         """Convert the database's errors to SourceUnavailable and SourceMisbehaved."""
         try:
             yield
         except (exc.SQLAlchemyError, self._driver_error) as error:
             self._table = None
-            raise dialects.translated(self.name, error) from None
+            raise dialects.translate_error(self.name, error) from None
         except UnicodeError:
             raise SourceMisbehaved(
-                f"{self.name}: a text is not in the database's encoding"
+                f"{self.name}: a string is not in the database's encoding"
             ) from None
 
 
-def _named(
-    unfit: Sequence[object],
+def _describe_by_key(
+    invalid_row: Sequence[object],
     names: tuple[str, ...],
     key: tuple[str, ...],
     read: Callable[[tuple[str, ...], float], AbstractContextManager[Iterable[Sequence[Any]]]],
     *,
     deadline_s: float,
 ) -> str | None:
-    """Name a row by its primary key. Returns None if there is no readable key.
+    """Describe a row by its primary key, or return None if the key cannot be determined.
 
-    names: of the row's columns. If the key is not among them, `read` gives the same rows with it.
-    deadline_s: of the query, by the monotonic clock. It may be exceeded by NAMING_S.
+    Args:
+        names: The row's column names. If the key is not among them, `read` repeats the query with
+            the key added.
+        deadline_s: The query's monotonic deadline. It may be exceeded by KEY_LOOKUP_S.
     """
     if not key or set(key) <= set(names):
-        return named_row({name: unfit[names.index(name)] for name in key}) if key else None
+        return describe_row({name: invalid_row[names.index(name)] for name in key}) if key else None
     now_s = time.monotonic()
-    until_s = max(deadline_s, now_s + NAMING_S)
+    until_s = max(deadline_s, now_s + KEY_LOOKUP_S)
     with (
         suppress(SourceUnavailable, SourceMisbehaved),
         read((*names, *key), until_s - now_s) as rows,
     ):
         for row in takewhile(lambda _: time.monotonic() < until_s, rows):
-            if repr([*row[: len(names)]]) == repr([*unfit]):  # NaN is not equal to itself
-                return named_row(dict(zip(key, row[len(names) :], strict=True)))
+            if repr([*row[: len(names)]]) == repr([*invalid_row]):  # NaN is not equal to itself
+                return describe_row(dict(zip(key, row[len(names) :], strict=True)))
     return None

@@ -7,61 +7,64 @@ exchanges, while an idle node writes at once.
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 
-LATER_S = 0.2
-"""Seconds until changes for which nobody waits are on disk, if no other write takes them along."""
+DEFERRED_WRITE_DELAY_S = 0.2
+"""Maximum delay of a deferred write, in seconds. An earlier write includes its changes."""
 
 Changes = Mapping[bytes, bytes | None]
-"""Values by their keys, None to delete one."""
+"""Maps keys to their new values. None deletes a key."""
 
 
 class GroupCommitWriter:
-    """A queue that writes changes to a store in their order, one write at a time.
+    """A queue that writes changes to a store in order, one write at a time.
 
-    write(puts, deletes): writes to disk, all or nothing; blocks.
+    Args:
+        write: A blocking function that writes `(puts, deletes)` to disk atomically.
     """
 
     def __init__(self, write: Callable[[Mapping[bytes, bytes], Sequence[bytes]], None]) -> None:
         self._write = write
-        self._waiting: dict[bytes, bytes | None] = {}
-        self._later: dict[bytes, bytes | None] = {}
+        self._pending: dict[bytes, bytes | None] = {}
+        self._deferred: dict[bytes, bytes | None] = {}
         self._timer: asyncio.TimerHandle | None = None
-        self._next: asyncio.Future[None] | None = None
+        self._next_write: asyncio.Future[None] | None = None
         self._task: asyncio.Task[None] | None = None
 
     def write(self, changes: Changes) -> asyncio.Future[None]:
-        """Queue changes. The future is done once they are on disk, or raises the write's error.
+        """Queue changes. The returned future resolves when they are durable, or with the error.
 
-        A caller that stops waiting cancels nothing: its changes are written with the others.
+        Cancelling the future does not withdraw the changes.
         """
-        self._waiting |= changes
-        if self._next is None:
-            self._next = asyncio.get_running_loop().create_future()
-        mine = asyncio.shield(self._next)
-        mine.add_done_callback(_seen)
+        self._pending |= changes
+        if self._next_write is None:
+            self._next_write = asyncio.get_running_loop().create_future()
+        future = asyncio.shield(self._next_write)
+        future.add_done_callback(_retrieve_exception)
         if self._task is None:
             self._task = asyncio.create_task(self._run())
-        return mine
+        return future
 
     def write_later(self, changes: Changes) -> None:
-        """Queue changes for which nobody waits. If their write fails, the next one has them too."""
-        self._later |= changes
-        self._waiting |= {key: changes[key] for key in changes.keys() & self._waiting.keys()}
+        """Queue changes without waiting. If their write fails, the next write retries them."""
+        self._deferred |= changes
+        self._pending |= {key: changes[key] for key in changes.keys() & self._pending.keys()}
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(LATER_S, self.write, {})
+            self._timer = asyncio.get_running_loop().call_later(
+                DEFERRED_WRITE_DELAY_S, self.write, {}
+            )
 
-    async def idle(self) -> None:
-        """Write all queued changes, as far as the disk allows it."""
-        if self._later:
+    async def flush(self) -> None:
+        """Write all queued changes, and wait until that has succeeded or failed."""
+        if self._deferred:
             self.write({})
         while self._task is not None:
             await asyncio.wait([self._task])
 
     async def _run(self) -> None:
         try:
-            while self._next is not None:
-                later, written = self._later, self._next
-                changes = later | self._waiting
-                self._waiting, self._later, self._next = {}, {}, None
+            while self._next_write is not None:
+                deferred, written = self._deferred, self._next_write
+                changes = deferred | self._pending
+                self._pending, self._deferred, self._next_write = {}, {}, None
                 if self._timer is not None:
                     self._timer.cancel()
                     self._timer = None
@@ -70,7 +73,7 @@ class GroupCommitWriter:
                 try:
                     await asyncio.to_thread(self._write, puts, deletes)
                 except Exception as error:  # noqa: BLE001 - each waiting exchange raises it
-                    self._later = later | self._later
+                    self._deferred = deferred | self._deferred
                     written.set_exception(error)
                 else:
                     written.set_result(None)
@@ -78,7 +81,7 @@ class GroupCommitWriter:
             self._task = None
 
 
-def _seen(written: asyncio.Future[None]) -> None:
+def _retrieve_exception(written: asyncio.Future[None]) -> None:
     """Mark a failure as retrieved, because every caller may have stopped waiting."""
     if not written.cancelled():
         written.exception()

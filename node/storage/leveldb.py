@@ -1,9 +1,11 @@
-"""The stores on LevelDB: opened with paranoid checks, written in synced batches only.
+"""The ledger store on LevelDB, and the helpers shared by all of a node's LevelDB databases.
 
-Each batch for the ledger carries its number. The watermark beside the node's keys has it too, so a
-store that silently dropped its tail is noticed. After an unsynced LevelDB write, a power loss can
-leave a store that does not open, so every write is synced. A write that a power loss interrupted is
-cut off before LevelDB sees it (`node.storage.torn_write`).
+Databases are opened with paranoid checks. Every write is a synced batch, because a power loss after
+an unsynced write can leave a database that does not open. A write that a power loss interrupted is
+truncated before LevelDB sees it (`node.storage.torn_write`).
+
+Each ledger batch stores its sequence number. The watermark file records it too, which detects a
+store that has silently lost its latest writes (`node.storage.watermark`).
 """
 
 import re
@@ -26,63 +28,59 @@ from node.errors import StoreInUse, StoreMissing, Unavailable
 from node.replica.errors import StoreCorrupt
 from node.replica.ports import Batch, StoreReader, Watermark
 from node.replica.raft import read_hard_state
-from node.storage.torn_write import cut_torn_end
+from node.storage.torn_write import truncate_torn_writes
 from node.storage.watermark import WatermarkFile, check_not_behind
-from node.system.files import give_owner, private_folder, remedy_of, unavailable
-
-# The watermark: progress behind which this node must not fall. It is a small file beside the node's
-# keys, outside every backup.
-#
-# The file has two slots that are written in turn, so a torn write leaves the other one:
-#
-#     slot = SHA-256 of the rest (32) ‖ batch number ‖ term ‖ signed height (8 bytes each)
-#            ‖ 1 and the vote (32), or 33 zero bytes
-#
-# It is written after a batch is durable and not synced. So it may be behind the store, never ahead
-# of it.
-
+from node.system.files import copy_owner, make_private_directory, remedy_for_message, unavailable
 
 WRITE_BUFFER_BYTES = 16 * 1024 * 1024
 BLOCK_CACHE_BYTES = 8 * 1024 * 1024
 OPEN_FILES_MAX = 180
-"""Limit of tables, of 2 MB each, that are mapped at a time.
+"""Maximum number of memory-mapped tables, of 2 MB each.
 
-With ten million records the whole node then has 280 MB in memory. A hundred more tables bring a
-twentieth more records a second, and take 60 MB.
+With ten million records the whole node then uses 280 MB of memory. A hundred more tables raise
+throughput by 5 % and cost 60 MB.
 """
 
-LAST_READ_S = 10.0
-"""Longest wait of a store that closes for the calls that read it, in seconds."""
+CLOSE_TIMEOUT_S = 10.0
+"""How long closing a store waits for reads in progress, in seconds."""
 
-_SCATTERED = (
+_HASHED_KEY_PREFIXES = (
     store_keys.NONCE,
     store_keys.STATE_PAGE,
     store_keys.RECORD,
     store_keys.STATE_VALUE,
 )
-"""Kinds of keys that are hashes, or that begin with one of a few names before a hash."""
+"""Prefixes of the keys that are hashes, or that are one of a few names followed by a hash."""
 
-FAILURES = (leveldb.Error, OSError)
+DISK_ERRORS = (leveldb.Error, OSError)
 """Errors that an open database raises when its disk fails."""
 
-LOCKED = re.compile("already held by process|LOCK: Resource temporarily unavailable")
-"""LevelDB's words if another process, or this one, has the database open."""
+LOCKED_PATTERN = re.compile("already held by process|LOCK: Resource temporarily unavailable")
+"""Matches LevelDB's error message when this or another process has the database open."""
 
 log = structlog.get_logger("concordat")
 
 
-def open_database(path: Path, *, if_damaged: str, **options: Any) -> Any:
-    """Open a LevelDB of this node with paranoid checks, or create it.
+def open_database(path: Path, *, corruption_remedy: str, **options: Any) -> Any:
+    """Open or create a LevelDB database with paranoid checks.
 
-    if_damaged: remedy for a damaged one. options: LevelDB's. Blocks of tables are compressed where
-    that is quick: without it, a ledger needs 1.5 times as much disk space. Raises StoreInUse,
-    StoreCorrupt, Unavailable.
+    Table blocks are compressed if a fast codec is available. Without compression a ledger needs 1.5
+    times the disk space.
+
+    Args:
+        corruption_remedy: The remedy to report if the database is corrupt.
+        options: Passed to LevelDB.
+
+    Raises:
+        StoreInUse: Another process has the database open.
+        StoreCorrupt: The database is damaged.
+        Unavailable: Any other I/O error.
     """
     try:
-        private_folder(path)
-        _check_not_headless(path)
-        for cut in cut_torn_end(path):
-            log.warning("a torn end was cut", **asdict(cut))
+        make_private_directory(path)
+        _check_current_file(path)
+        for truncation in truncate_torn_writes(path):
+            log.warning("truncated a torn write", **asdict(truncation))
         return leveldb.DB(
             str(path),
             create_if_missing=True,
@@ -91,76 +89,80 @@ def open_database(path: Path, *, if_damaged: str, **options: Any) -> Any:
             **options,
         )
     except (leveldb.CorruptionError, StoreCorrupt) as error:
-        raise StoreCorrupt(f"{path} is damaged: {said(error)}", remedy=if_damaged) from None
+        raise StoreCorrupt(
+            f"{path} is damaged: {error_message(error)}", remedy=corruption_remedy
+        ) from None
     except leveldb.Error as error:
-        if LOCKED.search(said(error)):
+        if LOCKED_PATTERN.search(error_message(error)):
             raise StoreInUse(f"{path} is in use by another process") from None
-        raise Unavailable(f"{path}: {said(error)}", remedy=remedy_of(said(error))) from None
+        raise Unavailable(
+            f"{path}: {error_message(error)}", remedy=remedy_for_message(error_message(error))
+        ) from None
     except OSError as error:
         raise unavailable(error, None if error.filename else path) from None
 
 
-def _check_not_headless(path: Path) -> None:
-    """Check that a store with content has its file CURRENT. Raises StoreCorrupt.
+def _check_current_file(path: Path) -> None:
+    """Raise `StoreCorrupt` if a database has data but no CURRENT file.
 
-    Without it, LevelDB would begin anew and remove the content. An interrupted first start leaves
-    none.
+    LevelDB would otherwise reinitialize it and delete the data. An interrupted first start leaves
+    no data, so it passes this check.
     """
     if not (path / "CURRENT").exists():
         for file in path.iterdir():
             if file.suffix in (".ldb", ".sst", ".log") and file.stat().st_size:
-                raise StoreCorrupt(f"the file CURRENT is gone, and {file.name} is there")
+                raise StoreCorrupt(f"the file CURRENT is missing, but {file.name} exists")
 
 
-def said(error: Exception) -> str:
-    """Return the words of an error. LevelDB's come as bytes."""
-    words = error.args[0] if error.args else ""
-    return words.decode("utf-8", "replace") if isinstance(words, bytes) else str(error)
+def error_message(error: Exception) -> str:
+    """Return an exception's message. LevelDB's messages are bytes."""
+    message = error.args[0] if error.args else ""
+    return message.decode("utf-8", "replace") if isinstance(message, bytes) else str(error)
 
 
-class _Reads:
-    """The calls that read LevelDB now, from any thread. `end` follows each `begin`.
+class _ReadTracker:
+    """Counts the LevelDB reads in progress on any thread. Pair each `begin` with an `end`.
 
-    LevelDB crashes the process if it closes during a call. To add to a list and to take from it are
-    atomic, and cost less than a lock.
+    Closing LevelDB during a read crashes the process. The counter is a list, because `append` and
+    `pop` are atomic and cheaper than a lock.
     """
 
-    __slots__ = ("_closed", "_under_way", "end")
+    __slots__ = ("_closed", "_in_progress", "end")
 
     def __init__(self) -> None:
         self._closed = False
-        self._under_way: list[None] = []
-        self.end = self._under_way.pop
+        self._in_progress: list[None] = []
+        self.end = self._in_progress.pop
 
     def begin(self) -> None:
-        """Begin a call. Raises Unavailable once the store closes."""
-        self._under_way.append(None)
+        """Register a read. Raises `Unavailable` if the store is closing or closed."""
+        self._in_progress.append(None)
         if self._closed:
-            self._under_way.pop()
-            raise Unavailable("the ledger's store is closed", remedy="Start the node again.")
+            self._in_progress.pop()
+            raise Unavailable("the ledger store is closed", remedy="Restart the node.")
 
     def close(self) -> bool:
-        """Refuse further calls, and wait for those under way.
+        """Reject new reads, and wait for those in progress.
 
-        Returns False if one takes longer than `LAST_READ_S`, as on a disk that does not answer.
+        Returns False if one outlasts `CLOSE_TIMEOUT_S`, for example on a stalled disk.
         """
         self._closed = True
-        late_s = time.monotonic() + LAST_READ_S
-        while self._under_way and time.monotonic() < late_s:
+        deadline_s = time.monotonic() + CLOSE_TIMEOUT_S
+        while self._in_progress and time.monotonic() < deadline_s:
             time.sleep(0.001)
-        return not self._under_way
+        return not self._in_progress
 
 
 class LevelStore:
-    """One node's store. Reads are safe from any thread; writes come one at a time."""
+    """A node's ledger store. Reads are thread-safe. Writes must not overlap."""
 
     def __init__(self, path: Path) -> None:
-        """Open or create the store. Raises StoreInUse, StoreCorrupt or Unavailable."""
+        """Open or create the store. Raises the same errors as `open_database`."""
         self.path = path
-        self._reads = _Reads()
+        self._reads = _ReadTracker()
         self._db = open_database(
             path,
-            if_damaged=StoreCorrupt.remedy,
+            corruption_remedy=StoreCorrupt.remedy,
             write_buffer_size=WRITE_BUFFER_BYTES,
             lru_cache_size=BLOCK_CACHE_BYTES,
             max_open_files=OPEN_FILES_MAX,
@@ -180,38 +182,43 @@ class LevelStore:
         return _scan(self._db, start, stop, self._reads, reverse=reverse)
 
     def write(self, batch: Batch) -> None:
-        """Write all of the batch, synced. Raises Unavailable. The node must then stop (R42)."""
+        """Write a batch atomically and sync it.
+
+        Raises:
+            Unavailable: The write failed. The node must then stop (R42).
+        """
         self.prepare(batch)()
 
     def prepare(self, batch: Batch) -> Callable[[], None]:
-        """Return a function that writes the batch. Call it once, from any thread.
+        """Build a write batch, and return a function that commits it like `write`.
 
-        Call it before the next batch is prepared. It raises as `write` does. LevelDB releases the
-        interpreter's lock for every key that it gets, and a separate thread has to compete for the
-        lock each time. So it is better to prepare a small batch beforehand.
+        Call that function once, from any thread, before preparing the next batch.
+
+        The LevelDB binding releases the GIL for every key added, and a worker thread would have to
+        compete for it each time. Small batches are therefore best prepared on the event loop.
         """
         assert batch.number == self.batch_number + 1, "batches are numbered without gaps"
-        writes = self._db.write_batch(sync=True)
+        write_batch = self._db.write_batch(sync=True)
         for key, value in batch.puts.items():
-            writes.put(key, value)
+            write_batch.put(key, value)
         for key in batch.deletes:
-            writes.delete(key)
-        writes.put(store_keys.BATCH_MARK, batch.number.to_bytes(8, "big"))
+            write_batch.delete(key)
+        write_batch.put(store_keys.BATCH_MARK, batch.number.to_bytes(8, "big"))
 
         def write() -> None:
             try:
-                writes.write()
-            except FAILURES as error:
+                write_batch.write()
+            except DISK_ERRORS as error:
                 raise Unavailable(
-                    f"writing to {self.path} failed: {said(error)}",
-                    remedy="Make room or replace the disk, then start the node again.",
+                    f"writing to {self.path} failed: {error_message(error)}",
+                    remedy="Free disk space or replace the disk, then restart the node.",
                 ) from None
             self.batch_number = batch.number
 
         return write
 
     def snapshot(self) -> "Snapshot":
-        """Return a snapshot of the store as of now."""
+        """Return a point-in-time snapshot of the store."""
         self._reads.begin()
         try:
             return Snapshot(self._db.snapshot(), self._reads)
@@ -219,23 +226,23 @@ class LevelStore:
             self._reads.end()
 
     def close(self) -> None:
-        """Close the store. All writes must have ended. The folder's owner gets what root made.
+        """Close the store, after all writes have finished. Later reads raise `Unavailable`.
 
-        Later reads raise Unavailable. If a read does not end, LevelDB stays open until the process
-        ends. That loses nothing, because every write is synced.
+        If a read hangs, LevelDB stays open until the process exits. That loses nothing, because
+        every write is synced. When run as root, this hands the files to the directory's owner.
         """
         if self._reads.close():
             self._db.close()
-        for path in self.path.glob("*"):  # none if somebody has removed the folder
-            give_owner(path, like=self.path)
+        for path in self.path.glob("*"):  # empty if the directory has been removed
+            copy_owner(path, like=self.path)
 
 
 class Snapshot:
-    """The store's durable content at one moment, without later writes."""
+    """A read-only, point-in-time view of the store."""
 
     __slots__ = ("_reads", "_snapshot")
 
-    def __init__(self, snapshot: Any, reads: _Reads) -> None:
+    def __init__(self, snapshot: Any, reads: _ReadTracker) -> None:
         self._snapshot = snapshot
         self._reads = reads
 
@@ -254,8 +261,8 @@ class Snapshot:
         _release(self._snapshot, self._reads)
 
 
-def _release(source: Any, reads: _Reads) -> None:
-    """Close a snapshot or an iterator, unless the store has closed it."""
+def _release(source: Any, reads: _ReadTracker) -> None:
+    """Close a snapshot or an iterator, unless it was closed along with the store."""
     with suppress(Unavailable):
         reads.begin()
         try:
@@ -264,83 +271,76 @@ def _release(source: Any, reads: _Reads) -> None:
             reads.end()
 
 
-def _get(source: Any, key: bytes, reads: _Reads) -> bytes | None:
-    """Return the value at `key`, or None. If keys are hashes, an iterator reads it.
+def _get(source: Any, key: bytes, reads: _ReadTracker) -> bytes | None:
+    """Return the value at `key`, or None. Hashed keys are read with an iterator.
 
-    LevelDB's own `Get` counts how often it looked into more than one file in vain. After a hundred
-    times it rewrites the file, and ten others with it. With hashes that happened all the time, and
-    caused most writes of a node with a long ledger. An iterator takes 3 to 6 µs more. It also reads
-    a neighbour's block at each level, which among entries and attachments may have megabytes.
+    LevelDB's `Get` counts lookups that had to search more than one file, and after a hundred it
+    compacts the file with ten others (seek compaction). Hashed keys trigger this constantly, which
+    caused most disk writes on a long ledger. An iterator avoids it for 3 to 6 µs more. It is not
+    used for other keys because it also reads a neighbouring block on each level, which for entries
+    and attachments can be megabytes.
     """
     reads.begin()
     try:
-        if key[:1] not in _SCATTERED:
+        if key[:1] not in _HASHED_KEY_PREFIXES:
             stored: bytes | None = source.get(key, verify_checksums=True)
             return stored
-        found = source.raw_iterator(verify_checksums=True)
+        iterator = source.raw_iterator(verify_checksums=True)
         try:
-            found.seek(key)
-            return found.value() if found.valid() and found.key() == key else None
+            iterator.seek(key)
+            return iterator.value() if iterator.valid() and iterator.key() == key else None
         finally:
-            found.close()
+            iterator.close()
     except leveldb.Error as error:
-        raise unread(error) from None
+        raise read_error(error) from None
     finally:
         reads.end()
 
 
 def _scan(
-    source: Any, start: bytes, stop: bytes, reads: _Reads, *, reverse: bool
+    source: Any, start: bytes, stop: bytes, reads: _ReadTracker, *, reverse: bool
 ) -> Iterator[tuple[bytes, bytes]]:
-    found = None
+    iterator = None
     try:
         while True:
             reads.begin()
             try:
-                if found is None:
-                    # Backwards, `plyvel` leaves out a key that is `start` itself.
+                if iterator is None:
+                    # In reverse, `plyvel` would skip a key that equals `start`.
                     first = None if reverse else start
-                    found = source.iterator(
+                    iterator = source.iterator(
                         start=first, stop=stop, reverse=reverse, verify_checksums=True
                     )
-                pair = next(found, None)
+                pair = next(iterator, None)
             finally:
                 reads.end()
             if pair is None or pair[0] < start:
                 return
             yield pair
     except leveldb.Error as error:
-        raise unread(error) from None
+        raise read_error(error) from None
     finally:
-        if found is not None:
-            _release(found, reads)
+        if iterator is not None:
+            _release(iterator, reads)
 
 
-def unread(
-    error: Exception, what: str = "the ledger's store", *, if_damaged: str = StoreCorrupt.remedy
+def read_error(
+    error: Exception,
+    store_name: str = "the ledger store",
+    *,
+    corruption_remedy: str = StoreCorrupt.remedy,
 ) -> StoreCorrupt | Unavailable:
-    """Return the error for a failed read: the data is damaged, or cannot be reached now."""
-    words = said(error)
+    """Convert the exception of a failed read into `StoreCorrupt` or `Unavailable`."""
+    message = error_message(error)
     if isinstance(error, leveldb.CorruptionError):
-        return StoreCorrupt(f"{what} is damaged: {words}", remedy=if_damaged)
-    return Unavailable(f"reading {what} failed: {words}", remedy=remedy_of(words))
-
-
-# Writes of the replica's batches, one at a time: small ones on the loop while the disk is quick.
-#
-# A thread costs two wake-ups for every batch. That is more than a quick disk takes, and the loop
-# has little else to do while few records come. Large batches, and all of them while the disk is
-# slow, go to a thread of their own. Meanwhile the loop receives, answers, and notices that the disk
-# stalls.
-
-
-# The ledger in a store, for reading: its state and its Merkle tree.
-#
-# The store has the leaves and the full tiles. Any proof can be made from them.
+        return StoreCorrupt(f"{store_name} is damaged: {message}", remedy=corruption_remedy)
+    return Unavailable(
+        f"reading {store_name} failed: {message}", remedy=remedy_for_message(message)
+    )
 
 
 class StateView:
-    """The contracts' view of the durable state, or of one snapshot of it."""
+    """The contract state in a store or in one of its snapshots."""
 
     __slots__ = ("reader",)
 
@@ -352,48 +352,54 @@ class StateView:
         return self.reader.get(store_keys.state_key(key))
 
 
-def stored_nodes(reader: StoreReader, size: TreeSize, roots: TileRoots) -> NodeReader:
-    """Return a reader of the hashes in the tree of `size` leaves, at most the certified size.
+def tree_node_reader(reader: StoreReader, size: TreeSize, roots: TileRoots) -> NodeReader:
+    """Return a reader of the Merkle tree hashes, computed from the stored leaves and full tiles.
 
-    roots: of the store's full tiles, as far as they are known.
+    Args:
+        size: Number of leaves in the tree, at most the certified size.
+        roots: Cache of the roots of full tiles.
     """
 
     def tile(level: int, index: int) -> bytes:
         stored = reader.get(store_keys.tile_key(level=level, index=index))
-        assert stored is not None, "what is certified is stored"
+        assert stored is not None, "certified tiles are stored"
         return stored
 
     return node_reader(size, leaf=partial(read_leaf, reader.get), tile=tile, roots=roots)
 
 
 def open_node_store(data: Path, *, keys: Path) -> LevelStore:
-    """Open a node's store, or create its first one.
+    """Open a node's store, or create it on the first start.
 
-    Raises StoreMissing, and then leaves nothing behind; StoreInUse, StoreCorrupt or Unavailable.
+    Raises:
+        StoreMissing: The node had a store and it is gone. No new one is created.
+        NodeError: As for `open_database`.
     """
-    check_store_there(data, keys=keys)
+    check_store_exists(data, keys=keys)
     return LevelStore(data)
 
 
-def check_store_there(data: Path, *, keys: Path) -> None:
-    """Check that the store that a node has written is still there. Raises StoreMissing."""
+def check_store_exists(data: Path, *, keys: Path) -> None:
+    """Raise `StoreMissing` if the watermark shows that there was a store, and it is gone."""
     if (keys / "watermark").exists() and not (data / "CURRENT").exists():
         with closing(WatermarkFile(keys / "watermark")) as watermark:
             batches = watermark.read().batch_number
         if batches:
             raise StoreMissing(
-                f"{data} is empty, and this node has written {batches} batches there"
+                f"{data} is empty, but this node has written {batches} batches there"
             )
 
 
 def check_store(mark: Watermark, store: LevelStore) -> None:
-    """Check that a store exists and is at least as new as the mark.
+    """Check a store against its watermark.
 
-    Raises StoreMissing, StoreBehind.
+    Raises:
+        StoreMissing: The store is empty, but the watermark is not.
+        StoreBehind: The store is older than the watermark.
     """
     if store.batch_number == 0 < mark.batch_number:
         raise StoreMissing(
-            f"{store.path} is empty, and this node has written {mark.batch_number} batches there"
+            f"{store.path} is empty, but this node has written {mark.batch_number} batches there"
         )
     signed = store.get(store_keys.SIGNED_MARK)
     check_not_behind(
@@ -402,12 +408,3 @@ def check_store(mark: Watermark, store: LevelStore) -> None:
         term=read_hard_state(store.get(store_keys.HARD_STATE_MARK)).term,
         signed_height=0 if signed is None else store_keys.read_number(signed),
     )
-
-
-# Stores beside the ledger, for the node's own data, in a LevelDB that survives a full disk.
-#
-# A failed write may leave part of a record in LevelDB's log. LevelDB writes on behind it, and then
-# the store does not open again (google/leveldb#1180). So writes come one at a time. After a failed
-# one the store is opened anew before the next. That cuts off the torn end, and puts the log's
-# content into a new file, synced. While the disk has no room for this, writes are refused and reads
-# go on. The ledger's own store is not mended: there a failed write ends the node.

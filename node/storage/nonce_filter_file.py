@@ -1,13 +1,13 @@
-"""The nonce filter of a stopped node, in a file beside its store.
+"""Saves the nonce filter on shutdown, in a file next to the store.
 
-With it, the next start of a long ledger need not read every nonce for minutes
-(`node.replica.chain`):
+Without it, starting a node with a long ledger takes minutes to read every nonce
+(`node.replica.chain`). The format is:
 
-    file = CRC-32 of the rest (4 bytes) ‖ FORMAT ‖ SHA-256 of the store's mark `tip` ‖ filter
+    file = CRC-32 of the rest (4 bytes) ‖ FORMAT ‖ SHA-256 of the store's `tip` mark ‖ filter
 
-It is valid only if the store still ends with the same block. A filter that lacks one nonce would
-let a record in again. So after anything else, such as a crash, the node reads the nonces. It also
-does so while older blocks are missing: they add nonces, and the last block stays the same.
+A filter that misses a nonce would allow a replay, so the file is valid only if the store still ends
+with the same block. Otherwise, for example after a crash, the node rebuilds the filter. It also
+does so during backfill, which adds nonces without changing the last block.
 """
 
 import sys
@@ -24,42 +24,42 @@ from node.replica.nonce_filter import NonceFilter
 from node.storage.leveldb import LevelStore
 
 FORMAT = b"concordat-nonces/1 %d " % sys.hash_info.modulus
-"""The file's format. Change it when `node.replica.chain` changes.
+"""The format identifier. Change it when the filter in `node.replica.chain` changes.
 
-The prime is the interpreter's.
+It includes the interpreter's hash modulus.
 """
 
 LEAVES_MIN = 100_000
-"""Leaves from which on the filter is stored: fewer nonces are read in a second or two."""
+"""Minimum ledger size for saving the filter. A smaller one is rebuilt in a second or two."""
 
-_CHECK_BYTES = 4
+_CHECKSUM_BYTES = 4
 
 log = structlog.get_logger("concordat")
 
 
-def keep(store: LevelStore, nonces: NonceFilter) -> None:
-    """Store the filter of a node that stops, if that is worth it. Nothing may be written later.
+def save(store: LevelStore, nonces: NonceFilter) -> None:
+    """Save the filter on shutdown if the ledger is large enough. No store write may follow.
 
-    The file is not synced, because a torn one is not used.
+    The file is not synced, because a torn file fails its checksum and is ignored.
     """
-    tip, whole = store.get(store_keys.TIP_MARK), nonces.snapshot
-    if tip is None or whole is None or parse_tip(tip).tree_size < LEAVES_MIN:
+    tip, snapshot = store.get(store_keys.TIP_MARK), nonces.snapshot
+    if tip is None or snapshot is None or parse_tip(tip).tree_size < LEAVES_MIN:
         return
     if store.get(store_keys.BACKFILL_MARK) is not None:
         return
-    path, rest = _path(store), _head(tip) + whole
+    path, payload = _path(store), _header(tip) + snapshot
     try:
-        path.write_bytes(zlib.crc32(rest).to_bytes(_CHECK_BYTES, "big") + rest)
+        path.write_bytes(zlib.crc32(payload).to_bytes(_CHECKSUM_BYTES, "big") + payload)
     except OSError as error:
-        log.warning("the filter for nonces is not kept", why=error.strerror)
+        log.warning("could not save the nonce filter", error=error.strerror)
         with suppress(OSError):
-            path.unlink()  # on a full disk, the next start needs the room more
+            path.unlink()  # on a full disk, the next start needs the space more
 
 
-def kept(store: LevelStore) -> bytearray | None:
-    """Return the stored filter if it fits the store's content, else None.
+def load(store: LevelStore) -> bytearray | None:
+    """Return the saved filter if it matches the store, otherwise None.
 
-    While older blocks are missing, remove it: it would seem to fit again once they are here.
+    During backfill this deletes the file, which would appear valid again afterwards.
     """
     tip = store.get(store_keys.TIP_MARK)
     if store.get(store_keys.BACKFILL_MARK) is not None:
@@ -70,14 +70,14 @@ def kept(store: LevelStore) -> bytearray | None:
         content = _path(store).read_bytes()
     except OSError:
         return None
-    check, rest = content[:_CHECK_BYTES], memoryview(content)[_CHECK_BYTES:]
-    if tip is None or zlib.crc32(rest).to_bytes(_CHECK_BYTES, "big") != check:
+    checksum, payload = content[:_CHECKSUM_BYTES], memoryview(content)[_CHECKSUM_BYTES:]
+    if tip is None or zlib.crc32(payload).to_bytes(_CHECKSUM_BYTES, "big") != checksum:
         return None
-    head = _head(tip)
-    return bytearray(rest[len(head) :]) if rest[: len(head)] == head else None
+    header = _header(tip)
+    return bytearray(payload[len(header) :]) if payload[: len(header)] == header else None
 
 
-def _head(tip: bytes) -> bytes:
+def _header(tip: bytes) -> bytes:
     return FORMAT + sha256(tip).digest()
 
 

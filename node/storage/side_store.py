@@ -1,4 +1,13 @@
-"""Auxiliary LevelDB stores: the vault, the bulk journal and the usage indexes."""
+"""Auxiliary LevelDB stores that survive a full disk: the vault, bulk journal and usage indexes.
+
+A failed write may leave a partial record in LevelDB's log. LevelDB appends after it, and the
+database then fails to open (google/leveldb#1180). Writes are therefore serialized, and after a
+failure the database is reopened before the next write. Reopening truncates the torn record and
+moves the log's content into a new, synced file. While the disk has no space for that, writes fail
+and reads continue.
+
+The ledger store does not recover in this way: a failed write there stops the node.
+"""
 
 import asyncio
 import os
@@ -11,162 +20,162 @@ from typing import Any
 from node.errors import Unavailable
 from node.replica.errors import NodeError
 from node.replica.ports import Alarm
-from node.storage.leveldb import FAILURES, open_database, said, unread
+from node.storage.leveldb import DISK_ERRORS, error_message, open_database, read_error
 from node.system.alarms import Alarms
-from node.system.files import remedy_of, unavailable
+from node.system.files import remedy_for_message, unavailable
 
 PAGE_KEYS = 10_000
-"""Keys that a scan reads at a time. Between two pages the store may be opened anew."""
+"""Number of keys that a scan reads at a time. The store may be reopened between pages."""
 
 
-ROOM_BYTES = 256 * 1024
-"""Room on the disk for opening the store anew, beside the size of its logs, in bytes."""
+REOPEN_HEADROOM_BYTES = 256 * 1024
+"""Free disk space required to reopen the store, in addition to the size of its logs."""
 
 
 class SideStore:
-    """A store of keys and values. Safe from any thread; blocking.
+    """A thread-safe key-value store with blocking methods.
 
-    Every write is synced, all or nothing. Invariant: nothing is written behind a write that failed.
+    Every write is atomic and synced. Invariant: nothing is appended to the log after a failed
+    write. Reads raise `Unavailable` or `StoreCorrupt` on failure.
     """
 
     def __init__(
-        self, path: Path, *, if_damaged: str, alarms: Alarms | None = None, **options: Any
+        self, path: Path, *, corruption_remedy: str, alarms: Alarms | None = None, **options: Any
     ) -> None:
-        """Open or create the store, for the node's user alone.
+        """Open or create the store, accessible only to the node's user.
 
-        if_damaged: remedy for a damaged store. options: LevelDB's. Raises StoreInUse, StoreCorrupt,
-        Unavailable.
+        `corruption_remedy`, `options` and the errors are those of `open_database`.
         """
         self.path = path
         self._alarms = alarms or Alarms()
-        self._options = {"if_damaged": if_damaged, **options}
+        self._options = {"corruption_remedy": corruption_remedy, **options}
         self._db: Any = open_database(path, **self._options)
-        self._opened = 0
-        self._writing = Lock()
-        self._changed = Condition()
+        self._generation = 0
+        self._write_lock = Lock()
+        self._condition = Condition()
         self._users = 0
-        self._replacing = False
+        self._exclusive = False
         self._failed = False
 
     @property
     def failed(self) -> bool:
-        """True if the last write failed. Then the next may fail too."""
+        """True if the last write failed, in which case the next one may fail too."""
         return self._failed
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value at `key`, or None. Raises Unavailable, StoreCorrupt."""
-        with self._used() as database:
+        """Return the value at `key`, or None."""
+        with self._shared_access() as database:
             value: bytes | None = database.get(key)
             return value
 
-    def as_now(self) -> Callable[[bytes], bytes | None]:
-        """Return a function that gets values as they are now, without later writes.
+    def snapshot_getter(self) -> Callable[[bytes], bytes | None]:
+        """Return a `get` function that reads from a point-in-time snapshot.
 
-        It raises Unavailable once the store was opened anew.
+        The function raises `Unavailable` once the store has been reopened.
         """
-        with self._used() as database:
-            taken, opened = database.snapshot(), self._opened
+        with self._shared_access() as database:
+            snapshot, generation = database.snapshot(), self._generation
 
         def get(key: bytes) -> bytes | None:
-            with self._used():
-                if opened != self._opened:
-                    raise Unavailable(f"{self.path} was opened anew")
-                value: bytes | None = taken.get(key)
+            with self._shared_access():
+                if generation != self._generation:
+                    raise Unavailable(f"{self.path} was reopened")
+                value: bytes | None = snapshot.get(key)
                 return value
 
         return get
 
     def scan(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the keys with this prefix, in order, with their values.
+        """Yield the keys with this prefix and their values, in order.
 
-        Of later writes it may see some.
+        The scan is not isolated: it may see some concurrent writes.
         """
-        return self._pages(prefix, None, values=True)
+        return self._scan_pages(prefix, None, values=True)
 
     def keys(self, prefix: bytes, *, after: bytes | None = None) -> Iterator[bytes]:
-        """Yield the keys with this prefix, in order. after: key behind which to begin."""
-        return (key for key, _ in self._pages(prefix, after, values=False))
+        """Yield the keys with this prefix in order, starting after `after` if it is given."""
+        return (key for key, _ in self._scan_pages(prefix, after, values=False))
 
     def write(self, puts: Mapping[bytes, bytes], deletes: Iterable[bytes] = ()) -> None:
-        """Write all of it, durable on return. Raises Unavailable, and then nothing is written."""
+        """Write atomically and durably. On `Unavailable`, nothing has been written."""
         self.prepare(puts, deletes)()
 
     def prepare(
         self, puts: Mapping[bytes, bytes], deletes: Iterable[bytes] = ()
     ) -> Callable[[], None]:
-        """Return a function that does the write, to call once, from any thread.
+        """Build a write batch, and return a function that commits it like `write`.
 
-        It raises as `write` does. LevelDB releases the interpreter's lock for every key that it
-        gets. So prepare many keys where nothing else runs.
+        Call that function once, from any thread. The LevelDB binding releases the GIL for every key
+        added, so prepare large batches where no other thread competes for it.
         """
         deletes = tuple(deletes)
-        opened = self._opened
-        prepared = None if self._failed else self._batch(puts, deletes)
+        generation = self._generation
+        prepared = None if self._failed else self._build_batch(puts, deletes)
 
         def write() -> None:
-            with self._writing:
-                self._mend()
+            with self._write_lock:
+                self._reopen_if_failed()
                 batch = prepared
-                if batch is None or opened != self._opened:
-                    batch = self._batch(puts, deletes)
+                if batch is None or generation != self._generation:
+                    batch = self._build_batch(puts, deletes)
                 try:
                     batch.write()
-                except FAILURES as error:
-                    raise self._refused(error) from None
+                except DISK_ERRORS as error:
+                    raise self._record_failure(error) from None
 
         return write
 
-    async def ready(self) -> None:
-        """Open the store anew in a thread, if a write failed. Raises Unavailable if it cannot.
+    async def ensure_ready(self) -> None:
+        """If the last write failed, reopen the store in a thread or raise `Unavailable`.
 
-        Await it before reads on the event loop, which would otherwise wait for that.
+        Await this before reading on the event loop, which would otherwise block on the reopening.
         """
         if self._failed:
             await asyncio.to_thread(self.write, {})
 
     def close(self) -> None:
-        """Close the store once writes and reads under way have ended."""
-        with self._writing, self._replaced():
+        """Close the store after the reads and writes in progress have finished."""
+        with self._write_lock, self._exclusive_access():
             if self._db is not None:
                 self._db.close()
 
-    # Users and their replacement.
+    # A readers-writer lock on the database handle.
 
     @contextmanager
-    def _used(self) -> Iterator[Any]:
-        """Give the open database, which stays open meanwhile. Raises Unavailable, StoreCorrupt."""
-        with self._changed:
-            while self._replacing:
-                self._changed.wait()
+    def _shared_access(self) -> Iterator[Any]:
+        """Yield the open database, and prevent it from being closed during the context."""
+        with self._condition:
+            while self._exclusive:
+                self._condition.wait()
             if self._db is None:
                 self._db = self._open()
             self._users += 1
         try:
             yield self._db
-        except FAILURES as error:
-            remedy = self._options["if_damaged"]
-            raise unread(error, str(self.path), if_damaged=remedy) from None
+        except DISK_ERRORS as error:
+            remedy = self._options["corruption_remedy"]
+            raise read_error(error, str(self.path), corruption_remedy=remedy) from None
         finally:
-            with self._changed:
+            with self._condition:
                 self._users -= 1
-                if self._replacing:
-                    self._changed.notify_all()
+                if self._exclusive:
+                    self._condition.notify_all()
 
     @contextmanager
-    def _replaced(self) -> Iterator[None]:
-        """Wait until nobody uses the database, and keep new users out."""
-        with self._changed:
-            self._replacing = True
-            self._changed.wait_for(lambda: not self._users)
+    def _exclusive_access(self) -> Iterator[None]:
+        """Wait until the database is unused, and block new users during the context."""
+        with self._condition:
+            self._exclusive = True
+            self._condition.wait_for(lambda: not self._users)
         try:
             yield
         finally:
-            with self._changed:
-                self._replacing = False
-                self._changed.notify_all()
+            with self._condition:
+                self._exclusive = False
+                self._condition.notify_all()
 
-    def _batch(self, puts: Mapping[bytes, bytes], deletes: Iterable[bytes]) -> Any:
-        with self._used() as database:
+    def _build_batch(self, puts: Mapping[bytes, bytes], deletes: Iterable[bytes]) -> Any:
+        with self._shared_access() as database:
             batch = database.write_batch(sync=True)
             for key, value in puts.items():
                 batch.put(key, value)
@@ -174,73 +183,76 @@ class SideStore:
                 batch.delete(key)
             return batch
 
-    def _pages(
+    def _scan_pages(
         self, prefix: bytes, last: bytes | None, *, values: bool
     ) -> Iterator[tuple[bytes, bytes]]:
         while True:
             page: list[tuple[bytes, bytes]] = []
-            with self._used() as database:
+            with self._shared_access() as database:
                 start = prefix if last is None else last + b"\x00"
-                with database.raw_iterator() as found:
-                    found.seek(start)
-                    while len(page) < PAGE_KEYS and found.valid():
-                        key = found.key()
+                with database.raw_iterator() as iterator:
+                    iterator.seek(start)
+                    while len(page) < PAGE_KEYS and iterator.valid():
+                        key = iterator.key()
                         if not key.startswith(prefix):
                             break
-                        page.append((key, found.value() if values else b""))
-                        found.next()
+                        page.append((key, iterator.value() if values else b""))
+                        iterator.next()
             yield from page
             if len(page) < PAGE_KEYS:
                 return
             last = page[-1][0]
 
-    # Failures.
+    # Recovery from failed writes.
 
-    def _mend(self) -> None:
+    def _reopen_if_failed(self) -> None:
         if not self._failed:
             return
         try:
-            self._make_sure_of_room()
-            with self._replaced():
+            self._check_free_space()
+            with self._exclusive_access():
                 if self._db is not None:
                     self._db.close()
                     self._db = None
                 self._db = self._open()
         except OSError as error:
-            raise self._refused(error) from None
+            raise self._record_failure(error) from None
         except NodeError as error:
-            self._say(error)
+            self._raise_alarm(error)
             raise
         self._failed = False
-        self._alarms.is_over("disk-unavailable", about=str(self.path))
+        self._alarms.clear("disk-unavailable", about=str(self.path))
 
     def _open(self) -> Any:
-        self._opened += 1
+        self._generation += 1
         return open_database(self.path, **self._options)
 
-    def _make_sure_of_room(self) -> None:
-        """Check that the disk has room to write the logs' content again. Raises OSError if not."""
-        room = self.path / "room"
-        size = ROOM_BYTES + sum(log.stat().st_size for log in self.path.glob("*.log"))
+    def _check_free_space(self) -> None:
+        """Raise `OSError` unless the disk has enough space to rewrite the logs."""
+        probe = self.path / "space-probe"
+        size = REOPEN_HEADROOM_BYTES + sum(log.stat().st_size for log in self.path.glob("*.log"))
         try:
-            with room.open("wb") as file:
+            with probe.open("wb") as file:
                 file.write(bytes(size))
                 file.flush()
                 os.fsync(file.fileno())
         finally:
-            room.unlink(missing_ok=True)
+            probe.unlink(missing_ok=True)
 
-    def _refused(self, error: Exception) -> Unavailable:
-        """Mark the store as one to open anew. Returns the error."""
+    def _record_failure(self, error: Exception) -> Unavailable:
+        """Mark the store for reopening, raise an alarm, and return the error to raise."""
         self._failed = True
-        known = (
+        converted = (
             unavailable(error, self.path)
             if isinstance(error, OSError) and error.errno
-            else Unavailable(f"{self.path}: {said(error)}", remedy=remedy_of(said(error)))
+            else Unavailable(
+                f"{self.path}: {error_message(error)}",
+                remedy=remedy_for_message(error_message(error)),
+            )
         )
-        self._say(known)
-        return known
+        self._raise_alarm(converted)
+        return converted
 
-    def _say(self, error: NodeError) -> None:
+    def _raise_alarm(self, error: NodeError) -> None:
         detail = f"{error}. {error.remedy}"
-        self._alarms.stands(Alarm("disk-unavailable", detail), about=str(self.path))
+        self._alarms.activate(Alarm("disk-unavailable", detail), about=str(self.path))

@@ -1,14 +1,16 @@
-"""Repair of the write that a power loss interrupted: it is found, set aside and cut off.
+"""Crash recovery: detects a write torn by a power loss, saves a copy of it and truncates it.
 
-Every write is synced before anybody learns of it, and the next begins only then. So parts of one
-record at most may be missing: of the last one in the newest log or in the manifest. LevelDB calls
-that damage, or skips it in silence. Here it is told apart from damage to acknowledged data (R43):
+Every write is synced before it is acknowledged, and before the next one starts. At most one record
+can therefore be incomplete: the last one in the newest log or in the manifest. LevelDB either
+reports that as corruption or skips it silently. This module distinguishes it from damage to
+acknowledged data (R43):
 
-* Torn is an incomplete record in the newest file, behind which no other record begins.
-* Everything else that contradicts its checksum is damage. Nothing is touched, and the node stops.
+* An incomplete record in the newest file, with no record after it, is a torn write.
+* Any other checksum mismatch is corruption. Nothing is modified, and the node stops.
 
-A damaged record that happens to be the last cannot be told from a torn one. If it is cut, the store
-goes back by one write. The watermark and the peers notice that (`node.storage.leveldb`, A7).
+A corrupt record that happens to be the last is indistinguishable from a torn one. Truncating it
+rolls the store back by one write, which the watermark and the peers detect
+(`node.storage.watermark`, A7).
 """
 
 import fcntl
@@ -31,90 +33,97 @@ from audit.sources.leveldb_files import (
 )
 from node.errors import StoreInUse
 from node.replica.errors import StoreCorrupt
-from node.system.files import sync_folder
+from node.system.files import sync_directory
 
-_KINDS = re.compile(bytes(f"[\\x{FULL:02x}\\x{FIRST:02x}]", "ascii"))
+_RECORD_START_TYPES = re.compile(bytes(f"[\\x{FULL:02x}\\x{FIRST:02x}]", "ascii"))
 
 
 @dataclass(frozen=True, slots=True)
-class Cut:
-    """A removed end of a file. kept: the file that has the `size` bytes that stood at `offset`."""
+class Truncation:
+    """The `size` bytes removed from `file` at `offset`, which were saved to `saved_to`."""
 
     file: str
     offset: int
     size: int
-    kept: Path
+    saved_to: Path
 
 
-def cut_torn_end(folder: Path) -> list[Cut]:
-    """Cut off the torn end of a store that nobody has open. Returns the cuts, as a rule none.
+def truncate_torn_writes(directory: Path) -> list[Truncation]:
+    """Truncate the torn writes of a closed database, and return the truncations (usually none).
 
-    Call it before this process has the store open, because its end releases LevelDB's lock (POSIX).
-    Raises StoreCorrupt on damage that is no torn end, StoreInUse. OSError passes through.
+    Call this before opening the database in this process: under POSIX, closing the lock file here
+    would release LevelDB's lock as well.
+
+    Raises:
+        StoreCorrupt: The database has damage other than a torn write.
+        StoreInUse: Another process has it open.
+        OSError: A file cannot be read or written.
     """
-    if not (folder / "CURRENT").exists():
+    if not (directory / "CURRENT").exists():
         return []
-    with (folder / "LOCK").open("ab") as lock:
+    with (directory / "LOCK").open("ab") as lock:
         try:
             fcntl.lockf(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise StoreInUse(f"{folder} is in use by another process") from None
-        return _mend_all(folder)
+            raise StoreInUse(f"{directory} is in use by another process") from None
+        return _repair_database(directory)
 
 
-def _mend_all(folder: Path) -> list[Cut]:
-    manifest = manifest_path(folder)
+def _repair_database(directory: Path) -> list[Truncation]:
+    manifest = manifest_path(directory)
     if manifest is None:
-        raise StoreCorrupt(f"{folder}: CURRENT does not name a manifest that is there")
-    of_manifest = _mend(manifest)
-    live = read_live_files(folder)
-    logs = live_logs(folder, live)
-    first = folder / f"{live.log_number:06d}.log"
-    if of_manifest is not None and live.log_number and first not in logs:
-        raise StoreCorrupt(f"{manifest}: its end is damaged, and no torn one: {first.name} is gone")
+        raise StoreCorrupt(f"{directory}: CURRENT does not refer to an existing manifest")
+    manifest_truncation = _repair_file(manifest)
+    live = read_live_files(directory)
+    logs = live_logs(directory, live)
+    first_log = directory / f"{live.log_number:06d}.log"
+    if manifest_truncation is not None and live.log_number and first_log not in logs:
+        raise StoreCorrupt(
+            f"{manifest}: its end is corrupt, not torn, because {first_log.name} is missing"
+        )
     for older in logs[:-1]:
-        _check_whole(older)
-    cuts = [of_manifest, *(_mend(path) for path in logs[-1:])]
-    return [cut for cut in cuts if cut is not None]
+        _check_intact(older)
+    truncations = [manifest_truncation, *(_repair_file(path) for path in logs[-1:])]
+    return [truncation for truncation in truncations if truncation is not None]
 
 
-def _check_whole(path: Path) -> None:
-    found = _first_damage(path.read_bytes())
-    if found is not None:
-        raise StoreCorrupt(f"{path}: at {found[0]}: {found[1].description}")
+def _check_intact(path: Path) -> None:
+    corruption = _find_corruption(path.read_bytes())
+    if corruption is not None:
+        raise StoreCorrupt(f"{path}: at {corruption[0]}: {corruption[1].description}")
 
 
-def _mend(path: Path) -> Cut | None:
+def _repair_file(path: Path) -> Truncation | None:
     content = path.read_bytes()
-    found = _first_damage(content)
-    if found is None:
+    corruption = _find_corruption(content)
+    if corruption is None:
         return None
-    offset, damage = found
-    if _begins_after(content, offset):
-        raise StoreCorrupt(f"{path}: at {offset}: {damage.description}, and whole records follow")
+    offset, damage = corruption
+    if _has_record_after(content, offset):
+        raise StoreCorrupt(f"{path}: at {offset}: {damage.description}, followed by intact records")
     end = damage.record_offset
-    kept = path.with_name(f"{path.name}.torn-{end}")
-    _write_synced(kept, content[end:])
+    saved_to = path.with_name(f"{path.name}.torn-{end}")
+    _write_synced(saved_to, content[end:])
     with path.open("r+b") as file:
         file.truncate(end)
         os.fsync(file.fileno())
-    sync_folder(path.parent)
-    return Cut(path.name, end, len(content) - end, kept)
+    sync_directory(path.parent)
+    return Truncation(path.name, end, len(content) - end, saved_to)
 
 
-def _first_damage(content: bytes) -> tuple[int, LogCorruption] | None:
+def _find_corruption(content: bytes) -> tuple[int, LogCorruption] | None:
     for offset, record in log_records(content):
         if isinstance(record, LogCorruption):
             return offset, record
     return None
 
 
-def _begins_after(content: bytes, offset: int) -> bool:
-    """Return True if a whole fragment that begins a record stands anywhere behind `offset`."""
-    for match in _KINDS.finditer(content, offset + HEADER_BYTES):
-        place = match.start() - (HEADER_BYTES - 1)
-        inside = BLOCK_BYTES - place % BLOCK_BYTES >= HEADER_BYTES
-        if inside and not check_fragment(content, place):
+def _has_record_after(content: bytes, offset: int) -> bool:
+    """Return True if an intact fragment that starts a record occurs anywhere after `offset`."""
+    for match in _RECORD_START_TYPES.finditer(content, offset + HEADER_BYTES):
+        header_offset = match.start() - (HEADER_BYTES - 1)
+        header_fits = BLOCK_BYTES - header_offset % BLOCK_BYTES >= HEADER_BYTES
+        if header_fits and not check_fragment(content, header_offset):
             return True
     return False
 

@@ -1,4 +1,15 @@
-"""The watermark file, which detects a store that was rolled back or lost."""
+"""The watermark file, which detects a store that was rolled back or lost.
+
+The watermark is the progress that this node must never fall behind. It is stored next to the keys
+and excluded from backups. The file has two slots that are written alternately, so a torn write
+leaves the other one intact:
+
+    slot = SHA-256 of the rest (32) ‖ batch number ‖ term ‖ signed height (8 bytes each)
+           ‖ 1 and the vote (32), or 33 zero bytes
+
+It is written, without a sync, after each batch is durable. It may therefore lag behind the store,
+but is never ahead of it.
+"""
 
 import os
 import struct
@@ -7,7 +18,7 @@ from pathlib import Path
 
 from node.errors import IdentityInvalid, StoreBehind
 from node.replica.ports import Watermark
-from node.system.files import give_owner, unavailable
+from node.system.files import copy_owner, unavailable
 
 _BODY_BYTES = 24 + 33
 
@@ -18,21 +29,21 @@ _NUMBERS = struct.Struct(">QQQ")
 _SLOT_BYTES = 32 + _BODY_BYTES
 
 
-_NOTHING = Watermark(batch_number=0, term=0, vote=None, signed_height=0)
+_EMPTY = Watermark(batch_number=0, term=0, vote=None, signed_height=0)
 
 
 class WatermarkFile:
-    """The watermark's file, opened once. Of its two slots the newer whole one counts.
+    """An open watermark file. The newer of its intact slots is the current watermark.
 
-    A slot is SHA-256 of the rest ‖ batch number ‖ term ‖ signed height (8 bytes each) ‖ vote (33).
-    Raises IdentityInvalid if others may read it.
+    Raises:
+        IdentityInvalid: Other users have access to the file.
     """
 
     def __init__(self, path: Path) -> None:
         self._path = path
         try:
             self._file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-            give_owner(path, like=path.parent)
+            copy_owner(path, like=path.parent)
         except OSError as error:
             raise unavailable(error, path) from None
         if os.fstat(self._file).st_mode & 0o077:
@@ -40,14 +51,14 @@ class WatermarkFile:
             raise IdentityInvalid(f"{path} can be read by others", remedy=f"chmod 600 {path}")
 
     def read(self) -> Watermark:
-        """Return the newest whole mark, or one of zeros if there is none."""
+        """Return the newest intact watermark, or an all-zero one if there is none."""
         content = os.pread(self._file, 2 * _SLOT_BYTES, 0)
         slots = [content[:_SLOT_BYTES], content[_SLOT_BYTES:]]
-        marks = [mark for mark in map(_parse, slots) if mark is not None]
-        return max(marks, key=lambda mark: mark.batch_number, default=_NOTHING)
+        marks = [mark for mark in map(_parse_slot, slots) if mark is not None]
+        return max(marks, key=lambda mark: mark.batch_number, default=_EMPTY)
 
     def write(self, mark: Watermark) -> None:
-        """Replace the older slot. Raises Unavailable."""
+        """Overwrite the older slot. Raises `Unavailable` on an I/O error."""
         vote = bytes(33) if mark.vote is None else b"\x01" + mark.vote
         body = _NUMBERS.pack(mark.batch_number, mark.term, mark.signed_height) + vote
         slot = sha256(body).digest() + body
@@ -62,7 +73,7 @@ class WatermarkFile:
 
 
 def check_not_behind(mark: Watermark, *, batch_number: int, term: int, signed_height: int) -> None:
-    """Check that a store is at least as new as the mark. Raises StoreBehind."""
+    """Raise `StoreBehind` unless the store's progress is at least that of the watermark."""
     if batch_number < mark.batch_number or term < mark.term or signed_height < mark.signed_height:
         raise StoreBehind(
             f"the store ends with batch {batch_number}, term {term}, checkpoint {signed_height}; "
@@ -71,7 +82,7 @@ def check_not_behind(mark: Watermark, *, batch_number: int, term: int, signed_he
         )
 
 
-def _parse(slot: bytes) -> Watermark | None:
+def _parse_slot(slot: bytes) -> Watermark | None:
     if len(slot) != _SLOT_BYTES or sha256(slot[32:]).digest() != slot[:32]:
         return None
     body = slot[32:]

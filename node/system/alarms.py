@@ -7,56 +7,62 @@ import structlog
 from node.replica.ports import Alarm
 
 EVENTS_MAX = 100
-"""Limit of the events that a node remembers. The oldest go."""
+"""Maximum number of event alarms retained. The oldest are dropped."""
 
 
 log = structlog.get_logger("concordat")
 
 
 class Alarms:
-    """The alarms of one node. Safe from any thread."""
+    """The alarms of one node. Thread-safe.
+
+    An alarm is either an event, which is never cleared, or a condition, which is active until it is
+    cleared.
+    """
 
     def __init__(self) -> None:
         self._events: deque[str] = deque(maxlen=EVENTS_MAX)
-        self._states: dict[tuple[str, str], str] = {}
+        self._conditions: dict[tuple[str, str], str] = {}
 
     @property
-    def texts(self) -> list[str]:
-        """Events, oldest first, then the current states, each as "code: detail"."""
-        return [*self._events, *self._states.values()]
+    def messages(self) -> list[str]:
+        """All alarms as "code: detail": events, oldest first, then the active conditions."""
+        return [*self._events, *self._conditions.values()]
 
-    def of(self, *codes: str) -> list[str]:
+    def get_details(self, *codes: str) -> list[str]:
         """Return the details of all alarms with one of these codes, oldest first."""
-        pairs = (text.partition(": ") for text in self.texts)
+        pairs = (message.partition(": ") for message in self.messages)
         return [detail for code, _, detail in pairs if code in codes]
 
     @property
     def codes(self) -> list[str]:
-        """The codes of all alarms, each once, the oldest first."""
-        return list(dict.fromkeys(text.partition(": ")[0] for text in self.texts))
+        """The distinct codes of all alarms, oldest first."""
+        return list(dict.fromkeys(message.partition(": ")[0] for message in self.messages))
 
-    def about(self, code: str) -> list[str]:
-        """Return the things that have the state `code` now."""
-        return [thing for known, thing in self._states if known == code]
+    def get_subjects(self, code: str) -> list[str]:
+        """Return the subjects for which the condition `code` is active."""
+        return [subject for active_code, subject in self._conditions if active_code == code]
 
-    def happened(self, alarm: Alarm) -> None:
-        """Add an event, which nothing later undoes."""
+    def record_event(self, alarm: Alarm) -> None:
+        """Record and log an event alarm."""
         self._events.append(f"{alarm.code}: {alarm.detail}")
         log.error("alarm", code=alarm.code, detail=alarm.detail)
 
-    def stands(self, alarm: Alarm, *, about: str = "", asked: bool = False) -> None:
-        """Begin or update a state, which lasts until `is_over`. It is logged when it begins.
+    def activate(self, alarm: Alarm, *, about: str = "", always_log: bool = False) -> None:
+        """Activate a condition until `clear` is called, or update its detail.
 
-        about: the peer, folder or other thing with this state. Its newest detail counts. asked: log
-        it each time, because a person waits for the result.
+        Args:
+            about: The subject of the condition, such as a peer or a directory.
+            always_log: Log even if the condition is already active, because an operator is waiting
+                for the result.
         """
-        place = (alarm.code, about)
-        begins = place not in self._states
-        self._states[place] = f"{alarm.code}: {alarm.detail}"
-        if begins or asked:
+        key = (alarm.code, about)
+        is_new = key not in self._conditions
+        self._conditions[key] = f"{alarm.code}: {alarm.detail}"
+        if is_new or always_log:
             log.error("alarm", code=alarm.code, detail=alarm.detail)
 
-    def is_over(self, code: str, *, about: str = "") -> None:
-        """End a state, if it lasts."""
-        if self._states.pop((code, about), None) is not None:
-            log.info("alarm is over", code=code, about=about)
+    def clear(self, code: str, *, about: str = "") -> None:
+        """Clear a condition if it is active."""
+        if self._conditions.pop((code, about), None) is not None:
+            log.info("alarm cleared", code=code, about=about)

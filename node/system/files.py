@@ -1,7 +1,9 @@
-"""Files of the operator's tools: written whole or not at all, and readable for the node.
+"""File helpers: atomic writes, ownership, and remedies for I/O errors.
 
-A node runs as its own user, its tools often as root. A file that root writes gets the owner of the
-file that it replaces, or else of the folder.
+A node runs as its own user, but its admin commands often run as root. A file written by root is
+therefore given the owner of the file that it replaces, or else of its directory.
+
+Unless stated otherwise, these functions raise `Unavailable` on an I/O error.
 """
 
 import contextlib
@@ -16,47 +18,50 @@ from typing import BinaryIO
 from node.errors import ConfigInvalid, Unavailable
 
 FREE_BYTES_MIN = 512 * 1024 * 1024
-"""Free bytes below which a disk counts as full. The ledger's store needs room to tidy itself."""
+"""Free space below which a disk counts as full. The ledger store needs space for compaction."""
 
-_FULL = "Make room on the disk (`df -h`, and `df -i` for the number of files), then try again."
-_FOREIGN = (
-    "Run this as root or as the node's user. If it was that user: give it the file with `chown`, "
-    "and let it enter every folder above."
+_DISK_FULL_REMEDY = "Free disk space (check `df -h`, and `df -i` for inodes), then try again."
+_PERMISSION_REMEDY = (
+    "Run this as root or as the node's user. If you did, make that user the file's owner with "
+    "`chown`, and give it access to all parent directories."
 )
 _REMEDIES = {
-    errno.ENOSPC: _FULL,
-    errno.EDQUOT: _FULL,
-    errno.EACCES: _FOREIGN,
-    errno.EPERM: _FOREIGN,
-    errno.ENOENT: "Is the path right, and is its disk mounted?",
-    errno.EROFS: "The disk is mounted for reading alone: mount it for writing, then try again.",
-    errno.EMFILE: "Let the node open more files, as with LimitNOFILE=16384 in its systemd unit.",
-    errno.ENFILE: "Let the machine open more files: `sysctl fs.file-max`.",
-    errno.EIO: "The disk fails: see `dmesg`, replace it, then try again.",
+    errno.ENOSPC: _DISK_FULL_REMEDY,
+    errno.EDQUOT: _DISK_FULL_REMEDY,
+    errno.EACCES: _PERMISSION_REMEDY,
+    errno.EPERM: _PERMISSION_REMEDY,
+    errno.ENOENT: "Check that the path is correct and that its disk is mounted.",
+    errno.EROFS: "The file system is read-only. Remount it read-write, then try again.",
+    errno.EMFILE: (
+        "Raise the node's open file limit, for example with LimitNOFILE=16384 in its systemd unit."
+    ),
+    errno.ENFILE: "Raise the system's open file limit: `sysctl fs.file-max`.",
+    errno.EIO: "The disk is failing. Check `dmesg`, replace the disk, then try again.",
 }
-_UNKNOWN = "See to the file or its disk, then try again."
+_DEFAULT_REMEDY = "Check the file and its disk, then try again."
 
 
 def unavailable(error: OSError, path: Path | None = None) -> Unavailable:
-    """Convert an OSError to an error with file and remedy. path: if the error does not name it."""
-    named = path if path is not None else error.filename
-    about = "" if named is None else f"{named}: "
-    remedy = _REMEDIES.get(error.errno or 0, _UNKNOWN)
-    return Unavailable(f"{about}{error.strerror or error}", remedy=remedy)
+    """Convert an `OSError` to `Unavailable` with a remedy. `path` overrides its file name."""
+    filename = path if path is not None else error.filename
+    prefix = "" if filename is None else f"{filename}: "
+    remedy = _REMEDIES.get(error.errno or 0, _DEFAULT_REMEDY)
+    return Unavailable(f"{prefix}{error.strerror or error}", remedy=remedy)
 
 
-def remedy_of(text: str) -> str:
-    """Return the remedy for an error of which only the text is known, as LevelDB's."""
+def remedy_for_message(message: str) -> str:
+    """Return the remedy for an I/O error that has only a message, such as one from LevelDB."""
     for number, remedy in _REMEDIES.items():
-        if os.strerror(number) in text:
+        if os.strerror(number) in message:
             return remedy
-    return _UNKNOWN
+    return _DEFAULT_REMEDY
 
 
 def read_secret(name: str, path: Path) -> str:
-    """Read a password or token from a file of its own.
+    """Read a password or token from the file that the setting `name` refers to.
 
-    name: of the setting that names the file. Raises ConfigInvalid, also if others can read it.
+    Raises:
+        ConfigInvalid: The file is unreadable, is not text, or is accessible to other users.
     """
     try:
         if path.stat().st_mode & 0o077:
@@ -65,97 +70,94 @@ def read_secret(name: str, path: Path) -> str:
     except OSError as error:
         raise ConfigInvalid(f"{name}: cannot read {path}: {error.strerror}") from None
     except UnicodeDecodeError:
-        raise ConfigInvalid(f"{name}: {path} is no text") from None
+        raise ConfigInvalid(f"{name}: {path} is not a text file") from None
 
 
-def write_whole(path: Path, content: bytes, *, mode: int = 0o644) -> None:
-    """Replace a file. It is durable on return. On failure the old file stays.
-
-    mode: of the file, less the umask. Raises Unavailable.
-    """
-    with replaced(path, mode=mode) as file:
+def write_atomically(path: Path, content: bytes, *, mode: int = 0o644) -> None:
+    """Replace a file's content atomically and durably. The umask applies to `mode`."""
+    with atomic_writer(path, mode=mode) as file:
         file.write(content)
 
 
 @contextlib.contextmanager
-def replaced(path: Path, *, mode: int = 0o644) -> Iterator[BinaryIO]:
-    """Give a file to write, which replaces the one at `path` when the context ends without error.
+def atomic_writer(path: Path, *, mode: int = 0o644) -> Iterator[BinaryIO]:
+    """Yield a temporary file that atomically and durably replaces `path` on a clean exit.
 
-    It is durable then. On failure the old file stays. mode: of the file, less the umask. Raises
-    Unavailable, also for an OSError inside the context.
+    On failure the old file is left in place. The umask applies to `mode`. An `OSError` inside the
+    context is also converted to `Unavailable`.
     """
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
     try:
         try:
-            handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
-            with os.fdopen(handle, "wb") as file:
+            descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+            with os.fdopen(descriptor, "wb") as file:
                 yield file
                 file.flush()
-                give_owner(temporary, like=path if path.exists() else path.parent)
+                copy_owner(temporary, like=path if path.exists() else path.parent)
                 os.fsync(file.fileno())
             temporary.replace(path)
-            sync_folder(path.parent)
+            sync_directory(path.parent)
         finally:
             temporary.unlink(missing_ok=True)
     except OSError as error:
         raise unavailable(error, path) from None
 
 
-def remove_unfinished(path: Path) -> None:
-    """Remove what stays beside `path` if a process is killed inside `replaced`.
+def remove_temporary_files(path: Path) -> None:
+    """Remove the temporary files left by a process that was killed inside `atomic_writer`.
 
-    Call it only if no other process replaces that file now. Raises Unavailable.
+    No other process may be replacing `path` at the same time.
     """
     try:
-        for left in path.parent.glob(f".{glob.escape(path.name)}.{'[0-9a-f]' * 16}"):
-            left.unlink(missing_ok=True)
+        for leftover in path.parent.glob(f".{glob.escape(path.name)}.{'[0-9a-f]' * 16}"):
+            leftover.unlink(missing_ok=True)
     except OSError as error:
         raise unavailable(error, path) from None
 
 
-def make_folder(path: Path) -> None:
-    """Make a folder and those missing above it, if it is not there. It is durable on return.
+def make_directory(path: Path) -> None:
+    """Durably create a directory and its missing parents, unless it exists.
 
-    If root makes them, the owner of the folder above gets all of them. Raises Unavailable.
+    When run as root, each new directory gets the owner of its parent.
     """
     try:
         if not path.is_dir():
-            make_folder(path.parent)
+            make_directory(path.parent)
             path.mkdir(exist_ok=True)
-            give_owner(path, like=path.parent)
-            sync_folder(path.parent)
+            copy_owner(path, like=path.parent)
+            sync_directory(path.parent)
     except OSError as error:
         raise unavailable(error, path) from None
 
 
-def private_folder(path: Path) -> None:
-    """Make a folder as `make_folder` does, or take an existing one. Let only its owner enter it.
+def make_private_directory(path: Path) -> None:
+    """Create a directory like `make_directory`, and restrict it to its owner (mode 0700).
 
-    That holds whatever the files in it allow. Raises Unavailable.
+    This protects its files regardless of their own modes.
     """
-    make_folder(path)
+    make_directory(path)
     try:
         path.chmod(0o700)
     except PermissionError:
-        pass  # another user owns it and lets the node in
+        pass  # another user owns it and has granted the node access
     except OSError as error:
         raise unavailable(error, path) from None
 
 
-def give_owner(path: Path, *, like: Path) -> None:
-    """If root runs this, give a file or folder to the owner of `like`. Raises OSError.
+def copy_owner(path: Path, *, like: Path) -> None:
+    """When run as root, give `path` the owner of `like`. Raises `OSError`.
 
-    If somebody put a link in its place, the link's target keeps its owner.
+    Symbolic links are not followed, so a planted link cannot change its target's owner.
     """
     if os.geteuid() == 0:
         status = like.stat()
         os.chown(path, status.st_uid, status.st_gid, follow_symlinks=False)
 
 
-def sync_folder(folder: Path) -> None:
-    """Make what was created or renamed in a folder durable. Raises OSError."""
-    handle = os.open(folder, os.O_RDONLY)
+def sync_directory(directory: Path) -> None:
+    """Sync a directory, which makes creations and renames in it durable. Raises `OSError`."""
+    descriptor = os.open(directory, os.O_RDONLY)
     try:
-        os.fsync(handle)
+        os.fsync(descriptor)
     finally:
-        os.close(handle)
+        os.close(descriptor)

@@ -4,7 +4,7 @@ The event loop's own servers accept connections until the process runs out of fi
 which point the store cannot open its next file. With TLS they also report a connection only after
 its handshake. This listener counts every socket from the moment it is accepted:
 
-1. A port holds a limited number of connections. The limit is read anew for each one.
+1. A port holds a limited number of connections. The limit is re-read on each accept.
 2. A connection is idle unless an authenticated client is being served on it. When the port is full,
    a new connection evicts the oldest idle one of the address that has the most. Silent connections
    therefore cannot lock clients out.
@@ -21,17 +21,25 @@ from typing import Protocol, TypeAlias
 from node.errors import listen_error
 
 BACKLOG = 1_024
-"""Connections that the system completes before they are accepted."""
+"""Length of the kernel's queue of connections that have not been accepted yet."""
 
-ACCEPTED_AT_ONCE = 8
-"""Limit of connections that are accepted before the loop does other work."""
+ACCEPTS_PER_ITERATION_MAX = 8
+"""Maximum connections accepted in one event loop iteration."""
 
-PAUSE_S = 0.1
-"""Seconds for which a port accepts nothing after the system had no descriptor for it."""
+ACCEPT_BACKOFF_S = 0.1
+"""Seconds to stop accepting after the system has run out of file descriptors."""
 
 
-def bind(what: str, host: str, port: int, *, setting: str) -> socket.socket:
-    """Bind a socket to this address. It does not listen yet. Raises Unavailable."""
+def bind(purpose: str, host: str, port: int, *, setting: str) -> socket.socket:
+    """Bind a socket without listening on it yet.
+
+    Args:
+        purpose: What the port is for, for the error message.
+        setting: The setting that configures the address, for the error message.
+
+    Raises:
+        Unavailable: The address cannot be bound.
+    """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     listener = socket.socket(family, socket.SOCK_STREAM)
     listener.setblocking(False)
@@ -40,23 +48,26 @@ def bind(what: str, host: str, port: int, *, setting: str) -> socket.socket:
         listener.bind((host, port))
     except OSError as error:
         listener.close()
-        raise listen_error(what, setting, f"{host}:{port}", error) from None
+        raise listen_error(purpose, setting, f"{host}:{port}", error) from None
     return listener
 
 
-def notice_silence(
-    connection: socket.socket, *, probe_s: float = 5.0, silence_s: float = 15.0
+def enable_keepalive(
+    connection: socket.socket, *, probe_s: float = 5.0, timeout_s: float = 15.0
 ) -> None:
-    """Let the system end a connection whose other side is gone, even if nobody reads or writes.
+    """Enable TCP keepalive, so that the kernel closes an idle connection to a dead peer.
 
-    probe_s: silence before the system asks the other side. silence_s: longest time without a
-    confirmation. An option that the system does not offer is left out.
+    Socket options that the platform lacks are skipped.
+
+    Args:
+        probe_s: Idle time before the first probe, and the interval between probes.
+        timeout_s: Maximum time without an acknowledgement.
     """
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for name, value in (
         ("TCP_KEEPIDLE", max(1, int(probe_s))),
         ("TCP_KEEPINTVL", max(1, int(probe_s))),
-        ("TCP_USER_TIMEOUT", max(1, int(silence_s)) * 1000),
+        ("TCP_USER_TIMEOUT", max(1, int(timeout_s)) * 1000),
     ):
         option = getattr(socket, name, None)
         if option is not None:
@@ -64,14 +75,16 @@ def notice_silence(
 
 
 class ConnectionSlot:
-    """One connection's place at a port. Its protocol calls `leave` at its end.
+    """One connection's entry in a `ConnectionTable`. Its protocol calls `release` on close.
 
-    transport: None until the connection is open. served: True once a client with a token was
-    served. is_behind: True while bytes that have arrived wait for the read scheduler.
+    Attributes:
+        transport: None until the connection is open.
+        served: True once an authenticated client has been served on it.
+        is_behind: True while received bytes are waiting for the read scheduler.
     """
 
-    def __init__(self, places: "ConnectionTable", connection: socket.socket, source: str) -> None:
-        self._places = places
+    def __init__(self, table: "ConnectionTable", connection: socket.socket, source: str) -> None:
+        self._table = table
         self._connection = connection
         self.source = source
         self.transport: asyncio.Transport | None = None
@@ -80,80 +93,80 @@ class ConnectionSlot:
 
     @contextlib.contextmanager
     def serving(self) -> Iterator[None]:
-        """Keep the connection from being replaced while the context lasts."""
-        self._places.busy(self)
+        """Protect the connection from eviction during the context."""
+        self._table.mark_busy(self)
         self.served = True
         try:
             yield
         finally:
-            self._places.wait(self)
+            self._table.mark_idle(self)
 
-    def leave(self) -> None:
-        """Free the place, because the connection is over."""
-        self._places.leave(self)
+    def release(self) -> None:
+        """Free the slot after the connection has closed."""
+        self._table.release(self)
 
-    def cut(self) -> None:
-        """End the connection. Both sides read its end."""
+    def abort(self) -> None:
+        """Shut the connection down in both directions."""
         with contextlib.suppress(OSError):
             self._connection.shutdown(socket.SHUT_RDWR)
-        if self.transport is not None:  # it may read nothing now, and would not notice
+        if self.transport is not None:  # with reading paused, it would not notice the shutdown
             self.transport.abort()
 
 
 class ConnectionTable:
     """The connections of one port.
 
-    Invariant: `_waiting` has the waiting connections by source address, the oldest first. Those on
-    which nobody was served yet are apart from the others.
+    Invariant: `_idle[served][source]` holds the idle connections of a source address, oldest first.
+    Connections that have never been served are evicted first.
     """
 
     def __init__(self) -> None:
-        self._taken: set[ConnectionSlot] = set()
-        self._waiting: dict[bool, dict[str, dict[ConnectionSlot, None]]] = {False: {}, True: {}}
+        self._slots: set[ConnectionSlot] = set()
+        self._idle: dict[bool, dict[str, dict[ConnectionSlot, None]]] = {False: {}, True: {}}
 
     def __len__(self) -> int:
-        return len(self._taken)
+        return len(self._slots)
 
-    def take(
-        self, connection: socket.socket, source: str, *, places_max: int
+    def acquire(
+        self, connection: socket.socket, source: str, *, connections_max: int
     ) -> ConnectionSlot | None:
-        """Return a place for a new connection, or None if all connections are being served."""
-        while len(self._taken) >= places_max:
-            if not self.make_way():
+        """Return a slot for a new connection, or None if the table is full and none is idle."""
+        while len(self._slots) >= connections_max:
+            if not self.evict_idle():
                 return None
-        place = ConnectionSlot(self, connection, source)
-        self._taken.add(place)
-        self.wait(place)
-        return place
+        slot = ConnectionSlot(self, connection, source)
+        self._slots.add(slot)
+        self.mark_idle(slot)
+        return slot
 
-    def make_way(self) -> bool:
-        """End a waiting connection. Returns False if there is none."""
-        waiting = self._waiting[False] or self._waiting[True]
-        if not waiting:
+    def evict_idle(self) -> bool:
+        """Close one idle connection. Return False if there is none."""
+        idle = self._idle[False] or self._idle[True]
+        if not idle:
             return False
-        most = max(waiting, key=lambda source: len(waiting[source]))
-        place = next(iter(waiting[most]))
-        self.leave(place)
-        place.cut()
+        top_source = max(idle, key=lambda source: len(idle[source]))
+        slot = next(iter(idle[top_source]))
+        self.release(slot)
+        slot.abort()
         return True
 
-    def wait(self, place: ConnectionSlot) -> None:
-        """Mark a connection as waiting: nobody is served on it now."""
-        if place in self._taken:
-            self._waiting[place.served].setdefault(place.source, {})[place] = None
+    def mark_idle(self, slot: ConnectionSlot) -> None:
+        """Make a connection eligible for eviction."""
+        if slot in self._slots:
+            self._idle[slot.served].setdefault(slot.source, {})[slot] = None
 
-    def busy(self, place: ConnectionSlot) -> None:
-        """Mark a connection as being served."""
-        waiting = self._waiting[place.served]
-        others = waiting.get(place.source, {})
-        others.pop(place, None)
-        if not others:
-            waiting.pop(place.source, None)
+    def mark_busy(self, slot: ConnectionSlot) -> None:
+        """Protect a connection from eviction."""
+        idle = self._idle[slot.served]
+        same_source = idle.get(slot.source, {})
+        same_source.pop(slot, None)
+        if not same_source:
+            idle.pop(slot.source, None)
 
-    def leave(self, place: ConnectionSlot) -> None:
-        """Free the place of a connection that is over."""
-        self.busy(place)
-        self._taken.discard(place)
+    def release(self, slot: ConnectionSlot) -> None:
+        """Free the slot of a closed connection."""
+        self.mark_busy(slot)
+        self._slots.discard(slot)
 
 
 ProtocolFactory: TypeAlias = Callable[[ConnectionSlot], asyncio.Protocol]
@@ -167,108 +180,111 @@ class TransportOpener(Protocol):
         connection: socket.socket,
         protocol: asyncio.Protocol,
         *,
-        place: ConnectionSlot,
+        slot: ConnectionSlot,
         tls: ssl.SSLContext | None,
-        handshake_s: float,
-        close_s: float,
+        handshake_timeout_s: float,
+        close_timeout_s: float,
     ) -> asyncio.Transport:
         """Return the protocol's transport, after the TLS handshake if any. Raises OSError."""
 
 
 class Listener:
-    """The acceptor of connections at one port. It closes as an `asyncio.Server` does."""
+    """Accepts connections on one port. It is closed like an `asyncio.Server`."""
 
     def __init__(
         self,
         listener: socket.socket,
         make_protocol: ProtocolFactory,
         *,
-        places_max: Callable[[], int],
+        connections_max: Callable[[], int],
         tls: Callable[[], ssl.SSLContext | None],
         handshake_s: float,
         close_s: float,
-        reading: TransportOpener | None = None,
+        opener: TransportOpener | None = None,
     ) -> None:
-        """Prepare to accept; `start` begins.
+        """Configure the listener. It accepts connections after `start`.
 
-        places_max: returns the limit of connections. tls: returns the next connection's context.
-        handshake_s, close_s: longest time of a TLS handshake, and of its end. reading: opens the
-        transports in place of the event loop.
+        Args:
+            connections_max: Returns the current connection limit.
+            tls: Returns the TLS context for the next connection, or None for plain TCP.
+            handshake_s: Timeout of the TLS handshake.
+            close_s: Timeout of the TLS shutdown.
+            opener: Creates the transports instead of the event loop.
         """
-        self._listener = listener
+        self._socket = listener
         self._make_protocol = make_protocol
-        self._places_max = places_max
+        self._connections_max = connections_max
         self._tls = tls
         self._handshake_s = handshake_s
         self._close_s = close_s
-        self._reading = reading
+        self._opener = opener
         self._opening: dict[asyncio.Task[None], socket.socket] = {}
         self._loop = asyncio.get_running_loop()
-        self.places = ConnectionTable()
+        self.connections = ConnectionTable()
 
     def start(self) -> None:
-        """Accept connections from now on. Raises OSError."""
-        self._listener.listen(BACKLOG)
-        self._loop.add_reader(self._listener, self._accept)
+        """Start accepting connections. Raises `OSError`."""
+        self._socket.listen(BACKLOG)
+        self._loop.add_reader(self._socket, self._accept)
 
     def close(self) -> None:
-        """Accept no more connections. Open ones go on, except those in their handshake.
+        """Stop accepting, and abort handshakes in progress. Established connections stay open.
 
-        It does not cancel their tasks: CPython 3.11 would lose a connection whose handshake has
-        just ended.
+        The handshake tasks are not cancelled, because CPython 3.11 would leak a connection whose
+        handshake has just completed.
         """
-        if self._listener.fileno() >= 0:
-            self._loop.remove_reader(self._listener)
-            self._listener.close()
+        if self._socket.fileno() >= 0:
+            self._loop.remove_reader(self._socket)
+            self._socket.close()
         for connection in self._opening.values():
-            with contextlib.suppress(OSError):  # it may have ended already
+            with contextlib.suppress(OSError):  # it may be closed already
                 connection.shutdown(socket.SHUT_RDWR)
 
     async def wait_closed(self) -> None:
-        """Wait until no connection is being opened any more."""
+        """Wait until all handshakes in progress have finished."""
         await asyncio.gather(*self._opening, return_exceptions=True)
 
     def _accept(self) -> None:
-        for _ in range(ACCEPTED_AT_ONCE):
+        for _ in range(ACCEPTS_PER_ITERATION_MAX):
             try:
-                connection, address = self._listener.accept()
+                connection, address = self._socket.accept()
             except (BlockingIOError, ConnectionAbortedError):
                 return
-            except OSError:  # no descriptor or no memory is left
-                self.places.make_way()
-                self._loop.remove_reader(self._listener)
-                self._loop.call_later(PAUSE_S, self._resume)
+            except OSError:  # out of file descriptors or memory
+                self.connections.evict_idle()
+                self._loop.remove_reader(self._socket)
+                self._loop.call_later(ACCEPT_BACKOFF_S, self._resume)
                 return
-            self._take(connection, client_network(address[0]))
+            self._admit(connection, client_network(address[0]))
 
     def _resume(self) -> None:
-        if self._listener.fileno() >= 0:
-            self._loop.add_reader(self._listener, self._accept)
+        if self._socket.fileno() >= 0:
+            self._loop.add_reader(self._socket, self._accept)
 
-    def _take(self, connection: socket.socket, source: str) -> None:
+    def _admit(self, connection: socket.socket, source: str) -> None:
         connection.setblocking(False)
-        with contextlib.suppress(OSError):  # it may have ended already
-            notice_silence(connection)
-        place = self.places.take(connection, source, places_max=self._places_max())
-        if place is None:
+        with contextlib.suppress(OSError):  # it may be closed already
+            enable_keepalive(connection)
+        slot = self.connections.acquire(connection, source, connections_max=self._connections_max())
+        if slot is None:
             connection.close()
             return
-        task = self._loop.create_task(self._open(connection, place))
+        task = self._loop.create_task(self._open(connection, slot))
         self._opening[task] = connection
         task.add_done_callback(self._opening.pop)
 
-    async def _open(self, connection: socket.socket, place: ConnectionSlot) -> None:
-        """Make the connection's transport, under TLS after the handshake."""
-        protocol, tls = self._make_protocol(place), self._tls()
+    async def _open(self, connection: socket.socket, slot: ConnectionSlot) -> None:
+        """Create the connection's transport, after the TLS handshake if there is one."""
+        protocol, tls = self._make_protocol(slot), self._tls()
         try:
-            if self._reading is not None:
-                await self._reading.open(
+            if self._opener is not None:
+                await self._opener.open(
                     connection,
                     protocol,
-                    place=place,
+                    slot=slot,
                     tls=tls,
-                    handshake_s=self._handshake_s,
-                    close_s=self._close_s,
+                    handshake_timeout_s=self._handshake_s,
+                    close_timeout_s=self._close_s,
                 )
             else:
                 await self._loop.connect_accepted_socket(
@@ -279,7 +295,7 @@ class Listener:
                     ssl_shutdown_timeout=self._close_s if tls else None,
                 )
         except OSError:  # not logged: any client can fail a handshake
-            place.leave()
+            slot.release()
 
 
 def client_network(host: str) -> str:

@@ -1,23 +1,23 @@
-"""Rate limiting by the cost of work."""
+"""Cost-based rate limiting."""
 
 
 class RateLimiter:
-    """A limit of work over time: the generic cell rate algorithm (ITU-T I.371, Annex A).
+    """A rate limiter that uses the generic cell rate algorithm (GCRA; ITU-T I.371, Annex A).
 
-    Each piece of work costs seconds. The sum may run ahead of the clock by at most `burst_s`, plus
-    the last piece. All times are seconds of the caller's clock, which only runs forward.
+    Each operation has a cost in seconds. The total may run ahead of the clock by at most `burst_s`
+    plus the cost of the last operation. All times are seconds on the caller's monotonic clock.
     """
 
-    __slots__ = ("_burst_s", "_paid_s")
+    __slots__ = ("_burst_s", "_charged_until_s")
 
     def __init__(self, burst_s: float) -> None:
         self._burst_s = burst_s
-        self._paid_s = float("-inf")
+        self._charged_until_s = float("-inf")
 
     def wait_s(self, now_s: float) -> float:
-        """Return the seconds until the next piece may begin, 0 if it may begin now."""
-        return max(0.0, self._paid_s - self._burst_s - now_s)
+        """Return the seconds until the next operation may start, or 0 if it may start now."""
+        return max(0.0, self._charged_until_s - self._burst_s - now_s)
 
     def spend(self, now_s: float, cost_s: float) -> None:
-        """Count a piece of work, cost_s ≥ 0. An idle time before it earns nothing."""
-        self._paid_s = max(self._paid_s, now_s) + cost_s
+        """Charge the cost of an operation (`cost_s` ≥ 0). Idle time earns no credit."""
+        self._charged_until_s = max(self._charged_until_s, now_s) + cost_s

@@ -3,21 +3,21 @@
 import contextlib
 import resource
 
-DESCRIPTORS_WANTED = 65_536
-"""Limit of open files to which the process raises its own, as far as the system allows."""
+DESCRIPTORS_DEFAULT = 65_536
+"""The limit to use when the system sets none."""
 
 
 def raise_descriptor_limit() -> int:
-    """Let the process open as many files as the system allows. Returns their number."""
+    """Raise the soft limit on open files to the hard limit, and return the resulting limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = DESCRIPTORS_WANTED if hard == resource.RLIM_INFINITY else hard
-    if soft != resource.RLIM_INFINITY and soft < wanted:
+    target = DESCRIPTORS_DEFAULT if hard == resource.RLIM_INFINITY else hard
+    if soft != resource.RLIM_INFINITY and soft < target:
         with contextlib.suppress(ValueError, OSError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+            resource.setrlimit(resource.RLIMIT_NOFILE, (target, hard))
     return descriptors_max()
 
 
 def descriptors_max() -> int:
-    """Return how many files and connections the process may have open now."""
+    """Return the current limit on open files and sockets."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return DESCRIPTORS_WANTED if soft == resource.RLIM_INFINITY else soft
+    return DESCRIPTORS_DEFAULT if soft == resource.RLIM_INFINITY else soft

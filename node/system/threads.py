@@ -1,4 +1,4 @@
-"""Work in threads, for coroutines that wait for its end."""
+"""Runs blocking functions in a thread, with safe cancellation."""
 
 import asyncio
 from collections.abc import Callable
@@ -12,20 +12,24 @@ Result = TypeVar("Result")
 
 
 async def in_thread(
-    work: Callable[..., Result], *arguments: Any, executor: Executor | None = None
+    function: Callable[..., Result], *arguments: Any, executor: Executor | None = None
 ) -> Result:
-    """Call a function in a thread. When cancelled, wait for its end, because it uses the store.
+    """Call a function in a thread, like `asyncio.to_thread`.
 
-    executor: for work that waits for other nodes. The loop's own has few threads, which serve them.
+    On cancellation this waits for the function to return, because it may still be using the store.
+
+    Args:
+        executor: Pass one for calls that wait for other nodes. The default executor has few
+            threads, and they are needed to serve those nodes.
     """
-    call = partial(copy_context().run, work, *arguments)
-    under_way = asyncio.get_running_loop().run_in_executor(executor, call)
+    call = partial(copy_context().run, function, *arguments)
+    future = asyncio.get_running_loop().run_in_executor(executor, call)
     try:
-        return await asyncio.shield(under_way)
+        return await asyncio.shield(future)
     except asyncio.CancelledError:
-        while not under_way.done():
-            with suppress(asyncio.CancelledError):  # a peer can cancel again and again
-                await asyncio.wait([under_way])
-        if not under_way.cancelled():
-            under_way.exception()  # else the loop logs it as a fault that nobody has seen
+        while not future.done():
+            with suppress(asyncio.CancelledError):  # a peer can trigger repeated cancellations
+                await asyncio.wait([future])
+        if not future.cancelled():
+            future.exception()  # or the loop would log it as never retrieved
         raise

@@ -1,4 +1,4 @@
-"""A node writes to the ledger what the others have to know of it: its rules, and a new address."""
+"""Announces a node's supported rules version and its peer address on the ledger."""
 
 import asyncio
 
@@ -13,43 +13,44 @@ from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.replica.ports import Rejected
 from node.runtime.node import Node
 
-TIMEOUT_S = 30.0
-PAUSE_S, PAUSE_MAX_S = 10.0, 3_600.0
+SUBMIT_TIMEOUT_S = 30.0
+BACKOFF_INITIAL_S, BACKOFF_MAX_S = 10.0, 3_600.0
 
 log = structlog.get_logger("concordat")
 
 
-async def announce(node: Node, author: RecordSigner) -> None:
-    """Write the newest rules that this node knows, and `rpc.address`, unless they stand there.
+async def announce(node: Node, signer: RecordSigner) -> None:
+    """Record this node's rules version and `rpc.address` on the ledger, unless they are up to date.
 
-    It waits until the ledger names this node. If the ledger refuses a record, it tries again
-    after a pause, which doubles each time.
+    This waits until the node is a member. A refused record is retried with exponential backoff.
     """
-    node_id, pause_s = node.identity.node_id, PAUSE_S
+    node_id, backoff_s = node.identity.node_id, BACKOFF_INITIAL_S
     async for _ in node.events.heights(0, certified=False):
         view = node.view()
-        known = state_of(view, node_id)
-        if known is None or known.retired_height is not None:
+        member = state_of(view, node_id)
+        if member is None or member.retired_height is not None:
             continue
-        draft = _news(view, node_id, known.description.rpc_address, node.config)
+        draft = _next_announcement(view, node_id, member.description.rpc_address, node.config)
         if draft is None:
             return
-        record = author.build(draft).to_bytes()
-        outcome = await node.submit(record, wait="committed", timeout_s=TIMEOUT_S)
+        record = signer.build(draft).to_bytes()
+        outcome = await node.submit(record, wait="committed", timeout_s=SUBMIT_TIMEOUT_S)
         if isinstance(outcome, Rejected):
             log.warning(
-                "the ledger does not take what this node says of itself",
+                "the ledger refused this node's announcement",
                 kind=draft.kind,
                 refusal=outcome.code,
             )
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, PAUSE_MAX_S)
+            await asyncio.sleep(backoff_s)
+            backoff_s = min(2 * backoff_s, BACKOFF_MAX_S)
 
 
-def _news(view: View, node_id: bytes, address: str, config: Config) -> UnsignedRecord | None:
-    """Return what the ledger does not know yet, or None. address: the one that it knows."""
+def _next_announcement(
+    view: View, node_id: bytes, recorded_address: str, config: Config
+) -> UnsignedRecord | None:
+    """Return the next record to submit, or None if the ledger is up to date."""
     if get_supported_rules(view, node_id) != RULES_SUPPORTED:
         return UnsignedRecord("node.supports", NodeSupports(node_id, RULES_SUPPORTED), "node")
-    if config.rpc.address not in {"", address}:
+    if config.rpc.address not in {"", recorded_address}:
         return UnsignedRecord("node.move", NodeMove(node_id, config.rpc.address), "node")
     return None

@@ -1,10 +1,12 @@
-"""Certified blocks over RPC, for a node that knows none of today's voters.
+"""Fallback block sync over RPC, for a node that knows none of the current voters.
 
-A node that was away or cut off for long knows only the voters of that time. If all of them have
-been replaced, none of them answers, and the node lets in nobody whom it does not know. Then it asks
-nodes that its ledger does not name: those in `[peers]`, and those that the node in whose place it
-came knew last. The node trusts no sender: it checks the blocks against the voters that it knows.
-The blocks lead it to today's voters, whom it then asks like any other.
+A node that has been offline or partitioned for a long time knows only the voters of that time. If
+all of them have been replaced, none responds, and the node accepts no connections from nodes that
+it does not know. It then requests blocks from nodes that its ledger does not list: those in
+`[peers]`, and the last members known to the node that it replaced.
+
+The senders are not trusted. Their blocks are verified against the voters that the node knows, and
+lead it to the current voters, with which normal replication resumes.
 """
 
 import asyncio
@@ -22,34 +24,34 @@ from node.errors import Unavailable
 from node.peers import PeerUnavailable, RpcError
 from node.replica.messages import PEER_MESSAGE, BlocksRequest, CertifiedBlocks
 from node.runtime.node import Node
-from node.system.files import write_whole
+from node.system.files import write_atomically
 from node.system.periodic import run_periodically
 
-BLOCKS = "blocks"
-"""The method: takes `BlocksRequest`, returns `CertifiedBlocks`."""
+BLOCKS_METHOD = "blocks"
+"""The RPC method. It takes a `BlocksRequest` and returns `CertifiedBlocks`."""
 
-PAUSE_S = 5.0
-"""Seconds between two rounds over all addresses, and before the first one."""
+POLL_INTERVAL_S = 5.0
+"""Seconds between two polls of all addresses, and before the first."""
 
-TIMEOUT_S = 30.0
-"""Longest wait for one answer, in seconds."""
+REQUEST_TIMEOUT_S = 30.0
+"""Timeout of one request, in seconds."""
 
-EXECUTING_S = 0.05
-"""Seconds between two checks whether the fetched blocks are executed."""
+EXECUTION_POLL_INTERVAL_S = 0.05
+"""Seconds between two checks whether the fetched blocks have been executed."""
 
 MEMBERS_FILE = "members.json"
-"""The file in the folder `node.spool`: addresses of all other nodes, by node id.
+"""A file in the `node.spool` directory that maps the ids of all other nodes to their addresses.
 
-Only a member's node writes it. A node that comes in its place finds it there, or in the backup.
+Only a member node writes it. A replacement node finds it there or in the backup.
 """
 
 log = structlog.get_logger("concordat")
 
 
-def addresses_outside(config: Config) -> dict[str, str]:
-    """Return the addresses of nodes, by node id, that are known without the ledger.
+def load_known_addresses(config: Config) -> dict[str, str]:
+    """Return the node addresses that are known from outside the ledger, by node id.
 
-    `[peers]` names them, or the file of members, which may be missing or damaged.
+    They come from `[peers]` and from the members file, which may be missing or corrupt.
     """
     members: dict[str, str] = {}
     with suppress(OSError, msgspec.DecodeError, UnicodeDecodeError):
@@ -59,96 +61,99 @@ def addresses_outside(config: Config) -> dict[str, str]:
 
 
 class BlockFetcher:
-    """The service of blocks to members, and their fetching while no voter answers this node."""
+    """Serves blocks to lagging members, and fetches them while no known voter responds."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._noted: dict[str, str] = {}
-        self._noting: asyncio.Task[None] | None = None
+        self._saved_members: dict[str, str] = {}
+        self._save_task: asyncio.Task[None] | None = None
 
     async def serve(self, sender: bytes, body: bytes) -> AsyncGenerator[bytes, None]:
-        """Answer a member that is behind. Raises RpcError."""
+        """Handle a block request from a lagging member. Raises `RpcError`."""
         try:
-            wanted = PEER_MESSAGE.decode(body)
+            request = PEER_MESSAGE.decode(body)
         except Malformed as error:
             raise RpcError("malformed-request", str(error)) from None
-        if not isinstance(wanted, BlocksRequest):
-            raise RpcError("malformed-request", "no question for blocks")
-        answer = self._node.replica.blocks_for(sender, wanted)
-        if answer is None:
-            raise RpcError("busy", "there are none yet, or they were asked for too often")
-        yield encode(answer)
+        if not isinstance(request, BlocksRequest):
+            raise RpcError("malformed-request", "expected a block request")
+        response = self._node.replica.blocks_for(sender, request)
+        if response is None:
+            raise RpcError("busy", "no blocks are available yet, or the rate limit was exceeded")
+        yield encode(response)
 
     @property
-    def addresses(self) -> list[str]:
-        """Addresses of nodes that are known here, and that this node's ledger does not name."""
-        known = {node_id.hex() for node_id in self._node.replica.members}
-        outside = addresses_outside(self._node.config)
-        return [address for node_id, address in outside.items() if node_id not in known]
+    def fallback_addresses(self) -> list[str]:
+        """The known addresses of nodes that this node's ledger does not list."""
+        member_ids = {node_id.hex() for node_id in self._node.replica.members}
+        addresses = load_known_addresses(self._node.config)
+        return [address for node_id, address in addresses.items() if node_id not in member_ids]
 
-    async def _note_members(self) -> None:
-        """Write the file of members if they have changed, and this node is one of them."""
+    async def _save_members(self) -> None:
+        """Update the members file if this node is a member and the membership has changed."""
         node = self._node
         if node.identity.node_id not in node.replica.members:
             return
         view = node.executed_view()
-        found = (
-            (each, consortium.get_node(view, each)) for each in consortium.get_active_nodes(view)
+        active = (
+            (node_id, consortium.get_node(view, node_id))
+            for node_id in consortium.get_active_nodes(view)
         )
         members = {
-            node_id.hex(): known.description.rpc_address
-            for node_id, known in found
-            if known is not None and node_id != node.identity.node_id
+            node_id.hex(): member.description.rpc_address
+            for node_id, member in active
+            if member is not None and node_id != node.identity.node_id
         }
-        if members != self._noted:
+        if members != self._saved_members:
             path = node.config.path(node.config.node.spool) / MEMBERS_FILE
-            with suppress(Unavailable):  # the next round tries again
+            with suppress(Unavailable):  # the next poll retries
                 content = msgspec.json.encode(members)
-                await asyncio.to_thread(write_whole, path, content, mode=0o600)
-                self._noted = members
+                await asyncio.to_thread(write_atomically, path, content, mode=0o600)
+                self._saved_members = members
 
     async def run(self) -> None:
-        """Note the members, and ask those addresses for blocks, every few seconds.
+        """Periodically poll the fallback addresses for blocks, and update the members file.
 
-        When the node stops, note the members once more. Its successor needs their addresses.
+        The file is updated once more on shutdown, because a replacement node will need it.
         """
         try:
-            await self._note_members_shielded()
-            await run_periodically(self._poll, interval_s=PAUSE_S, delay_s=PAUSE_S)
+            await self._save_members_shielded()
+            await run_periodically(self._poll, interval_s=POLL_INTERVAL_S, delay_s=POLL_INTERVAL_S)
         except asyncio.CancelledError:
-            with suppress(Exception):  # a node with a failed store has to end all the same
-                if self._noting is not None:
-                    await self._noting  # else its older content could be written last
-                await self._note_members()
+            with suppress(Exception):  # shutdown must complete even if the store has failed
+                if self._save_task is not None:
+                    await self._save_task  # or its older content could be written last
+                await self._save_members()
             raise
 
-    async def _note_members_shielded(self) -> None:
-        self._noting = asyncio.create_task(self._note_members())
-        await asyncio.shield(self._noting)
+    async def _save_members_shielded(self) -> None:
+        self._save_task = asyncio.create_task(self._save_members())
+        await asyncio.shield(self._save_task)
 
     async def _poll(self) -> None:
-        for address in self.addresses:
+        for address in self.fallback_addresses:
             try:
                 while await self._fetch(address):
                     pass
             except (PeerUnavailable, RpcError, Malformed) as error:
-                log.info("no blocks from outside the ledger", address=address, why=str(error))
-        await self._note_members_shielded()
+                log.info("fallback block sync failed", address=address, error=str(error))
+        await self._save_members_shielded()
 
     async def _fetch(self, address: str) -> bool:
-        """Ask once. Returns True if new blocks came, so that it makes sense to ask again."""
+        """Send one request. Return True if it yielded new blocks, so another is worthwhile."""
         node = self._node
-        wanted = node.replica.fallback_blocks_request()
-        if wanted is None or node.network is None:
+        request = node.replica.fallback_blocks_request()
+        if request is None or node.network is None:
             return False
-        answer = PEER_MESSAGE.decode(
-            await node.network.ask_stranger(address, BLOCKS, encode(wanted), timeout_s=TIMEOUT_S)
+        response = PEER_MESSAGE.decode(
+            await node.network.call_address(
+                address, BLOCKS_METHOD, encode(request), timeout_s=REQUEST_TIMEOUT_S
+            )
         )
-        if not isinstance(answer, CertifiedBlocks):
-            raise Malformed("certified blocks", "another message came")
-        before = node.replica.chain.tip.height
-        if not node.fetched(answer):
+        if not isinstance(response, CertifiedBlocks):
+            raise Malformed("certified blocks", "unexpected message type")
+        height_before = node.replica.chain.tip.height
+        if not node.on_blocks_fetched(response):
             return False
         while node.replica.is_syncing_blocks:
-            await asyncio.sleep(EXECUTING_S)
-        return node.replica.chain.tip.height > before
+            await asyncio.sleep(EXECUTION_POLL_INTERVAL_S)
+        return node.replica.chain.tip.height > height_before

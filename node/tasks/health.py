@@ -1,7 +1,7 @@
-"""Health checks that only a running node can make: ledger, peers, clocks, version, alarms.
+"""Health checks that need a running node: ledger, peers, clocks, version and alarms.
 
-The node answers its operator's `concordat-node doctor` through the peers' port. There the operator
-proves to hold the node's own TLS key, so no token is needed. Other members hear only the time.
+`concordat-node doctor` queries them over the peer port. It authenticates with the node's own TLS
+key, so it needs no token. Other members receive only the node's time.
 """
 
 import asyncio
@@ -19,223 +19,246 @@ from ledger.checkpoints import signatures_needed
 from ledger.types import NodeId
 from node.errors import LocalizedText, join_localized
 from node.peers import DialFailure
-from node.peers.dialer import OTHER_KEY
+from node.peers.dialer import KEY_MISMATCH
 from node.replica.alarms import ALARMS
 from node.replica.errors import NodeError
 from node.replica.rollback_guard import ReplicaStatus
 from node.runtime.node import Node
-from node.runtime.peer_monitor import LATEST_S
+from node.runtime.peer_monitor import TIMESTAMP_MAX_S
 from node.system.periodic import run_periodically
 from node.tasks.health_checks import (
     HealthCheck,
-    LocalFacts,
+    LocalStats,
     PeerState,
     State,
-    clocks_check,
+    check_clocks,
+    check_peers,
     is_healthy,
-    local_checks,
-    local_facts,
-    note_free,
-    peers_check,
+    read_local_stats,
+    run_local_checks,
+    sample_free_space,
 )
 
-HEALTH = "health"
-"""The RPC method. Its answer is a `HealthAnswer` as JSON."""
+HEALTH_METHOD = "health"
+"""The RPC method. It returns a `HealthResponse` as JSON."""
 
-LOOK_S = 10.0
-"""Seconds between two rounds of the checks that read files."""
+FILE_CHECK_INTERVAL_S = 10.0
+"""Seconds between two runs of the checks that read files."""
 
-_ELSEWHERE = frozenset(
+_REPORTED_BY_OTHER_CHECKS = frozenset(
     {"peer-unreachable", "clock-skew", "clock-wrong", "ledger-ahead", "source-incompatible"}
     | {"email-failed"}
-    | {standing.value for standing in ReplicaStatus}
+    | {status.value for status in ReplicaStatus}
 )
-"""Alarms that other checks report."""
+"""Alarm codes that a dedicated check reports."""
 
 VERSION = version("concordat-ledger")
-"""The version that this process runs, even if another one is installed meanwhile."""
+"""The running version. Another one may be installed while the process runs."""
 
 log = structlog.get_logger("concordat")
 
 
-_DIALLED = DialFailure(LocalizedText("it is being dialled"), LocalizedText("Wait some seconds."))
+_CONNECTING = DialFailure(
+    LocalizedText("a connection attempt is in progress"), LocalizedText("Wait a few seconds.")
+)
 
 
-class HealthAnswer(msgspec.Struct, frozen=True):
-    """A node's answer. time_ms: its Unix time. checks: only for its own operator."""
+class HealthResponse(msgspec.Struct, frozen=True):
+    """A node's Unix time and, only for its own operator, its health checks."""
 
-    time_ms: Annotated[int, Meta(ge=0, le=LATEST_S * 1000)]
+    time_ms: Annotated[int, Meta(ge=0, le=TIMESTAMP_MAX_S * 1000)]
     checks: list[HealthCheck]
 
 
 class NotReadyReason(NamedTuple):
-    """An obstacle to having records certified. remedy: whole sentences."""
+    """Why the node cannot get records certified, with a remedy in full sentences."""
 
     text: str
     remedy: str
 
 
 class Health:
-    """The health of one running node. For the event loop alone.
+    """The health of a running node. Use it only on the event loop.
 
-    facts: the times and sizes behind the checks of files, at most `LOOK_S` old.
+    Attributes:
+        local_stats: The values behind the file-based checks, refreshed every
+            `FILE_CHECK_INTERVAL_S`.
     """
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._local: Sequence[HealthCheck] = ()
-        self.facts = LocalFacts(None, {}, None, ())
+        self._local_checks: Sequence[HealthCheck] = ()
+        self.local_stats = LocalStats(None, {}, None, ())
         self._installed = VERSION
         self._is_healthy = False
-        self._again_s = 0.0
+        self._cache_expires_s = 0.0
 
     @property
     def checks(self) -> list[HealthCheck]:
-        """All checks. Those that read files are at most `LOOK_S` old."""
-        return [*self.live(), self._sources(), *self._mail(), *self._local]
+        """All checks. Those that read files are cached for `FILE_CHECK_INTERVAL_S`."""
+        return [
+            *self.live_checks(),
+            self._check_sources(),
+            *self._check_mail(),
+            *self._local_checks,
+        ]
 
     @property
     def is_healthy(self) -> bool:
-        """The verdict: True if no check has failed. It is at most a second old."""
+        """True if the node is ready and no check has failed. The checks are cached for a second."""
         now_s = asyncio.get_running_loop().time()
-        if now_s >= self._again_s:
-            self._is_healthy, self._again_s = is_healthy(self.checks), now_s + 1
-        return self._is_healthy and self.obstacle() is None
+        if now_s >= self._cache_expires_s:
+            self._is_healthy, self._cache_expires_s = is_healthy(self.checks), now_s + 1
+        return self._is_healthy and self.not_ready_reason() is None
 
     async def run(self) -> None:
-        """Repeat the checks that read files, until cancelled."""
-        await run_periodically(self._check_files, interval_s=LOOK_S)
+        """Run the file-based checks periodically until cancelled."""
+        await run_periodically(self._check_files, interval_s=FILE_CHECK_INTERVAL_S)
 
     async def _check_files(self) -> None:
         config, now_ms = self._node.config, self._node.clock.now_ms()
-        self._local = await asyncio.to_thread(local_checks, config, now_ms=now_ms)
-        self.facts = await asyncio.to_thread(local_facts, config)
+        self._local_checks = await asyncio.to_thread(run_local_checks, config, now_ms=now_ms)
+        self.local_stats = await asyncio.to_thread(read_local_stats, config)
         self._installed = await asyncio.to_thread(_installed_version)
         try:
-            await asyncio.to_thread(note_free, config, now_ms=now_ms)
+            await asyncio.to_thread(sample_free_space, config, now_ms=now_ms)
         except NodeError as error:
             log.warning("free disk space could not be recorded", error=str(error))
 
     async def serve(self, sender: bytes, _: bytes) -> AsyncGenerator[bytes, None]:
-        """Answer `HEALTH`."""
+        """Handle the `HEALTH_METHOD` RPC."""
         is_own = sender == self._node.identity.node_id
-        answer = HealthAnswer(self._node.clock.now_ms(), self.live() if is_own else [])
-        yield msgspec.json.encode(answer, enc_hook=str)
+        response = HealthResponse(self._node.clock.now_ms(), self.live_checks() if is_own else [])
+        yield msgspec.json.encode(response, enc_hook=str)
 
-    def live(self) -> list[HealthCheck]:
-        """Check ledger, peers, clocks, version and alarms."""
+    def live_checks(self) -> list[HealthCheck]:
+        """Check the ledger, peers, clocks, version and alarms."""
         peers = self.peers
         return [
-            self._ledger(),
-            peers_check(peers),
-            self._clocks(peers),
-            self._version(),
-            *self._maintenance(),
-            *self._alarms(),
+            self._check_ledger(),
+            check_peers(peers),
+            self._check_clocks(peers),
+            self._check_version(),
+            *self._check_maintenance(),
+            *self._check_alarms(),
         ]
 
-    def _ledger(self) -> HealthCheck:
-        node, obstacle = self._node, self.obstacle()
-        if obstacle is not None:
-            return HealthCheck("ledger", "failed", *obstacle)
+    def _check_ledger(self) -> HealthCheck:
+        node, reason = self._node, self.not_ready_reason()
+        if reason is not None:
+            return HealthCheck("ledger", "failed", *reason)
         key = node.identity.record_key
         if consortium.department_of_key(node.executed_view(), key) is None:
             text = LocalizedText("this node's records are refused: its record key is revoked")
             remedy = LocalizedText(
-                "If its next key counts already, stop the node, run `concordat-node record-key "
-                "use`, and start it. If not, `concordat-node record-key new --recover` draws one, "
-                "which another member hands in."
+                "If the ledger already lists the next key, stop the node, run `concordat-node "
+                "record-key use`, and restart it. Otherwise generate a key with `concordat-node "
+                "record-key new --recover`, and ask another member to submit it."
             )
             return HealthCheck("ledger", "failed", text, remedy)
         height = node.events.certified_height
-        text = LocalizedText("records are certified, up to block %(height)s so far", height=height)
+        text = LocalizedText(
+            "records are being certified; the latest block is %(height)s", height=height
+        )
         return HealthCheck("ledger", "ok", text)
 
     @property
     def peers(self) -> list[PeerState]:
-        """The other members' nodes in force, in the order of their ids.
+        """The other active nodes, ordered by id.
 
-        A node that still has to be admitted leaves out its own department's: it may replace that.
+        A node that is not admitted yet omits its own department's nodes, which it may be replacing.
         """
         node = self._node
         is_member = node.identity.node_id in node.replica.members
         connected = frozenset() if node.network is None else node.network.connected
-        found = []
+        peers = []
         for peer in consortium.get_active_nodes(node.executed_view()):
-            known = consortium.get_node(node.executed_view(), peer)
-            if peer == node.identity.node_id or known is None:
+            member = consortium.get_node(node.executed_view(), peer)
+            if peer == node.identity.node_id or member is None:
                 continue
-            if is_member or known.department != node.config.node.department:
-                missing = None if peer in connected else node.watch.unreached.get(peer, _DIALLED)
-                address = node.config.peers.get(peer.hex(), known.description.rpc_address)
-                apart_ms = node.watch.apart_ms.get(peer, 0)
-                found.append(PeerState(known.department, address, missing, apart_ms))
-        return found
+            if is_member or member.department != node.config.node.department:
+                dial_failure = (
+                    None
+                    if peer in connected
+                    else node.peer_monitor.unreachable.get(peer, _CONNECTING)
+                )
+                address = node.config.peers.get(peer.hex(), member.description.rpc_address)
+                skew_ms = node.peer_monitor.skew_ms.get(peer, 0)
+                peers.append(PeerState(member.department, address, dial_failure, skew_ms))
+        return peers
 
-    def _clocks(self, peers: Sequence[PeerState]) -> HealthCheck:
+    def _check_clocks(self, peers: Sequence[PeerState]) -> HealthCheck:
         node = self._node
-        check = clocks_check(
+        check = check_clocks(
             peers,
-            own_apart_ms=node.watch.own_apart_ms,
+            own_skew_ms=node.peer_monitor.own_skew_ms,
             tolerance_ms=node.config.rpc.clock_tolerance_ms,
         )
-        ahead = node.alarms.of("ledger-ahead")
+        ahead = node.alarms.get_details("ledger-ahead")
         if ahead and check.state == "ok":
             return HealthCheck("clocks", "warning", ahead[-1], ALARMS["ledger-ahead"].remedy)
         return check
 
-    def _version(self) -> HealthCheck:
-        """Compare the rules that this version knows with those decided, and with other nodes."""
+    def _check_version(self) -> HealthCheck:
+        """Compare the supported rules version with the scheduled one and with other nodes'."""
         node, view = self._node, self._node.executed_view()
         text = LocalizedText(
-            "%(version)s, which knows rules %(number)s",
+            "%(version)s, supports rules version %(number)s",
             version=VERSION,
             number=RULES_SUPPORTED,
         )
-        remedy = LocalizedText("Install a newer version of Concordat, and start the node again.")
-        decided = get_next_rules(view)
-        if decided is not None and decided.number > RULES_SUPPORTED:
+        remedy = LocalizedText("Install a newer version of Concordat, and restart the node.")
+        next_rules = get_next_rules(view)
+        if next_rules is not None and next_rules.number > RULES_SUPPORTED:
             text = LocalizedText(
-                "%(known)s; rules %(number)s are decided, and this node stops once they begin",
-                known=text,
-                number=decided.number,
+                "%(summary)s; rules version %(number)s has been approved, and this node will stop "
+                "when it takes effect",
+                summary=text,
+                number=next_rules.number,
             )
             return HealthCheck("version", "failed", text, remedy)
         if self._installed != VERSION:
             text = LocalizedText(
-                "it runs version %(running)s, and %(installed)s is installed",
+                "version %(running)s is running, but %(installed)s is installed",
                 running=VERSION,
                 installed=self._installed,
             )
             return HealthCheck("version", "warning", text, "`systemctl restart concordat`")
-        if why := node.replica.block_sync_error:
+        if sync_error := node.replica.block_sync_error:
             text = LocalizedText(
-                "%(known)s; this node is behind, and cannot use the blocks that it gets: %(why)s",
-                known=text,
-                why=why,
+                "%(summary)s; this node is behind and cannot apply the blocks that it receives: "
+                "%(why)s",
+                summary=text,
+                why=sync_error,
             )
             return HealthCheck("version", "warning", text, remedy)
-        newest = max((get_supported_rules(view, each) for each in node.replica.members), default=0)
+        newest = max(
+            (get_supported_rules(view, node_id) for node_id in node.replica.members), default=0
+        )
         if newest > RULES_SUPPORTED:
             text = LocalizedText(
-                "%(known)s; other nodes know %(number)s", known=text, number=newest
+                "%(summary)s; other nodes support rules version %(number)s",
+                summary=text,
+                number=newest,
             )
             return HealthCheck("version", "warning", text, remedy)
         return HealthCheck("version", "ok", text)
 
-    def _maintenance(self) -> list[HealthCheck]:
+    def _check_maintenance(self) -> list[HealthCheck]:
         if not self._node.in_maintenance:
             return []
-        text = LocalizedText("apps are sent to other nodes, and this node does not lead")
+        text = LocalizedText(
+            "applications are directed to other nodes, and this node gives up leadership"
+        )
         return [HealthCheck("maintenance", "warning", text, "`concordat-node maintenance off`")]
 
-    def _alarms(self) -> list[HealthCheck]:
-        """Return a check for each kind of alarm that no other check reports."""
+    def _check_alarms(self) -> list[HealthCheck]:
+        """Return one check for each alarm code that no other check reports."""
         alarms = self._node.alarms
-        found = []
+        checks = []
         for code in alarms.codes:
-            if code not in _ELSEWHERE:
-                details = alarms.of(code)
+            if code not in _REPORTED_BY_OTHER_CHECKS:
+                details = alarms.get_details(code)
                 state: State = "failed" if code == "disk-unavailable" else "warning"
                 last: str = details[-1]
                 if len(details) > 1:
@@ -243,95 +266,102 @@ class Health:
                         "%(last)s (and %(more)s more)", last=last, more=len(details) - 1
                     )
                 text = LocalizedText("%(code)s: %(detail)s", code=code, detail=last)
-                found.append(HealthCheck("alarm", state, text, ALARMS[code].remedy))
-        return found
+                checks.append(HealthCheck("alarm", state, text, ALARMS[code].remedy))
+        return checks
 
-    def _sources(self) -> HealthCheck:
-        """Report the sources as `node.server.source_monitor` has found them last."""
-        unfit = self._node.alarms.of("source-incompatible")
-        if unfit:
+    def _check_sources(self) -> HealthCheck:
+        """Report the latest results of `node.server.source_monitor`."""
+        problems = self._node.alarms.get_details("source-incompatible")
+        if problems:
             return HealthCheck(
-                "sources", "failed", " ".join(unfit), ALARMS["source-incompatible"].remedy
+                "sources", "failed", " ".join(problems), ALARMS["source-incompatible"].remedy
             )
-        text = LocalizedText("%(count)s in order", count=len(self._node.config.sources))
+        text = LocalizedText("%(count)s healthy", count=len(self._node.config.sources))
         return HealthCheck("sources", "ok", text)
 
-    def _mail(self) -> list[HealthCheck]:
-        """Report whether the mail server took the last mails. `doctor` tries it itself."""
-        unsent = self._node.alarms.of("email-failed")
-        if unsent:
-            text = " ".join(unsent)
+    def _check_mail(self) -> list[HealthCheck]:
+        """Report whether the latest emails were accepted. `doctor` probes the server itself."""
+        failures = self._node.alarms.get_details("email-failed")
+        if failures:
+            text = " ".join(failures)
             return [HealthCheck("mail", "warning", text, ALARMS["email-failed"].remedy)]
         server = self._node.config.mail.server
-        text = LocalizedText("%(server)s takes mails", server=server)
+        text = LocalizedText("%(server)s accepts email", server=server)
         return [HealthCheck("mail", "ok", text)] if server else []
 
     # Readiness.
 
-    def obstacle(self) -> NotReadyReason | None:
-        """Return the obstacle to having a record certified, or None if there is none."""
+    def not_ready_reason(self) -> NotReadyReason | None:
+        """Return why the node cannot get records certified, or None if it is ready."""
         node = self._node
         if node.out_of_service is not None:
-            return NotReadyReason(node.out_of_service, _way_back(node.standing))
+            return NotReadyReason(node.out_of_service, _out_of_service_remedy(node.status))
         if node.identity.node_id not in node.replica.members:
             remedy = LocalizedText(
-                "Another member proposes its enrolment: `concordat consortium propose`."
+                "Ask another member to propose its enrolment with `concordat consortium propose`."
             )
-            if any(peer.missing == OTHER_KEY for peer in self.peers):
-                remedy = LocalizedText("%(first)s %(then)s", first=remedy, then=_REPLACED)
+            if any(peer.dial_failure == KEY_MISMATCH for peer in self.peers):
+                remedy = LocalizedText(
+                    "%(first)s %(then)s", first=remedy, then=_ALL_REPLACED_REMEDY
+                )
             text = LocalizedText(
-                "this node has to be admitted by the consortium, and to hear of it"
+                "this node has not been admitted to the consortium, or has not learned of it yet"
             )
             return NotReadyReason(text, remedy)
         if node.replica.raft.leader is not None:
             return self._missing_signers()
         return self._missing_peers() or (
             NotReadyReason(
-                LocalizedText("voters have to answer what this node has promised"), _WAIT
+                LocalizedText(
+                    "waiting for the voters to confirm that this node has not lost any state"
+                ),
+                _WAIT_REMEDY,
             )
-            if node.standing is ReplicaStatus.CHECKING
-            else NotReadyReason(LocalizedText("an election is under way"), _WAIT)
+            if node.status is ReplicaStatus.CHECKING
+            else NotReadyReason(LocalizedText("a leader election is in progress"), _WAIT_REMEDY)
         )
 
     def _missing_peers(self) -> NotReadyReason | None:
-        """Return the connections that an election lacks, in either direction, or None."""
+        """Report missing outbound or inbound connections that prevent an election, if any."""
         node = self._node
         assert node.network is not None, "the node has been started"
         connected = len(node.network.connected)
         needed = len(node.tip().voters.voters) // 2
         if connected < needed:
             remedy = LocalizedText(
-                "Do they run? The check `peers` of `concordat-node doctor` says more."
+                "Check that they are running. The `peers` check of `concordat-node doctor` has "
+                "details."
             )
             if connected == 0 < node.events.height:
-                remedy = LocalizedText("%(first)s %(then)s", first=remedy, then=_REPLACED)
+                remedy = LocalizedText(
+                    "%(first)s %(then)s", first=remedy, then=_ALL_REPLACED_REMEDY
+                )
             text = LocalizedText(
-                "to elect a leader this node has to reach %(needed)s of the other nodes, and "
-                "reaches %(count)s",
+                "electing a leader requires connections to %(needed)s of the other nodes, but "
+                "this node reaches %(count)s",
                 needed=needed,
                 count=connected,
             )
             return NotReadyReason(text, remedy)
-        if needed and not node.network.reached_by:
+        if needed and not node.network.inbound_peers:
             return NotReadyReason(
                 LocalizedText(
-                    "this node reaches others, and none reaches it: the ledger names %(node)s, and "
-                    "it listens on %(address)s",
-                    node=self.named(node.identity.node_id),
+                    "this node reaches others, but none reaches it: the ledger lists %(node)s, "
+                    "and it listens on %(address)s",
+                    node=self.describe_node(node.identity.node_id),
                     address=node.config.rpc.listen,
                 ),
                 LocalizedText(
-                    "If the department has a new node in this one's place, stop this one. If not, "
-                    "correct rpc.listen, or let the firewall and anything that forwards that port "
-                    "lead here."
+                    "If a new node has replaced this one, stop this one. Otherwise check "
+                    "rpc.listen, the firewall and any port forwarding."
                 ),
             )
         return None
 
     def _missing_signers(self) -> NotReadyReason | None:
-        """Name the voters that certificates wait for while there is a leader, or return None.
+        """Report unreachable voters whose signatures are needed although there is a leader.
 
-        A leader has a majority of the voters. Genesis may require more signatures than that.
+        A leader needs only a majority, but the genesis may require more signatures than that.
         """
         node = self._node
         reached = {node.identity.node_id}
@@ -340,57 +370,59 @@ class Health:
         for voters in node.tip().voters.sets():
             byzantine_voters = node.genesis.genesis.byzantine_voters
             needed = signatures_needed(len(voters), byzantine_voters=byzantine_voters)
-            away = [voter for voter in voters if voter not in reached]
+            unreachable = [voter for voter in voters if voter not in reached]
             if (
-                len(voters) - len(away)
+                len(voters) - len(unreachable)
                 < needed
                 != signatures_needed(len(voters), byzantine_voters=0)
             ):
                 text = LocalizedText(
-                    "%(needed)s of %(all)s voters have to sign; not reached: %(names)s",
+                    "%(needed)s of %(all)s voters must sign; unreachable: %(names)s",
                     needed=needed,
                     all=len(voters),
-                    names=join_localized([self.named(voter) for voter in away]),
+                    names=join_localized([self.describe_node(voter) for voter in unreachable]),
                 )
-                remedy = LocalizedText("Do they run? Their departments' operators see their logs.")
+                remedy = LocalizedText(
+                    "Ask their operators to check that they are running, and to check their logs."
+                )
                 return NotReadyReason(text, remedy)
         return None
 
-    def named(self, node_id: NodeId) -> str:
-        """Name a member's node by its department and address."""
-        known = consortium.get_node(self._node.executed_view(), node_id)
-        assert known is not None, "a member's node is in the state"
-        address = self._node.config.peers.get(node_id.hex(), known.description.rpc_address)
-        return LocalizedText("%(who)s at %(address)s", who=known.department, address=address)
+    def describe_node(self, node_id: NodeId) -> str:
+        """Describe a member node by its department and address."""
+        member = consortium.get_node(self._node.executed_view(), node_id)
+        assert member is not None, "a member's node is in the state"
+        address = self._node.config.peers.get(node_id.hex(), member.description.rpc_address)
+        return LocalizedText("%(who)s at %(address)s", who=member.department, address=address)
 
 
 def _installed_version() -> str:
-    """Return the version that the next start runs."""
+    """Return the installed version, which the next start will run."""
     try:
         return version("concordat-ledger") or VERSION
-    except (PackageNotFoundError, ValueError):  # it is being installed
+    except (PackageNotFoundError, ValueError):  # an installation is in progress
         return VERSION
 
 
-_REPLACED = LocalizedText(
-    "If the consortium has replaced all nodes that this one knows, name a present one under "
-    "[peers] in node.toml, and reload it: `concordat consortium status --json` at another member "
-    "has its `node_id` and `rpc_address`."
+_ALL_REPLACED_REMEDY = LocalizedText(
+    "If the consortium has replaced all nodes that this one knows, add a current one to [peers] "
+    "in node.toml and reload. `concordat consortium status --json` on another member shows its "
+    "`node_id` and `rpc_address`."
 )
 
-_WAIT = LocalizedText("Wait some seconds. If it stays, see the node's log.")
+_WAIT_REMEDY = LocalizedText("Wait a few seconds. If the problem persists, check the node's log.")
 
 
-def _way_back(standing: ReplicaStatus) -> str:
-    """Return the way back into service. A retired node's folder has nothing to renew."""
-    if standing is ReplicaStatus.OUTDATED:
-        return LocalizedText("Install a newer version of Concordat, and start the node again.")
-    if standing is ReplicaStatus.SUPERSEDED:
+def _out_of_service_remedy(status: ReplicaStatus) -> str:
+    """Return the remedy for a node that is out of service with this status."""
+    if status is ReplicaStatus.OUTDATED:
+        return LocalizedText("Install a newer version of Concordat, and restart the node.")
+    if status is ReplicaStatus.SUPERSEDED:
         return LocalizedText(
             "Stop the node, and run `concordat-node recover-ledger successor.json`."
         )
-    if standing is ReplicaStatus.RETIRED:
+    if status is ReplicaStatus.RETIRED:
         return LocalizedText(
-            "Enrol a new one with `concordat-node init` and `--join` in a new folder."
+            "Enrol a new node with `concordat-node init` and `--join` in a new directory."
         )
-    return LocalizedText("Enrol a new one with `concordat-node replace-identity`.")
+    return LocalizedText("Enrol a new node identity with `concordat-node replace-identity`.")

@@ -1,15 +1,15 @@
-"""Health checks: the conditions under which a node does its work, and the verdict on all of them.
+"""The health check model, and the checks that do not need a running node.
 
-`concordat-node doctor`, `/readyz`, `/healthz`, `/v1/status` and the metrics show the same checks. A
-node is healthy if no check has failed.
+`concordat-node doctor`, `/readyz`, `/healthz`, `/v1/status` and the metrics all report the same
+checks. A node is healthy if no check has failed.
 
-| state     | meaning                                                   |
-|-----------|-----------------------------------------------------------|
-| `ok`      | Nothing to do.                                            |
-| `warning` | The node does its work. Somebody has to act in some days. |
-| `failed`  | Something does not work now.                              |
+| state     | meaning                                              |
+|-----------|------------------------------------------------------|
+| `ok`      | No action is needed.                                 |
+| `warning` | The node works, but action is needed within days.    |
+| `failed`  | Something is not working now.                        |
 
-This module has the checks that need no running node. `node.tasks.health` has the others.
+The remaining checks are in `node.tasks.health`.
 """
 
 import json
@@ -27,35 +27,40 @@ from cryptography import x509
 
 from ledger.errors import LedgerError
 from node.config import Config
-from node.credentials.identity import load_genesis, load_identity, read_spent
-from node.credentials.tls_certificate import make_context, tls_files
+from node.credentials.identity import load_genesis, load_identity, read_disabled_marker
+from node.credentials.tls_certificate import create_tls_context, tls_files
 from node.credentials.tokens import Token, Tokens
 from node.errors import ConfigInvalid, IdentityInvalid, LocalizedText, join_localized
 from node.exchange.vault import check_vault_exists
 from node.peers import DialFailure
 from node.replica.alarms import ALARMS
 from node.replica.errors import NodeError
-from node.runtime.peer_monitor import apart
-from node.storage.leveldb import check_store_there
-from node.system.files import FREE_BYTES_MIN, unavailable, write_whole
+from node.runtime.peer_monitor import format_skew
+from node.storage.leveldb import check_store_exists
+from node.system.files import FREE_BYTES_MIN, unavailable, write_atomically
 
 State = Literal["ok", "warning", "failed"]
 
 STATES: tuple[State, ...] = get_args(State)
-"""All states, the worst last."""
+"""All states, in increasing severity."""
 
 DAY_MS = 86_400_000
 
 EXPIRES_SOON_MS = 14 * DAY_MS
-"""Time before the end of a token or certificate from which a check warns."""
+"""How long before a token or certificate expires its check starts to warn."""
 
 NAMES_MAX = 8
-"""Limit of the names that one line lists."""
+"""Maximum number of names listed in one message."""
 
 
 @dataclass(frozen=True, slots=True)
 class HealthCheck:
-    """One check. text: the finding. remedy: whole sentences, "" if there is nothing to do."""
+    """The result of one health check.
+
+    Attributes:
+        text: What the check found.
+        remedy: What to do, in full sentences. Empty if no action is needed.
+    """
 
     name: str
     state: State
@@ -64,73 +69,72 @@ class HealthCheck:
 
 
 def is_healthy(checks: Iterable[HealthCheck]) -> bool:
-    """Return the verdict: True if no check has failed."""
+    """Return True if no check has failed."""
     return all(check.state != "failed" for check in checks)
 
 
-def worst(states: Iterable[State]) -> State:
-    """Return the worst of these states, "ok" if there is none."""
+def worst_state(states: Iterable[State]) -> State:
+    """Return the most severe of these states, or "ok" if there are none."""
     return max(states, key=STATES.index, default="ok")
 
 
-def failure(name: str, error: NodeError | LedgerError) -> HealthCheck:
-    """Return the failed check for an error."""
+def failed_check(name: str, error: NodeError | LedgerError) -> HealthCheck:
+    """Convert an error into a failed check."""
     return HealthCheck(name, "failed", str(error), error.remedy)
 
 
 @contextmanager
-def reported(name: str, checks: list[HealthCheck]) -> Iterator[None]:
-    """Add a failed check with this name if the context ends in an error, so that a verdict comes.
+def catch_as_failed_check(name: str, checks: list[HealthCheck]) -> Iterator[None]:
+    """Catch any exception in the context, and append it to `checks` as a failed check.
 
-    The traceback of an unforeseen error goes to standard error.
+    The traceback of an unexpected exception is printed to standard error.
     """
     try:
         yield
     except (NodeError, LedgerError) as error:
-        checks.append(failure(name, error))
+        checks.append(failed_check(name, error))
     except OSError as error:
-        checks.append(failure(name, unavailable(error)))
-    except Exception as error:  # noqa: BLE001 - the other checks count still
+        checks.append(failed_check(name, unavailable(error)))
+    except Exception as error:  # noqa: BLE001 - the other checks must still run
         print_exception(error)
-        text = f"this check has a fault: {type(error).__name__}: {error}"
+        text = f"internal error in this check: {type(error).__name__}: {error}"
         remedy = "Report it to Concordat's developers, with the traceback on standard error."
         checks.append(HealthCheck(name, "failed", text, remedy))
 
 
-def listed(names: Sequence[str]) -> str:
-    """Join names, and count those beyond NAMES_MAX."""
+def format_names(names: Sequence[str]) -> str:
+    """Join up to `NAMES_MAX` names, followed by the number of remaining ones."""
     text, more = join_localized(names[:NAMES_MAX]), len(names) - NAMES_MAX
     return LocalizedText("%(names)s and %(more)s more", names=text, more=more) if more > 0 else text
 
 
-def local_checks(config: Config, *, now_ms: int) -> list[HealthCheck]:
-    """Check keys, certificate, tokens, disks and backup. Reads files. now_ms: Unix time."""
+def run_local_checks(config: Config, *, now_ms: int) -> list[HealthCheck]:
+    """Check the keys, TLS certificate, tokens, disks and backup. Blocks on file I/O."""
     checks: list[HealthCheck] = []
     for name, check in (
-        ("keys", _keys),
-        ("certificate", _certificate),
-        ("tokens", _tokens),
-        ("disk", _disk),
-        ("backup", _backup),
+        ("keys", _check_keys),
+        ("certificate", _check_certificate),
+        ("tokens", _check_tokens),
+        ("disk", _check_disks),
+        ("backup", _check_backup),
     ):
-        with reported(name, checks):
+        with catch_as_failed_check(name, checks):
             checks.append(check(config, now_ms))
     return checks
 
 
-def _keys(config: Config, _: int) -> HealthCheck:
-    """Raises NodeError, LedgerError."""
+def _check_keys(config: Config, _: int) -> HealthCheck:
     keys = config.path(config.node.keys)
-    spent = read_spent(keys)
-    if spent is not None:
-        standing, detail = spent
+    marker = read_disabled_marker(keys)
+    if marker is not None:
+        status, detail = marker
         return HealthCheck(
             "keys",
             "failed",
             LocalizedText(
-                "this node's key is spent (%(why)s): %(detail)s", why=standing, detail=detail
+                "this node's keys are disabled (%(why)s): %(detail)s", why=status, detail=detail
             ),
-            ALARMS[standing].remedy if standing in ALARMS else ALARMS["rolled-back"].remedy,
+            ALARMS[status].remedy if status in ALARMS else ALARMS["rolled-back"].remedy,
         )
     node_id = load_identity(keys).node_id
     department = config.node.department
@@ -139,50 +143,50 @@ def _keys(config: Config, _: int) -> HealthCheck:
         if any(node.node_id == node_id for node in entry.nodes):
             if entry.department != department:
                 raise IdentityInvalid(
-                    f"the genesis names this node as {entry.department}'s, not {department}'s",
-                    remedy="Is node.department right, and the folder of keys?",
+                    f"the genesis lists this node under {entry.department}, not {department}",
+                    remedy="Check node.department and the key directory.",
                 )
             return HealthCheck("keys", "ok", text)
-    later = LocalizedText(
-        "%(node)s; not in the genesis, so it counts if a ballot admitted it", node=text
+    not_in_genesis = LocalizedText(
+        "%(node)s; not in the genesis, so it must be admitted by a governance vote", node=text
     )
-    return HealthCheck("keys", "ok", later)
+    return HealthCheck("keys", "ok", not_in_genesis)
 
 
-def certificate_until_ms(config: Config) -> int | None:
-    """Return when the certificate for apps, or one of its chain, expires, as Unix time.
+def certificate_expiry_ms(config: Config) -> int | None:
+    """Return the earliest expiry in the HTTP certificate chain, or None without TLS.
 
-    Returns None if there is no certificate. Raises ConfigInvalid if it cannot be used.
+    Raises:
+        ConfigInvalid: The certificate is unusable.
     """
     files = tls_files(config)
     if not files:
         return None
-    make_context(files[0], files[1])
+    create_tls_context(files[0], files[1])
     try:
         chain = x509.load_pem_x509_certificates(files[0].read_bytes())
-        return min(int(each.not_valid_after_utc.timestamp() * 1000) for each in chain)
+        return min(int(certificate.not_valid_after_utc.timestamp() * 1000) for certificate in chain)
     except ValueError:
         raise ConfigInvalid(
-            f"{files[0]} does not show when it expires",
+            f"cannot read the expiry date of {files[0]}",
             remedy="Convert each of its certificates with `openssl x509`, so that it begins with "
             "BEGIN CERTIFICATE.",
         ) from None
 
 
-def _certificate(config: Config, now_ms: int) -> HealthCheck:
-    """Raises ConfigInvalid."""
-    until_ms = certificate_until_ms(config)
-    if until_ms is None:
-        text = LocalizedText("none: apps use plain HTTP, or a proxy has it")
+def _check_certificate(config: Config, now_ms: int) -> HealthCheck:
+    expires_ms = certificate_expiry_ms(config)
+    if expires_ms is None:
+        text = LocalizedText("none: applications use plain HTTP, or a proxy terminates TLS")
         return HealthCheck("certificate", "ok", text)
-    name, until = config.http.tls_certificate, day(until_ms)
-    remedy = LocalizedText("Renew %(file)s. The node notices the new file by itself.", file=name)
-    if until_ms <= now_ms:
+    name, until = config.http.tls_certificate, format_date(expires_ms)
+    remedy = LocalizedText("Renew %(file)s. The node reloads it automatically.", file=name)
+    if expires_ms <= now_ms:
         text = LocalizedText(
-            "%(file)s expired on %(day)s: apps refuse to connect", file=name, day=until
+            "%(file)s expired on %(day)s: applications will refuse to connect", file=name, day=until
         )
         return HealthCheck("certificate", "failed", text, remedy)
-    if until_ms <= now_ms + EXPIRES_SOON_MS:
+    if expires_ms <= now_ms + EXPIRES_SOON_MS:
         text = LocalizedText("%(file)s expires on %(day)s", file=name, day=until)
         return HealthCheck("certificate", "warning", text, remedy)
     text = LocalizedText("%(file)s is valid until %(day)s", file=name, day=until)
@@ -193,221 +197,232 @@ def _expiry(token: Token) -> int:
     return token.expires_at_ms
 
 
-def _tokens(config: Config, now_ms: int) -> HealthCheck:
-    """Raises ConfigInvalid."""
+def _check_tokens(config: Config, now_ms: int) -> HealthCheck:
     tokens = sorted(Tokens(config.base / config.node.tokens).all(), key=_expiry)
-    expired = [each for each in tokens if each.expires_at_ms <= now_ms]
-    soon = [each for each in tokens if each.expires_at_ms <= now_ms + EXPIRES_SOON_MS]
-    if soon:
-        first = soon[0]
+    expired = [token for token in tokens if token.expires_at_ms <= now_ms]
+    expiring = [token for token in tokens if token.expires_at_ms <= now_ms + EXPIRES_SOON_MS]
+    if expiring:
+        first = expiring[0]
         remedy = LocalizedText(
-            "`concordat-node token revoke %(name)s` removes it. If it is still needed, "
-            "`concordat-node token add %(name)s --role %(role)s` then makes a new one for its app.",
+            "Remove it with `concordat-node token revoke %(name)s`. If it is still needed, "
+            "create a new one with `concordat-node token add %(name)s --role %(role)s`.",
             name=quote(first.name),
             role=first.role,
         )
         if expired:
-            names = listed([each.name for each in expired])
-            text = LocalizedText("expired, and refused: %(names)s", names=names)
+            names = format_names([token.name for token in expired])
+            text = LocalizedText("expired and no longer accepted: %(names)s", names=names)
             return HealthCheck("tokens", "failed", text, remedy)
-        ends = [
-            LocalizedText("%(name)s on %(day)s", name=each.name, day=day(each.expires_at_ms))
-            for each in soon
+        expiries = [
+            LocalizedText(
+                "%(name)s on %(day)s", name=token.name, day=format_date(token.expires_at_ms)
+            )
+            for token in expiring
         ]
-        text = LocalizedText("expires soon: %(names)s", names=listed(ends))
+        text = LocalizedText("expires soon: %(names)s", names=format_names(expiries))
         return HealthCheck("tokens", "warning", text, remedy)
     if not tokens:
         return HealthCheck(
-            "tokens", "ok", LocalizedText("there are none: no app can use this node yet")
+            "tokens", "ok", LocalizedText("there are none: no application can use this node yet")
         )
-    until = day(tokens[0].expires_at_ms)
+    until = format_date(tokens[0].expires_at_ms)
     text = LocalizedText("%(count)s; the first expires on %(day)s", count=len(tokens), day=until)
     return HealthCheck("tokens", "ok", text)
 
 
-def day(time_ms: int) -> str:
-    """Return the date of a Unix time, in UTC."""
+def format_date(time_ms: int) -> str:
+    """Format a Unix time in milliseconds as a UTC date."""
     latest_s = 253_402_300_799  # the end of the year 9999
     return f"{datetime.fromtimestamp(min(time_ms // 1000, latest_s), UTC):%Y-%m-%d}"
 
 
-# Backups. The last one leaves a mark beside the data that it has.
+# Backups.
 
-BACKUP_FILE = "backup.made"
-"""The mark, in the folder `node.spool`: Unix time in milliseconds of the last backup."""
+BACKUP_FILE = "last-backup"
+"""A file in the `node.spool` directory with the Unix time of the last backup, in milliseconds."""
 
-BACKUP_OLD_MS = 3 * DAY_MS
-"""Age of the last backup from which the check warns."""
-
-
-_BACK_UP = LocalizedText("Run `concordat-node backup FILE` now, and have it run each day.")
+BACKUP_STALE_MS = 3 * DAY_MS
+"""Age of the last backup at which the check starts to warn."""
 
 
-def backup_ms(config: Config) -> int | None:
-    """Return the Unix time of the last backup. Returns None if there is no readable mark."""
+_BACKUP_REMEDY = LocalizedText("Run `concordat-node backup FILE` now, and schedule it daily.")
+
+
+def read_last_backup_ms(config: Config) -> int | None:
+    """Return the Unix time of the last backup, or None if it is unknown."""
     try:
         return int((config.path(config.node.spool) / BACKUP_FILE).read_text("ascii"))
     except (OSError, ValueError):
         return None
 
 
-def _backup(config: Config, now_ms: int) -> HealthCheck:
-    made_ms = backup_ms(config)
-    if made_ms is None:
-        return HealthCheck("backup", "warning", LocalizedText("none has been made yet"), _BACK_UP)
-    text = LocalizedText("the last one was made on %(day)s", day=day(made_ms))
-    if now_ms - made_ms < BACKUP_OLD_MS:
+def _check_backup(config: Config, now_ms: int) -> HealthCheck:
+    last_backup_ms = read_last_backup_ms(config)
+    if last_backup_ms is None:
+        return HealthCheck(
+            "backup", "warning", LocalizedText("none has been made yet"), _BACKUP_REMEDY
+        )
+    text = LocalizedText("the last one was made on %(day)s", day=format_date(last_backup_ms))
+    if now_ms - last_backup_ms < BACKUP_STALE_MS:
         return HealthCheck("backup", "ok", text)
-    return HealthCheck("backup", "warning", text, _BACK_UP)
+    return HealthCheck("backup", "warning", text, _BACKUP_REMEDY)
 
 
-# Peers and their clocks, as a running node knows them or as the operator's tool finds them.
+# Peers and their clocks, as seen by a running node or by `concordat-node doctor`.
 
 
 @dataclass(frozen=True, slots=True)
 class PeerState:
-    """Another member's node. missing: why it is not connected, None if it is.
+    """The connection state of another member's node.
 
-    apart_ms: lead of its clock over this node's, 0 within the tolerance.
+    Attributes:
+        dial_failure: Why it is not connected, or None if it is.
+        skew_ms: How far its clock is ahead of this node's. 0 if within the tolerance.
     """
 
     department: str
     address: str
-    missing: DialFailure | None
-    apart_ms: int = 0
+    dial_failure: DialFailure | None
+    skew_ms: int = 0
 
 
-def peers_check(peers: Sequence[PeerState]) -> HealthCheck:
-    """Check the connections, by department. One of several nodes of a department is enough."""
+def check_peers(peers: Sequence[PeerState]) -> HealthCheck:
+    """Check the peer connections. A department is connected if any of its nodes is."""
     departments = sorted({peer.department for peer in peers})
-    here = sorted({peer.department for peer in peers if peer.missing is None})
+    connected = sorted({peer.department for peer in peers if peer.dial_failure is None})
     if not peers:
         return HealthCheck("peers", "ok", LocalizedText("this node is the only one"))
-    missing = [(peer, peer.missing) for peer in peers if peer.missing is not None]
-    if not missing:
-        return HealthCheck("peers", "ok", LocalizedText("connected: %(names)s", names=listed(here)))
-    faults = [
-        LocalizedText(
-            "%(who)s at %(address)s: %(why)s", who=peer.department, address=peer.address, why=why
+    unreachable = [(peer, peer.dial_failure) for peer in peers if peer.dial_failure is not None]
+    if not unreachable:
+        return HealthCheck(
+            "peers", "ok", LocalizedText("connected: %(names)s", names=format_names(connected))
         )
-        for peer, (why, _) in missing
+    problems = [
+        LocalizedText(
+            "%(who)s at %(address)s: %(why)s", who=peer.department, address=peer.address, why=reason
+        )
+        for peer, (reason, _) in unreachable
     ]
     text = LocalizedText(
         "%(count)s of %(all)s other departments connected. Not connected: %(names)s",
-        count=len(here),
+        count=len(connected),
         all=len(departments),
-        names=listed(faults),
+        names=format_names(problems),
     )
-    remedy = max((why.remedy for _, why in missing), key=len)
-    return HealthCheck("peers", "warning" if here else "failed", text, remedy)
+    remedy = max((dial_failure.remedy for _, dial_failure in unreachable), key=len)
+    return HealthCheck("peers", "warning" if connected else "failed", text, remedy)
 
 
-def clocks_check(
-    peers: Sequence[PeerState], *, own_apart_ms: int, tolerance_ms: int
-) -> HealthCheck:
-    """Check the clocks. own_apart_ms: lead of this node's clock over most others, or 0."""
-    if own_apart_ms:
+def check_clocks(peers: Sequence[PeerState], *, own_skew_ms: int, tolerance_ms: int) -> HealthCheck:
+    """Check for clock skew. `own_skew_ms` is this node's lead over the majority, or 0."""
+    if own_skew_ms:
         text = LocalizedText(
-            "this machine's clock is %(apart)s those of most other nodes", apart=apart(own_apart_ms)
+            "this machine's clock is %(apart)s those of most other nodes",
+            apart=format_skew(own_skew_ms),
         )
         remedy = LocalizedText(
-            "Set it: `chronyc makestep`, or install chrony, which keeps it right. Until then this "
-            "node's records may be refused."
+            "Correct it with `chronyc makestep`, or install chrony to keep it synchronized. "
+            "Until then this node's records may be refused."
         )
         return HealthCheck("clocks", "failed", text, remedy)
-    wrong = [
+    skewed = [
         LocalizedText(
             "%(who)s's clock is %(apart)s this machine's",
             who=peer.department,
-            apart=apart(peer.apart_ms),
+            apart=format_skew(peer.skew_ms),
         )
         for peer in peers
-        if peer.apart_ms
+        if peer.skew_ms
     ]
-    if wrong:
+    if skewed:
         remedy = LocalizedText(
-            "Compare both with a time server. Tell that department's operator to set the clock."
+            "Compare both clocks with a time server, and ask that department's operator to "
+            "correct theirs."
         )
-        return HealthCheck("clocks", "warning", listed(wrong), remedy)
-    if all(peer.missing is not None for peer in peers):
-        return HealthCheck("clocks", "ok", LocalizedText("no other node is there to compare with"))
+        return HealthCheck("clocks", "warning", format_names(skewed), remedy)
+    if all(peer.dial_failure is not None for peer in peers):
+        return HealthCheck("clocks", "ok", LocalizedText("no other node to compare with"))
     within = f"{tolerance_ms / 1000:g}"
     text = LocalizedText("within %(seconds)s s of the other nodes'", seconds=within)
     return HealthCheck("clocks", "ok", text)
 
 
-# Disks: free bytes now, and the day on which a disk will be full.
+# Disks: current free space, and a forecast of when each disk will be full.
 #
-# A running node writes down how much is free. The loss since the oldest note gives the rate.
+# A running node samples the free space. The decrease since the oldest sample gives the rate.
 
-FREE_FILE = "free.json"
-"""The notes, in the folder `node.spool`."""
+FREE_SPACE_FILE = "free-space.json"
+"""The file of free space samples, in the `node.spool` directory."""
 
-NOTE_MS = DAY_MS // 4
-"""Time between two notes."""
+SAMPLE_INTERVAL_MS = DAY_MS // 4
+"""Time between two samples."""
 
-NOTES_MAX = 56
-"""Limit of the notes: two weeks of them."""
+SAMPLES_MAX = 56
+"""Maximum number of samples retained, which covers two weeks."""
 
 FULL_SOON_MS = 30 * DAY_MS
-"""Time before a disk is full from which the check warns. It fails a tenth of that before."""
+"""The check warns if a disk will be full within this time, and fails within a tenth of it."""
 
-_ROOM = LocalizedText(
-    "Make room, or give the node a larger disk. A node whose disk is full stops, and starts again "
-    "once there is room."
+_DISK_REMEDY = LocalizedText(
+    "Free disk space, or give the node a larger disk. A node stops when its disk is full, and "
+    "restarts once there is space."
 )
 
 
 @dataclass(frozen=True, slots=True)
 class Disk:
-    """The disk of one folder. name: the folder's setting in [node]."""
+    """The disk that holds a directory. `name` is the directory's setting in `[node]`."""
 
     name: str
-    folder: Path
+    directory: Path
     free_bytes: int
     size_bytes: int
 
 
-def disks(config: Config) -> list[Disk]:
-    """Return the disks of the ledger's store and of the spool, each once."""
-    found: dict[int, Disk] = {}
+def list_disks(config: Config) -> list[Disk]:
+    """Return the distinct disks of the ledger store and the spool."""
+    by_device: dict[int, Disk] = {}
     for name in ("data", "spool"):
-        folder = config.path(getattr(config.node, name))
-        place = next(each for each in (folder, *folder.parents) if each.exists())
-        usage = shutil.disk_usage(place)
-        found.setdefault(place.stat().st_dev, Disk(name, folder, usage.free, usage.total))
-    return list(found.values())
+        directory = config.path(getattr(config.node, name))
+        existing = next(path for path in (directory, *directory.parents) if path.exists())
+        usage = shutil.disk_usage(existing)
+        by_device.setdefault(existing.stat().st_dev, Disk(name, directory, usage.free, usage.total))
+    return list(by_device.values())
 
 
-def note_free(config: Config, *, now_ms: int) -> None:
-    """Write down how much is free, if the last note is old enough. Raises Unavailable."""
-    notes = _notes(config)
-    if notes and 0 <= now_ms - notes[-1][0] < NOTE_MS:
+def sample_free_space(config: Config, *, now_ms: int) -> None:
+    """Record a free space sample if one is due. Raises `Unavailable`."""
+    samples = _load_samples(config)
+    if samples and 0 <= now_ms - samples[-1][0] < SAMPLE_INTERVAL_MS:
         return
-    notes = [each for each in notes if each[0] < now_ms]
-    notes.append((now_ms, {disk.name: disk.free_bytes for disk in disks(config)}))
-    path = config.path(config.node.spool) / FREE_FILE
-    write_whole(path, json.dumps(notes[-NOTES_MAX:]).encode(), mode=0o600)
+    samples = [sample for sample in samples if sample[0] < now_ms]
+    samples.append((now_ms, {disk.name: disk.free_bytes for disk in list_disks(config)}))
+    path = config.path(config.node.spool) / FREE_SPACE_FILE
+    write_atomically(path, json.dumps(samples[-SAMPLES_MAX:]).encode(), mode=0o600)
 
 
-def _notes(config: Config) -> list[tuple[int, Mapping[str, int]]]:
-    """Return the notes, oldest first. A missing or damaged file has none."""
+def _load_samples(config: Config) -> list[tuple[int, Mapping[str, int]]]:
+    """Return the samples, oldest first, or none if the file is missing or corrupt."""
     try:
-        notes = json.loads((config.path(config.node.spool) / FREE_FILE).read_bytes())
+        samples = json.loads((config.path(config.node.spool) / FREE_SPACE_FILE).read_bytes())
         return [
             (int(time_ms), {str(name): int(free) for name, free in by_name.items()})
-            for time_ms, by_name in notes
+            for time_ms, by_name in samples
         ]
     except (OSError, ValueError, TypeError, AttributeError):
         return []
 
 
-def full_ms(disk: Disk, notes: Iterable[tuple[int, Mapping[str, int]]], *, now_ms: int) -> int:
-    """Return when a disk will be full, as Unix time. Returns 0 unless it is known to fill.
+def forecast_full_ms(
+    disk: Disk, samples: Iterable[tuple[int, Mapping[str, int]]], *, now_ms: int
+) -> int:
+    """Return the Unix time at which a disk will be full, or 0 if it is not known to be filling.
 
-    notes: free bytes by disk at earlier times, oldest first. The rate needs a day of them.
+    Args:
+        samples: Earlier times with the free bytes per disk, oldest first. A forecast needs a sample
+            that is at least a day old.
     """
-    for time_ms, free_bytes in notes:
+    for time_ms, free_bytes in samples:
         if disk.name in free_bytes and now_ms - time_ms >= DAY_MS:
             lost_bytes = free_bytes[disk.name] - disk.free_bytes
             if lost_bytes <= 0:
@@ -416,58 +431,60 @@ def full_ms(disk: Disk, notes: Iterable[tuple[int, Mapping[str, int]]], *, now_m
     return 0
 
 
-def check_folders(config: Config) -> None:
-    """Check that the ledger's store and the vault are where this node has written them.
+def check_directories(config: Config) -> None:
+    """Raise `StoreMissing` if the ledger store or the vault has been removed.
 
-    A running node does not notice that they were removed, and writes on. Raises StoreMissing.
+    A running node would not notice otherwise, and would keep writing to the deleted files.
     """
     keys = config.path(config.node.keys)
     check_vault_exists(config.path(config.node.spool) / "vault", keys=keys)
-    check_store_there(config.path(config.node.data), keys=keys)
+    check_store_exists(config.path(config.node.data), keys=keys)
 
 
-def _disk(config: Config, now_ms: int) -> HealthCheck:
-    """Raises StoreMissing."""
-    check_folders(config)
-    notes = _notes(config)
+def _check_disks(config: Config, now_ms: int) -> HealthCheck:
+    check_directories(config)
+    samples = _load_samples(config)
     states: list[State] = []
     texts = []
-    for disk in disks(config):
-        until_ms = full_ms(disk, notes, now_ms=now_ms)
-        left_ms = until_ms - now_ms if until_ms else FULL_SOON_MS
-        if disk.free_bytes < FREE_BYTES_MIN or left_ms < FULL_SOON_MS // 10:
+    for disk in list_disks(config):
+        full_at_ms = forecast_full_ms(disk, samples, now_ms=now_ms)
+        remaining_ms = full_at_ms - now_ms if full_at_ms else FULL_SOON_MS
+        if disk.free_bytes < FREE_BYTES_MIN or remaining_ms < FULL_SOON_MS // 10:
             states.append("failed")
-        elif left_ms < FULL_SOON_MS:
+        elif remaining_ms < FULL_SOON_MS:
             states.append("warning")
         else:
             states.append("ok")
         text = LocalizedText(
-            "%(free)s of %(size)s are free at %(folder)s",
-            free=_size(disk.free_bytes),
-            size=_size(disk.size_bytes),
-            folder=disk.folder,
+            "%(free)s of %(size)s free at %(directory)s",
+            free=_format_size(disk.free_bytes),
+            size=_format_size(disk.size_bytes),
+            directory=disk.directory,
         )
-        if until_ms:
+        if full_at_ms:
             text = LocalizedText(
-                "%(free)s, enough until about %(day)s", free=text, day=day(until_ms)
+                "%(free)s, enough until about %(day)s", free=text, day=format_date(full_at_ms)
             )
         texts.append(text)
-    state = worst(states)
-    return HealthCheck("disk", state, join_localized(texts), "" if state == "ok" else _ROOM)
+    state = worst_state(states)
+    return HealthCheck("disk", state, join_localized(texts), "" if state == "ok" else _DISK_REMEDY)
 
 
-def _size(size_bytes: int) -> str:
+def _format_size(size_bytes: int) -> str:
     return f"{size_bytes / 1e9:.1f} GB" if size_bytes >= 1e9 else f"{size_bytes // 10**6} MB"
 
 
-# The same times and sizes as numbers, for the metrics.
+# The values behind the checks, for the metrics.
 
 
 @dataclass(frozen=True, slots=True)
-class LocalFacts:
-    """Times and sizes behind the checks of files. Times are Unix time in milliseconds, or None.
+class LocalStats:
+    """The values behind the file-based checks. Times are Unix milliseconds, or None if unknown.
 
-    tokens: by name, when it expires; the first TOKENS_MAX to expire.
+    Attributes:
+        certificate_ms: Expiry of the HTTP certificate.
+        tokens: Expiry by token name, for the `TOKENS_MAX` tokens that expire first.
+        backup_ms: Time of the last backup.
     """
 
     certificate_ms: int | None
@@ -477,19 +494,19 @@ class LocalFacts:
 
 
 TOKENS_MAX = 20
-"""Limit of the tokens whose expiry is a metric."""
+"""Maximum number of tokens whose expiry is exported as a metric."""
 
 
-def local_facts(config: Config) -> LocalFacts:
-    """Read the times and sizes behind the checks of files. Leave out those that cannot be read."""
+def read_local_stats(config: Config) -> LocalStats:
+    """Read the values behind the file-based checks, omitting any that cannot be read."""
     certificate_ms: int | None = None
     tokens: list[Token] = []
-    found: list[Disk] = []
+    disks: list[Disk] = []
     with suppress(NodeError, OSError, ValueError):
-        certificate_ms = certificate_until_ms(config)
+        certificate_ms = certificate_expiry_ms(config)
     with suppress(NodeError):
         tokens = sorted(Tokens(config.base / config.node.tokens).all(), key=_expiry)
     with suppress(OSError):
-        found = disks(config)
-    first = {token.name: token.expires_at_ms for token in tokens[:TOKENS_MAX]}
-    return LocalFacts(certificate_ms, first, backup_ms(config), found)
+        disks = list_disks(config)
+    expiries = {token.name: token.expires_at_ms for token in tokens[:TOKENS_MAX]}
+    return LocalStats(certificate_ms, expiries, read_last_backup_ms(config), disks)

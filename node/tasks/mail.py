@@ -1,4 +1,4 @@
-"""Mails to people, by the server that `[mail]` in `node.toml` names (RFC 5321)."""
+"""Sends email through the SMTP server configured in `[mail]` (RFC 5321)."""
 
 import asyncio
 import smtplib
@@ -15,86 +15,95 @@ from node.config import Config, parse_address, split_email_addresses
 from node.errors import Unavailable
 from node.system.files import read_secret
 
-ANSWER_S = 10.0
-"""Longest wait for one answer of the mail server."""
+REPLY_TIMEOUT_S = 10.0
+"""Timeout for each reply from the mail server, in seconds."""
 
-MAIL_S = 300.0
-"""Longest time for one mail. A server may answer letter by letter."""
+DELIVERY_TIMEOUT_S = 300.0
+"""Timeout for a whole email, in seconds. A server could otherwise trickle its replies forever."""
 
-SAID_MAX = 200
-"""Limit of the characters of its words that errors repeat."""
+REPLY_CHARS_MAX = 200
+"""Maximum length of a server reply quoted in an error message."""
 
-_SERVER = (
-    "Does it run, and does the firewall let this machine reach it? Are `mail.server` and "
-    "`mail.security` right?"
+_CONNECTION_REMEDY = (
+    "Check that the mail server is running, that the firewall allows this machine to reach it, "
+    "and that `mail.server` and `mail.security` are correct."
 )
-_SETTINGS = "Correct that in `[mail]`, or let the mail server's operator allow it."
+_SETTINGS_REMEDY = (
+    "Correct the settings in `[mail]`, or ask the mail server's operator to allow this."
+)
 
 log = structlog.get_logger("concordat")
 
 
-async def deliver(config: Config, mail: EmailMessage) -> None:
-    """Hand a mail to the mail server. Raises ConfigInvalid, Unavailable.
+async def deliver(config: Config, message: EmailMessage) -> None:
+    """Submit an email to the mail server. Raises `ConfigInvalid` or `Unavailable`.
 
-    It has a thread of its own. So nothing else waits for a silent server, nor does a node that
-    stops.
+    Each delivery runs in its own daemon thread, so an unresponsive server delays neither other
+    tasks nor shutdown.
     """
-    done: Future[None] = Future()
-    done.set_running_or_notify_cancel()
+    future: Future[None] = Future()
+    future.set_running_or_notify_cancel()
 
-    def work() -> None:
+    def run() -> None:
         try:
-            _deliver(config, mail)
-            done.set_result(None)
-        except BaseException as error:  # noqa: BLE001 (who waits for the mail gets it)
-            done.set_exception(error)
+            _deliver(config, message)
+            future.set_result(None)
+        except BaseException as error:  # noqa: BLE001 - passed to the awaiting caller
+            future.set_exception(error)
 
-    Thread(target=work, name="mail", daemon=True).start()
+    Thread(target=run, name="mail", daemon=True).start()
     try:
-        async with asyncio.timeout(MAIL_S):
-            await asyncio.wrap_future(done)
+        async with asyncio.timeout(DELIVERY_TIMEOUT_S):
+            await asyncio.wrap_future(future)
     except TimeoutError:
-        why = f"{config.mail.server} has not taken a mail within {MAIL_S:g} s"
-        raise Unavailable(why, remedy=_SERVER) from None
+        detail = f"{config.mail.server} did not accept an email within {DELIVERY_TIMEOUT_S:g} s"
+        raise Unavailable(detail, remedy=_CONNECTION_REMEDY) from None
 
 
-def _deliver(config: Config, mail: EmailMessage) -> None:
-    with _connected(config) as server:
-        refused = server.send_message(mail)
-    for address, (code, said) in refused.items():
-        log.warning("the mail server refuses an address", address=address, why=_words(code, said))
+def _deliver(config: Config, message: EmailMessage) -> None:
+    with _connect(config) as server:
+        refused = server.send_message(message)
+    for address, (code, reply) in refused.items():
+        log.warning(
+            "the mail server rejected a recipient",
+            address=address,
+            reply=_format_reply(code, reply),
+        )
 
 
-def try_server(config: Config) -> None:
-    """Ask the mail server whether it accepts email for all recipients, and send none.
+def check_server(config: Config) -> None:
+    """Check that the mail server accepts the sender and all recipients, without sending an email.
 
-    Blocks. Raises ConfigInvalid, Unavailable.
+    Blocks. Raises `ConfigInvalid` or `Unavailable`.
     """
     mail = config.mail
-    with _connected(config) as server:
-        answers = [(mail.sender, server.mail(mail.sender))]
+    with _connect(config) as server:
+        replies = [(mail.sender, server.mail(mail.sender))]
         for address in split_email_addresses(f"{mail.stewards},{mail.delegates}"):
-            answers.append((address, server.rcpt(address)))
+            replies.append((address, server.rcpt(address)))
         server.rset()
-    for address, (code, said) in answers:
+    for address, (code, reply) in replies:
         if code >= 300:
             raise Unavailable(
-                f"{mail.server} refuses {address}: {_words(code, said)}", remedy=_SETTINGS
+                f"{mail.server} rejected {address}: {_format_reply(code, reply)}",
+                remedy=_SETTINGS_REMEDY,
             )
 
 
 @contextmanager
-def _connected(config: Config) -> Iterator[smtplib.SMTP]:
-    """Connect to the mail server, and sign in there. Raises ConfigInvalid, Unavailable."""
+def _connect(config: Config) -> Iterator[smtplib.SMTP]:
+    """Connect and log in to the mail server. Raises `ConfigInvalid` or `Unavailable`."""
     mail = config.mail
     host, port = parse_address("mail.server", mail.server)
     password = mail.user and read_secret("mail.password_file", config.base / mail.password_file)
     context = ssl.create_default_context()
     try:
         if mail.security == "tls":
-            server: smtplib.SMTP = smtplib.SMTP_SSL(host, port, timeout=ANSWER_S, context=context)
+            server: smtplib.SMTP = smtplib.SMTP_SSL(
+                host, port, timeout=REPLY_TIMEOUT_S, context=context
+            )
         else:
-            server = smtplib.SMTP(host, port, timeout=ANSWER_S)
+            server = smtplib.SMTP(host, port, timeout=REPLY_TIMEOUT_S)
         try:
             if mail.security == "starttls":
                 server.starttls(context=context)
@@ -102,27 +111,28 @@ def _connected(config: Config) -> Iterator[smtplib.SMTP]:
             if mail.user:
                 server.login(mail.user, password)
             yield server
-            with suppress(OSError):  # the mail is there, however the server says goodbye
+            with suppress(OSError):  # the email has been accepted, even if QUIT fails
                 server.quit()
         finally:
             server.close()
-    except smtplib.SMTPAuthenticationError as error:  # its words may repeat the password
+    except smtplib.SMTPAuthenticationError as error:  # the reply may echo the password
         raise Unavailable(
-            f"{mail.server} refuses {mail.user} or the password ({error.smtp_code})",
-            remedy=_SETTINGS,
+            f"{mail.server} rejected the user {mail.user} or the password ({error.smtp_code})",
+            remedy=_SETTINGS_REMEDY,
         ) from None
     except smtplib.SMTPRecipientsRefused as error:
-        [(address, (code, said)), *_] = error.recipients.items()
+        [(address, (code, reply)), *_] = error.recipients.items()
         raise Unavailable(
-            f"{mail.server} refuses {address}: {_words(code, said)}", remedy=_SETTINGS
+            f"{mail.server} rejected {address}: {_format_reply(code, reply)}",
+            remedy=_SETTINGS_REMEDY,
         ) from None
     except smtplib.SMTPResponseException as error:
-        why = _words(error.smtp_code, error.smtp_error)
-        raise Unavailable(f"{mail.server} says {why}", remedy=_SETTINGS) from None
-    except (OSError, UnicodeError) as error:  # also of TLS, and of smtplib
-        raise Unavailable(f"{mail.server}: {error}"[:500], remedy=_SERVER) from None
+        detail = _format_reply(error.smtp_code, error.smtp_error)
+        raise Unavailable(f"{mail.server} replied {detail}", remedy=_SETTINGS_REMEDY) from None
+    except (OSError, UnicodeError) as error:  # includes TLS and smtplib errors
+        raise Unavailable(f"{mail.server}: {error}"[:500], remedy=_CONNECTION_REMEDY) from None
 
 
-def _words(code: int, said: bytes | str) -> str:
-    text = said.decode("utf-8", "replace") if isinstance(said, bytes) else said
-    return f"{code} {text}"[:SAID_MAX]
+def _format_reply(code: int, reply: bytes | str) -> str:
+    text = reply.decode("utf-8", "replace") if isinstance(reply, bytes) else reply
+    return f"{code} {text}"[:REPLY_CHARS_MAX]

@@ -9,62 +9,71 @@ from ledger.genesis import GenesisFile
 from node.credentials.identity import Identity
 from node.errors import ConfigInvalid
 from node.peers import DialFailure, PeerLimits, PeerUnavailable, RpcError
-from node.peers.dialer import Dialer, Resolver, why_missing
+from node.peers.dialer import Dialer, Resolver, explain_dial_error
 from node.peers.frames import Hello
 from node.peers.handshake import SOFTWARE
-from node.peers.one_shot import ask_stranger
+from node.peers.one_shot import call_address
 
-ANSWER_S = 5.0
-"""Longest wait for an answer of this node or another one, in seconds."""
+RESPONSE_TIMEOUT_S = 5.0
+"""Timeout for connecting to a node, and for its response, in seconds."""
 
 
-_ADMITTED_FIRST = (  # members answer no node that the ledger does not name
-    "If this node still has to be admitted, that comes first. If not, that department's operator "
-    "sees its log."
+_NO_RESPONSE_REMEDY = (  # members do not respond to nodes that the ledger does not list
+    "If this node has not been admitted yet, complete that first. Otherwise ask that "
+    "department's operator to check its log."
 )
 
 
-_SILENT = DialFailure("it does not answer", _ADMITTED_FIRST)
+_NO_RESPONSE = DialFailure("it does not respond", _NO_RESPONSE_REMEDY)
 
 
-Answer = TypeVar("Answer", bound=msgspec.Struct)
+Response = TypeVar("Response", bound=msgspec.Struct)
 
 
 class PeerProbe:
-    """Questions to nodes, in the name of this node."""
+    """Sends one-off RPC requests to nodes, authenticated with this node's keys."""
 
     def __init__(self, identity: Identity, genesis: GenesisFile) -> None:
         self.genesis = genesis
-        self._seed = identity.tls_seed
+        self._tls_seed = identity.tls_seed
         self._hello = Hello(PROTOCOL_VERSION, genesis.ledger_id, identity.node_id, "rpc", SOFTWARE)
-        self._names = Resolver()
+        self._resolver = Resolver()
 
-    async def ask(
-        self, address: str, tls_key: bytes, form: type[Answer], *, method: str, body: bytes = b""
-    ) -> Answer | DialFailure:
-        """Return the answer of the node at host:port, or the reason why there is none.
+    async def request(
+        self,
+        address: str,
+        tls_key: bytes,
+        response_type: type[Response],
+        *,
+        method: str,
+        body: bytes = b"",
+    ) -> Response | DialFailure:
+        """Return the response of the node at `address` (host:port), or the reason for the failure.
 
-        tls_key: the node's public key, 32 bytes. No other one is believed. form: of the answer,
-        which is JSON.
+        Args:
+            tls_key: The node's 32-byte public key. Any other key is rejected.
+            response_type: The type into which the JSON response is decoded.
         """
         try:
-            _, connection = await Dialer(address).connect(self._names, timeout_s=ANSWER_S)
+            _, connection = await Dialer(address).connect(
+                self._resolver, timeout_s=RESPONSE_TIMEOUT_S
+            )
             connection.close()
             return msgspec.json.decode(
-                await ask_stranger(
+                await call_address(
                     address,
                     method,
                     body,
-                    tls_seed=self._seed,
+                    tls_seed=self._tls_seed,
                     hello=self._hello,
                     limits=PeerLimits(),
-                    names=self._names,
-                    timeout_s=ANSWER_S,
+                    resolver=self._resolver,
+                    timeout_s=RESPONSE_TIMEOUT_S,
                     tls_key=tls_key,
                 ),
-                type=form,
+                type=response_type,
             )
         except (PeerUnavailable, RpcError, msgspec.DecodeError, RecursionError):
-            return _SILENT
+            return _NO_RESPONSE
         except (OSError, UnicodeError, ConfigInvalid) as error:
-            return why_missing(error)
+            return explain_dial_error(error)

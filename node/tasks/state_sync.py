@@ -1,6 +1,6 @@
-"""States over RPC: a member serves the state of a certified block, and a new node starts with it.
+"""State sync over RPC: a new node starts from a member's snapshot of a certified block's state.
 
-`node.replica.state_sync` checks each row. If no member gives a state, the new node executes
+`node.replica.state_sync` verifies each row. If no member provides a snapshot, the new node executes
 every block from genesis instead.
 """
 
@@ -27,8 +27,8 @@ from node.peers import PeerLimits, PeerUnavailable, RpcError
 from node.peers.dialer import Resolver
 from node.peers.frames import Hello
 from node.peers.handshake import SOFTWARE
-from node.peers.one_shot import ask_stranger
-from node.peers.rpc import OneQuestion, RpcHandler
+from node.peers.one_shot import call_address
+from node.peers.rpc import RpcHandler, SingleRequestGuard
 from node.replica.state_sync import (
     OFFER,
     ROWS,
@@ -46,45 +46,45 @@ from node.storage.leveldb import LevelStore, Snapshot, open_node_store
 from node.system.periodic import run_periodically
 from node.system.rate_limit import RateLimiter
 from node.system.threads import in_thread
-from node.tasks.block_sync import addresses_outside
+from node.tasks.block_sync import load_known_addresses
 
-OFFERED, ROWS_OF = "state", "state-rows"
-"""The methods: the first takes nothing and returns an `StateOffer`, the second takes `RowsRequest`.
-"""
+OFFER_METHOD, ROWS_METHOD = "state", "state-rows"
+"""The RPC methods. The first returns a `StateOffer`, and the second takes a `RowsRequest`."""
 
-NOBODY = ""
-"""Instead of a member's address: remove the copied state, and execute every block."""
+NO_SOURCE = ""
+"""A source address that means: discard the copied state, and execute every block."""
 
 LEAVES_MIN = 10_000
-"""Leaves of a ledger below which a new node simply executes them, in a few seconds."""
+"""Minimum ledger size for state sync. A smaller ledger is replayed in a few seconds."""
 
 BLOCKS_MIN = 20
-"""Blocks that a node must lack before it looks for a state."""
+"""Minimum number of blocks that a node must be behind before it tries state sync."""
 
-LOOK_S = 0.5
-"""Seconds between two looks whether this node is far behind."""
+POLL_INTERVAL_S = 0.5
+"""Seconds between two checks whether this node is far behind."""
 
-KEPT_S = 60.0
-"""Seconds for which a snapshot stays after the last question about it."""
+SNAPSHOT_IDLE_TIMEOUT_S = 60.0
+"""Seconds for which a snapshot is retained after its last request."""
 
-HELD_S = 3_600.0
-"""Seconds after which a snapshot goes even if it is used: the store keeps old values for it."""
+SNAPSHOT_LIFETIME_MAX_S = 3_600.0
+"""Maximum lifetime of a snapshot in seconds, even if it is in use. It pins old data in the store.
+"""
 
-CERTIFIED_S = 10.0
-"""Longest wait for the certificate of the newest block, in seconds."""
+CERTIFICATION_TIMEOUT_S = 10.0
+"""How long to wait for the newest block's certificate, in seconds."""
 
-TIMEOUT_S = 30.0
-"""Longest wait for one answer, in seconds."""
+REQUEST_TIMEOUT_S = 30.0
+"""Timeout of one request, in seconds."""
 
-GATHERED_BYTES = 8 * 1024 * 1024
-"""Bytes of rows that one write to the store takes, roughly."""
+WRITE_BATCH_BYTES = 8 * 1024 * 1024
+"""Approximate size of the rows in one write to the store."""
 
 log = structlog.get_logger("concordat")
 
 
 @dataclass(slots=True)
-class _Served:
-    """A state that members get now. used_s: when it was asked for last. opened_s: since when."""
+class _ServedSnapshot:
+    """The snapshot being served, with the monotonic times of its creation and last use."""
 
     snapshot: Snapshot
     source: SnapshotSource
@@ -92,39 +92,42 @@ class _Served:
     opened_s: float
     used_s: float
 
-    def is_over(self, now_s: float) -> bool:
-        """Return True if the snapshot should go."""
-        return now_s - self.used_s > KEPT_S or now_s - self.opened_s > HELD_S
+    def is_expired(self, now_s: float) -> bool:
+        """Return True if the snapshot has been idle or open for too long."""
+        return (
+            now_s - self.used_s > SNAPSHOT_IDLE_TIMEOUT_S
+            or now_s - self.opened_s > SNAPSHOT_LIFETIME_MAX_S
+        )
 
 
 class SnapshotServer:
-    """The service of states. All new nodes get the same one, and one answer is made at a time."""
+    """Serves state snapshots to joining nodes. All share one snapshot, one request at a time."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._turn = asyncio.Lock()
-        self._pace = RateLimiter(0.0)
+        self._lock = asyncio.Lock()
+        self._rate_limiter = RateLimiter(0.0)
         self._senders: set[bytes] = set()
-        self._served: _Served | None = None
-        self._has_ended = False
+        self._served: _ServedSnapshot | None = None
+        self._stopped = False
 
     @property
     def handlers(self) -> dict[str, RpcHandler]:
-        """The RPCs by their methods."""
-        return {OFFERED: self._offer, ROWS_OF: self._rows}
+        """The RPC handlers by method."""
+        return {OFFER_METHOD: self._serve_offer, ROWS_METHOD: self._serve_rows}
 
     async def run(self) -> None:
-        """Release the snapshot once nobody uses it. When cancelled, release it at once."""
+        """Release the snapshot when it expires, or immediately on cancellation."""
         try:
-            await run_periodically(self._release_if_unused, interval_s=KEPT_S / 2)
+            await run_periodically(self._release_if_unused, interval_s=SNAPSHOT_IDLE_TIMEOUT_S / 2)
         finally:
-            self._has_ended = True
-            async with self._turn:
+            self._stopped = True
+            async with self._lock:
                 self._release()
 
     async def _release_if_unused(self) -> None:
-        async with self._turn:
-            if self._served and self._served.is_over(time.monotonic()):
+        async with self._lock:
+            if self._served and self._served.is_expired(time.monotonic()):
                 self._release()
 
     def _release(self) -> None:
@@ -132,55 +135,58 @@ class SnapshotServer:
             self._served.snapshot.close()
             self._served = None
 
-    async def _offer(self, sender: bytes, _: bytes) -> AsyncGenerator[bytes, None]:
-        async with OneQuestion(self._senders, sender), self._turn:
-            lacks_blocks = self._node.replica.blocks_missing or self._node.genesis.predecessor
-            if lacks_blocks or self._has_ended or self._node.tip().tree_size < LEAVES_MIN:
-                raise RpcError("busy", "this node has none to give, or you need none")
+    async def _serve_offer(self, sender: bytes, _: bytes) -> AsyncGenerator[bytes, None]:
+        async with SingleRequestGuard(self._senders, sender), self._lock:
+            history_incomplete = self._node.replica.blocks_missing or self._node.genesis.predecessor
+            if history_incomplete or self._stopped or self._node.tip().tree_size < LEAVES_MIN:
+                raise RpcError(
+                    "busy", "no snapshot is available, or the ledger is too short to need one"
+                )
             if self._served is None:
-                self._served = await self._open()
+                self._served = await self._open_snapshot()
             self._served.used_s = time.monotonic()
             offer = self._served.offer
         yield offer
 
-    async def _rows(self, sender: bytes, body: bytes) -> AsyncGenerator[bytes, None]:
+    async def _serve_rows(self, sender: bytes, body: bytes) -> AsyncGenerator[bytes, None]:
         try:
-            wanted = ROWS_REQUEST.decode(body)
+            request = ROWS_REQUEST.decode(body)
         except Malformed as error:
             raise RpcError("malformed-request", str(error)) from None
-        async with OneQuestion(self._senders, sender), self._turn:
+        async with SingleRequestGuard(self._senders, sender), self._lock:
             served = self._served
-            if served is None or served.source.tip.height != wanted.height:
-                raise RpcError("busy", "ask for a newer one")
-            await asyncio.sleep(self._pace.wait_s(time.monotonic()))
-            began_s = time.monotonic()
+            if served is None or served.source.tip.height != request.height:
+                raise RpcError("busy", "that snapshot is no longer available; request a new offer")
+            await asyncio.sleep(self._rate_limiter.wait_s(time.monotonic()))
+            started_s = time.monotonic()
             try:
-                rows = await in_thread(lambda: encode(served.source.rows(wanted.after)))
-            finally:  # a member can ask and cancel without end, and gets half of the node's time
+                rows = await in_thread(lambda: encode(served.source.rows(request.after)))
+            # Charge cancelled requests too, so that members get at most half of the node's time.
+            finally:
                 served.used_s = time.monotonic()
-                self._pace.spend(began_s, 2 * (served.used_s - began_s))
+                self._rate_limiter.spend(started_s, 2 * (served.used_s - started_s))
         yield rows
 
-    async def _open(self) -> _Served:
-        """Take a snapshot, and wait until its last block is certified. Raises RpcError."""
+    async def _open_snapshot(self) -> _ServedSnapshot:
+        """Take a snapshot, and wait until its last block is certified. Raises `RpcError`."""
         node = self._node
         snapshot = node.store.snapshot()
         try:
             source = await in_thread(SnapshotSource, snapshot)
-            async with asyncio.timeout(CERTIFIED_S):
+            async with asyncio.timeout(CERTIFICATION_TIMEOUT_S):
                 heights = node.events.heights(source.tip.height - 1, certified=True)
                 async for _ in heights:
                     break
             certificate = node.certificate
             if certificate is None or certificate.height < source.tip.height:
-                raise RpcError("busy", "nothing is certified")
-            later = node.store.snapshot()
+                raise RpcError("busy", "the snapshot's block is not certified")
+            newer_snapshot = node.store.snapshot()
             try:
-                offer = await in_thread(lambda: encode(source.offer(later, certificate)))
+                offer = await in_thread(lambda: encode(source.offer(newer_snapshot, certificate)))
             finally:
-                later.close()
+                newer_snapshot.close()
             now_s = time.monotonic()
-            return _Served(snapshot, source, offer, now_s, now_s)
+            return _ServedSnapshot(snapshot, source, offer, now_s, now_s)
         except TimeoutError:
             snapshot.close()
             raise RpcError("busy", "the newest block is not certified yet") from None
@@ -189,66 +195,77 @@ class SnapshotServer:
             raise
 
 
-# The new node's side.
+# The joining node's side.
 #
-# A node starts as usual. If it then finds that it lacks nearly all of the ledger, and a member has
-# a state for it, it stops and begins anew with that state. So nothing else has to know about this.
+# A node starts normally. If it then finds that it is missing most of the ledger and a member offers
+# a snapshot, it stops and restarts from that snapshot. The rest of the node is unaware of state
+# sync.
 
 
-async def find_giver(node: Node, *, tried: bool) -> str:
-    """Wait until this node has less than a tenth of the ledger, and a member offers a state.
+async def wait_for_snapshot_source(node: Node, *, tried: bool) -> str:
+    """Wait until this node has under a tenth of the ledger and a member offers a snapshot.
 
-    tried: True if the node has begun with a state, or could not. Then this waits for ever, as in a
-    ledger that continues an older one: there no state can replace the store. Returns the member's
-    address.
+    This never returns on a successor ledger, whose store cannot be replaced by a snapshot.
+
+    Args:
+        tried: True if the node has already attempted state sync. Then this never returns either.
+
+    Returns:
+        The member's address.
     """
     while True:
-        await asyncio.sleep(KEPT_S if tried else LOOK_S)
-        if tried or node.genesis.predecessor or not _lacks_most(node, node.replica.blocks_behind):
+        await asyncio.sleep(SNAPSHOT_IDLE_TIMEOUT_S if tried else POLL_INTERVAL_S)
+        if (
+            tried
+            or node.genesis.predecessor
+            or not _is_far_behind(node, node.replica.blocks_behind)
+        ):
             continue
         address = await find_offer(node)
         if address is not None:
             return address
-        await asyncio.sleep(KEPT_S)
+        await asyncio.sleep(SNAPSHOT_IDLE_TIMEOUT_S)
 
 
-def _lacks_most(node: Node, blocks: int) -> bool:
-    """Return True if a node that lacks so many blocks should begin with a state."""
+def _is_far_behind(node: Node, blocks: int) -> bool:
+    """Return True if a node that is this many blocks behind should use state sync."""
     return blocks >= max(BLOCKS_MIN, 9 * node.replica.chain.tip.height)
 
 
 async def find_offer(node: Node) -> str | None:
-    """Return the address of a connected member that offers a state, or None.
+    """Return the address of a connected member that offers a suitable snapshot, or None.
 
-    Only the leader says how long the log is, and it may lie. A node that believed it would give its
-    blocks away for nothing. So the certified height of the offer has to be as far ahead.
+    The log's length is known only from the leader, which may lie and so make a node discard its
+    blocks for nothing. The offer's certified height must therefore also be far enough ahead.
     """
     assert node.network is not None, "the node has been started"
     connected = sorted(node.network.connected)
     for peer in random.sample(connected, len(connected)):
-        known = consortium.get_node(node.view(), peer)
-        if known is None:
+        member = consortium.get_node(node.view(), peer)
+        if member is None:
             continue
-        address = node.config.peers.get(peer.hex(), known.description.rpc_address)
+        address = node.config.peers.get(peer.hex(), member.description.rpc_address)
         try:
-            data = await node.network.ask_stranger(address, OFFERED, b"", timeout_s=TIMEOUT_S)
+            data = await node.network.call_address(
+                address, OFFER_METHOD, b"", timeout_s=REQUEST_TIMEOUT_S
+            )
             offer = OFFER.decode(data)
             tip, _, _ = await in_thread(verify_offer, node.genesis, offer, verify)
         except LedgerError as error:
-            log.warning("a member offers a wrong state", address=address, why=str(error))
+            log.warning("a member offered an invalid snapshot", address=address, error=str(error))
         except (PeerUnavailable, RpcError) as error:
-            log.info("no state from a member", address=address, why=str(error))
+            log.info("no snapshot available from a member", address=address, error=str(error))
         else:
-            if _lacks_most(node, tip.height - node.replica.chain.tip.height):
+            if _is_far_behind(node, tip.height - node.replica.chain.tip.height):
                 return address
     return None
 
 
-async def open_store_unless(
-    stop: asyncio.Event, config: Config, giver: str | None
+async def open_store_unless_stopped(
+    stop: asyncio.Event, config: Config, source_address: str | None
 ) -> LevelStore | None:
-    """Open a node's store as `open_store` does. Returns None if the node is to stop before."""
-    opening = asyncio.create_task(open_store(config, giver))
+    """Open the store like `open_store`, or return None if `stop` is set first."""
+    opening = asyncio.create_task(open_store(config, source_address))
     stopping = asyncio.create_task(stop.wait())
     await asyncio.wait((opening, stopping), return_when=asyncio.FIRST_COMPLETED)
     stopping.cancel()
@@ -259,101 +276,113 @@ async def open_store_unless(
     return None
 
 
-async def open_store(config: Config, giver: str | None) -> LevelStore:
-    """Open a node's store, and copy a state into it if there is a `giver` (or remove it: NOBODY).
+async def open_store(config: Config, source_address: str | None) -> LevelStore:
+    """Open a node's store, and run state sync if there is a source or the last one was interrupted.
 
-    If the last copy was interrupted, it begins anew. Raises NodeError or LedgerError.
+    Args:
+        source_address: The member to try first, `NO_SOURCE` to discard a copied state, or None.
+
+    Raises:
+        NodeError: The store or the keys are unusable.
+        LedgerError: The genesis file is invalid.
     """
     keys = config.path(config.node.keys)
     store = open_node_store(config.path(config.node.data), keys=keys)
     try:
-        if giver is not None or store.get(store_keys.STATE_SYNC_MARK) is not None:
-            await _Newcomer(config, store).join(giver)
+        if source_address is not None or store.get(store_keys.STATE_SYNC_MARK) is not None:
+            await _SnapshotClient(config, store).sync(source_address)
         return store
     except BaseException:
         store.close()
         raise
 
 
-class _Newcomer:
-    """A node that looks for a state."""
+class _SnapshotClient:
+    """Copies a member's snapshot into the store of a joining node."""
 
     def __init__(self, config: Config, store: LevelStore) -> None:
         self._config = config
         self._identity = load_identity(config.path(config.node.keys))
         self._genesis = load_genesis(config.path(config.node.genesis))
         self._store = store
-        self._names = Resolver()
+        self._resolver = Resolver()
 
-    async def join(self, giver: str | None) -> None:
-        """Copy the state of one member after the other, the `giver` first, until one is whole.
+    async def sync(self, source_address: str | None) -> None:
+        """Try each member, starting with `source_address`, until one provides a complete snapshot.
 
-        If none is, or the giver is NOBODY, the node executes every block from genesis.
+        If none does, or with `NO_SOURCE`, the node executes every block from genesis.
         """
-        for address in () if giver == NOBODY else self._addresses(giver):
+        for address in (
+            () if source_address == NO_SOURCE else self._candidate_addresses(source_address)
+        ):
             try:
-                await self._join_at(address)
+                await self._sync_from(address)
             except LedgerError as error:
-                log.warning("a member gave a wrong state", address=address, why=str(error))
+                log.warning("a member sent an invalid snapshot", address=address, error=str(error))
             except (PeerUnavailable, RpcError) as error:
-                log.info("no state from a member", address=address, why=str(error))
+                log.info("no snapshot available from a member", address=address, error=str(error))
             else:
                 return
-        if giver == NOBODY or self._store.get(store_keys.STATE_SYNC_MARK) is not None:
+        if source_address == NO_SOURCE or self._store.get(store_keys.STATE_SYNC_MARK) is not None:
             buffer = WriteBuffer(self._store, last_batch_number=self._store.batch_number)
             await in_thread(self._clear, buffer, False)
 
-    def _addresses(self, first: str | None) -> list[str]:
-        """Return the known addresses of other nodes: `first`, and then the others in any order."""
-        known = {
+    def _candidate_addresses(self, first: str | None) -> list[str]:
+        """Return the known addresses of other nodes: `first`, then the rest in random order."""
+        addresses = {
             node.node_id.hex(): node.rpc_address
             for entry in self._genesis.genesis.departments
             for node in entry.nodes
-        } | addresses_outside(self._config)
-        known.pop(self._identity.node_id.hex(), None)
-        others = sorted(set(known.values()) - {first})
+        } | load_known_addresses(self._config)
+        addresses.pop(self._identity.node_id.hex(), None)
+        others = sorted(set(addresses.values()) - {first})
         return ([] if first is None else [first]) + random.sample(others, len(others))
 
-    async def _join_at(self, address: str) -> None:
-        """Copy a member's state.
+    async def _sync_from(self, address: str) -> None:
+        """Copy one member's snapshot.
 
-        Raises LedgerError if something is wrong with it, PeerUnavailable or RpcError.
+        Raises:
+            LedgerError: The snapshot is invalid.
+            PeerUnavailable: The member cannot be reached.
+            RpcError: The member refused, or this node's log is longer than the snapshot.
         """
-        began_s = time.monotonic()
-        offer = OFFER.decode(await self._ask(address, OFFERED, b""))
+        started_s = time.monotonic()
+        offer = OFFER.decode(await self._request(address, OFFER_METHOD, b""))
         header = parse_block_header(offer.block.header)
-        if header.height <= self._last_entry():
+        if header.height <= self._last_entry_index():
             raise RpcError("busy", "this node has a longer log")
         buffer = WriteBuffer(self._store, last_batch_number=self._store.batch_number)
-        joining = StateSync(self._genesis, buffer, offer, verify)
+        state_sync = StateSync(self._genesis, buffer, offer, verify)
         await in_thread(self._clear, buffer, True)
 
-        async def rows(after: bytes) -> tuple[Row, ...]:
-            wanted = encode(RowsRequest(header.height, after))
-            return ROWS.decode(await self._ask(address, ROWS_OF, wanted))
+        async def fetch_rows(after: bytes) -> tuple[Row, ...]:
+            request = encode(RowsRequest(header.height, after))
+            return ROWS.decode(await self._request(address, ROWS_METHOD, request))
 
-        await _in_turn(rows, lambda found: self._take(joining, buffer, found))
+        await _fetch_pipelined(fetch_rows, lambda page: self._apply_rows(state_sync, buffer, page))
         log.info(
-            "joined by state",
+            "state sync completed",
             address=address,
             height=header.height,
-            seconds=round(time.monotonic() - began_s, 1),
+            seconds=round(time.monotonic() - started_s, 1),
         )
 
-    def _last_entry(self) -> int:
-        """Return the index of the last stored Raft entry, or 0. A state replaces all of them."""
+    def _last_entry_index(self) -> int:
+        """Return the index of the last stored Raft entry, or 0. A snapshot replaces all entries."""
         entries = self._store.scan(store_keys.ENTRY, prefix_end(store_keys.ENTRY), reverse=True)
         return next((store_keys.read_number(key[1:]) for key, _ in entries), 0)
 
-    def _take(self, joining: StateSync, buffer: WriteBuffer, rows: tuple[Row, ...]) -> None:
-        more = joining.add_rows(rows)
-        if not more or buffer.pending_bytes >= GATHERED_BYTES:
+    def _apply_rows(
+        self, state_sync: StateSync, buffer: WriteBuffer, rows: tuple[Row, ...]
+    ) -> None:
+        has_more = state_sync.add_rows(rows)
+        if not has_more or buffer.pending_bytes >= WRITE_BATCH_BYTES:
             self._write(buffer)
 
-    def _clear(self, buffer: WriteBuffer, joins: bool) -> None:
-        """Remove what the store has of the ledger. joins: a state follows."""
+    def _clear(self, buffer: WriteBuffer, for_state_sync: bool) -> None:
+        """Delete the ledger from the store. `for_state_sync` is True if a snapshot will follow."""
         while clear_ledger(
-            self._store, buffer, ledger_id=self._genesis.ledger_id, for_state_sync=joins
+            self._store, buffer, ledger_id=self._genesis.ledger_id, for_state_sync=for_state_sync
         ):
             self._write(buffer)
         self._write(buffer)
@@ -363,32 +392,32 @@ class _Newcomer:
         self._store.write(batch)
         buffer.on_persisted(batch.number)
 
-    async def _ask(self, address: str, method: str, body: bytes) -> bytes:
+    async def _request(self, address: str, method: str, body: bytes) -> bytes:
         ledger_id, node_id = self._genesis.ledger_id, self._identity.node_id
-        return await ask_stranger(
+        return await call_address(
             address,
             method,
             body,
             tls_seed=self._identity.tls_seed,
             hello=Hello(PROTOCOL_VERSION, ledger_id, node_id, "rpc", SOFTWARE),
             limits=PeerLimits(),
-            names=self._names,
-            timeout_s=TIMEOUT_S,
+            resolver=self._resolver,
+            timeout_s=REQUEST_TIMEOUT_S,
         )
 
 
-async def _in_turn(
-    ask: Callable[[bytes], Coroutine[Any, Any, tuple[Row, ...]]],
-    take: Callable[[tuple[Row, ...]], None],
+async def _fetch_pipelined(
+    fetch: Callable[[bytes], Coroutine[Any, Any, tuple[Row, ...]]],
+    apply: Callable[[tuple[Row, ...]], None],
 ) -> None:
-    """Ask for rows until none come. The next ones travel while `take` checks the last."""
-    rows = await ask(b"")
+    """Fetch and apply pages of rows up to an empty one, prefetching while `apply` runs."""
+    rows = await fetch(b"")
     while rows:
-        following = asyncio.create_task(ask(rows[-1][0]))
+        prefetch = asyncio.create_task(fetch(rows[-1][0]))
         try:
-            await in_thread(take, rows)
-            rows = await following
+            await in_thread(apply, rows)
+            rows = await prefetch
         finally:
-            following.cancel()
-            await asyncio.gather(following, return_exceptions=True)
-    await in_thread(take, rows)
+            prefetch.cancel()
+            await asyncio.gather(prefetch, return_exceptions=True)
+    await in_thread(apply, rows)

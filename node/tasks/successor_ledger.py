@@ -1,9 +1,8 @@
-"""The end of a ledger that the departments continue in another one (`contracts.successor_ledger`).
+"""Detects that this ledger has been replaced by a successor (`contracts.successor_ledger`).
 
-A voter that was lost and comes back still belongs to the old ledger. The nodes of the new one let
-it ask for one thing, the new genesis file. If more than half of the departments that its own ledger
-names have signed that, the node takes no part in the old ledger any more. It keeps the file for its
-operator.
+A lost voter that returns after disaster recovery still runs the old ledger. The successor's nodes
+allow it only one request, for the new genesis file. If more than half of the departments on its own
+ledger have signed that file, the node goes out of service and saves the file for its operator.
 """
 
 import asyncio
@@ -16,29 +15,29 @@ from contracts.successor_ledger import latest_approved_successor
 from ledger.errors import LedgerError, Malformed
 from ledger.genesis import GENESIS_FILE_BYTES_MAX, GenesisFile, parse_genesis_file
 from node.peers import RpcError
-from node.peers.rpc import PeerUnavailable, RpcHandler, whole
+from node.peers.rpc import PeerUnavailable, RpcHandler, read_response
 from node.replica.errors import NodeError
 from node.replica.rollback_guard import ReplicaStatus
-from node.runtime.node import CONTINUATION, Node
-from node.system.files import write_whole
+from node.runtime.node import SUCCESSOR_GENESIS_METHOD, Node
+from node.system.files import write_atomically
 from node.system.periodic import DONE, run_periodically
 
-FILE = "successor.json"
-"""The new genesis file's name, beside `node.toml`."""
+SUCCESSOR_FILE = "successor.json"
+"""The name under which the successor's genesis file is saved, next to `node.toml`."""
 
-PAUSE_S = 2.0
-"""Seconds between two looks for peers that name another ledger."""
+POLL_INTERVAL_S = 2.0
+"""Seconds between two checks for peers that claim to run a successor ledger."""
 
-AGAIN_S = 10.0
-"""Seconds to wait after an answer that proves nothing, and longest wait for an answer."""
+RETRY_S = 10.0
+"""Timeout of a request, and the delay after a failed one, in seconds."""
 
 _CHUNK_BYTES = 256 * 1024
 
 log = structlog.get_logger("concordat")
 
 
-def serve_continuation(node: Node) -> RpcHandler:
-    """Return the method that shows this node's genesis file."""
+def create_genesis_handler(node: Node) -> RpcHandler:
+    """Return the RPC handler that serves this node's genesis file."""
 
     data = node.genesis.to_json()
 
@@ -50,61 +49,67 @@ def serve_continuation(node: Node) -> RpcHandler:
     return serve
 
 
-async def watch_continuation(node: Node) -> None:
-    """Ask each peer that says that its ledger continues this one, until one proves it.
+async def watch_for_successor(node: Node) -> None:
+    """Request the genesis from each peer that claims to run a successor, until one is valid.
 
-    From then on this node takes no part in the old ledger. If it cannot keep the new genesis file,
-    as on a full disk, it asks again, also after a restart.
+    The node then goes out of service. If it cannot save the file, for example on a full disk, it
+    keeps retrying, even after a restart.
     """
-    await run_periodically(partial(_poll, node), interval_s=PAUSE_S, delay_s=PAUSE_S)
+    await run_periodically(
+        partial(_poll, node), interval_s=POLL_INTERVAL_S, delay_s=POLL_INTERVAL_S
+    )
 
 
 async def _poll(node: Node) -> float | None:
-    if node.standing.is_final and (node.standing is not ReplicaStatus.SUPERSEDED or _is_kept(node)):
+    if node.status.is_final and (
+        node.status is not ReplicaStatus.SUPERSEDED or _is_successor_saved(node)
+    ):
         return DONE
-    for peer in sorted(node.continued_by):
+    for peer in sorted(node.peers_on_successor):
         try:
-            genesis = await _ask(node, peer)
-            node.continued()
-            write_whole(node.config.path(FILE), genesis.to_json())
+            genesis = await _fetch_successor(node, peer)
+            node.mark_superseded()
+            write_atomically(node.config.path(SUCCESSOR_FILE), genesis.to_json())
         except (NodeError, RpcError, LedgerError) as error:
-            log.warning("no genesis of a ledger that continues this one", why=str(error))
-            await asyncio.sleep(AGAIN_S)
+            log.warning("could not obtain the successor ledger's genesis", error=str(error))
+            await asyncio.sleep(RETRY_S)
         else:
             return DONE
     return None
 
 
-def _is_kept(node: Node) -> bool:
-    """Return True if the file beside `node.toml` is of a ledger that continues this node's."""
+def _is_successor_saved(node: Node) -> bool:
+    """Return True if the genesis file of a successor to this ledger has been saved."""
     try:
-        genesis = parse_genesis_file(node.config.path(FILE).read_bytes())
+        genesis = parse_genesis_file(node.config.path(SUCCESSOR_FILE).read_bytes())
     except (OSError, LedgerError):
         return False
     return node.ledger_id in [file.ledger_id for file in genesis.lineage[:-1]]
 
 
-async def _ask(node: Node, peer: bytes) -> GenesisFile:
-    """Return a peer's genesis file if it continues this node's ledger. Raises LedgerError."""
+async def _fetch_successor(node: Node, peer: bytes) -> GenesisFile:
+    """Fetch and verify a successor's genesis file from a peer. Raises `LedgerError` if invalid."""
     assert node.network is not None, "the node has been started"
     try:
-        async with asyncio.timeout(AGAIN_S):
-            chunks = node.network.call(peer, CONTINUATION, b"", timeout_s=AGAIN_S)
-            data = await whole(chunks, GENESIS_FILE_BYTES_MAX)
+        async with asyncio.timeout(RETRY_S):
+            chunks = node.network.call(peer, SUCCESSOR_GENESIS_METHOD, b"", timeout_s=RETRY_S)
+            data = await read_response(chunks, GENESIS_FILE_BYTES_MAX)
     except TimeoutError:
-        raise PeerUnavailable("it sends its genesis file too slowly") from None
-    return await asyncio.to_thread(_approved, node, data)
+        raise PeerUnavailable("timed out fetching the genesis file") from None
+    return await asyncio.to_thread(_verify_successor, node, data)
 
 
-def _approved(node: Node, data: bytes) -> GenesisFile:
-    """Return the ledger of a genesis file that continues this node's. Raises LedgerError.
+def _verify_successor(node: Node, data: bytes) -> GenesisFile:
+    """Return the latest approved successor of this ledger in a genesis file.
 
-    Any member may have sent the file. So only what known departments seem to have signed is
-    checked, and not on the event loop.
+    Any member may have sent the file. To bound the cost, only what known departments appear to have
+    signed is verified, and this runs off the event loop. Raises `LedgerError`.
     """
     genesis = parse_genesis_file(data)
     approved = latest_approved_successor(genesis, node.ledger_id, node.executed_view())
     if approved is None:
-        raise Malformed("genesis file", "too few of the departments that this node knows signed it")
+        raise Malformed(
+            "genesis file", "it is signed by too few of the departments that this node knows"
+        )
     approved.check()
     return approved

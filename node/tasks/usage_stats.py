@@ -1,16 +1,18 @@
-"""The file of tallies: follows certified blocks, and says how much was read
-(`audit.reports.usage_stats`).
+"""Usage statistics: aggregates certified blocks into SQLite, and answers queries about them.
 
-The file is `tallies.sqlite` in the folder `node.data`. It holds nothing that the ledger does not
-say. So it is in no backup, and a node makes it anew from its ledger if it is missing, damaged, of
-another version or of another ledger. Minutes stay for two days, hours for forty, days for ever.
+The counting rules are in `audit.reports.usage_stats`. The database is `usage_stats.sqlite` in the
+`node.data` directory. It is derived entirely from the ledger, so it is not backed up, and it is
+rebuilt if it is missing, corrupt, or of another schema version or ledger. Counts are retained per
+minute for two days, per hour for forty days, and per day indefinitely.
 
-A thread counts at most `STEP_LEAVES` leaves at a time, and one block more. Each step is one
-transaction together with the place that it has reached. So a node that ends in between continues at
-the right block. A node that has much to count, as after its first start, rests between the steps.
+A thread processes about `STEP_LEAVES` leaves per step, ending on a block boundary. Each step
+commits its counts and its position in one transaction, so a restart resumes at the right block. A
+node that is far behind throttles itself between steps.
 
-The node counts from the first question on, and makes the file then. So nodes without readers of
-tallies spend nothing on them.
+The database is created on the first query, so nodes whose statistics are never read pay nothing.
+
+In the schema, a `line` is a row of the `lines` table: one grant with its consumer, provider and
+dataset.
 """
 
 import asyncio
@@ -28,8 +30,9 @@ from typing import Generic, TypeVar
 import structlog
 from cachetools import LRUCache
 
-from audit.ledger_reader import Grants
+from audit.ledger_reader import GrantTracker
 from audit.reports.anomalies import (
+    BASELINE_WEEKS,
     DAY_HOURS,
     DENIED_MIN,
     HOUR_MS,
@@ -37,22 +40,21 @@ from audit.reports.anomalies import (
     PEOPLE_MIN,
     RATE_MIN,
     WEEK_HOURS,
-    WEEKS,
-    Watched,
+    GrantActivity,
 )
 from audit.reports.usage_stats import (
-    COUNTED,
-    COUNTS,
-    OTHER,
-    Change,
+    COUNTED_KINDS,
+    COUNTER_NAMES,
+    OTHER_CODE,
     GrantNames,
-    GrantUse,
-    NewCounts,
+    GrantUsage,
+    PendingCounts,
     Purpose,
+    ServiceUsage,
     Usage,
     UsageAt,
+    UsageChange,
     UsageCounter,
-    Use,
     day_of,
 )
 from audit.verify.segment_reader import with_attachment
@@ -77,59 +79,61 @@ from node.errors import StatsNotReady, Unavailable
 from node.replica.ports import StoreReader
 from node.runtime.node import Node
 from node.storage.leveldb import LevelStore, StateView
-from node.system.files import remedy_of
+from node.system.files import remedy_for_message
 from node.system.threads import in_thread
 
-FILE = "tallies.sqlite"
+DATABASE_FILE = "usage_stats.sqlite"
 
-VERSION = 4
-"""Of the tables below. A file of another version is made anew."""
+SCHEMA_VERSION = 5
+"""The schema version. A database with another version is rebuilt."""
 
-MINUTES_KEPT = 2 * 1_440
+MINUTELY_RETENTION_MINUTES = 2 * 1_440
 
-HOURS_KEPT = 40 * 1_440
-"""Minutes after which an hour is removed. Alerts compare a week with the four weeks before it."""
+HOURLY_RETENTION_MINUTES = 40 * 1_440
+"""Retention of hourly counts, in minutes. Alerts compare a week with the four weeks before it."""
 
 STEP_LEAVES = 2_000
-"""Leaves after which a step ends with the next block."""
+"""Number of leaves after which a step ends at the next block boundary."""
 
-PAUSE_S = 1.0
-"""Seconds between two steps of a node that is up to date."""
+STEP_INTERVAL_S = 1.0
+"""Seconds between two steps when the statistics are up to date."""
 
-FIRST_S = 3.0
-"""Longest wait of the first question for the node to count, in seconds."""
+FIRST_QUERY_WAIT_S = 3.0
+"""How long the first query waits for the statistics to be built, in seconds."""
 
 COUNT_MAX = 2**62
-"""Limit of a count that a step adds. SQLite has integers up to 2**63 - 1."""
+"""Cap on a count added in one step. SQLite integers end at 2**63 - 1."""
 
 CODES_MAX = 100
-"""Limit of the codes that are counted apart for each provider. It can write any text as a code."""
+"""Maximum distinct denial codes counted per provider, since a provider can use any string."""
 
-REST = 3
-"""A node that is behind rests this many times as long as it has counted. So does `ThrottledCache`.
+IDLE_RATIO = 3
+"""Ratio of idle time to working time, for a node that is catching up and for `ThrottledCache`."""
+
+ROWS_MAX = 2_000
+"""Maximum rows in a query result.
+
+The limit is divided fairly among providers, which write the receipts, so that one with many grants
+cannot crowd out the others.
 """
 
-USES_MAX = 2_000
-"""Limit of the lines in an answer about a period. Providers share it, because they write the
-receipts: one with many grants hides nobody else's."""
+ALERT_CANDIDATES_MAX = 1_000
+"""Maximum grants per day that are evaluated for alerts, divided fairly among providers."""
 
-WATCHED_MAX = 1_000
-"""Limit of the grants of a day that may stand out. Their providers share it."""
+CACHE_ENTRIES_MAX = 10_000
+"""Capacity of each per-grant cache that is kept between steps."""
 
-LINES_KNOWN = 10_000
-"""Limit of the grants that are remembered between the steps."""
-
-NOTHING = Usage()
+NO_USAGE = Usage()
 
 MINUTES, DAYS, HOURS = 0, 1, 2
-"""Spans of time. `at` is the number of a minute, or of a local day or hour, since 1970."""
+"""Values of the `span` column. `at` is the number of the minute, local day or hour since 1970."""
 
-_MOST = "people_most"
-"""The count that is a maximum. All others are sums."""
+_MAX_COLUMN = "people_max"
+"""The only count that is aggregated as a maximum. All others are sums."""
 
 _SCHEMA = "".join(
     (
-        "CREATE TABLE place (height, next_leaf, time_ms, ledger, days_ahead_ms);",
+        "CREATE TABLE progress (height, next_leaf, time_ms, ledger, utc_offset_ms);",
         "CREATE TABLE lines (line INTEGER PRIMARY KEY, grant_id, consumer, provider, dataset, ",
         "UNIQUE (grant_id, provider));",
         "CREATE TABLE purposes (line, version, purpose, legal_basis, fields, first_ms, last_ms, ",
@@ -137,23 +141,23 @@ _SCHEMA = "".join(
         "CREATE TABLE grants (grant_id PRIMARY KEY, consumer, provider, dataset, service, status, ",
         "from_ms, until_ms, requested_ms, decided_ms) WITHOUT ROWID;",
         "CREATE INDEX decided ON grants (decided_ms);",
-        "CREATE TABLE tallies (span, at, line, ",
-        ", ".join(COUNTS),
+        "CREATE TABLE counts (span, at, line, ",
+        ", ".join(COUNTER_NAMES),
         ", PRIMARY KEY (span, at, line)) WITHOUT ROWID;",
         "CREATE TABLE codes (span, at, line, code, number, ",
         "PRIMARY KEY (span, at, line, code)) WITHOUT ROWID;",
     )
 )
-_ADD = "".join(
+_ADD_COUNTS = "".join(
     (
-        "INSERT INTO tallies VALUES (?, ?, ?",
-        ", ?" * len(COUNTS),
+        "INSERT INTO counts VALUES (?, ?, ?",
+        ", ?" * len(COUNTER_NAMES),
         ") ON CONFLICT DO UPDATE SET ",
         ", ".join(
             f"{name} = max({name}, excluded.{name})"
-            if name == _MOST
+            if name == _MAX_COLUMN
             else f"{name} = {name} + excluded.{name}"
-            for name in COUNTS
+            for name in COUNTER_NAMES
         ),
     )
 )
@@ -163,70 +167,73 @@ _ADD_CODE = (
     "ON CONFLICT DO UPDATE SET number = number + excluded.number"
 )
 _SUM_OF = {
-    name: f"max({name})" if name == _MOST else f"CAST(total({name}) AS INTEGER)" for name in COUNTS
+    name: f"max({name})" if name == _MAX_COLUMN else f"CAST(total({name}) AS INTEGER)"
+    for name in COUNTER_NAMES
 }
-"""Sums that cannot overflow, as `sum` can: a provider may state any number."""
+"""Aggregates that use `total`, because `sum` can overflow and a provider may report any number."""
 
 _SUMS = ", ".join(_SUM_OF.values())
 
-_CHOSEN = (
+_FILTER = (
     "JOIN lines USING (line) WHERE span = :span AND at >= :first AND at < :stop "
     "AND (:provider IS NULL OR provider = :provider) "
     "AND (:consumer IS NULL OR consumer = :consumer)"
 )
-_USES = " ".join(
-    ("SELECT line, grant_id, consumer, provider, dataset,", _SUMS, "FROM tallies", _CHOSEN)
+_SELECT_SUMMARY = " ".join(
+    ("SELECT line, grant_id, consumer, provider, dataset,", _SUMS, "FROM counts", _FILTER)
     + ("GROUP BY line ORDER BY row_number() OVER",)
     + ("(PARTITION BY provider ORDER BY total(exchanges) DESC, line) LIMIT :limit",)
 )
-_CODES = " ".join(
-    ("SELECT line, code, CAST(total(number) AS INTEGER) AS number FROM codes", _CHOSEN)
+_SELECT_CODES = " ".join(
+    ("SELECT line, code, CAST(total(number) AS INTEGER) AS number FROM codes", _FILTER)
     + ("AND line IN (SELECT value FROM json_each(:lines))",)
     + ("GROUP BY line, code ORDER BY number DESC, code",)
 )
-_COURSE = " ".join(("SELECT at,", _SUMS, "FROM tallies", _CHOSEN, "GROUP BY at ORDER BY at"))
+_SELECT_TIMESERIES = " ".join(
+    ("SELECT at,", _SUMS, "FROM counts", _FILTER, "GROUP BY at ORDER BY at")
+)
 
-_GRANTS = " ".join(
+_SELECT_GRANTS = " ".join(
     ("SELECT grants.grant_id, grants.consumer, grants.provider, grants.dataset, service,",)
-    + (", ".join(f"coalesce({name}, 0)" for name in COUNTS),)
+    + (", ".join(f"coalesce({name}, 0)" for name in COUNTER_NAMES),)
     + ("FROM grants LEFT JOIN lines USING (grant_id, provider) LEFT JOIN (SELECT line,",)
     + (", ".join(f"{sum_} AS {name}" for name, sum_ in _SUM_OF.items()),)
-    + ("FROM tallies WHERE span = :span AND at >= :first AND at < :stop GROUP BY line) AS used",)
+    + ("FROM counts WHERE span = :span AND at >= :first AND at < :stop GROUP BY line) AS used",)
     + ("USING (line) WHERE used.line IS NOT NULL",)
     + ("OR (status = 'approved' AND from_ms < :until_ms AND until_ms > :since_ms)",)
     + ("ORDER BY row_number() OVER",)
     + ("(PARTITION BY grants.consumer ORDER BY exchanges DESC, grant_id) LIMIT :limit",)
 )
-_FIELDS = (
+_SELECT_FIELDS = (
     "SELECT DISTINCT dataset, fields FROM purposes JOIN lines USING (line) "
     "WHERE first_ms < ? AND last_ms >= ?"
 )
-_REFUSED = (
+_SELECT_REFUSED = (
     "SELECT grant_id FROM grants WHERE decided_ms >= ? AND decided_ms < ? AND status = 'refused' "
     "ORDER BY row_number() OVER (PARTITION BY consumer ORDER BY decided_ms DESC), grant_id LIMIT ?"
 )
 
-_MAY_STAND_OUT = " ".join(
+_SELECT_ALERT_CANDIDATES = " ".join(
     (
-        "SELECT line, provider FROM tallies JOIN lines USING (line)",
+        "SELECT line, provider FROM counts JOIN lines USING (line)",
         f"WHERE span = {HOURS} AND at BETWEEN :first AND :last GROUP BY line",
-        f"HAVING provider = :own OR max(exchanges) >= {RATE_MIN}",
-        f"OR max(people_most) >= {PEOPLE_MIN} OR total(denied) >= {DENIED_MIN}",
+        f"HAVING provider = :own_department OR max(exchanges) >= {RATE_MIN}",
+        f"OR max(people_max) >= {PEOPLE_MIN} OR total(denied) >= {DENIED_MIN}",
         f"OR total(exchanges) - total(settled) >= {MISSING_MIN}",
-        "OR total(exchanges * (at IN (SELECT value FROM json_each(:closed)))) > 0",
+        "OR total(exchanges * (at IN (SELECT value FROM json_each(:off_hours)))) > 0",
         "ORDER BY max(exchanges) DESC",
     )
 )
-_CHOSEN_LINES = "AND line IN (SELECT value FROM json_each(?))"
-_HOURS = " ".join((f"FROM tallies WHERE span = {HOURS} AND at BETWEEN ? AND ?", _CHOSEN_LINES))
-_DAY = " ".join(("SELECT line, at,", ", ".join(COUNTS), _HOURS))
-_PAST = " ".join(("SELECT line, at, exchanges", _HOURS))
-_BEFORE = " ".join(
+_LINE_FILTER = "AND line IN (SELECT value FROM json_each(?))"
+_FROM_HOURS = " ".join((f"FROM counts WHERE span = {HOURS} AND at BETWEEN ? AND ?", _LINE_FILTER))
+_SELECT_HOURLY_USAGE = " ".join(("SELECT line, at,", ", ".join(COUNTER_NAMES), _FROM_HOURS))
+_SELECT_HOURLY_EXCHANGES = " ".join(("SELECT line, at, exchanges", _FROM_HOURS))
+_SELECT_BASELINE = " ".join(
     ("SELECT line,", _SUMS)
-    + (f"FROM tallies WHERE span = {DAYS} AND at >= ? AND at < ?",)
-    + (_CHOSEN_LINES, "GROUP BY line")
+    + (f"FROM counts WHERE span = {DAYS} AND at >= ? AND at < ?",)
+    + (_LINE_FILTER, "GROUP BY line")
 )
-_LINE = (
+_SELECT_LINE = (
     "SELECT grant_id, consumer, provider, dataset, "
     "(SELECT min(first_ms) FROM purposes WHERE purposes.line = lines.line) "
     "FROM lines WHERE line = ?"
@@ -239,78 +246,87 @@ Result = TypeVar("Result")
 
 @dataclass(frozen=True, slots=True)
 class LastCounted:
-    """The last block that is counted. time_ms: its time."""
+    """The height and timestamp of the last block included in the statistics."""
 
     height: int
     time_ms: int
 
 
-class TallyReader:
-    """The reader of a node's tallies. Safe from any thread; each question blocks for milliseconds.
+class UsageStatsReader:
+    """Queries the usage statistics. Thread-safe. Each query blocks for a few milliseconds.
 
-    Questions raise StatsNotReady while there is no file yet. Times are Unix time in milliseconds. A
-    period has whole minutes if it lies in the last two days, and whole local days otherwise: those
-    that `since_ms` and the moment before `until_ms` are in, and all between them.
+    Queries raise `StatsNotReady` until the database exists. Times are Unix milliseconds. A period
+    `[since_ms, until_ms)` is rounded outwards to whole minutes if it lies within the last two days,
+    and to whole local days otherwise. `provider` and `consumer` are optional filters.
     """
 
     def __init__(self, path: Path) -> None:
-        """path: of the file, absolute."""
+        """Read from the database at `path`, which must be absolute."""
         self._path = path
 
-    def reached(self) -> LastCounted:
-        """Return the last counted block. It is a second behind the newest certified one or so."""
-        with self._reading() as db:
-            return LastCounted(*db.execute("SELECT height, time_ms FROM place").fetchone())
+    def last_counted(self) -> LastCounted:
+        """Return the last counted block, which lags the newest certified one by about a second."""
+        with self._read_transaction() as db:
+            return LastCounted(*db.execute("SELECT height, time_ms FROM progress").fetchone())
 
-    def uses(
+    def summary(
         self,
         since_ms: int,
         until_ms: int,
         *,
         provider: str | None = None,
         consumer: str | None = None,
-    ) -> tuple[Use, ...]:
-        """Return who read what, how much, and for which purpose. The line with most reads is first.
+    ) -> tuple[GrantUsage, ...]:
+        """Return the usage and purposes per grant in a period, most used first.
 
-        provider, consumer: leave out all others. Only lines with any count are in it, and at most
-        `USES_MAX`.
+        The result has at most `ROWS_MAX` rows, and omits grants without any activity.
         """
-        chosen = {"provider": provider, "consumer": consumer}
-        with self._reading() as db:
-            given = chosen | _period(db, since_ms, until_ms)
-            rows = db.execute(_USES, {**given, "limit": USES_MAX}).fetchall()
+        filters = {"provider": provider, "consumer": consumer}
+        with self._read_transaction() as db:
+            parameters = filters | _period_parameters(db, since_ms, until_ms)
+            rows = db.execute(_SELECT_SUMMARY, {**parameters, "limit": ROWS_MAX}).fetchall()
             lines = json.dumps([row[0] for row in rows])
             codes: dict[int, dict[str, int]] = {}
-            for line, code, number in db.execute(_CODES, {**given, "lines": lines}):
+            for line, code, number in db.execute(_SELECT_CODES, {**parameters, "lines": lines}):
                 codes.setdefault(line, {})[code] = number
-            found = [
-                Use(
+            usages = [
+                GrantUsage(
                     GrantNames(*row[1:5]),
-                    _purposes(db, row[0], since_ms, until_ms),
+                    _query_purposes(db, row[0], since_ms, until_ms),
                     Usage(*row[5:]),
                     codes.get(row[0], {}),
                 )
                 for row in rows
             ]
-        found.sort(key=_most_first)
-        return tuple(found)
+        usages.sort(key=_most_used_first)
+        return tuple(usages)
 
-    def changes(self, before: tuple[int, int], after: tuple[int, int]) -> tuple[Change, ...]:
-        """Return each line in two periods, such as two weeks. The greatest change is first.
+    def changes(self, before: tuple[int, int], after: tuple[int, int]) -> tuple[UsageChange, ...]:
+        """Compare each grant's usage in two periods, largest change first.
 
-        before, after: (since_ms, until_ms) of each. If a period has `USES_MAX` lines, only those of
-        both are in it: none seems to begin or end.
+        If either period reaches `ROWS_MAX` rows, only grants present in both are compared, so that
+        truncation does not look like usage starting or stopping.
+
+        Args:
+            before: The earlier period, as `(since_ms, until_ms)`.
+            after: The later period.
         """
-        then, now = ({use.line: use.tally for use in self.uses(*each)} for each in (before, after))
-        is_cut = USES_MAX in (len(then), len(now))
-        found = [
-            Change(line, then.get(line, NOTHING), now.get(line, NOTHING))
-            for line in (then.keys() & now.keys() if is_cut else then.keys() | now.keys())
+        earlier, later = (
+            {use.grant: use.counts for use in self.summary(*each)} for each in (before, after)
+        )
+        is_truncated = ROWS_MAX in (len(earlier), len(later))
+        changes = [
+            UsageChange(line, earlier.get(line, NO_USAGE), later.get(line, NO_USAGE))
+            for line in (
+                earlier.keys() & later.keys() if is_truncated else earlier.keys() | later.keys()
+            )
         ]
-        found.sort(key=lambda each: (-abs(each.after.exchanges - each.before.exchanges), each.line))
-        return tuple(found)
+        changes.sort(
+            key=lambda each: (-abs(each.after.exchanges - each.before.exchanges), each.grant)
+        )
+        return tuple(changes)
 
-    def course(
+    def timeseries(
         self,
         since_ms: int,
         until_ms: int,
@@ -318,257 +334,288 @@ class TallyReader:
         provider: str | None = None,
         consumer: str | None = None,
     ) -> tuple[UsageAt, ...]:
-        """Return the counts of each minute or day of a period that has any, in order.
-
-        provider, consumer: leave out all others.
-        """
-        chosen = {"provider": provider, "consumer": consumer}
-        with self._reading() as db:
-            given = chosen | _period(db, since_ms, until_ms)
-            (offset_ms,) = db.execute("SELECT days_ahead_ms FROM place").fetchone()
-            rows = db.execute(_COURSE, given).fetchall()
-        length_ms, before_ms = (MINUTE_MS, 0) if given["span"] == MINUTES else (DAY_MS, offset_ms)
+        """Return the counts per minute or per day in order, omitting those without activity."""
+        filters = {"provider": provider, "consumer": consumer}
+        with self._read_transaction() as db:
+            parameters = filters | _period_parameters(db, since_ms, until_ms)
+            (offset_ms,) = db.execute("SELECT utc_offset_ms FROM progress").fetchone()
+            rows = db.execute(_SELECT_TIMESERIES, parameters).fetchall()
+        length_ms, before_ms = (
+            (MINUTE_MS, 0) if parameters["span"] == MINUTES else (DAY_MS, offset_ms)
+        )
         return tuple(UsageAt(at * length_ms - before_ms, Usage(*counts)) for at, *counts in rows)
 
-    def grants(self, since_ms: int, until_ms: int) -> tuple[GrantUse, ...]:
-        """Return the grants that could be used in a period, or were, with their use. At most
-        `USES_MAX`, which their consumers share."""
-        with self._reading() as db:
-            given = _period(db, since_ms, until_ms)
-            times = {"since_ms": since_ms, "until_ms": until_ms, "limit": USES_MAX}
+    def grants(self, since_ms: int, until_ms: int) -> tuple[ServiceUsage, ...]:
+        """Return the grants that were valid or used in a period, with their usage.
+
+        The result has at most `ROWS_MAX` rows, divided fairly among consumers.
+        """
+        with self._read_transaction() as db:
+            parameters = _period_parameters(db, since_ms, until_ms)
+            times = {"since_ms": since_ms, "until_ms": until_ms, "limit": ROWS_MAX}
             return tuple(
-                GrantUse(GrantNames(*row[:4]), row[4], Usage(*row[5:]))
-                for row in db.execute(_GRANTS, {**given, **times})
+                ServiceUsage(GrantNames(*row[:4]), row[4], Usage(*row[5:]))
+                for row in db.execute(_SELECT_GRANTS, {**parameters, **times})
             )
 
     def fields_read(self, since_ms: int, until_ms: int) -> dict[str, set[str]]:
-        """Return the fields under whose grants something was read in a period, by dataset."""
-        found: dict[str, set[str]] = {}
-        with self._reading() as db:
-            for dataset, fields in db.execute(_FIELDS, (until_ms, since_ms)):
-                found.setdefault(dataset, set()).update(fields.split(","))
-        return found
+        """Return, by dataset, the fields of all grants that were used in a period."""
+        by_dataset: dict[str, set[str]] = {}
+        with self._read_transaction() as db:
+            for dataset, fields in db.execute(_SELECT_FIELDS, (until_ms, since_ms)):
+                by_dataset.setdefault(dataset, set()).update(fields.split(","))
+        return by_dataset
 
-    def refused(self, since_ms: int, until_ms: int, *, limit: int) -> tuple[str, ...]:
-        """Return the ids of grants that were refused in a period. Their consumers share the limit,
-        and the newest of each come first."""
-        with self._reading() as db:
-            return tuple(row[0] for row in db.execute(_REFUSED, (since_ms, until_ms, limit)))
+    def refused_grants(self, since_ms: int, until_ms: int, *, limit: int) -> tuple[str, ...]:
+        """Return the ids of the grants refused in a period.
 
-    def watched(self, day: int, *, closed: Sequence[int], own: str) -> tuple[Watched, ...]:
-        """Return each grant that may stand out on a day, with its past weeks, for alerts.
-
-        day: local, numbered since 1970, at most a week ago. closed: its hours outside office hours.
-        own: a department of whose data each used grant is wanted.
+        The limit is divided fairly among consumers, each with its newest refusals first.
         """
-        with self._reading() as db:
+        with self._read_transaction() as db:
+            return tuple(row[0] for row in db.execute(_SELECT_REFUSED, (since_ms, until_ms, limit)))
+
+    def alert_candidates(
+        self, day: int, *, off_hours: Sequence[int], own_department: str
+    ) -> tuple[GrantActivity, ...]:
+        """Return the grants that might trigger an alert on a day, with their past weeks' usage.
+
+        Args:
+            day: A local day number since 1970, at most a week ago.
+            off_hours: The hours of that day that are outside office hours.
+            own_department: A provider whose used grants are all included.
+        """
+        with self._read_transaction() as db:
             first, last = day * DAY_HOURS, day * DAY_HOURS + DAY_HOURS - 1
-            wanted = {"first": first, "last": last, "own": own, "closed": json.dumps(closed)}
-            found_lines = db.execute(_MAY_STAND_OUT, wanted)
+            parameters = {
+                "first": first,
+                "last": last,
+                "own_department": own_department,
+                "off_hours": json.dumps(off_hours),
+            }
+            matches = db.execute(_SELECT_ALERT_CANDIDATES, parameters)
             lines = json.dumps(
                 [
                     line
-                    for line, _ in select_fairly(found_lines, WATCHED_MAX, owner_of=itemgetter(1))
+                    for line, _ in select_fairly(
+                        matches, ALERT_CANDIDATES_MAX, owner_of=itemgetter(1)
+                    )
                 ]
             )
             hours: dict[int, dict[int, Usage]] = {}
-            for line, at, *counts in db.execute(_DAY, (first, last, lines)):
+            for line, at, *counts in db.execute(_SELECT_HOURLY_USAGE, (first, last, lines)):
                 hours.setdefault(line, {})[at] = Usage(*counts)
             past: dict[int, dict[int, int]] = {line: {} for line in hours}
-            for ago in range(WEEK_HOURS, (WEEKS + 1) * WEEK_HOURS, WEEK_HOURS):
+            for ago in range(WEEK_HOURS, (BASELINE_WEEKS + 1) * WEEK_HOURS, WEEK_HOURS):
                 period = (first - ago - 1, last - ago + 1, lines)
-                for line, at, exchanges in db.execute(_PAST, period):
+                for line, at, exchanges in db.execute(_SELECT_HOURLY_EXCHANGES, period):
                     past[line][at] = exchanges
-            rows = db.execute(_BEFORE, (day - 7 * WEEKS, day, lines))
+            rows = db.execute(_SELECT_BASELINE, (day - 7 * BASELINE_WEEKS, day, lines))
             before = {line: Usage(*counts) for line, *counts in rows}
-            found = []
+            candidates = []
             for line, used in hours.items():
-                *names, first_ms = db.execute(_LINE, (line,)).fetchone()
-                known = before.get(line, NOTHING)
-                found.append(Watched(GrantNames(*names), used, past[line], known, first_ms))
-        return tuple(found)
+                *names, first_ms = db.execute(_SELECT_LINE, (line,)).fetchone()
+                baseline = before.get(line, NO_USAGE)
+                candidates.append(
+                    GrantActivity(GrantNames(*names), used, past[line], baseline, first_ms)
+                )
+        return tuple(candidates)
 
     @contextmanager
-    def _reading(self) -> Iterator[sqlite3.Connection]:
+    def _read_transaction(self) -> Iterator[sqlite3.Connection]:
         try:
             with closing(sqlite3.connect(f"{self._path.as_uri()}?mode=ro", uri=True)) as db:
                 db.execute("BEGIN")
                 yield db
         except sqlite3.DatabaseError as error:
-            raise StatsNotReady(f"this node has not counted yet who reads data: {error}") from None
+            raise StatsNotReady(f"the usage statistics are not available yet: {error}") from None
 
 
 class ThrottledCache(Generic[Result]):
-    """A value that may take long to find. However many want it, that takes one thread a part of its
-    time: it is found anew only after a rest of `REST` times as long."""
+    """Caches a slow result, and limits the share of time spent recomputing it.
+
+    After each computation, the result is reused for `IDLE_RATIO` times as long as it took.
+    """
 
     def __init__(self) -> None:
-        """Begin without a value."""
         self._lock = Lock()
-        self._known: tuple[Result] | None = None
-        self._until_s = 0.0
+        self._cached: tuple[Result] | None = None
+        self._fresh_until_s = 0.0
 
-    def get(self, find: Callable[[], Result]) -> Result:
-        """Return the value. Blocks while it is found. Raises the errors of `find`."""
-        is_first = self._known is None
+    def get(self, compute: Callable[[], Result]) -> Result:
+        """Return the cached value, recomputing it if it is stale. Errors of `compute` propagate.
+
+        While one thread recomputes, the others get the stale value, or block if there is none.
+        """
+        is_first = self._cached is None
         if self._lock.acquire(blocking=is_first):
             try:
-                began_s = time.monotonic()
-                if self._known is None or began_s >= self._until_s:
-                    self._known = (find(),)
+                started_s = time.monotonic()
+                if self._cached is None or started_s >= self._fresh_until_s:
+                    self._cached = (compute(),)
                     now_s = time.monotonic()
-                    self._until_s = now_s + REST * (now_s - began_s)
+                    self._fresh_until_s = now_s + IDLE_RATIO * (now_s - started_s)
             finally:
                 self._lock.release()
-        assert self._known is not None, "somebody else is only waited for if there is none"
-        return self._known[0]
+        assert self._cached is not None, "without a cached value, the caller waits for the lock"
+        return self._cached[0]
 
 
-class UsageStats(TallyReader):
-    """The tallies of a running node: it counts, and answers questions."""
+class UsageStats(UsageStatsReader):
+    """The usage statistics of a running node: keeps them up to date, and answers queries."""
 
     def __init__(self, node: Node) -> None:
-        super().__init__(node.store.path / FILE)
+        super().__init__(node.store.path / DATABASE_FILE)
         self._node = node
-        self._file: TallyFile | None = None
+        self._writer: UsageStatsWriter | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._wanted = asyncio.Event()
-        self._counted = Event()
+        self._requested = asyncio.Event()
+        self._ready = Event()
 
     async def run(self) -> None:
-        """Count certified blocks from the first question on, until the node stops."""
+        """Count certified blocks until the node stops. Without a database, first await a query."""
         events = self._node.events
         if self._path.exists():
-            self._counted.set()
+            self._ready.set()
         else:
             self._loop = asyncio.get_running_loop()
-            await self._wanted.wait()
+            await self._requested.wait()
         try:
             height = 0
             while not events.stopping:
-                began_s = time.monotonic()
+                started_s = time.monotonic()
                 height, is_behind = await in_thread(self._step)
                 if is_behind:
-                    await asyncio.sleep(REST * (time.monotonic() - began_s))
+                    await asyncio.sleep(IDLE_RATIO * (time.monotonic() - started_s))
                     continue
-                self._counted.set()
-                await asyncio.sleep(PAUSE_S)
-                # With certified=True, this node would certify each block at once.
+                self._ready.set()
+                await asyncio.sleep(STEP_INTERVAL_S)
+                # With certified=True, this node would certify each block immediately.
                 async with aclosing(events.heights(height, certified=False)) as heights:
                     await anext(heights, None)
         finally:
-            if self._file is not None:
-                self._file.close()
-                self._file = None
+            if self._writer is not None:
+                self._writer.close()
+                self._writer = None
 
     @contextmanager
-    def _reading(self) -> Iterator[sqlite3.Connection]:
-        """Open the file. The first question makes the node count, and waits for it a little."""
-        if self._loop is not None and not self._counted.is_set():
-            self._loop.call_soon_threadsafe(self._wanted.set)
-            self._counted.wait(FIRST_S)
-            self._counted.set()  # a long ledger takes minutes, and later questions do not wait
-        with super()._reading() as db:
+    def _read_transaction(self) -> Iterator[sqlite3.Connection]:
+        """Open the database. The first query triggers counting, and waits briefly for it."""
+        if self._loop is not None and not self._ready.is_set():
+            self._loop.call_soon_threadsafe(self._requested.set)
+            self._ready.wait(FIRST_QUERY_WAIT_S)
+            self._ready.set()  # a long ledger takes minutes, so later queries do not wait
+        with super()._read_transaction() as db:
             yield db
 
     def _step(self) -> tuple[int, bool]:
-        """Count some blocks. Returns the last counted height, and whether more wait."""
+        """Count some blocks. Return the last counted height, and whether more are pending."""
         node = self._node
         try:
-            if self._file is None:
+            if self._writer is None:
                 offset_ms = get_working_days(node.view()).offset_ms
-                self._file = TallyFile(self._path, node.ledger_id, offset_ms)
-            return self._file.count(node.store, node.events.certified_height)
+                self._writer = UsageStatsWriter(self._path, node.ledger_id, offset_ms)
+            return self._writer.count(node.store, node.events.certified_height)
         except sqlite3.DatabaseError as error:
-            if self._file is not None:
-                self._file.close()
-                self._file = None
-            if not _is_damage(error):
-                raise Unavailable(f"{self._path}: {error}", remedy=remedy_of(str(error))) from None
-            log.warning("the tallies are damaged, and are counted anew", why=str(error))
-            remove(self._path)
+            if self._writer is not None:
+                self._writer.close()
+                self._writer = None
+            if not _is_corruption(error):
+                raise Unavailable(
+                    f"{self._path}: {error}", remedy=remedy_for_message(str(error))
+                ) from None
+            log.warning("the usage statistics are corrupt and will be rebuilt", why=str(error))
+            remove_database(self._path)
             return 0, True
 
 
-class TallyFile:
-    """The file of tallies, open to count. For one thread at a time."""
+class UsageStatsWriter:
+    """Writes the usage statistics database. Not thread-safe."""
 
     def __init__(self, path: Path, ledger_id: bytes, offset_ms: int) -> None:
-        """Open the file, or make it anew. Raises sqlite3.DatabaseError.
+        """Open the database, or recreate it if it is unusable. Raises `sqlite3.DatabaseError`.
 
-        offset_ms: how far local days are ahead of UTC.
+        Args:
+            offset_ms: The offset of local time from UTC.
         """
-        known = _opened(path, ledger_id, offset_ms)
-        if known is None:
-            remove(path)
-            known = _connected(path)
-            known.executescript(f"BEGIN; {_SCHEMA} PRAGMA user_version = {VERSION};")
-            known.execute("INSERT INTO place VALUES (0, 0, 0, ?, ?)", (ledger_id, offset_ms))
-            known.execute("COMMIT")
-        self._db = known
+        db = _open_existing(path, ledger_id, offset_ms)
+        if db is None:
+            remove_database(path)
+            db = _connect(path)
+            db.executescript(f"BEGIN; {_SCHEMA} PRAGMA user_version = {SCHEMA_VERSION};")
+            db.execute("INSERT INTO progress VALUES (0, 0, 0, ?, ?)", (ledger_id, offset_ms))
+            db.execute("COMMIT")
+        self._db = db
         self._offset_ms = offset_ms
-        self._lines: LRUCache[GrantNames, int] = LRUCache(LINES_KNOWN)
-        self._grants: LRUCache[bytes, GrantNames] = LRUCache(LINES_KNOWN)
-        self._fields: LRUCache[tuple[bytes, int], tuple[str, ...]] = LRUCache(LINES_KNOWN)
+        self._line_ids: LRUCache[GrantNames, int] = LRUCache(CACHE_ENTRIES_MAX)
+        self._grants: LRUCache[bytes, GrantNames] = LRUCache(CACHE_ENTRIES_MAX)
+        self._fields: LRUCache[tuple[bytes, int], tuple[str, ...]] = LRUCache(CACHE_ENTRIES_MAX)
         self._codes: dict[str, set[str]] = {}
-        for provider, code in known.execute(
+        for provider, code in db.execute(
             "SELECT DISTINCT provider, code FROM codes JOIN lines USING (line)"
         ):
             self._codes.setdefault(provider, set()).add(code)
 
     def close(self) -> None:
-        """Close the file."""
+        """Close the database."""
         self._db.close()
 
     def count(self, store: LevelStore, certified_height: int) -> tuple[int, bool]:
-        """Count some of the blocks up to a certified height, in one transaction.
+        """Count one step's worth of blocks, up to a certified height, in one transaction.
 
-        Returns the last counted height, and whether more blocks can be counted at once. Leaves that
-        the store does not hold yet are waited for.
+        Counting pauses at leaves that the store does not have yet.
+
+        Returns:
+            The last counted height, and whether more blocks can be counted immediately.
         """
-        height, first = self._db.execute("SELECT height, next_leaf FROM place").fetchone()
+        height, first = self._db.execute("SELECT height, next_leaf FROM progress").fetchone()
         last = find_header(store.get, certified_height) if certified_height > height else None
         if last is None:
             return height, False
         snapshot = store.snapshot()
         try:
             newest_ms = parse_block_header(read_leaf(snapshot.get, last)).time_ms
-            tallier = UsageCounter(*_lookups(snapshot, self._grants, self._fields))
-            reached = _counted(snapshot, tallier, first, last)
-            counted = tallier.take()
-            changed = [_row_of(StateView(snapshot), each) for each in sorted(counted.grants)]
+            counter = UsageCounter(*_create_lookups(snapshot, self._grants, self._fields))
+            last_header = _count_blocks(snapshot, counter, first, last)
+            counted = counter.drain()
+            changed = [
+                _grant_row(StateView(snapshot), grant_id) for grant_id in sorted(counted.grants)
+            ]
         finally:
             snapshot.close()
-        if reached is None:
+        if last_header is None:
             return height, False
         with self._db:
             self._db.execute("BEGIN")
-            self._keep(counted, newest_ms // MINUTE_MS)
+            self._store_counts(counted, newest_ms // MINUTE_MS)
             self._db.executemany(_PUT_GRANT, filter(None, changed))
             self._db.execute(
-                "UPDATE place SET height = ?, next_leaf = ?, time_ms = ?",
-                (reached.height, reached.tree_size + reached.record_count + 1, reached.time_ms),
+                "UPDATE progress SET height = ?, next_leaf = ?, time_ms = ?",
+                (
+                    last_header.height,
+                    last_header.tree_size + last_header.record_count + 1,
+                    last_header.time_ms,
+                ),
             )
-        return reached.height, reached.height < certified_height
+        return last_header.height, last_header.height < certified_height
 
-    def _keep(self, counted: NewCounts, newest: int) -> None:
-        """Add counts to the tables, and remove old ones. newest: the minute of the last block."""
-        tallies: dict[tuple[int, int, int], Usage] = {}
+    def _store_counts(self, counted: PendingCounts, newest_minute: int) -> None:
+        """Add counts to the tables, and delete those that are past their retention."""
+        totals: dict[tuple[int, int, int], Usage] = {}
         codes: dict[tuple[int, int, int, str], int] = {}
-        for (minute, line), tally in counted.tallies.items():
-            for span, at in self._spans(minute, newest):
-                place = (span, at, self._line(line))
-                tallies[place] = tallies.get(place, NOTHING).plus(tally)
-        for (minute, line, said), number in counted.codes.items():
-            code = self._code(line.provider, said)
-            for span, at in self._spans(minute, newest):
-                where = (span, at, self._line(line), code)
-                codes[where] = codes.get(where, 0) + number
+        for (minute, line), usage in counted.usage.items():
+            for span, at in self._buckets(minute, newest_minute):
+                key = (span, at, self._get_line_id(line))
+                totals[key] = totals.get(key, NO_USAGE).plus(usage)
+        for (minute, line, reported), number in counted.codes.items():
+            code = self._bounded_code(line.provider, reported)
+            for span, at in self._buckets(minute, newest_minute):
+                code_key = (span, at, self._get_line_id(line), code)
+                codes[code_key] = codes.get(code_key, 0) + number
         self._db.executemany(
-            _ADD,
+            _ADD_COUNTS,
             [
-                (*at, *(min(count, COUNT_MAX) for count in tally.values()))
-                for at, tally in tallies.items()
+                (*at, *(min(count, COUNT_MAX) for count in usage.values()))
+                for at, usage in totals.items()
             ],
         )
         self._db.executemany(
@@ -578,41 +625,41 @@ class TallyFile:
             "INSERT INTO purposes VALUES (?, ?, ?, ?, ?, ?, ?) "
             "ON CONFLICT DO UPDATE SET last_ms = excluded.last_ms",
             [
-                (self._line(line), *said, *times)
-                for (line, *said), times in counted.purposes.items()
+                (self._get_line_id(line), *reported, *times)
+                for (line, *reported), times in counted.purposes.items()
             ],
         )
         oldest = {
-            MINUTES: newest - MINUTES_KEPT,
-            HOURS: self._hour(newest - HOURS_KEPT),
+            MINUTES: newest_minute - MINUTELY_RETENTION_MINUTES,
+            HOURS: self._hour(newest_minute - HOURLY_RETENTION_MINUTES),
         }
         for before in oldest.items():
-            self._db.execute("DELETE FROM tallies WHERE span = ? AND at < ?", before)
+            self._db.execute("DELETE FROM counts WHERE span = ? AND at < ?", before)
             self._db.execute("DELETE FROM codes WHERE span = ? AND at < ?", before)
 
-    def _spans(self, minute: int, newest: int) -> list[tuple[int, int]]:
-        """Return the spans to which a minute belongs and that are kept, each with its number."""
+    def _buckets(self, minute: int, newest_minute: int) -> list[tuple[int, int]]:
+        """Return the `(span, at)` buckets that contain a minute and are still retained."""
         spans = [(DAYS, day_of(minute, self._offset_ms))]
-        if minute >= newest - HOURS_KEPT:
+        if minute >= newest_minute - HOURLY_RETENTION_MINUTES:
             spans.append((HOURS, self._hour(minute)))
-        if minute >= newest - MINUTES_KEPT:
+        if minute >= newest_minute - MINUTELY_RETENTION_MINUTES:
             spans.append((MINUTES, minute))
         return spans
 
     def _hour(self, minute: int) -> int:
         return (minute * MINUTE_MS + self._offset_ms) // HOUR_MS
 
-    def _code(self, provider: str, code: str) -> str:
-        """Return the code under which a provider's denials count."""
-        known = self._codes.setdefault(provider, set())
-        if code not in known and len(known) >= CODES_MAX:
-            return OTHER
-        known.add(code)
+    def _bounded_code(self, provider: str, code: str) -> str:
+        """Return the code under which a denial is counted, within the provider's `CODES_MAX`."""
+        seen = self._codes.setdefault(provider, set())
+        if code not in seen and len(seen) >= CODES_MAX:
+            return OTHER_CODE
+        seen.add(code)
         return code
 
-    def _line(self, line: GrantNames) -> int:
-        """Return the number of a line. A new one gets the next number."""
-        number = self._lines.get(line)
+    def _get_line_id(self, line: GrantNames) -> int:
+        """Return a grant's id in the `lines` table, inserting a row if needed."""
+        number = self._line_ids.get(line)
         if number is None:
             self._db.execute(
                 "INSERT INTO lines (grant_id, consumer, provider, dataset) VALUES (?, ?, ?, ?) "
@@ -623,18 +670,18 @@ class TallyFile:
                 "SELECT line FROM lines WHERE grant_id = ? AND provider = ?",
                 (line.grant_id, line.provider),
             ).fetchone()
-            self._lines[line] = number
+            self._line_ids[line] = number
         return number
 
 
-def remove(path: Path) -> None:
-    """Remove the file of tallies, and those that SQLite keeps beside it."""
+def remove_database(path: Path) -> None:
+    """Delete the database and SQLite's auxiliary files."""
     for suffix in ("", "-wal", "-shm"):
         Path(f"{path}{suffix}").unlink(missing_ok=True)
 
 
-def _connected(path: Path) -> sqlite3.Connection:
-    """Open the file. After a power loss it may lack the newest counts, which are counted again."""
+def _connect(path: Path) -> sqlite3.Connection:
+    """Open the database. A power loss may drop the newest steps, which are then counted again."""
     db = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
     try:
         path.chmod(0o600)
@@ -646,109 +693,114 @@ def _connected(path: Path) -> sqlite3.Connection:
     return db
 
 
-def _opened(path: Path, ledger_id: bytes, offset_ms: int) -> sqlite3.Connection | None:
-    """Open a file that has the counts of this ledger. Returns None if they have to be made anew."""
+def _open_existing(path: Path, ledger_id: bytes, offset_ms: int) -> sqlite3.Connection | None:
+    """Open an existing database, or return None if it has to be rebuilt."""
     db = None
     try:
-        db = _connected(path)
-        whole = db.execute("PRAGMA quick_check(1)").fetchone() == ("ok",)
-        if whole and db.execute("PRAGMA user_version").fetchone() == (VERSION,):
-            made = db.execute("SELECT ledger, days_ahead_ms FROM place").fetchone()
-            if made == (ledger_id, offset_ms):
+        db = _connect(path)
+        is_intact = db.execute("PRAGMA quick_check(1)").fetchone() == ("ok",)
+        if is_intact and db.execute("PRAGMA user_version").fetchone() == (SCHEMA_VERSION,):
+            built_for = db.execute("SELECT ledger, utc_offset_ms FROM progress").fetchone()
+            if built_for == (ledger_id, offset_ms):
                 return db
     except sqlite3.DatabaseError as error:
-        if not _is_damage(error):
+        if not _is_corruption(error):
             raise
     if db is not None:
         db.close()
     return None
 
 
-def _is_damage(error: sqlite3.DatabaseError) -> bool:
+def _is_corruption(error: sqlite3.DatabaseError) -> bool:
     return error.sqlite_errorcode & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
-def _most_first(use: Use) -> tuple[int, int, GrantNames]:
-    return -use.tally.exchanges, -use.tally.denied - use.tally.failed, use.line
+def _most_used_first(use: GrantUsage) -> tuple[int, int, GrantNames]:
+    return -use.counts.exchanges, -use.counts.denied - use.counts.failed, use.grant
 
 
-def _row_of(view: StateView, grant_id: bytes) -> tuple[str | int, ...] | None:
-    """Return a grant's row, or None if there is no such grant."""
-    known = get_grant(view, grant_id)
-    if known is None:
+def _grant_row(view: StateView, grant_id: bytes) -> tuple[str | int, ...] | None:
+    """Return a grant's row for the `grants` table, or None if there is no such grant."""
+    grant = get_grant(view, grant_id)
+    if grant is None:
         return None
-    asked = known.request
+    request = grant.request
     return (
-        *(grant_id.hex(), known.consumer, asked.provider, f"{asked.provider}/{asked.dataset}"),
-        *(asked.description or asked.purpose, known.status),
-        *(asked.valid_from_ms, asked.valid_until_ms),
-        *(known.requested.time_ms, known.decided.time_ms),
+        *(
+            grant_id.hex(),
+            grant.consumer,
+            request.provider,
+            f"{request.provider}/{request.dataset}",
+        ),
+        *(request.description or request.purpose, grant.status),
+        *(request.valid_from_ms, request.valid_until_ms),
+        *(grant.requested.time_ms, grant.decided.time_ms),
     )
 
 
-def _fields_then(view: StateView, known: Grant, version: int) -> tuple[str, ...]:
-    """Return the fields of an earlier version of a grant, from the records about it."""
-    earlier, place = Grants(), hash_key(grant_events_list(known.grant_id))
-    for number in range(known.events.count):
-        item = view.reader.get(list_item_key(place, number=number))
-        where = None if item is None else find_record(view.reader.get, item[:32])
-        if where is not None:
-            earlier.learn(parse_leaf(read_leaf(view.reader.get, where.leaf_index)))
-    found = earlier.version(known.grant_id, version)
-    return () if found is None else found.fields
+def _fields_at_version(view: StateView, grant: Grant, version: int) -> tuple[str, ...]:
+    """Return the fields of an earlier version of a grant, by replaying its records."""
+    earlier, list_key = GrantTracker(), hash_key(grant_events_list(grant.grant_id))
+    for number in range(grant.events.count):
+        item = view.reader.get(list_item_key(list_key, number=number))
+        location = None if item is None else find_record(view.reader.get, item[:32])
+        if location is not None:
+            earlier.apply(parse_leaf(read_leaf(view.reader.get, location.leaf_index)))
+    grant_version = earlier.get_version(grant.grant_id, version)
+    return () if grant_version is None else grant_version.fields
 
 
-def _lookups(
+def _create_lookups(
     reader: StoreReader,
-    known: LRUCache[bytes, GrantNames],
-    known_fields: LRUCache[tuple[bytes, int], tuple[str, ...]],
+    grant_cache: LRUCache[bytes, GrantNames],
+    fields_cache: LRUCache[tuple[bytes, int], tuple[str, ...]],
 ) -> tuple[
     Callable[[bytes], GrantNames | None],
     Callable[[bytes], int | None],
     Callable[[bytes, int], tuple[str, ...]],
 ]:
-    """Return the functions by which a `UsageCounter` finds grants, times of records, and fields."""
+    """Return the functions with which a `UsageCounter` looks up grants, record times and fields."""
     view = StateView(reader)
 
     def line_of(grant_id: bytes) -> GrantNames | None:
-        line = known.get(grant_id)
-        if line is None and (found := get_grant(view, grant_id)) is not None:
-            asked = found.request
-            dataset = f"{asked.provider}/{asked.dataset}"
-            line = GrantNames(grant_id.hex(), found.consumer, asked.provider, dataset)
-            known[grant_id] = line
+        line = grant_cache.get(grant_id)
+        if line is None and (grant := get_grant(view, grant_id)) is not None:
+            request = grant.request
+            dataset = f"{request.provider}/{request.dataset}"
+            line = GrantNames(grant_id.hex(), grant.consumer, request.provider, dataset)
+            grant_cache[grant_id] = line
         return line
 
     def time_of(record_id: bytes) -> int | None:
-        place = find_record(reader.get, record_id)
-        header = None if place is None else find_header(reader.get, place.height)
+        location = find_record(reader.get, record_id)
+        header = None if location is None else find_header(reader.get, location.height)
         return None if header is None else parse_block_header(read_leaf(reader.get, header)).time_ms
 
     def fields_of(grant_id: bytes, version: int) -> tuple[str, ...]:
-        fields = known_fields.get((grant_id, version))
+        fields = fields_cache.get((grant_id, version))
         if fields is None:
-            found = get_grant(view, grant_id)
-            assert found is not None, "contracts take no receipt without a grant"
-            is_newest = found.version == version
-            fields = found.request.fields if is_newest else _fields_then(view, found, version)
-            known_fields[grant_id, version] = fields
+            grant = get_grant(view, grant_id)
+            assert grant is not None, "the contracts accept no receipt without a grant"
+            is_newest = grant.version == version
+            fields = grant.request.fields if is_newest else _fields_at_version(view, grant, version)
+            fields_cache[grant_id, version] = fields
         return fields
 
     return line_of, time_of, fields_of
 
 
-_COUNTED = tuple(map(str.encode, COUNTED))
-"""Parts of the records that `UsageCounter` counts. It ignores others that have one by chance."""
+_COUNTED_KINDS = tuple(map(str.encode, COUNTED_KINDS))
+"""Byte patterns that preselect the records to count. `UsageCounter` ignores false positives."""
 
 
-def _counted(
-    reader: StoreReader, tallier: UsageCounter, first: int, last: int
+def _count_blocks(
+    reader: StoreReader, counter: UsageCounter, first: int, last: int
 ) -> BlockHeader | None:
-    """Count the blocks from leaf `first` on, up to the header at leaf `last` or the step's limit.
+    """Count the blocks from leaf `first` up to the header at leaf `last`, or to the step limit.
 
-    Returns the header of the last counted block, or None if the next one is not held yet.
+    Returns the header of the last counted block, or None if the store lacks the next block.
     """
-    reached = None
+    last_header = None
     records: list[Record] = []
     leaves = reader.scan(leaf_key(LeafIndex(first)), leaf_key(LeafIndex(last + 1)))
     for index, (key, data) in enumerate(leaves, start=first):
@@ -756,37 +808,37 @@ def _counted(
             break
         leaf = reread_leaf(data)
         if not isinstance(leaf, BlockHeader):
-            if any(kind in data for kind in _COUNTED):  # most others need no further look
+            if any(kind in data for kind in _COUNTED_KINDS):  # avoids decoding most other records
                 attached = reader.get(attached_key(LeafIndex(index)))
                 record = record_of_leaf(leaf, data)
                 records.append(record if attached is None else with_attachment(record, attached))
             continue
         for record in records:
-            tallier.record(leaf, record)
-        records, reached = [], leaf
+            counter.count_record(leaf, record)
+        records, last_header = [], leaf
         if index - first >= STEP_LEAVES:
             break
-    return reached
+    return last_header
 
 
-def _period(db: sqlite3.Connection, since_ms: int, until_ms: int) -> dict[str, int]:
-    """Return the span in which a period is counted, its first place and the place after its last.
+def _period_parameters(db: sqlite3.Connection, since_ms: int, until_ms: int) -> dict[str, int]:
+    """Return the `span`, `first` and exclusive `stop` query parameters for a period.
 
-    A period of no length has the minute or the day of its beginning.
+    An empty period covers the minute or day in which it starts.
     """
-    time_ms, offset_ms = db.execute("SELECT time_ms, days_ahead_ms FROM place").fetchone()
-    first, last = (each // MINUTE_MS for each in (since_ms, max(since_ms, until_ms - 1)))
-    if first >= time_ms // MINUTE_MS - MINUTES_KEPT:
+    time_ms, offset_ms = db.execute("SELECT time_ms, utc_offset_ms FROM progress").fetchone()
+    first, last = (bound_ms // MINUTE_MS for bound_ms in (since_ms, max(since_ms, until_ms - 1)))
+    if first >= time_ms // MINUTE_MS - MINUTELY_RETENTION_MINUTES:
         return {"span": MINUTES, "first": first, "stop": last + 1}
     first, last = day_of(first, offset_ms), day_of(last, offset_ms)
     return {"span": DAYS, "first": first, "stop": last + 1}
 
 
-def _purposes(
+def _query_purposes(
     db: sqlite3.Connection, line: int, since_ms: int, until_ms: int
 ) -> tuple[Purpose, ...]:
-    """Return the purposes of a line's receipts in a period, or the newest one before it."""
-    found = [
+    """Return the purposes of a grant's receipts in a period, or else the latest earlier one."""
+    purposes = [
         Purpose(*row)
         for row in db.execute(
             "SELECT version, purpose, legal_basis, fields, first_ms, last_ms FROM purposes "
@@ -794,4 +846,6 @@ def _purposes(
             (line, until_ms),
         )
     ]
-    return tuple(each for each in found if each.last_ms >= since_ms) or tuple(found[-1:])
+    return tuple(purpose for purpose in purposes if purpose.last_ms >= since_ms) or tuple(
+        purposes[-1:]
+    )

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import httpx2
-from demo.cluster import free_ports, program
+from demo.cluster import build_command, free_ports
 from faults.load import wait_for
 
 PURPOSE = "dpv:ResearchAndDevelopment"
@@ -31,7 +31,9 @@ def developing(folder: Path) -> Iterator[Developing]:
     """Runs a consortium in this folder until the end."""
     log, address = folder / "log", f"127.0.0.1:{free_ports(6)[0]}"
     with log.open("wb") as file:
-        command = program("concordat-node", "dev", str(folder / "dev"), "--http-listen", address)
+        command = build_command(
+            "concordat-node", "dev", str(folder / "dev"), "--http-listen", address
+        )
         process = subprocess.Popen(command, stdout=file, stderr=file)
 
     def told(pattern: str) -> str:

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from sim.disk import Disk
 from sim.keys import consortium
 from sim.options import Options
+from sim.randomness import RandomSource
 from sim.runs import run_seed
-from sim.tape import Tape
 
 from audit.proofs.build import Prover
 from ledger.genesis import GenesisFile
@@ -17,10 +17,10 @@ from ledger.genesis import GenesisFile
 def simulated(count: int) -> Iterator[tuple[GenesisFile, Prover, Disk]]:
     """Ledgers of simulated nodes that sign with real keys and that have changed their voters."""
     for seed in itertools.count():
-        options = Options.drawn(Tape(seed=seed), temper="")
+        options = Options.draw(RandomSource(seed=seed), profile="")
         if count == 0:
             return
-        if options.real_keys and options.motions:
+        if options.real_keys and options.membership_share:
             world = run_seed(seed).world
             disk = max(world.disks.values(), key=lambda each: each.tip_height)
             genesis = consortium(world.options.nodes, world.options.voters).genesis_file

@@ -83,14 +83,14 @@ def test_a_grant_says_how_it_stands_and_what_comes_next(node: Developing) -> Non
 
 
 def test_an_auditor_asks_a_department_and_it_answers(node: Developing) -> None:
-    asked = ("question", "ask", "service-desk", "--grant", node.grant_id[:16])
+    asked = ("inquiry", "open", "service-desk", "--grant", node.grant_id[:16])
     done = told(node, *asked, "--since", "2026-01-31", "--reason", "Why so many?", role="auditor")
-    [answer] = re.findall("answers: concordat (question answer [0-9a-f]+)", done.output)
-    assert "Why so many?" in told(node, "question", "list", "--open").output
+    [answer] = re.findall("replies: concordat (inquiry reply [0-9a-f]+)", done.output)
+    assert "Why so many?" in told(node, "inquiry", "list", "--open").output
     done = told(node, *answer.split(), "--reason", "A census.")
     assert done.exit_code == 0, done.output
-    assert "Why so many?" not in told(node, "question", "list", "--open").output
-    assert "A census." in told(node, "question", "list").output
+    assert "Why so many?" not in told(node, "inquiry", "list", "--open").output
+    assert "A census." in told(node, "inquiry", "list").output
 
 
 def test_what_a_source_cannot_hand_over_is_said_before_anything_is_published(
@@ -127,12 +127,12 @@ def test_what_a_source_cannot_hand_over_is_said_before_anything_is_published(
     assert done.exit_code == 1 and "nothing was written" in done.output
     assert "line 2 of the file" in done.output and "systemctl reload" in done.output
     assert ask("show", "registry/fees").exit_code == 1
-    assert ask("publish", str(draft), "--unfit").exit_code == 0
+    assert ask("publish", str(draft), "--skip-source-check").exit_code == 0
     assert ask("show", "registry/fees").exit_code == 0
     draft.write_text(json.dumps(offer | {"title": "Fees of next year"}))
     done = ask("change", str(draft))
     assert done.exit_code == 1 and "nothing was written" in done.output
-    assert ask("change", str(draft), "--unfit").exit_code == 0
+    assert ask("change", str(draft), "--skip-source-check").exit_code == 0
     assert "Fees of next year" in ask("show", "registry/fees").output
     draft.write_text(json.dumps([offer]))
-    assert "has no name of a dataset" in ask("change", str(draft)).output
+    assert "has no dataset name" in ask("change", str(draft)).output

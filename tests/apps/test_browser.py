@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from concordat_client import Client, ProofRefused, Proved, Trust, check_proof
+from concordat_client import Client, InvalidProof, TrustRoot, VerifiedProof, check_proof
 from support.requirements import needs_tool
 
 from apps.developing import ADA, PURPOSE, Developing
@@ -46,11 +46,11 @@ def shown_in_browser(verify_js: Path, files: list[dict[str, str | None]]) -> lis
     return [json.loads(line) for line in done.stdout.splitlines()]
 
 
-def shown_by_client(proof: bytes, genesis: bytes, voters: bytes | None) -> Proved | None:
+def shown_by_client(proof: bytes, genesis: bytes, voters: bytes | None) -> VerifiedProof | None:
     """Returns the facts that the client shows of it, None where it refuses."""
     try:
-        return check_proof(proof, Trust(genesis, voters))
-    except ProofRefused:
+        return check_proof(proof, TrustRoot(genesis, voters))
+    except InvalidProof:
         return None
 
 
@@ -83,7 +83,7 @@ def test_a_page_reads_the_proofs_that_a_node_hands_out(verify_js: Path, node: De
             client.prove_record(answer.receipt_record),
             client.prove_grant(node.grant_id),
         )
-        voters = client.voters()
+        voters = client.get_voter_chain()
     genesis = node.genesis.read_bytes()
     assert compare(verify_js, [(proof, genesis, voters) for proof in proofs]) == len(proofs)
 

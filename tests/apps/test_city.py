@@ -12,12 +12,12 @@ from typing import Any
 
 import httpx2
 import pytest
+from city.i18n import CHINESE
 from city.journeys import OPERATORS, PARTS
-from city.services import FIELDS, OFFICES, SERVICES, Facts
-from city.town.day import Day
-from city.town.registers import ago, people
-from city.town.starting import DESK, VISITOR, Town, command
-from city.words import CHINESE
+from city.services import DEPARTMENTS, FIELDS, SERVICES, Facts
+from city.town.bootstrap import DESK_PASSWORD, VISITOR, Town, run_command
+from city.town.registers import days_ago, generate_people
+from city.town.simulation import SimulatedDay
 
 APP = Path(__file__).resolve().parents[2] / "examples" / "city"
 
@@ -51,8 +51,8 @@ def folder() -> Iterator[Path]:
 def counted(town: Town, query: str) -> list[dict[str, Any]]:
     """The answer to a question that the auditor asks one copy of the ledger, without any node."""
     ledger = (str(town["health"].folder / "data"), "--genesis", str(town.genesis))
-    command("concordat", "audit", "verify", *ledger)
-    answer = command("concordat", "audit", "sql", query, *ledger, "--as", "json")
+    run_command("concordat", "audit", "verify", *ledger)
+    answer = run_command("concordat", "audit", "sql", query, *ledger, "--as", "json")
     found: list[dict[str, Any]] = json.loads(answer)["rows"]
     return found
 
@@ -80,11 +80,11 @@ def look_at_own_data(town: Town) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(1200)
 def test_the_auditor_counts_a_day_again_from_the_ledger_alone(folder: Path) -> None:
-    town, residents = Town(folder, 12), people(100)
+    town, residents = Town(folder, 12), generate_people(100)
     try:
-        town.open(residents, print)
-        day = Day(town.app, DESK, residents, town.steward)
-        asyncio.run(day.live(60, print))
+        town.launch(residents, print)
+        day = SimulatedDay(town.app, DESK_PASSWORD, residents, town.steward)
+        asyncio.run(day.run(60, print))
         shown = sum(use["counts"]["exchanges"] for use in uses(town))
         look_at_own_data(town)
     finally:
@@ -140,16 +140,16 @@ def test_nobody_gets_anything_because_the_registers_know_nothing() -> None:
 
 @pytest.mark.parametrize(("years", "decision"), [(66, "granted"), (64, "refused")])
 def test_a_bus_pass_is_for_people_from_65_on(years: int, decision: str) -> None:
-    facts = {"registered": True, "born": str(ago(years * 365 + 20))}
+    facts = {"registered": True, "born": str(days_ago(years * 365 + 20))}
     assert SERVICES["bus-pass"].decide(facts)[0] == decision
 
 
 def test_each_text_of_the_app_is_there_in_chinese() -> None:
-    texts = {*FIELDS.values(), *OFFICES.values(), *OPERATORS.values()}
+    texts = {*FIELDS.values(), *DEPARTMENTS.values(), *OPERATORS.values()}
     texts |= {part.title for part in PARTS.values()}
     for service in SERVICES.values():
-        texts |= {service.title, service.about, *service.asks.values()}
-        texts |= {rule.says for rule in service.rules}
+        texts |= {service.title, service.summary, *service.datasets.values()}
+        texts |= {rule.description for rule in service.rules}
     for path in (APP / "templates").glob("*.html"):
         texts |= set(re.findall(r'_\("(.+?)"[,)]', path.read_text(encoding="utf-8")))
     texts |= set(re.findall(r'problem = "(.+?)"', (APP / "app.py").read_text(encoding="utf-8")))

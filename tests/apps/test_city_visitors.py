@@ -10,26 +10,26 @@ from typing import Any
 
 import httpx2
 import pytest
-from city.health import RIDES, TESTS
-from city.people import cookie_for
+from city.auth import create_session_cookie
+from city.health import EXPOSURES, TESTS
+from city.i18n import LANGUAGES, Translator
 from city.services import SERVICES
-from city.town.day import Day
+from city.town.bootstrap import DESK_PASSWORD, VISITOR, Town
 from city.town.members import PORTAL
-from city.town.registers import people
-from city.town.starting import DESK, VISITOR, Town
-from city.words import LANGUAGES, Words
+from city.town.registers import generate_people
+from city.town.simulation import SimulatedDay
 
-RESIDENTS = people(100)
+RESIDENTS = generate_people(100)
 JOURNEY = {"day": "2030-05-03", "nights": "2", "adults": "2", "parts": "room"}
 
 
 @pytest.mark.parametrize("language", LANGUAGES)
 def test_a_placeholder_may_be_called_text(language: str) -> None:
-    assert "{moved}" in Words(language)("You wrote: “{text}”", text="{moved}")
+    assert "{moved}" in Translator(language)("You wrote: “{text}”", text="{moved}")
 
 
 def test_card_numbers_have_only_ascii_digits() -> None:
-    assert cookie_for("SYN-٠٠٠٠٠٩") is None
+    assert create_session_cookie("SYN-٠٠٠٠٠٩") is None
 
 
 @pytest.mark.parametrize("facts", [{}, {"registered": "yes", "born": 7, "income": "low"}])
@@ -43,7 +43,7 @@ def town() -> Iterator[Town]:
     folder = Path(tempfile.mkdtemp(prefix="city-test-"))
     town = Town(folder, 12)
     try:
-        town.open(RESIDENTS, print)
+        town.launch(RESIDENTS, print)
         yield town
     finally:
         town.close()
@@ -76,7 +76,7 @@ class TestRunningCity:
     """The tests share one city. The last one closes most of its services."""
 
     def test_a_correction_is_shown_to_the_resident_and_the_desk(self, town: Town) -> None:
-        with signed_in(town, VISITOR) as resident, signed_in(town, DESK) as desk:
+        with signed_in(town, VISITOR) as resident, signed_in(town, DESK_PASSWORD) as desk:
             path = resident.post("/services/rent-allowance").url.path
             assert "I moved." in resident.post(path, data={"wrong": "I moved."}).text
             assert "I moved." in desk.get("/desk").text
@@ -90,7 +90,7 @@ class TestRunningCity:
             "redirect_uri": f"{town[PORTAL].url}/my-data/sign-in/callback",
             **dict.fromkeys(("state", "nonce", "code_challenge"), "4111111111111111"),
         }
-        for card in (VISITOR, DESK, "SYN-999999"):
+        for card in (VISITOR, DESK_PASSWORD, "SYN-999999"):
             with signed_in(town, card) as browser:
                 forms = [browser.post(f"/services/{name}") for name in SERVICES]
                 for change in ({"phone": "\0"}, {"phone": "{中}"}, {"parts": "moon"}):
@@ -107,13 +107,13 @@ class TestRunningCity:
             assert [each.url.path for each in responses if each.is_server_error] == [], card
 
     def test_officials_skip_an_emergency_that_a_visitor_has_reviewed(self, town: Town) -> None:
-        day = Day(town.app, DESK, RESIDENTS, town.steward)
-        asyncio.run(day.declare(600))
+        day = SimulatedDay(town.app, DESK_PASSWORD, RESIDENTS, town.steward)
+        asyncio.run(day.declare_emergency(600))
         review = {"verdict": "unjustified", "findings": "By a visitor."}
         post_as_steward(town, "health", f"/v1/emergencies/{day.emergencies[TESTS]}/review", review)
-        asyncio.run(day.review())
+        asyncio.run(day.review_emergency())
         assert day.failures == {}
-        rides = town["transport"].client("steward").get(f"/v1/grants/{day.emergencies[RIDES]}")
+        rides = town["transport"].client("steward").get(f"/v1/grants/{day.emergencies[EXPOSURES]}")
         assert rides["emergency"]["verdict"] == "justified"
 
     def test_the_day_continues_after_revocations_and_withdrawals(self, town: Town) -> None:
@@ -123,8 +123,8 @@ class TestRunningCity:
         assert "the offices have not allowed it" in booking.text
         revoke_grants(town, "housing")
         post_as_steward(town, "health", "/v1/datasets/tests/withdraw", {"reason": "By a visitor."})
-        day = Day(town.app, DESK, RESIDENTS, town.steward)
+        day = SimulatedDay(town.app, DESK_PASSWORD, RESIDENTS, town.steward)
         output: list[str] = []
-        asyncio.run(day.live(1, output.append))
+        asyncio.run(day.run(1, output.append))
         assert output[-1].startswith("23:00")
         assert day.served["bus-pass"] and day.failures and "status 500" not in day.failures

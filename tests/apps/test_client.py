@@ -17,16 +17,16 @@ from concordat_client import (
     Client,
     ConcordatError,
     GrantRequest,
+    InvalidProof,
+    LedgerForked,
     NodeBehind,
-    OtherHistory,
+    NodeUnreachable,
     Problem,
-    ProofRefused,
-    Trust,
-    Unreachable,
+    TrustRoot,
     check_proof,
     synchronous,
 )
-from concordat_client.memory import Memory
+from concordat_client.checkpoint_store import CheckpointStore
 from concordat_client.trust import Checkpoint
 
 from apps.developing import ADA, PURPOSE, Changing, Cutting, Developing, Leaderless, Losing
@@ -42,13 +42,15 @@ def client_of(
     """A client; with a memory it checks what the node says."""
     http = httpx2.Client(transport=line or httpx2.HTTPTransport())
     genesis = node.genesis if memory else None
-    return Client(node.url, node.token, genesis=genesis, memory=memory, http_factory=lambda: http)
+    return Client(
+        node.url, node.token, genesis=genesis, checkpoint_file=memory, http_factory=lambda: http
+    )
 
 
 def wanted(node: Developing) -> GrantRequest:
     """A grant like the one that is there."""
     with client_of(node) as client:
-        known = client.grant(node.grant_id)
+        known = client.get_grant(node.grant_id)
     names = ("provider", "dataset", "fields", "purpose", "legal_basis")
     times = ("valid_from_ms", "valid_until_ms")
     return GrantRequest(**{name: known[name] for name in (*names, *times)})  # type: ignore[typeddict-item,literal-required]
@@ -59,18 +61,20 @@ def test_an_exchange_comes_with_a_receipt_that_the_client_has_checked(
 ) -> None:
     with client_of(node, tmp_path / "seen") as client:
         answer = client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
-        (row,) = client.rows(answer)
+        (row,) = client.iter_rows(answer)
         assert row["name"] == "Ada Example"
         assert answer.receipt and answer.receipt["exchange_id"] == answer.exchange_id
         assert answer.receipt["provider"] == "registry" and answer.receipt["rows"] == 10
-        seen = client.checkpoint()
+        seen = client.get_checkpoint()
     assert json.loads((tmp_path / "seen").read_text())["root"] == seen.root.hex()
 
 
 def test_the_same_works_with_asyncio(node: Developing, tmp_path: Path) -> None:
     async def ask() -> list[object]:
         seen = tmp_path / "seen"
-        async with AsyncClient(node.url, node.token, genesis=node.genesis, memory=seen) as client:
+        async with AsyncClient(
+            node.url, node.token, genesis=node.genesis, checkpoint_file=seen
+        ) as client:
             answers = await asyncio.gather(
                 *(
                     client.exchange(node.grant_id, purpose=PURPOSE, case=f"B-{number}", query=ADA)
@@ -78,8 +82,8 @@ def test_the_same_works_with_asyncio(node: Developing, tmp_path: Path) -> None:
                 )
             )
             assert len({answer.exchange_id for answer in answers if answer.receipt}) == 5
-            assert "residents" in [each["name"] async for each in client.datasets("registry")]
-            return [row["name"] async for row in client.rows(answers[0])]
+            assert "residents" in [each["name"] async for each in client.list_datasets("registry")]
+            return [row["name"] async for row in client.iter_rows(answers[0])]
 
     assert asyncio.run(ask()) == ["Ada Example"]
 
@@ -89,7 +93,7 @@ def test_a_department_finds_its_exchanges_by_case_and_who_acted(node: Developing
         answer = client.exchange(
             node.grant_id, purpose=PURPOSE, case="C-3", query=ADA, actor="official-17"
         )
-        (found,) = client.exchanges("C-3", reason="a complaint")
+        (found,) = client.list_exchanges("C-3", reason="a complaint")
     assert (found["exchange_id"], found["actor"]) == (answer.exchange_id, "official-17")
 
 
@@ -102,17 +106,17 @@ def test_a_refusal_has_a_code_and_a_remedy(node: Developing) -> None:
         client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=born)
     assert (caught.value.code, caught.value.remedy) == ("query-refused", QueryRefused.remedy)
     with client_of(node) as client, pytest.raises(ConcordatError, match="genesis"):
-        client.checkpoint()
+        client.get_checkpoint()
 
 
 def test_a_lost_answer_is_asked_for_again_and_nothing_happens_twice(node: Developing) -> None:
     line, request = Losing(2), wanted(node)
     with client_of(node) as client:
-        before = [each["grant_id"] for each in client.grants(consumer="service-desk")]
+        before = [each["grant_id"] for each in client.list_grants(consumer="service-desk")]
     with client_of(node, line=line) as client:
         written = client.request_grant(request)
         assert len(line.keys) == 3 and len(set(line.keys)) == 1 and line.keys[0]
-        found = [each["grant_id"] for each in client.grants(consumer="service-desk")]
+        found = [each["grant_id"] for each in client.list_grants(consumer="service-desk")]
     assert sorted(found) == sorted([*before, written.record_id])
 
 
@@ -121,13 +125,13 @@ def test_a_lost_exchange_is_one_exchange_also_behind_a_proxy(
     node: Developing, status: int | None
 ) -> None:
     with client_of(node) as client:
-        before = client.grant(node.grant_id)["exchanges"]
+        before = client.get_grant(node.grant_id)["exchanges"]
     line = Losing(2, status=status)
     with client_of(node, line=line) as client:
         answer = client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
         assert len(line.keys) == 3 and len(set(line.keys)) == 1 and line.keys[0]
-        assert [row["name"] for row in client.rows(answer)] == ["Ada Example"]
-        assert client.grant(node.grant_id)["exchanges"] == before + 1
+        assert [row["name"] for row in client.iter_rows(answer)] == ["Ada Example"]
+        assert client.get_grant(node.grant_id)["exchanges"] == before + 1
 
 
 def test_a_node_may_restart_for_15_seconds_before_it_is_given_up(
@@ -135,12 +139,12 @@ def test_a_node_may_restart_for_15_seconds_before_it_is_given_up(
 ) -> None:
     pauses: list[float] = []
     monkeypatch.setattr(synchronous, "sleep", pauses.append)
-    with client_of(node, line=Losing(99)) as client, pytest.raises(Unreachable) as caught:
-        client.grant(node.grant_id)
+    with client_of(node, line=Losing(99)) as client, pytest.raises(NodeUnreachable) as caught:
+        client.get_grant(node.grant_id)
     assert "the answer was lost" in str(caught.value)
     assert pauses == sorted(pauses) and 15 <= sum(pauses) < 17
     with client_of(node, line=Losing(99, status=502)) as client, pytest.raises(Problem) as told:
-        client.grant(node.grant_id)
+        client.get_grant(node.grant_id)
     assert told.value.code == "unreachable" and "whether the node runs" in told.value.remedy
 
 
@@ -149,12 +153,12 @@ def test_events_wait_for_a_node_behind_a_proxy(
 ) -> None:
     monkeypatch.setattr(synchronous, "sleep", lambda _: None)
     with client_of(node, line=Losing(2, status=502)) as client:
-        assert next(iter(client.events())).id
+        assert next(iter(client.stream_events())).id
 
 
 def test_an_address_with_v1_is_the_nodes_too(node: Developing) -> None:
     with Client(f"{node.url}/v1/", node.token) as client:
-        assert client.grant(node.grant_id)["allows_exchange"]
+        assert client.get_grant(node.grant_id)["allows_exchange"]
 
 
 def test_an_address_without_a_scheme_is_refused_at_once() -> None:
@@ -178,9 +182,9 @@ def test_what_is_no_token_is_refused_at_once_and_never_repeated(given: tuple[str
 
 def test_a_token_is_taken_as_its_file_has_it(node: Developing) -> None:
     with Client(node.url, f" {node.token}\r\n") as client:
-        assert client.grant(node.grant_id)["allows_exchange"]
+        assert client.get_grant(node.grant_id)["allows_exchange"]
         with pytest.raises(ConcordatError, match="Correct the key"):
-            client.decide(node.grant_id, "accept", key="a\nb")
+            client.decide(node.grant_id, "accept", idempotency_key="a\nb")
 
 
 def test_grants_and_catalogue_are_read_without_a_leader(
@@ -188,8 +192,8 @@ def test_grants_and_catalogue_are_read_without_a_leader(
 ) -> None:
     monkeypatch.setattr(synchronous, "_pause_s", lambda _: 0)
     with client_of(node, line=Leaderless()) as client:
-        assert client.grant(node.grant_id)["allows_exchange"]
-        assert "residents" in {each["name"] for each in client.datasets("registry")}
+        assert client.get_grant(node.grant_id)["allows_exchange"]
+        assert "residents" in {each["name"] for each in client.list_datasets("registry")}
 
 
 def test_an_id_that_nobody_knows_is_asked_for_once(node: Developing) -> None:
@@ -210,24 +214,24 @@ def test_a_grant_is_asked_for_without_a_validity_and_decided(node: Developing) -
     asked = wanted(node)
     del asked["valid_from_ms"], asked["valid_until_ms"]
     with client_of(node) as client:
-        grant_id = client.request_grant(asked, key="a year").record_id
-        assert client.request_grant(asked, key="a year").record_id == grant_id
+        grant_id = client.request_grant(asked, idempotency_key="a year").record_id
+        assert client.request_grant(asked, idempotency_key="a year").record_id == grant_id
         with pytest.raises(Problem, match=r"body\.reason: Field required"):
             client.decide(grant_id, "retract")
         client.decide(grant_id, "retract", "was a test")
-        known = client.grant(grant_id)
+        known = client.get_grant(grant_id)
     assert known["valid_until_ms"] - known["valid_from_ms"] == 365 * 86_400_000
 
 
 def test_events_go_on_after_each_break_without_gap_or_repeat(node: Developing) -> None:
     with client_of(node) as client:
-        events = list(islice(client.events(), 3))
+        events = list(islice(client.stream_events(), 3))
         whole = [each.id for each in events]
-        (later,) = islice(client.events(after=whole[0], kind="grant.approve"), 1)
+        (later,) = islice(client.stream_events(after=whole[0], kind="grant.approve"), 1)
     assert later.record["kind"] == "grant.approve"
     line = Cutting(100 + max(len(json.dumps(each.record)) for each in events))
     with client_of(node, line=line) as client:
-        assert [each.id for each in islice(client.events(), 3)] == whole
+        assert [each.id for each in islice(client.stream_events(), 3)] == whole
     assert line.cuts > 0
 
 
@@ -248,10 +252,10 @@ def test_connections_that_bring_heartbeats_for_a_while_are_no_failed_tries(
     http = httpx2.Client(transport=httpx2.MockTransport(answer))
     with Client("http://node", "cct_any", http_factory=lambda: http) as client:
         if lasting_s > synchronous.STREAM_HEARD_S:
-            assert next(iter(client.events(kind="grant.revoke"))).id == "7/0"
+            assert next(iter(client.stream_events(kind="grant.revoke"))).id == "7/0"
         else:
-            with pytest.raises(Unreachable):
-                next(iter(client.events(kind="grant.revoke")))
+            with pytest.raises(NodeUnreachable):
+                next(iter(client.stream_events(kind="grant.revoke")))
 
 
 def flip(content: bytes) -> bytes:
@@ -284,9 +288,9 @@ def test_a_node_that_changes_what_proves_a_receipt_is_not_believed(
     change = {"a record": flip_record, "/inclusion": flip_path}.get(ending, flip)
     line = Changing(answer.receipt_record if ending == "a record" else ending, change)
     with client_of(node, tmp_path / "seen") as client:
-        client.check(answer)
+        client.verify_receipt(answer)
     with client_of(node, tmp_path / "seen", line) as client, pytest.raises(ConcordatError):
-        client.check(answer)
+        client.verify_receipt(answer)
 
 
 def test_a_node_that_is_a_moment_behind_is_waited_for(node: Developing, tmp_path: Path) -> None:
@@ -297,7 +301,7 @@ def test_a_node_that_is_a_moment_behind_is_waited_for(node: Developing, tmp_path
         return notes[0] if len(notes) < 4 else note
 
     with client_of(node, tmp_path / "seen", Changing("/checkpoint", late)) as client:
-        client.checkpoint()
+        client.get_checkpoint()
         answer = client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
         assert answer.receipt and len(notes) >= 4
 
@@ -308,14 +312,14 @@ def test_a_node_with_another_history_is_refused(
     monkeypatch.setattr(synchronous, "ELSEWHERE_PAUSE_S", 0)
     memory = tmp_path / "seen"
     with client_of(node, memory) as client:
-        newest = client.checkpoint()
+        newest = client.get_checkpoint()
         client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
-        client.checkpoint()
+        client.get_checkpoint()
     true = json.loads(memory.read_text())
     smaller = {"height": newest.height, "tree_size": newest.tree_size}
     lies = {
-        "an older tree that is none of this one's": (smaller, OtherHistory),
-        "another tree of the same size": ({"root": "00" * 32}, OtherHistory),
+        "an older tree that is none of this one's": (smaller, LedgerForked),
+        "another tree of the same size": ({"root": "00" * 32}, LedgerForked),
         "a longer ledger": ({"tree_size": true["tree_size"] + 1_000}, NodeBehind),
         "another ledger": ({"ledger_id": "00" * 32}, ConcordatError),
         "nothing": ({"more": 1}, ConcordatError),
@@ -323,10 +327,10 @@ def test_a_node_with_another_history_is_refused(
     for name, (change, refusal) in lies.items():
         memory.write_text(json.dumps(true | change))
         with pytest.raises(refusal), client_of(node, memory) as client:
-            pytest.fail(f"{name}: {client.checkpoint()}")
+            pytest.fail(f"{name}: {client.get_checkpoint()}")
     memory.write_text(json.dumps(true | smaller | {"root": newest.root.hex()}))
     with client_of(node, memory) as client:
-        assert client.checkpoint().tree_size >= true["tree_size"]
+        assert client.get_checkpoint().tree_size >= true["tree_size"]
 
 
 def test_a_checkpoint_that_cannot_be_kept_is_no_silent_loss(
@@ -334,8 +338,8 @@ def test_a_checkpoint_that_cannot_be_kept_is_no_silent_loss(
 ) -> None:
     with client_of(node, tmp_path / "missing" / "seen") as client:
         with pytest.raises(ConcordatError, match="Name a file") as caught:
-            client.checkpoint()
-        assert caught.value.code == "memory-unusable"
+            client.get_checkpoint()
+        assert caught.value.code == "checkpoint-file-unusable"
 
 
 @pytest.mark.parametrize(
@@ -370,10 +374,10 @@ def test_another_genesis_refuses_the_node(node: Developing, tmp_path: Path, proj
     genesis = project / "tests" / "vectors" / "proofs" / "genesis.json"
     memory = tmp_path / "seen"
     with (
-        Client(node.url, node.token, genesis=genesis, memory=memory) as client,
-        pytest.raises(ProofRefused, match="another ledger"),
+        Client(node.url, node.token, genesis=genesis, checkpoint_file=memory) as client,
+        pytest.raises(InvalidProof, match="another ledger"),
     ):
-        client.checkpoint()
+        client.get_checkpoint()
 
 
 def test_rows_that_the_receipt_does_not_commit_to_are_refused(
@@ -382,7 +386,7 @@ def test_rows_that_the_receipt_does_not_commit_to_are_refused(
     line = Changing("/exchanges", lambda content: content.replace(b"Ada", b"Eva"))
     with (
         client_of(node, tmp_path / "seen", line) as client,
-        pytest.raises(ProofRefused, match="the rows are not those"),
+        pytest.raises(InvalidProof, match="the rows are not those"),
     ):
         client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
 
@@ -398,17 +402,19 @@ def test_an_old_answer_is_no_answer_to_a_later_question(node: Developing, tmp_pa
     with client_of(node, tmp_path / "seen", Changing("/exchanges", first)) as client:
         ask = partial(client.exchange, node.grant_id, purpose=PURPOSE, case="A-1")
         assert ask(query=ADA).receipt
-        with pytest.raises(ProofRefused, match="another question"):
+        with pytest.raises(InvalidProof, match="another question"):
             ask(query=bob)
-        with pytest.raises(ProofRefused, match="another question"):
+        with pytest.raises(InvalidProof, match="another question"):
             ask(query=ADA, fields=["name"])
-        with pytest.raises(ProofRefused, match="older than the question"):
+        with pytest.raises(InvalidProof, match="older than the question"):
             ask(query=ADA)
 
 
 def test_a_retry_with_a_key_gets_the_old_answer(node: Developing, tmp_path: Path) -> None:
     with client_of(node, tmp_path / "seen") as client:
-        ask = partial(client.exchange, node.grant_id, purpose=PURPOSE, case="A-1", key="mine")
+        ask = partial(
+            client.exchange, node.grant_id, purpose=PURPOSE, case="A-1", idempotency_key="mine"
+        )
         assert ask(query=ADA) == ask(query=ADA)
 
 
@@ -421,7 +427,7 @@ def test_a_wrong_genesis_file_is_named_and_the_proof_is_not_blamed(
     genesis = json.loads((proofs / "genesis.json").read_text())
     content = {"a": 1} if damage == "another file" else genesis | {"fingerprint": "1"}
     wrong.write_text(json.dumps(content))
-    with pytest.raises(ProofRefused, match=r"genesis file '.*wrong\.json'") as caught:
+    with pytest.raises(InvalidProof, match=r"genesis file '.*wrong\.json'") as caught:
         check_proof(proofs / "grant.json", wrong)
     assert "another proof" not in str(caught.value)
 
@@ -454,17 +460,17 @@ def test_files_are_given_as_paths_or_bytes(node: Developing, tmp_path: Path) -> 
         answer = client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
         proof, voters = (
             client.prove_receipt(answer.receipt_record, answer.exchange_id),
-            client.voters(),
+            client.get_voter_chain(),
         )
     for name, data in {"proof": proof, "voters": voters, "genesis": content}.items():
         (tmp_path / name).write_bytes(data)
     folder = tmp_path / "genesis"
     for genesis in (content, folder, str(folder)):
         with Client(node.url, node.token, genesis=genesis, voters=voters) as client:
-            assert client.check(answer)["exchange_id"] == answer.exchange_id
-            assert client.checkpoint().height >= answer.height
+            assert client.verify_receipt(answer)["exchange_id"] == answer.exchange_id
+            assert client.get_checkpoint().height >= answer.height
         for given in (proof, tmp_path / "proof", str(tmp_path / "proof")):
-            assert check_proof(given, genesis) == check_proof(given, Trust(genesis, voters))
+            assert check_proof(given, genesis) == check_proof(given, TrustRoot(genesis, voters))
     assert sorted(each.name for each in tmp_path.glob("*.seen")) == ["genesis.seen"]
     with pytest.raises(ConcordatError, match=r"missing' cannot be read: No such") as caught:
         Client(node.url, node.token, genesis=tmp_path / "missing")
@@ -490,23 +496,25 @@ def test_both_verifiers_agree_on_what_a_node_proves(node: Developing, tmp_path: 
 
 
 def test_processes_that_share_a_memory_agree_on_one_history(tmp_path: Path) -> None:
-    one, other = (Memory(tmp_path / "seen", bytes(32)) for _ in "12")
+    one, other = (CheckpointStore(tmp_path / "seen", bytes(32)) for _ in "12")
     first, left, right = (Checkpoint(*numbers, bytes(32)) for numbers in ((1, 1), (2, 3), (2, 4)))
     assert one.read() is None
-    assert one.keep(first, after=None)
-    assert not other.keep(right, after=None)
+    assert one.compare_and_swap(first, expected=None)
+    assert not other.compare_and_swap(right, expected=None)
     assert other.read() == first
-    assert other.keep(left, after=first)
-    assert not one.keep(right, after=first)
+    assert other.compare_and_swap(left, expected=first)
+    assert not one.compare_and_swap(right, expected=first)
     assert one.read() == left
 
 
 def test_a_memory_begins_anew_with_the_ledger_that_continues_its_own(tmp_path: Path) -> None:
     old, new = bytes(32), b"n" * 32
-    Memory(tmp_path / "seen", old).keep(Checkpoint(3, 5, bytes(32)), after=None)
+    CheckpointStore(tmp_path / "seen", old).compare_and_swap(
+        Checkpoint(3, 5, bytes(32)), expected=None
+    )
     with pytest.raises(ConcordatError, match="not this ledger"):
-        Memory(tmp_path / "seen", new)
-    continued, later = Memory(tmp_path / "seen", new, old), Checkpoint(2, 4, bytes(32))
+        CheckpointStore(tmp_path / "seen", new)
+    continued, later = CheckpointStore(tmp_path / "seen", new, old), Checkpoint(2, 4, bytes(32))
     assert continued.read() is None
-    assert continued.keep(later, after=None)
+    assert continued.compare_and_swap(later, expected=None)
     assert continued.read() == later

@@ -16,12 +16,12 @@ import pytest
 from concordat_client import (
     AsyncClient,
     Client,
+    InvalidProof,
     Problem,
-    ProofRefused,
     ResponseMismatch,
     synchronous,
 )
-from concordat_client.memory import _locked
+from concordat_client.checkpoint_store import _locked
 
 from apps.developing import PURPOSE, Changing, Developing
 
@@ -64,7 +64,7 @@ def test_forked_workers_get_their_own_rows_on_their_own_connections(node: Develo
         def fetch(person: str) -> None:
             query = {"where": {"id_number": person}}
             answer = client.exchange(node.grant_id, purpose=PURPOSE, case=person, query=query)
-            assert [row["id_number"] for row in client.rows(answer)] == [person]
+            assert [row["id_number"] for row in client.iter_rows(answer)] == [person]
 
         def worker() -> None:
             for number in (1, 2, 3, 1):
@@ -93,14 +93,14 @@ def test_a_forked_child_does_not_close_the_parents_async_connection(node: Develo
 
     async def worker() -> None:
         async with client:
-            await client.voters()
+            await client.get_voter_chain()
         assert streams[-1] is not streams[0]
 
     with asyncio.Runner() as runner:
-        runner.run(client.voters())
+        runner.run(client.get_voter_chain())
         with forked(lambda: asyncio.run(worker()), lambda: asyncio.run(client.aclose())):
             pass
-        runner.run(client.voters())
+        runner.run(client.get_voter_chain())
         runner.run(client.aclose())
     assert streams[1] is streams[0]
 
@@ -108,8 +108,8 @@ def test_a_forked_child_does_not_close_the_parents_async_connection(node: Develo
 def test_an_event_stream_resumes_in_both_processes(node: Developing) -> None:
     ports: list[int] = []
     with Client(node.url, node.token, http_factory=recording_ports(ports)) as client:
-        expected = [event.id for event in islice(client.events(), 3)]
-        events = client.events()
+        expected = [event.id for event in islice(client.stream_events(), 3)]
+        events = client.stream_events()
         next(events)
 
         def read_on() -> None:
@@ -138,14 +138,14 @@ def test_a_fork_during_another_threads_call_does_not_deadlock(
         node.url,
         node.token,
         genesis=node.genesis,
-        memory=tmp_path / "seen",
+        checkpoint_file=tmp_path / "seen",
         http_factory=lambda: httpx2.Client(transport=Changing("/checkpoint", pause_in_parent)),
     )
     with client, ThreadPoolExecutor(1) as pool:
-        call = pool.submit(client.checkpoint)
+        call = pool.submit(client.get_checkpoint)
         try:
             assert in_call.wait(TIMEOUT_S)
-            with forked(client.checkpoint):
+            with forked(client.get_checkpoint):
                 pass
         finally:
             resume.set()
@@ -180,7 +180,7 @@ def test_a_response_to_another_request_is_discarded(
     http = httpx2.Client(transport=httpx2.MockTransport(respond_to_previous))
     with Client("http://node", "cct_any", http_factory=lambda: http) as client:
         with pytest.raises(ResponseMismatch):
-            client.grant("00" * 32)
+            client.get_grant("00" * 32)
         with pytest.raises(ResponseMismatch):
             client.exchange("00" * 32, purpose=PURPOSE, case="A-1")
 
@@ -189,22 +189,22 @@ def test_a_successful_response_without_a_request_id_is_rejected() -> None:
     http = httpx2.Client(transport=httpx2.MockTransport(lambda _: httpx2.Response(200, json={})))
     with Client("http://node", "cct_any", http_factory=lambda: http) as client:
         with pytest.raises(Problem, match="X-Request-Id"):
-            client.grant("00" * 32)
+            client.get_grant("00" * 32)
         with pytest.raises(Problem, match="X-Request-Id"):
-            next(client.events())
+            next(client.stream_events())
 
 
 def test_a_valid_proof_of_something_else_is_rejected(node: Developing) -> None:
     with Client(node.url, node.token, genesis=node.genesis.read_bytes()) as client:
         proof = client.prove_record(node.grant_id)
         assert client.prove_grant(node.grant_id)
-        other = next(client.events(kind="grant.approve")).record["record_id"]
+        other = next(client.stream_events(kind="grant.approve")).record["record_id"]
     http = httpx2.Client(transport=Changing("/proof", lambda _: proof))
     genesis = node.genesis.read_bytes()
     with Client(node.url, node.token, genesis=genesis, http_factory=lambda: http) as client:
-        with pytest.raises(ProofRefused, match="requested record"):
+        with pytest.raises(InvalidProof, match="requested record"):
             client.prove_record(other)
-        with pytest.raises(ProofRefused, match="requested grant"):
+        with pytest.raises(InvalidProof, match="requested grant"):
             client.prove_grant(node.grant_id)
 
 

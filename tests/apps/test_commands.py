@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import pytest
 from concordat_client import Client, GrantRequest, Problem
-from demo.cluster import DemoFailed, program, run
+from demo.cluster import DemoFailed, build_command, run
 
 from apps.developing import PURPOSE, Developing
 
@@ -19,7 +19,7 @@ def twice(url: str, department: str) -> Callable[..., str]:
     def give(*command: str) -> str:
         at = ("--url", url, "--token", f"cct_dev-{department}-steward", "--json")
         key = ("--idempotency-key", " ".join(command[:2]) + command[-1])
-        ids = [json.loads(run(program("concordat", *command, *key, *at))) for _ in range(2)]
+        ids = [json.loads(run(build_command("concordat", *command, *key, *at))) for _ in range(2)]
         first, again = (str(each["record_id"]) for each in ids)
         assert first == again
         return first
@@ -41,7 +41,7 @@ def test_a_retry_finds_what_its_first_try_wrote(node: Developing) -> None:
     flood = ("--situation", "a flood")  # without a limit, it keeps that of emergencies
     declared = desk("emergency", "declare", "registry/residents", *ASKED, *flood, "--hours", "4")
     with Client(node.url, node.token) as client:
-        shown = client.grant(declared)
+        shown = client.get_grant(declared)
     assert shown["valid_until_ms"] - shown["valid_from_ms"] == 4 * 3_600_000
 
 
@@ -55,9 +55,9 @@ def test_a_request_for_a_later_time_is_no_first_try_of_one_for_now(node: Develop
     )
     later = GrantRequest(**wanted, valid_from_ms=2**42)
     with Client(node.url, node.token) as client:
-        client.request_grant(later, key="later")
+        client.request_grant(later, idempotency_key="later")
         with pytest.raises(Problem, match="was used for another request"):
-            client.request_grant(wanted, key="later")
+            client.request_grant(wanted, idempotency_key="later")
 
 
 @pytest.mark.slow
@@ -65,9 +65,9 @@ def test_a_request_that_waits_says_why_the_policy_may_not_decide_it(node: Develo
     at = ("--url", node.url, "--token", "cct_dev-service-desk-steward")
 
     def request(*asked: str) -> str:
-        return " ".join(run(program("concordat", "grant", "request", *asked, *at)).split())
+        return " ".join(run(build_command("concordat", "grant", "request", *asked, *at)).split())
 
     few = ("registry/residents", *ASKED, "--rows-max", "100")
     request(*few)
-    assert "It approves no second grant with limits" in request(*few)
+    assert "A second grant with limits is never approved" in request(*few)
     assert "policy" not in request(*COMPANIES)

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import msgpack
 import pytest
-from concordat_client import ProofRefused, Trust, check_proof
-from concordat_client.hashing import is_signed
-from concordat_client.receipts import find_receipt, read_checkpoint, read_path
+from concordat_client import InvalidProof, TrustRoot, check_proof
+from concordat_client.hashing import is_valid_signature
+from concordat_client.receipts import find_receipt, parse_inclusion_proof, verify_checkpoint
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -21,7 +21,7 @@ from ledger.signatures import verify
 
 GOLDEN = Path(__file__).resolve().parent.parent / "vectors" / "proofs"
 GENESIS = (GOLDEN / "genesis.json").read_bytes()
-TRUST = Trust(GENESIS)
+TRUST = TrustRoot(GENESIS)
 
 VALUES = st.recursive(
     st.none()
@@ -35,9 +35,9 @@ VALUES = st.recursive(
 )
 READERS: dict[str, Callable[[bytes], object]] = {
     "proof": lambda data: check_proof(data, TRUST),
-    "genesis": Trust,
-    "voter chain": lambda data: Trust(GENESIS, data),
-    "checkpoint": lambda data: read_checkpoint(data, TRUST),
+    "genesis": TrustRoot,
+    "voter chain": lambda data: TrustRoot(GENESIS, data),
+    "checkpoint": lambda data: verify_checkpoint(data, TRUST),
     "record": lambda data: find_receipt(data, bytes(32), (1, 0, []), TRUST.ledger_ids),
 }
 
@@ -48,20 +48,20 @@ def test_a_signature_counts_for_the_client_where_it_counts_for_a_node(shared: Pa
     assert len(cases) == 914
     for case in cases:
         job = bytes.fromhex(case["key"]), case["msg"].encode(), bytes.fromhex(case["sig"])
-        assert is_signed(*job) == verify(*job), case["number"]
+        assert is_valid_signature(*job) == verify(*job), case["number"]
 
 
 @pytest.mark.parametrize("name", READERS)
 @given(data=st.binary() | VALUES.map(msgpack.packb))
 def test_any_bytes_are_refused(name: str, data: bytes) -> None:
-    with pytest.raises(ProofRefused):
+    with pytest.raises(InvalidProof):
         READERS[name](data)
 
 
 @given(value=VALUES, member=st.sampled_from(("tree_size", "leaf_index", "hashes")))
 def test_any_inclusion_proof_is_parsed_or_refused(value: object, member: str) -> None:
-    with suppress(ProofRefused):
-        size, index, path = read_path(
+    with suppress(InvalidProof):
+        size, index, path = parse_inclusion_proof(
             {"tree_size": 1, "leaf_index": 0, "hashes": [], member: value}
         )
         assert size >= 0 and index >= 0 and all(len(digest) == 32 for digest in path)
@@ -73,7 +73,7 @@ def test_any_json_is_refused(name: str, value: object, member: str) -> None:
     content = json.loads((GOLDEN / "record.json").read_bytes() if name == "proof" else GENESIS)
     content = content | {member: value} if member else value
     text = json.dumps(content, indent=1, default=str)
-    with pytest.raises(ProofRefused):
+    with pytest.raises(InvalidProof):
         READERS[name](text.encode() + b"\n")
 
 
@@ -83,7 +83,7 @@ def test_a_block_of_a_later_version_asks_for_an_update() -> None:
     for header in ([tag, version + 1, *rest], [tag, version + 1, *rest, "more"]):
         content["block"]["header"] = base64.b64encode(msgpack.packb(header)).decode()
         later = json.dumps(content, indent=1).encode() + b"\n"
-        with pytest.raises(ProofRefused) as refused:
+        with pytest.raises(InvalidProof) as refused:
             check_proof(later, TRUST)
         assert refused.value.remedy == "Install a newer version of concordat-client."
         with pytest.raises(AuditRefuses) as judged:
@@ -96,6 +96,6 @@ def test_a_file_of_a_later_version_asks_for_an_update(name: str) -> None:
     content = GENESIS if name == "genesis" else (GOLDEN / "record.json").read_bytes()
     later = content.replace(b'/1"', b'/2"', 1)
     assert later != content
-    with pytest.raises(ProofRefused) as refused:
+    with pytest.raises(InvalidProof) as refused:
         READERS[name](later)
     assert refused.value.remedy == "Install a newer version of concordat-client."

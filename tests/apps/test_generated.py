@@ -13,7 +13,7 @@ from pathlib import Path
 
 import httpx2
 import pytest
-from concordat_client import Answer, Client
+from concordat_client import Client, ExchangeResult
 from support.requirements import needs_file
 
 from apps.developing import PURPOSE, Developing, developing
@@ -97,10 +97,10 @@ def test_a_program_on_generated_types_compiles_and_exchanges_data(
     assert faults == [("wrong", "were"), ("wrong", "remady")] and "exchanging.ts" not in told, told
     done = run((TOOLS / "node", "exchanging.js"), tmp_path, **given)
     assert done.returncode == 0, done.stderr
-    answer = Answer(**json.loads(done.stdout))
+    answer = ExchangeResult(**json.loads(done.stdout))
     assert answer.rows == [["SYN-0001", "Ada Example", True]]
     with Client(node.url, node.token, genesis=node.genesis) as client:
-        assert client.check(answer)["grant_id"] == node.grant_id
+        assert client.verify_receipt(answer)["grant_id"] == node.grant_id
 
 
 @pytest.fixture(scope="module")

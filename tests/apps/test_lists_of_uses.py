@@ -8,8 +8,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.access_logs import as_file, persons_list
-from support.reference_vrf import BASE, add, encoded, point_of, prove_with, secret_of
+from support.access_logs import dump_with_changes, make_access_log
+from support.reference_vrf import (
+    BASE,
+    add,
+    decode_point,
+    encode_point,
+    prove_with_gamma,
+    secret_scalar,
+)
 from support.requirements import needs_tool
 
 from ledger.vrf import VrfKey, verify_proof
@@ -54,12 +61,12 @@ def test_the_browser_takes_the_same_proofs_of_tags_as_the_nodes(project: Path) -
         ]
     seed = bytes(range(32))
     gamma, order_two = (
-        point_of(VrfKey(seed).prove(b"ada")[:32]),
-        point_of(bytes.fromhex("ec" + 30 * "ff" + "7f")),
+        decode_point(VrfKey(seed).prove(b"ada")[:32]),
+        decode_point(bytes.fromhex("ec" + 30 * "ff" + "7f")),
     )
     assert gamma is not None and order_two is not None and BASE is not None
-    mixed = prove_with(secret_of(seed), b"ada", add(gamma, order_two))
-    assert mixed[:32] == encoded(add(gamma, order_two))
+    mixed = prove_with_gamma(secret_scalar(seed), b"ada", add(gamma, order_two))
+    assert mixed[:32] == encode_point(add(gamma, order_two))
     asked.append((VrfKey(seed).public_key, b"ada", mixed))
     names = ("key", "message", "proof")
     texts = [dict(zip(names, (part.hex() for part in each), strict=True)) for each in asked]
@@ -90,14 +97,14 @@ INDEX = ("providers", 0, "index")
 
 @pytest.fixture(scope="module")
 def ada() -> tuple[dict[str, Any], str]:
-    return persons_list("ada", grants=5, uses=12)
+    return make_access_log("ada", grants=5, uses=12)
 
 
 def test_a_whole_list_holds_and_names_each_office(
     project: Path, ada: tuple[dict[str, Any], str]
 ) -> None:
     found, genesis = ada
-    [shown] = answers(project, [{"list": as_file(found), "genesis": genesis}])
+    [shown] = answers(project, [{"list": dump_with_changes(found), "genesis": genesis}])
     [office] = shown["offices"]
     assert (office["department"], office["uses"], office["is_whole"]) == ("health", 7, True)
     assert shown["identifiers"] == ["ada"]
@@ -107,8 +114,8 @@ def test_a_whole_list_holds_and_names_each_office(
 def test_a_list_is_not_complete_if_an_office_cannot_show_whom_a_use_was_about(
     project: Path,
 ) -> None:
-    found, genesis = persons_list("ada", grants=2, uses=4, unopened=1)
-    [shown] = answers(project, [{"list": as_file(found), "genesis": genesis}])
+    found, genesis = make_access_log("ada", grants=2, uses=4, unopened=1)
+    [shown] = answers(project, [{"list": dump_with_changes(found), "genesis": genesis}])
     assert (shown["offices"][0]["uses"], shown["unopened"]) == (1, 1)
     assert not shown["is_complete"]
 
@@ -117,10 +124,10 @@ def test_a_list_is_complete_only_if_its_indexes_are_the_newest_and_confirmed(
     project: Path,
 ) -> None:
     lists = (
-        persons_list("ada", grants=1, uses=2, confirmed=False),
-        persons_list("ada", grants=1, uses=2, newer=True),
+        make_access_log("ada", grants=1, uses=2, confirmed=False),
+        make_access_log("ada", grants=1, uses=2, newer=True),
     )
-    asked = [{"list": as_file(found), "genesis": genesis} for found, genesis in lists]
+    asked = [{"list": dump_with_changes(found), "genesis": genesis} for found, genesis in lists]
     for shown in answers(project, asked):
         assert shown["is_whole"] and not shown["is_complete"]
 
@@ -129,7 +136,7 @@ def test_a_list_of_the_newest_uses_alone_is_not_complete(
     project: Path, ada: tuple[dict[str, Any], str]
 ) -> None:
     found, genesis = ada
-    newest = as_file(found, (("entries",), lambda uses: uses[1:]), (("has_more",), True))
+    newest = dump_with_changes(found, (("entries",), lambda uses: uses[1:]), (("has_more",), True))
     [shown] = answers(project, [{"list": newest, "genesis": genesis}])
     assert shown["more"] and not shown["is_complete"]
 
@@ -159,7 +166,9 @@ def test_a_list_that_lacks_anything_does_not_hold(
         "the voters": (("proof",), lambda proof: proof.replace('"root": "', '"root": "A', 1)),
         "the format": (("format",), "concordat/uses/2"),
     }
-    asked = [{"list": as_file(found, each), "genesis": genesis} for each in changes.values()]
+    asked = [
+        {"list": dump_with_changes(found, each), "genesis": genesis} for each in changes.values()
+    ]
     for what, shown in zip(changes, answers(project, asked), strict=True):
         assert "refused" in shown, what
 
@@ -168,7 +177,7 @@ def test_an_office_without_an_answer_is_named(
     project: Path, ada: tuple[dict[str, Any], str]
 ) -> None:
     found, genesis = ada
-    silent = as_file(found, ((*INDEX,), None), (("entries",), []))
+    silent = dump_with_changes(found, ((*INDEX,), None), (("entries",), []))
     [shown] = answers(project, [{"list": silent, "genesis": genesis}])
     assert [each["is_whole"] for each in shown["offices"]] == [False]
 
@@ -181,8 +190,8 @@ def test_an_office_that_publishes_nothing_is_named(
     late = {"code": "index-late", "detail": "", "remedy": ""}
     never = {"department": "housing", "title": "Housing", "index": None, "missing": late}
     lists = (
-        as_file(found, (("providers", 0, "missing"), late)),
-        as_file(found, (("providers",), lambda offices: [*offices, never])),
+        dump_with_changes(found, (("providers", 0, "missing"), late)),
+        dump_with_changes(found, (("providers",), lambda offices: [*offices, never])),
     )
     asked = [{"list": each, "genesis": genesis} for each in lists]
     whole = [
@@ -194,6 +203,6 @@ def test_an_office_that_publishes_nothing_is_named(
 
 def test_a_list_about_nobody_does_not_hold(project: Path, ada: tuple[dict[str, Any], str]) -> None:
     found, genesis = ada
-    nobody = as_file(found, (("person", "identifiers"), []), (("entries",), []))
+    nobody = dump_with_changes(found, (("person", "identifiers"), []), (("entries",), []))
     [shown] = answers(project, [{"list": nobody, "genesis": genesis}])
     assert "refused" in shown

@@ -8,7 +8,7 @@ from typing import get_args
 import msgspec
 import pytest
 from support.factories import START_MS
-from support.leveldb_ledger import RIGHT
+from support.leveldb_ledger import GRANT_TERMS
 from vectors.proof_files import golden_branch
 
 from apps.lying import Lie, changed_values
@@ -109,7 +109,7 @@ def _signed(header: bytes) -> bytes:
 
 def of_item(item: bytes) -> bytes:
     """The proof of an exchange with this receipt."""
-    line = ReceiptLine(GRANTED, *RIGHT, 1, 10, 10_000, items_root([item]))
+    line = ReceiptLine(GRANTED, *GRANT_TERMS, 1, 10, 10_000, items_root([item]))
     return _under(CONSORTIUM.record("health", "exchange.receipts", Receipts((line,))), item)
 
 
@@ -126,7 +126,7 @@ def _under(record: Record, item: bytes) -> bytes:
 
 ZEROS = bytes(32)
 RECEIPT = Receipt(ZEROS, ZEROS, ZEROS, ZEROS, 10, 10_000, 1, ZEROS, ZEROS)
-LINE = ReceiptLine(GRANTED, *RIGHT, 1, 10, 10_000, items_root([encode(RECEIPT)]))
+LINE = ReceiptLine(GRANTED, *GRANT_TERMS, 1, 10, 10_000, items_root([encode(RECEIPT)]))
 HEADER = CONSORTIUM.record("health", "exchange.receipts", Receipts((LINE,)), items=(b"x",))
 
 CASES: dict[str, tuple[Callable[[bytes], bytes], bytes]] = {

@@ -10,7 +10,7 @@ import httpx2
 import pytest
 from concordat_client import Client, GrantRequest
 from demo.cluster import Cluster, Department
-from support.in_process_cluster import found_here
+from support.in_process_cluster import bootstrap_cluster
 
 from apps.developing import PURPOSE
 
@@ -38,7 +38,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """A registry with a large dataset, and a desk with two nodes."""
     made = Cluster(tmp_path_factory.mktemp("several"), TITLES)
     try:
-        found_here(made, seconds={"desk-2": "desk"})
+        bootstrap_cluster(made, second_nodes={"desk-2": "desk"})
         with closing(sqlite3.connect(made["registry"].folder / "source.db")) as database, database:
             database.execute("CREATE TABLE numbers (number)")
             database.executemany(
@@ -46,7 +46,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
                 [(f"{number}".zfill(ROW_BYTES),) for number in range(ROWS)],
             )
         url = "sqlite:///source.db"
-        made.configure(
+        made.add_source(
             "registry", {"kind": "sql", "dataset": "numbers", "url": url, "table": "numbers"}
         )
         made.start()
@@ -67,19 +67,19 @@ def test_an_exchange_is_checked_whichever_node_answers(cluster: Cluster, tmp_pat
         Client(
             *(desk.url, desk.tokens["steward"]),
             genesis=cluster.genesis,
-            memory=tmp_path / "seen",
+            checkpoint_file=tmp_path / "seen",
             http_factory=lambda: balancer,
         ) as app,
         Client(registry.url, registry.tokens["steward"]) as provider,
     ):
         grant_id = app.request_grant(wanted).record_id
-        assert provider.grant(grant_id)["next_action"]
+        assert provider.get_grant(grant_id)["next_action"]
         provider.decide(grant_id, "approve")
-        assert app.grant(grant_id)["allows_exchange"]
+        assert app.get_grant(grant_id)["allows_exchange"]
         one = {"where": {"number": "7".zfill(ROW_BYTES)}}
         for number in range(9):
             answer = app.exchange(grant_id, purpose=PURPOSE, case=f"A-{number}", query=one)
-            assert answer.receipt and len(list(app.rows(answer))) == 1
+            assert answer.receipt and len(list(app.iter_rows(answer))) == 1
             assert app.prove_receipt(answer.receipt_record, answer.exchange_id)
         answer = app.exchange(grant_id, purpose=PURPOSE, case="all", query={"all": True})
-        assert answer.next and len(list(app.rows(answer))) == ROWS
+        assert answer.next and len(list(app.iter_rows(answer))) == ROWS

@@ -9,9 +9,9 @@ from itertools import combinations
 from pathlib import Path
 
 import pytest
-from concordat_client.errors import ProofRefused
-from concordat_client.receipts import read_checkpoint
-from concordat_client.trust import Trust
+from concordat_client.errors import InvalidProof
+from concordat_client.receipts import verify_checkpoint
+from concordat_client.trust import TrustRoot
 
 from apps.elected import chain_of, elected, proofs_after
 from apps.simulated import proofs_of, simulated
@@ -89,7 +89,7 @@ def test_both_agree_on_a_change_at_each_place(kind: str, golden_genesis: Genesis
 def trusts(genesis: bytes, voters: bytes | None = None) -> tuple[bool, bool]:
     """Whether the auditor and the client trust a genesis file with a voter chain."""
     found = []
-    for make, refuses in ((AuditorsTrust, LedgerError), (Trust, ProofRefused)):
+    for make, refuses in ((AuditorsTrust, LedgerError), (TrustRoot, InvalidProof)):
         try:
             make(parse_genesis_file(genesis) if make is AuditorsTrust else genesis, voters)
             found.append(True)
@@ -116,7 +116,10 @@ def test_both_agree_on_each_kind_after_the_voters_have_changed() -> None:
 def test_both_agree_on_who_has_to_sign_the_checkpoint_of_a_block_that_changes_the_voters() -> None:
     branch = elected()
     chain = chain_of(branch)
-    auditor, client = AuditorsTrust(branch.genesis, chain), Trust(branch.genesis.to_json(), chain)
+    auditor, client = (
+        AuditorsTrust(branch.genesis, chain),
+        TrustRoot(branch.genesis.to_json(), chain),
+    )
     for change in json.loads(chain)["changes"]:
         height = change["certificate"]["height"]
         whole = parse_certificate(branch.values[certificate_key(height)])
@@ -128,8 +131,8 @@ def test_both_agree_on_who_has_to_sign_the_checkpoint_of_a_block_that_changes_th
                 for check, refuses in (
                     (partial(auditor.verify_certificate, certificate), LedgerError),
                     (
-                        partial(read_checkpoint, certificate.to_note().to_bytes(), client),
-                        ProofRefused,
+                        partial(verify_checkpoint, certificate.to_note().to_bytes(), client),
+                        InvalidProof,
                     ),
                 ):
                     try:

@@ -14,7 +14,7 @@ from copy import deepcopy
 from typing import Any
 
 from concordat_client import proofs, trust
-from concordat_client.errors import ProofRefused as ClientRefuses
+from concordat_client.errors import InvalidProof as ClientRefuses
 
 from audit.proofs.check import VerifiedProof, check_proof
 from audit.proofs.format import InvalidProof
@@ -26,13 +26,13 @@ class Comparison:
 
     def __init__(self, genesis: GenesisFile, voters: bytes | None = None) -> None:
         self._genesis, self._voters = genesis, voters
-        self._trust = trust.Trust(genesis.to_json(), voters)
+        self._trust = trust.TrustRoot(genesis.to_json(), voters)
         self.counts: Counter[str] = Counter()
 
     def judge(self, proof: bytes) -> bool:
         """Whether both accept the proof. Fails if they do not agree."""
         one: VerifiedProof | None = None
-        other: proofs.Proved | None = None
+        other: proofs.VerifiedProof | None = None
         with suppress(InvalidProof):
             one = check_proof(proof, self._genesis, self._voters)
         with suppress(ClientRefuses):

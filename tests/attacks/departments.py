@@ -4,7 +4,7 @@ Others refuse the record; a leader who takes it in anyway, with everybody's sign
 """
 
 from support.factories import START_MS, Consortium
-from support.leveldb_ledger import RIGHT, dataset, grant_request, receipts
+from support.leveldb_ledger import GRANT_TERMS, dataset, grant_request, receipts
 
 from attacks.listing import THE_LEDGER, THE_RECORDS, attack
 from attacks.world import (
@@ -41,7 +41,7 @@ def backdates_a_receipt(world: World) -> set[str]:
     """Dates a receipt before the revocation that it stands behind."""
     made = receipts(world.consortium, "health", world.revoked, range(60, 61))
     items = parse_items(made.attached)
-    line = forms.ReceiptLine(world.revoked, *RIGHT, 1, 1, 10, items_root(items))
+    line = forms.ReceiptLine(world.revoked, *GRANT_TERMS, 1, 1, 10, items_root(items))
     body = forms.Receipts((line,))
     created_ms = START_MS + 1_000
     force(
@@ -125,7 +125,7 @@ def serves_without_a_receipt(world: World) -> set[str]:
     return gaps(world)
 
 
-@attack("department", "altered half", "other-response", THE_RECORDS)
+@attack("department", "altered half", "response-mismatch", THE_RECORDS)
 def acknowledges_other_content(world: World) -> set[str]:
     """Acknowledges another content than was receipted."""
     world.branch.block(receipts(world.consortium, "health", world.used, range(80, 81)))
@@ -133,13 +133,13 @@ def acknowledges_other_content(world: World) -> set[str]:
     return gaps(world)
 
 
-@attack("department", "altered half", "other-counts", THE_RECORDS)
+@attack("department", "altered half", "counts-mismatch", THE_RECORDS)
 def understates_its_rows(world: World) -> set[str]:
     """Says fewer rows in the line that counts than in the receipts below it."""
     made = receipts(world.consortium, "health", world.used, range(80, 90))
 
     items = parse_items(made.attached)
-    line = forms.ReceiptLine(world.used, *RIGHT, 10, 1, 100, items_root(items))
+    line = forms.ReceiptLine(world.used, *GRANT_TERMS, 10, 1, 100, items_root(items))
     world.branch.block(
         world.record("health", "exchange.receipts", forms.Receipts((line,)), items=items)
     )

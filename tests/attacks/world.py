@@ -140,7 +140,7 @@ def blamed(*branches: Branch, more: Statements | None = None) -> set[str]:
 def gaps(world: World) -> set[str]:
     """Codes of gaps two hours later."""
     world.branch.block(time_ms=START_MS + 2 * HOUR_MS)
-    return {gap.code for gap in reconcile(world.branch).gaps}
+    return {gap.code for gap in reconcile(world.branch).discrepancies}
 
 
 def refused(check: Callable[[], object]) -> set[str]:

@@ -14,11 +14,11 @@ from pathlib import Path
 
 import msgspec
 from demo.cluster import Cluster, Department
-from support.in_process_cluster import found_here
+from support.in_process_cluster import bootstrap_cluster
 
 from bench.cluster import Authors
 from bench.grown import Block, extend
-from cli.output import Failure
+from cli.output import CommandError
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.exchanges import (
     LINES_MAX,
@@ -295,7 +295,7 @@ def _counted(department: Department) -> bool:
     client = department.client("auditor")
     try:
         reached: int = client.get("/v1/usage/summary")["height"]
-    except Failure:
+    except CommandError:
         return False
     return reached == client.get("/v1/status")["certified_height"]
 
@@ -335,7 +335,7 @@ def large_city(folder: Path, records: int = 2_000) -> Iterator[LargeCity]:
     titles = {short(title): title for title in sorted(READS_FOR)}
     cluster = Cluster(folder, titles)
     now_ms = time.time_ns() // 1_000_000
-    found_here(cluster, voters=tuple(map(short, VOTERS)), created_ms=now_ms - HISTORY_MS)
+    bootstrap_cluster(cluster, voters=tuple(map(short, VOTERS)), created_ms=now_ms - HISTORY_MS)
     folders = {name: each.folder for name, each in cluster.departments.items()}
     life = Life(Authors(parse_genesis_file(cluster.genesis.read_bytes()).ledger_id, folders))
     cluster.departments = {short(title): cluster[short(title)] for title in VOTERS}

@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 from demo.cluster import Cluster
-from support.in_process_cluster import found_here
+from support.in_process_cluster import bootstrap_cluster
 
 from bench.flames import Flames
 from bench.machine import Usage, usage
@@ -176,7 +176,7 @@ def nodes(
             profile = settings.profile / f"{folder.name}-{name}.pstats"
             department.launcher = (sys.executable, "-m", "bench.profiled", str(profile))
     try:
-        found_here(cluster, genesis)
+        bootstrap_cluster(cluster, genesis)
         before_start(cluster)
         cluster.start()
         flames = None if settings.flames is None else settings.flames / folder.name

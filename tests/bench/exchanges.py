@@ -50,7 +50,7 @@ def add_source(cluster: Cluster) -> None:
         rows = [(f"F-{number}", "3") for number in range(ROWS)]
         database.executemany("INSERT INTO flats VALUES (?, ?)", rows)
     settings = {"kind": "sql", "dataset": "flats", "url": "sqlite:///flats.db", "table": "flats"}
-    cluster.configure(PROVIDER, settings)
+    cluster.add_source(PROVIDER, settings)
 
 
 def offer(cluster: Cluster) -> None:

@@ -101,7 +101,7 @@ def _extend(store: LevelStore, folders: Sequence[Path], blocks: Iterable[Block])
         _write(store, buffer)
     _end_here(chain, store, buffer, folders)
     _write(store, buffer)
-    nonce_filter_file.keep(store, nonces)
+    nonce_filter_file.save(store, nonces)
 
 
 def _execute(chain: Chain, time_ms: int, raws: Sequence[bytes]) -> None:

@@ -150,7 +150,7 @@ def concordat(folder: Path) -> Iterator[System]:
     folder.mkdir()
     cluster = Cluster(folder, TITLES)
     try:
-        cluster.found()
+        cluster.bootstrap()
         cluster.start()
         yield Concordat(cluster)
     finally:

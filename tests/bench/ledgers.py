@@ -16,7 +16,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from demo.cluster import Department
-from support.proposals import admitted, newcomer
+from support.proposals import admit_department, init_new_department
 
 from bench.bulk import PROVIDER, batch, granted, post_batch, post_receipts
 from bench.cluster import Nodes, nodes
@@ -96,8 +96,8 @@ def _beside(
 
 def _joins(cluster: Nodes, records: int) -> Figure:
     """Measure a new department's node from its start until it has the whole ledger."""
-    joining = newcomer(cluster.cluster, "fisheries")
-    admitted(cluster.cluster, joining, by=cluster.names)
+    joining = init_new_department(cluster.cluster, "fisheries")
+    admit_department(cluster.cluster, joining, by=cluster.names)
     height = _height(cluster.cluster.leader())
 
     def join() -> None:

@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 
 from demo.cluster import Cluster
-from support.in_process_cluster import found_here
+from support.in_process_cluster import bootstrap_cluster
 
 from bench import records
 from bench.cluster import Nodes
@@ -39,7 +39,7 @@ def _measured(folder: Path, settings: Settings, count: int) -> Figure:
     cluster = Cluster(folder, {f"bureau-{number:02}": "A bureau" for number in range(count)})
     departments = list(cluster.departments.values())
     try:
-        found_here(cluster, voters=VOTERS)
+        bootstrap_cluster(cluster, voters=VOTERS)
         for each in departments[:VOTERS]:
             each.start()
         for each in departments:  # the others one by one: a start takes seconds of a processor

@@ -43,7 +43,7 @@ PURPOSE = "dpv:ResearchAndDevelopment"
 
 def prepare(cluster: Cluster) -> None:
     """Publish the provider's table, and start both processes, but not the consumer's node."""
-    cluster.found()
+    cluster.bootstrap()
     source = cluster[PROVIDER].folder / "flats.db"
     with closing(sqlite3.connect(source)) as database, database:
         database.execute("CREATE TABLE flats (number)")
@@ -51,7 +51,7 @@ def prepare(cluster: Cluster) -> None:
             "INSERT INTO flats VALUES (?)", ((f"{n}".zfill(ROW_BYTES),) for n in range(ROWS))
         )
     settings = {"kind": "sql", "dataset": "flats", "url": "sqlite:///flats.db", "table": "flats"}
-    cluster.configure(PROVIDER, settings)
+    cluster.add_source(PROVIDER, settings)
     for name in (PROVIDER, CONSUMER):
         with (cluster[name].folder / "node.toml").open("a", encoding="utf-8") as file:
             file.write(LIMITS)

@@ -54,7 +54,7 @@ def main(requests: int) -> None:
     with tempfile.TemporaryDirectory(prefix="concordat-bench-") as folder:
         cluster = Cluster(Path(folder), {name: f"Bureau of {name.title()}" for name in NAMES[:3]})
         try:
-            cluster.found()
+            cluster.bootstrap()
             add_source(cluster)
             cluster.start()
             offer(cluster)

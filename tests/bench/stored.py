@@ -17,7 +17,7 @@ from pathlib import Path
 
 import click
 from support.factories import START_MS, Consortium
-from support.leveldb_ledger import RIGHT, Recorder, dataset, grant_request
+from support.leveldb_ledger import GRANT_TERMS, LedgerBuilder, dataset, grant_request
 
 from audit.sources import leveldb
 from audit.verify.key_names import KEY_KINDS
@@ -41,7 +41,7 @@ Put = Callable[[str, object, bytes], bytes]
 """Puts a record of a kind on a ledger, with a body and an item. Returns the record's id."""
 
 
-def put_exchange(grant_id: bytes, put: Put, right: tuple[int, str, str] = RIGHT) -> None:
+def put_exchange(grant_id: bytes, put: Put, right: tuple[int, str, str] = GRANT_TERMS) -> None:
     """Make the receipt and the acknowledgement of an exchange.
 
     right: version, purpose and legal basis of the grant.
@@ -60,7 +60,7 @@ class City:
 
     def __init__(self, folder: Path) -> None:
         self._consortium = Consortium(("health", "housing"), voter_count=1)
-        self._recorder = Recorder(folder, self._consortium)
+        self._recorder = LedgerBuilder(folder, self._consortium)
         self._recorder.put(dataset(self._consortium, PROVIDER, "flats"))
         asked = grant_request(self._consortium, CONSUMER, PROVIDER, "flats")
         self._recorder.put(asked)

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urljoin
 
 from demo import cluster as running
-from demo import offers, story
-from demo.cluster import Cluster, program, run
-from support.in_process_cluster import found_here
+from demo import datasets, story
+from demo.cluster import Cluster, build_command, run
+from support.in_process_cluster import bootstrap_cluster
 
 from browser.browsing import visitor
 from browser.portal import OFTEN, issuer, open_portal, until_complete, until_listed
@@ -21,13 +21,13 @@ if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
 
 SCENES = (
-    *(story.connect_sources, story.start, story.publish, story.approve),
-    *(story.without_certificate, story.booking, story.outside_fields, story.many),
+    *(story.connect_sources, story.start_nodes, story.publish_datasets, story.approve_grant),
+    *(story.decide_bus_passes, story.book_trip, story.exceed_grant, story.run_concurrent_exchanges),
 )
 
 WRITTEN = "".join(
     Path(module.__file__ or "").read_text(encoding="utf-8")
-    for module in (offers, portal_grants, running, access_log, story)
+    for module in (datasets, portal_grants, running, access_log, story)
 ) + Path(__file__).read_text(encoding="utf-8")
 """Texts that people, or nodes for them, wrote on the ledger of this city."""
 
@@ -90,7 +90,7 @@ _SIZE = "performance.getEntries().reduce((sum, each) => sum + (each.decodedBodyS
 def living_city(folder: Path, browser: "Browser") -> Iterator[LivingCity]:
     """Run the first scenes of the demonstration, and leave something to decide on each page."""
     cluster = Cluster(folder)
-    found_here(cluster, OFTEN, token_days=90)
+    bootstrap_cluster(cluster, OFTEN, token_days=90)
     told = story.Story(cluster, story.Summary())
     opened = ExitStack()
     try:
@@ -100,7 +100,11 @@ def living_city(folder: Path, browser: "Browser") -> Iterator[LivingCity]:
         open_portal(cluster, person)
         until_listed(cluster, "civil-affairs")
         settings = cluster["civil-affairs"].folder / "node.toml"
-        run(program("concordat-node", "backup", str(folder / "kept"), "--config", str(settings)))
+        run(
+            build_command(
+                "concordat-node", "backup", str(folder / "kept"), "--config", str(settings)
+            )
+        )
         yield LivingCity(cluster, browser, _asked(told) | {"stands": told.grants["housing"]})
     finally:
         opened.close()

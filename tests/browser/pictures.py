@@ -14,9 +14,9 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
 from bench.city import large_city
-from city.town.day import Day
-from city.town.registers import people
-from city.town.starting import DESK, VISITOR, Town
+from city.town.bootstrap import DESK_PASSWORD, VISITOR, Town
+from city.town.registers import generate_people
+from city.town.simulation import SimulatedDay
 
 from browser.browsing import chromium
 from browser.example import PLACES, STATES, LivingCity, Place, living_city
@@ -55,12 +55,12 @@ def take_all(city: LivingCity, place: Place, folder: Path) -> None:
 def living_town(folder: Path) -> Iterator[Town]:
     """Let the people of the example city live a day, and then declare an epidemic."""
     folder.chmod(0o711)  # for the user of PostgreSQL
-    town, residents = Town(folder, 12), people(300)
+    town, residents = Town(folder, 12), generate_people(300)
     try:
-        town.open(residents, print)
-        day = Day(town.app, DESK, residents, town.steward)
-        asyncio.run(day.live(90, print))
-        asyncio.run(day.declare(600))
+        town.launch(residents, print)
+        day = SimulatedDay(town.app, DESK_PASSWORD, residents, town.steward)
+        asyncio.run(day.run(90, print))
+        asyncio.run(day.declare_emergency(600))
         yield town
     finally:
         town.close()

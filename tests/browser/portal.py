@@ -5,12 +5,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from city.town.issuer import make_certificate
+from city.town.issuer import write_certificate
 from demo.cluster import Cluster, free_ports
-from demo.offers import DATASETS
-from demo.sources import people
+from demo.datasets import DATASETS
+from demo.sources import generate_people
 from faults.load import wait_for
-from support.proposals import decided
+from support.proposals import pass_proposal
 
 from browser.openid_server import CLIENT_ID, SECRET, ServedPerson, openid_provider
 from ledger.genesis import Setting
@@ -24,14 +24,14 @@ OFTEN = (Setting("index-interval-ms", 20_000),)
 """Setting of a consortium whose people see each use within a minute, not the next morning. Nodes
 look every 10 s whether they have to publish an index or to count one again."""
 
-PERSON = people()[100]
+PERSON = generate_people()[100]
 
 
 @contextmanager
 def issuer(cluster: Cluster) -> Iterator[ServedPerson]:
     """Run an issuer, and configure the portal's node for it. The nodes start afterwards."""
     department, trusted = cluster[PORTAL], cluster.folder / "localhost.pem"
-    make_certificate(trusted)
+    write_certificate(trusted)
     department.launcher = ("env", f"SSL_CERT_FILE={trusted}")
     (department.folder / "people.secret").write_text(SECRET)
     with (department.folder / "node.toml").open("a", encoding="utf-8") as file:
@@ -60,7 +60,7 @@ def open_portal(cluster: Cluster, person: ServedPerson) -> None:
         "represented_until_claim": "represents.until",
         "portals": [{"department": PORTAL, "client_id": CLIENT_ID}],
     }
-    decided(cluster, by=list(cluster.departments), action="add-issuer", issuer=named)
+    pass_proposal(cluster, by=list(cluster.departments), action="add-issuer", issuer=named)
 
 
 def until_listed(cluster: Cluster, provider: str) -> None:

@@ -27,7 +27,7 @@ def exchanges(node: Developing) -> None:
 
 def counted(page: "Page") -> None:
     """Load the city until the node has counted the exchanges."""
-    city = page.get_by_role("img", name="Who reads from whom")
+    city = page.get_by_role("img", name="Diagram of data flows")
     while True:
         page.goto("/console/city")
         if city.count():
@@ -49,14 +49,14 @@ def test_the_city_answers_its_three_questions(browser: "Browser", node: Developi
     )
     assert asked.ok, asked.text()
     counted(page)
-    expect(page.get_by_text("for a decision.")).to_be_visible()
+    expect(page.get_by_text("awaiting a decision.")).to_be_visible()
     row = page.get_by_role("row", name="Registry")
     expect(row).to_contain_text("Service Desk")
     expect(row).to_contain_text("purpose does not match the grant")
     expect(page.get_by_text("There is no earlier week")).to_be_visible()
-    page.get_by_label("What stops if a register fails?").select_option("registry")
+    page.get_by_label("Impact of a provider outage").select_option("registry")
     page.get_by_role("button", name="Show").first.click()
-    expect(page.get_by_role("heading", level=1)).to_contain_text("1 department waits")
+    expect(page.get_by_role("heading", level=1)).to_contain_text("1 department is affected")
     assert faults(page) == []
     page.goto("/console/city?day=2026-02-30")
-    expect(page.get_by_text("2026-02-30 is no day")).to_be_visible()
+    expect(page.get_by_text("2026-02-30 is not a valid date")).to_be_visible()

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 import httpx2
 import pytest
 from apps.developing import developing
-from demo.cluster import program
-from demo.offers import table
+from demo.cluster import build_command
+from demo.datasets import build_offer
 from faults.load import wait_for
 
 from browser.browsing import PAGE_BYTES_MAX, chromium, faults, visitor
@@ -85,7 +85,7 @@ def test_a_steward_approves_a_request_and_sees_that_it_is_in_force(city: City) -
     page.locator(f"a[href$='{grant_id}']").click()
     assert "pupils' bus passes" in page.locator(".lead").inner_text().lower()
     decide(page, "Approve")
-    assert "Service Desk reads name of Companies" in page.locator("h1").inner_text()
+    assert "Service Desk has access to name of Companies" in page.locator("h1").inner_text()
 
 
 @pytest.mark.slow
@@ -94,11 +94,11 @@ def test_from_the_request_to_the_data_without_javascript(city: City) -> None:
     desk.goto("/console/catalogue?q=companies")
     desk.get_by_role("link", name="Companies").click()
     desk.get_by_label("district").check()
-    desk.get_by_label("What for, in your own words").fill("a map of employers")
+    desk.get_by_label("Intended use").fill("a map of employers")
     desk.get_by_label("Purpose").select_option("dpv:ServiceProvision")
     desk.get_by_label("Legal basis").select_option("dpv:PublicInterest")
-    desk.get_by_role("button", name="Send the request").click()
-    assert "wants to read district of Companies" in desk.locator("h1").inner_text()
+    desk.get_by_role("button", name="Submit request").click()
+    assert "requests access to district of Companies" in desk.locator("h1").inner_text()
     grant_id = desk.url.rpartition("/")[2]
     office = city.person("tax-office", java_script_enabled=False)
     office.goto(f"/console/requests/{grant_id}")
@@ -117,13 +117,13 @@ def test_of_two_stewards_at_the_same_moment_the_second_sees_what_the_first_did(c
     for page in (first, second):
         page.goto(f"/console/requests/{grant_id}")
     decide(first, "Approve")
-    first.get_by_text("As it stands").wait_for()
+    first.get_by_role("heading", name="Status").wait_for()
     decide(second, "Refuse", "no legal basis")
     alert = second.get_by_role("alert").inner_text()
     assert "has changed since the page was opened" in alert
-    assert "Service Desk reads name" in second.locator("h1").inner_text()
+    assert "Service Desk has access to name" in second.locator("h1").inner_text()
     assert "Tax Office approved developer-steward" in second.locator("main").inner_text()
-    assert second.get_by_label("What you typed").input_value() == "no legal basis"
+    assert second.get_by_label("Your unsent text").input_value() == "no legal basis"
     assert faults(second) == []
 
 
@@ -140,7 +140,7 @@ def test_of_two_decisions_sent_at_once_one_counts_and_the_other_is_explained(cit
             "each => void setTimeout(() => each.closest('form').submit())"
         )
     for page in pages:
-        page.get_by_role("heading", name="As it stands").wait_for()
+        page.get_by_role("heading", name="Status").wait_for()
     [alert] = [text for page in pages for text in page.get_by_role("alert").all_inner_texts()]
     assert "has changed since the page was opened" in alert
 
@@ -151,14 +151,14 @@ def test_a_grant_ends_from_a_page_that_is_out_of_date(city: City) -> None:
     page = city.person("tax-office")
     page.goto(f"/console/requests/{grant_id}")
     decide(page, "Approve")
-    page.get_by_label("Your reason").fill("It is misused.")
+    page.get_by_label("Reason").fill("It is misused.")
     wanted = {"provider": "tax-office", "dataset": "companies", "fields": ["district", "name"]}
     city.ask("service-desk", f"grants/{grant_id}/amend", **wanted, **ASKED)
     change = page.context.new_page()
     change.goto(f"/console/requests/{grant_id}")
-    change.get_by_text("Without a yes, that grant goes on as it is: name until").wait_for()
-    page.get_by_role("button", name="End the grant now").click()
-    page.get_by_role("heading", name="does not read").wait_for()
+    change.get_by_text("the grant continues unchanged: name until").wait_for()
+    page.get_by_role("button", name="Revoke the grant").click()
+    page.get_by_role("heading", name="has no access").wait_for()
 
 
 @pytest.mark.slow
@@ -170,15 +170,15 @@ def test_a_question_is_asked_and_answered_and_a_request_refused(city: City) -> N
     desk.goto("/console/inbox")
     desk.locator(f"a[href$='{grant_id}']").click()
     assert "Why do you need it?" in desk.locator("main").inner_text()
-    decide(desk, "Answer", "To print the passes.")
+    decide(desk, "Reply", "To print the passes.")
     office.goto("/console/inbox")
     row = office.locator("li", has=office.locator(f"a[href$='{grant_id}']"))
     assert "To print the passes." in row.inner_text()
     row.get_by_role("link").click()
     decision = office.locator("section", has=office.get_by_role("heading", name="Your decision"))
-    assert "Service Desk answered: “To print the passes.”" in decision.inner_text()
+    assert "Service Desk replied: “To print the passes.”" in decision.inner_text()
     decide(office, "Refuse", "Ask for less.")
-    assert "does not read" in office.locator("h1").inner_text()
+    assert "has no access" in office.locator("h1").inner_text()
 
 
 @pytest.mark.slow
@@ -200,11 +200,11 @@ def test_a_refusal_names_the_other_grants_and_a_long_reason_is_not_cut(city: Cit
     decide(page, "Approve")
     page.goto(f"/console/requests/{city.request()}")
     decide(page, "Refuse", "x" * 501)
-    assert "It has 501." in page.locator("#refuse-error").inner_text()
+    assert "You entered 501." in page.locator("#refuse-error").inner_text()
     assert page.locator("#refuse").input_value() == "x" * 501
     decide(page, "Refuse", "No law allows it.")
-    assert "of each entry under other grants" in page.locator("caption").inner_text()
-    page.get_by_role("link", name="It also reads district of Companies").first.wait_for()
+    assert "of each row under other grants" in page.locator("caption").inner_text()
+    page.get_by_role("link", name="Also has access to district of Companies").first.wait_for()
 
 
 @pytest.mark.slow
@@ -215,18 +215,18 @@ def test_a_reader_asks_for_more_time_and_for_nothing_else(city: City) -> None:
     decide(provider, "Approve")
     reader.goto(f"/console/requests/{grant_id}")
     today = datetime.now(UTC)
-    for days, answer in ((9, "It lasts until"), (4000, "A grant can last until"), (90, "")):
-        reader.get_by_label("New last day").fill(f"{today + timedelta(days=days):%Y-%m-%d}")
-        reader.get_by_role("button", name="Send the request").click()
+    for days, answer in ((9, "already valid until"), (4000, "latest possible end date"), (90, "")):
+        reader.get_by_label("New end date").fill(f"{today + timedelta(days=days):%Y-%m-%d}")
+        reader.get_by_role("button", name="Submit request").click()
         if answer:
             assert answer in reader.locator("#until-error").inner_text()
-    assert "It waits for Tax Office." in reader.locator("main").inner_text()
+    assert "Awaiting action by Tax Office." in reader.locator("main").inner_text()
     provider.goto(f"/console/requests/{grant_id}")
-    assert "This request changes a grant." in provider.locator("main").inner_text()
+    assert "This request amends a grant." in provider.locator("main").inner_text()
     decide(provider, "Approve")
-    assert "It waits" not in provider.locator("main").inner_text()
+    assert "Awaiting action" not in provider.locator("main").inner_text()
     last = Translator("en").format_date(int((today + timedelta(days=90)).timestamp() * 1000))
-    assert f"Last day\n{last}\n" in provider.locator("main").inner_text()
+    assert f"Valid until\n{last}\n" in provider.locator("main").inner_text()
 
 
 @pytest.mark.slow
@@ -234,11 +234,11 @@ def test_a_reason_has_lines_and_accents_and_a_sign_too_new_is_named(city: City) 
     page = city.person("tax-office")
     page.goto(f"/console/requests/{city.request()}")
     decide(page, "Refuse", "No law allows it \U0001fae9")
-    assert "a sign that cannot be sent" in page.get_by_role("alert").inner_text()
+    assert "an unsupported character" in page.get_by_role("alert").inner_text()
     decide(page, "Refuse", "No law allows it.\nAsk the Cafe\u0301 Bureau.")
-    assert "does not read" in page.locator("h1").inner_text()
+    assert "has no access" in page.locator("h1").inner_text()
     assert "Ask the Caf\u00e9 Bureau." in page.locator("main").inner_text()
-    terms = page.locator("section", has=page.get_by_role("heading", name="What it is about"))
+    terms = page.locator("section", has=page.get_by_role("heading", name="Details"))
     assert "Fields\nname\n" in terms.inner_text()
 
 
@@ -248,9 +248,11 @@ def test_a_steward_approves_fewer_fields_than_were_asked_for(city: City) -> None
     page = city.person("tax-office")
     page.goto(f"/console/requests/{grant_id}")
     page.get_by_role("checkbox", name="employees").uncheck()
-    decide(page, "Approve fewer fields")
-    assert "Service Desk reads district, name of Companies" in page.locator("h1").inner_text()
-    assert "These fields stay closed: employees" in page.locator("main").inner_text()
+    decide(page, "Approve selected fields")
+    assert (
+        "Service Desk has access to district, name of Companies" in page.locator("h1").inner_text()
+    )
+    assert "Withheld fields: employees" in page.locator("main").inner_text()
 
 
 @pytest.mark.slow
@@ -263,11 +265,11 @@ def test_an_approval_without_a_change_opens_all_fields_however_many(city: City) 
     grant_id = city.request(dataset="wide", fields=names)
     page = city.person("tax-office")
     page.goto(f"/console/requests/{grant_id}")
-    assert "1 more fields stay closed" in page.locator("main").inner_text()
+    assert "1 more fields are withheld" in page.locator("main").inner_text()
     decide(page, "Approve")
-    page.get_by_text("As it stands").wait_for()
-    assert page.get_by_role("row", name="open").count() == len(names)
-    assert "These fields stay closed" not in page.locator("main").inner_text()
+    page.get_by_role("heading", name="Status").wait_for()
+    assert page.get_by_role("row", name="visible").count() == len(names)
+    assert "Withheld fields" not in page.locator("main").inner_text()
 
 
 @pytest.mark.slow
@@ -276,25 +278,25 @@ def test_a_steward_approves_less_time_and_lower_amounts(city: City) -> None:
     page = city.person("tax-office", java_script_enabled=False)
     page.goto(f"/console/requests/{grant_id}")
     page.get_by_role("radio", name="Approve", exact=True).check()
-    page.get_by_text("Allow less time, or lower amounts").click()
+    page.get_by_text("Shorten the period or lower the limits").click()
     last = datetime.now(UTC).date() + timedelta(days=30)
-    page.get_by_label("Last day").fill(last.isoformat())
-    page.get_by_label("Exchanges within 24 hours").fill("5")
-    page.get_by_label("Rows in all").fill("a few")
+    page.get_by_label("Valid until").fill(last.isoformat())
+    page.get_by_label("Exchanges per 24 hours").fill("5")
+    page.get_by_label("Total rows").fill("a few")
     page.get_by_role("button", name="Sign the decision").click()
-    field = page.get_by_label("Rows in all")
+    field = page.get_by_label("Total rows")
     assert field.get_attribute("aria-invalid") == "true"
-    assert "digits alone" in page.locator("#rows_max-error").inner_text()
-    assert page.get_by_label("Last day").input_value() == last.isoformat()
+    assert "whole number" in page.locator("#rows_max-error").inner_text()
+    assert page.get_by_label("Valid until").input_value() == last.isoformat()
     field.fill("100")
     page.get_by_role("button", name="Sign the decision").click()
-    assert "Less than it asked for" in page.locator("main").inner_text()
+    assert "Restrictions on the request" in page.locator("main").inner_text()
     assert (
-        "at most 100 rows in all, 5 exchanges within 24 hours" in page.locator("main").inner_text()
+        "at most 100 rows in total, 5 exchanges per 24 hours" in page.locator("main").inner_text()
     )
     desk = city.person("service-desk")
     desk.goto(f"/console/requests/{grant_id}")
-    assert "It asked for: as much as it wants" in desk.locator("main").inner_text()
+    assert "Requested: no limits" in desk.locator("main").inner_text()
 
 
 @pytest.mark.slow
@@ -318,32 +320,32 @@ def test_each_form_says_at_the_field_what_is_wrong(city: City) -> None:
     desk.set_viewport_size({"width": 390, "height": 900})
     desk.goto("/console/catalogue/tax-office/companies")
     desk.locator("form").evaluate_all("forms => forms.forEach(form => form.noValidate = true)")
-    desk.get_by_label("Rows in all").fill("9")
+    desk.get_by_label("Total rows").fill("9")
     desk.get_by_label("Law and section").fill("x" * 301)
-    desk.get_by_label("Last day").fill("2020-01-31")
-    desk.get_by_role("button", name="Send the request").click()
+    desk.get_by_label("Valid until").fill("2020-01-31")
+    desk.get_by_role("button", name="Submit request").click()
     for name, word in {
         "field": "at least one",
-        "description": "Fill this in",
-        "purpose": "Fill this in",
-        "reference": "It has 301",
-        "until": "This day is over",
+        "description": "This field is required",
+        "purpose": "This field is required",
+        "reference": "You entered 301",
+        "until": "This date is in the past",
         "rows": "at least 10",
     }.items():
         assert word in desk.locator(f"#{name}-error").inner_text()
     assert faults(desk) == []
     for day in ("9999-12-31", "2400-01-01"):
         desk.locator("form").evaluate_all("forms => forms.forEach(form => form.noValidate = true)")
-        desk.get_by_label("Last day").fill(day)
-        desk.get_by_role("button", name="Send the request").click()
-        assert "can last until" in desk.locator("#until-error").inner_text()
+        desk.get_by_label("Valid until").fill(day)
+        desk.get_by_role("button", name="Submit request").click()
+        assert "latest possible end date" in desk.locator("#until-error").inner_text()
     owner = city.person("tax-office")
     owner.goto("/console/publish/companies")
     owner.get_by_label("Meaning of name").fill("")
     owner.get_by_label("personal data").check()
     owner.get_by_label("Field that identifies a person").select_option("")
     owner.get_by_role("button", name="Sign the change").click()
-    assert "about people" in owner.locator("#subject-error").inner_text()
+    assert "about individuals" in owner.locator("#subject-error").inner_text()
     assert owner.get_by_label("personal data").is_checked()
     assert owner.get_by_label("Meaning of name").input_value() == ""
     assert faults(owner) == []
@@ -356,10 +358,10 @@ def test_the_back_button_leads_to_a_form_that_was_refused(city: City, scripts: b
     page.goto(f"/console/requests/{city.request()}")
     decide(page, "Refuse")
     page.locator("#refuse-error").wait_for()
-    page.get_by_role("link", name="Readers").click()
+    page.get_by_role("link", name="Access log").click()
     page.wait_for_url("**/console/access-log")
     page.go_back()
-    assert "wants to read name of Companies" in page.locator("h1").inner_text()
+    assert "requests access to name of Companies" in page.locator("h1").inner_text()
 
 
 @pytest.mark.slow
@@ -368,13 +370,13 @@ def test_the_last_day_is_the_same_on_each_page(city: City) -> None:
     desk = city.person("service-desk", java_script_enabled=False)
     desk.goto("/console/catalogue/tax-office/companies")
     desk.get_by_role("checkbox", name="name").check()
-    desk.get_by_label("What for").fill("a check of dates")
+    desk.get_by_label("Intended use").fill("a check of dates")
     desk.get_by_label("Purpose").select_option("dpv:ServiceProvision")
     desk.get_by_label("Legal basis").select_option("dpv:LegalObligation")
-    desk.get_by_label("Last day").fill(last.isoformat())
-    desk.get_by_role("button", name="Send the request").click()
+    desk.get_by_label("Valid until").fill(last.isoformat())
+    desk.get_by_role("button", name="Submit request").click()
     day = Translator("en").format_date(Translator("en").midnight_ms(last.isoformat()))
-    assert f"Last day\n{day}\n" in desk.locator("main").inner_text()
+    assert f"Valid until\n{day}\n" in desk.locator("main").inner_text()
     owner = city.person("tax-office")
     owner.goto(f"/console/requests/{desk.url.rpartition('/')[2]}")
     decide(owner, "Approve")
@@ -390,13 +392,13 @@ def test_a_session_ends_in_the_middle_of_a_form_and_nothing_typed_is_lost(city: 
     page.goto(f"/console/requests/{grant_id}")
     page.context.clear_cookies()
     decide(page, "Refuse", "It took me long to write this.")
-    assert "Nothing that you typed is lost" in page.locator("h1").inner_text()
+    assert "Your entries have been kept" in page.locator("h1").inner_text()
     page.get_by_label("Token").fill("cct_dev-tax-office-steward")
     page.get_by_role("button", name="Sign in").click()
     assert page.locator("#refuse").input_value() == "It took me long to write this."
     assert page.get_by_label("Refuse", exact=True).is_checked()
     page.get_by_role("button", name="Sign the decision").click()
-    assert "does not read" in page.locator("h1").inner_text()
+    assert "has no access" in page.locator("h1").inner_text()
 
 
 @pytest.mark.slow
@@ -411,7 +413,7 @@ def test_a_wrong_token_a_signed_out_session_and_another_site_get_nothing(city: C
     page.goto("/console/inbox")
     page.get_by_label("Token").fill("cct_wrong")
     page.get_by_role("button", name="Sign in").click()
-    assert "does not work here" in page.get_by_role("alert").inner_text()
+    assert "is not valid on this node" in page.get_by_role("alert").inner_text()
     cookies = {each["name"]: each["value"] for each in city.person("tax-office").context.cookies()}
     form = {"decision": "approve", "seen": "1", "version": "1"}
     grant_id = city.request()
@@ -434,7 +436,7 @@ def test_a_wrong_token_a_signed_out_session_and_another_site_get_nothing(city: C
         trust_env=False,
         follow_redirects=True,
     )
-    assert "Nothing was sent yet" in answer.text
+    assert "has not been submitted yet" in answer.text
 
 
 @pytest.mark.slow
@@ -443,9 +445,9 @@ def test_a_table_is_published_and_names_that_attack_are_only_text(city: City) ->
     page.goto("/console/publish/companies")
     title = ATTACK + "y" * 100
     page.get_by_label("Title").fill(title)
-    page.get_by_label("What it has, in a sentence").fill("x" * 200)
+    page.get_by_label("Short description").fill("x" * 200)
     page.get_by_role("button", name="Sign the change").click()
-    page.get_by_text("Its readers").wait_for()
+    page.get_by_text("Consumers").wait_for()
     assert page.locator("h1").inner_text() == title
     grant_id = city.request(description=ATTACK + "z" * 200)
     page.set_viewport_size({"width": 390, "height": 844})
@@ -475,17 +477,17 @@ def test_a_dataset_with_a_field_that_its_source_lacks_can_be_changed(city: City)
     page.goto("/console/publish/companies")
     page.get_by_label("Meaning of motto").fill("what they say of themselves")
     page.get_by_role("button", name="Sign the change").click()
-    page.get_by_text("It is published, but its source cannot deliver everything.").wait_for()
+    page.get_by_text("its source cannot supply all of it").wait_for()
     assert page.get_by_label("Meaning of motto").input_value() == "what they say of themselves"
     page.get_by_label("Meaning of motto").fill("a motto")
     page.get_by_role("button", name="Sign the change").click()
     page.locator("[name='meaning.motto'][value='a motto']").wait_for()
-    assert page.get_by_text("It was not published.").count() == 0
+    assert page.get_by_text("The dataset was not published.").count() == 0
 
 
 @pytest.mark.slow
 def test_among_5000_datasets_of_a_department_people_find_theirs(city: City) -> None:
-    offers = [table(f"sheet-{number}", description="x" * 100) for number in range(5_000)]
+    offers = [build_offer(f"sheet-{number}", description="x" * 100) for number in range(5_000)]
     headers = {"Authorization": "Bearer cct_dev-registry-steward"}
     url = city.url("registry")
     with httpx2.Client(base_url=url, headers=headers, trust_env=False, timeout=60) as client:
@@ -500,7 +502,7 @@ def test_among_5000_datasets_of_a_department_people_find_theirs(city: City) -> N
     answer = page.goto("/console/catalogue")
     assert answer is not None
     assert len(answer.body()) < PAGE_BYTES_MAX
-    page.get_by_role("link", name="More").click()
+    page.get_by_role("link", name="Next page").click()
     assert page.get_by_role("row").count() > 50
     page.get_by_label("Search").fill("sheet 4999")
     page.keyboard.press("Enter")
@@ -521,21 +523,21 @@ def test_without_a_majority_pages_say_that_nothing_can_be_signed(
     found = re.search(r'\[http\]\nlisten = "(.+)"', settings.read_text(encoding="utf-8"))
     assert found is not None
     url = f"http://{found[1]}"
-    command = program("concordat-node", "run", "--config", str(settings))
+    command = build_command("concordat-node", "run", "--config", str(settings))
     with (tmp_path / "alone").open("wb") as log:
         process = subprocess.Popen(command, stdout=log, stderr=log)
         try:
             wait_for(lambda: "ready" in (tmp_path / "alone").read_text("utf-8"), "the node")
             page = visitor(city.browser, url, "cct_dev-tax-office-steward").new_page()
             page.goto("/console/inbox")
-            assert "Nothing can be signed now" in page.get_by_role("status").inner_text()
+            assert "Signing is currently unavailable" in page.get_by_role("status").inner_text()
             head, notice = page.locator("header").bounding_box(), page.locator("p.notice")
             said = notice.bounding_box()
             assert head is not None and said is not None
             assert said["y"] > head["y"] + head["height"] + 8
             assert faults(page) == []
-            page.get_by_role("link", name="See what this node waits for").click()
-            page.get_by_text("Nothing can be decided").wait_for()
+            page.get_by_role("link", name="View node status").click()
+            page.get_by_text("No decisions can be recorded").wait_for()
         finally:
             process.terminate()
             process.wait()

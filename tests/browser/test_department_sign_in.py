@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 from demo.cluster import Cluster, free_ports
-from support.in_process_cluster import found_here
+from support.in_process_cluster import bootstrap_cluster
 
 from browser.browsing import chromium
 from browser.openid_server import CLIENT_ID, SECRET, ServedPerson, openid_provider
@@ -40,7 +40,7 @@ def office(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Office]:
         made = Cluster(tmp_path_factory.mktemp("office"), {"housing": "Housing Bureau"})
         (port,) = free_ports(1)
         try:
-            found_here(made)
+            bootstrap_cluster(made)
             housing = made["housing"]
             (housing.folder / "client.secret").write_text(SECRET)
             with (housing.folder / "node.toml").open("a", encoding="utf-8") as file:
@@ -67,7 +67,7 @@ def test_a_person_comes_back_to_the_page_with_the_roles_of_her_groups(office: Of
     sign_in(page)
     assert page.url == f"{office.url}/console/catalogue"
     assert "Lin Gao, steward" in page.locator("header").inner_text()
-    page.get_by_role("button", name="Go on as operator").click()
+    page.get_by_role("button", name="Switch to operator").click()
     page.get_by_text("Lin Gao, operator").wait_for()
     (actor,) = json.loads((office.folder / "spool" / "people.json").read_text())
     assert "Lin" not in actor
@@ -82,7 +82,7 @@ def test_without_a_role_a_person_learns_whom_to_ask(office: Office) -> None:
         page = office.open("/console")
         page.get_by_role("link", name="Sign in").click()
         page.get_by_role("button", name="I am Lin Gao").click()
-        page.get_by_text("you have no role here yet").wait_for()
+        page.get_by_text("no role has been assigned to you").wait_for()
         assert "canteen" in page.locator("main").inner_text()
     finally:
         office.person.groups = groups

@@ -52,7 +52,7 @@ def test_46_departments_are_readable_on_each_screen(page: "Page", width: int) ->
     page.set_viewport_size({"width": width, "height": 900})
     assert page.evaluate(_OVERLAPPING) == []
     assert faults(page) == []
-    picture = page.get_by_role("img", name="Who reads from whom")
+    picture = page.get_by_role("img", name="Diagram of data flows")
     if width > 1000:
         assert [name for name in READS_FOR if name not in (picture.text_content() or "")] == []
     expect(picture).to_contain_text("read by 41")
@@ -60,16 +60,16 @@ def test_46_departments_are_readable_on_each_screen(page: "Page", width: int) ->
 
 def test_the_page_says_what_is_stuck_and_what_changed(page: "Page") -> None:
     expect(page.get_by_text("licences for shops")).to_be_visible()
-    expect(page.get_by_text("Culture a decision on Residents")).to_be_visible()
+    expect(page.get_by_text("Culture’s request for Residents")).to_be_visible()
     expect(page.get_by_text("New: free swimming lessons")).to_be_visible()
     expect(page.get_by_text("Ended: allotments")).to_be_visible()
     first = page.get_by_role("table").get_by_role("row").nth(1)
-    expect(first).to_contain_text("Trade Licences: stands still")
+    expect(first).to_contain_text("Trade Licences: failing")
 
 
 def test_the_page_lists_what_a_register_that_fails_stops(page: "Page") -> None:
     page.get_by_role("table").get_by_role("link", name="Civil Affairs").click()
-    expect(page.get_by_role("heading", level=1)).to_contain_text("41 departments wait")
+    expect(page.get_by_role("heading", level=1)).to_contain_text("41 departments are affected")
     expect(page.get_by_role("row", name="Social Security")).to_contain_text("pensions")
     assert page.get_by_role("row").count() == 1 + 41
     assert faults(page) == []

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from demo import sources, story
 from demo.cluster import TITLES, Cluster
-from demo.offers import DATASETS
-from support.in_process_cluster import found_here
+from demo.datasets import DATASETS
+from support.in_process_cluster import bootstrap_cluster
 
 from browser.browsing import chromium, expect, faults, visitor
 from browser.openid_server import ServedPerson
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
-NEIGHBOUR = sources.people()[101]
+NEIGHBOUR = sources.generate_people()[101]
 WHY = "allocation of social housing"
 
 
@@ -66,15 +66,15 @@ def city(tmp_path_factory: pytest.TempPathFactory) -> Iterator[City]:
     with chromium() as browser:
         cluster = Cluster(tmp_path_factory.mktemp("city"), {name: TITLES[name] for name in names})
         try:
-            found_here(cluster, OFTEN)
-            sources.make_residents(cluster[PORTAL].folder / "residents.db")
+            bootstrap_cluster(cluster, OFTEN)
+            sources.write_residents(cluster[PORTAL].folder / "residents.db")
             table = {"kind": "sql", "dataset": "residents", "table": "residents"}
-            cluster.configure(PORTAL, table | {"url": "sqlite:///residents.db"})
+            cluster.add_source(PORTAL, table | {"url": "sqlite:///residents.db"})
             with issuer(cluster) as person:
                 cluster.start()
                 cluster[PORTAL].client("steward").post("/v1/datasets", DATASETS[PORTAL])
                 told = story.Story(cluster, story.Summary())
-                story.approve(told)
+                story.approve_grant(told)
                 open_portal(cluster, person)
                 made = City(cluster, browser, person, told.grants["housing"])
                 made.use(PERSON, "H-17")
@@ -95,32 +95,34 @@ def ada(city: City) -> None:
 def test_a_person_sees_a_use_checks_it_asks_why_and_gets_an_answer(city: City) -> None:
     page = city.open()
     until_complete(page, lambda: sign_in(page, city.person))
-    expect(page.locator("h1")).to_contain_text("1 office used your data 2 times")
+    expect(page.locator("h1")).to_contain_text("1 department accessed your data 2 times")
     assert faults(page) == []
 
     page.get_by_role("link", name="full name").first.click()
-    page.get_by_label("This seems wrong.").check()
+    page.get_by_label("This access seems wrong.").check()
     page.get_by_label("Your question").fill("I have a flat. Why did you look?")
     assert faults(page) == []
-    page.get_by_role("button", name="Send the question").click()
-    expect(page.locator("#inquiries")).to_contain_text("has to answer by")
+    page.get_by_role("button", name="Send inquiry").click()
+    expect(page.locator("#inquiries")).to_contain_text("must reply by")
 
     housing = city.cluster["housing"]
     office = visitor(city.browser, housing.url, housing.tokens["steward"]).new_page()
     office.goto("/console/inbox")
-    office.get_by_role("link", name="Answer").click()
+    office.get_by_role("link", name="Reply").click()
     expect(office.locator("main")).to_contain_text("I have a flat")
     expect(office.locator("main")).to_contain_text("H-18")
     assert faults(office) == []
-    office.get_by_label("Say in plain words").fill("You are on the list for a larger one.")
-    office.get_by_role("button", name="Send the answer").click()
-    expect(office.locator("h1")).to_contain_text("has your answer")
+    office.get_by_label("Explain in plain language").fill("You are on the list for a larger one.")
+    office.get_by_role("button", name="Send reply").click()
+    expect(office.locator("h1")).to_contain_text("has replied")
 
     sign_in(page, city.person)
     expect(page.locator("#inquiries")).to_contain_text("a larger one")
     until_listed(city.cluster, PORTAL)
     sign_in(page, city.person)
-    expect(page.get_by_text("looked on")).to_contain_text("times)")  # also if somebody else did
+    expect(page.get_by_text("viewed this log on")).to_contain_text(
+        "times)"
+    )  # also if somebody else did
     records = city.cluster["transport"].client("auditor").get("/v1/records", limit=500)["items"]
     assert "inquiry.reply" in {each["kind"] for each in records}
     ledger = json.dumps(records)
@@ -134,14 +136,14 @@ def test_the_file_that_a_person_takes_away_holds_at_another_department(
     until_listed(city.cluster, PORTAL)
     sign_in(page, city.person)
     with page.expect_download() as download:
-        page.get_by_role("link", name="List with its proofs").click()
+        page.get_by_role("link", name="Download with proofs").click()
     name = download.value.suggested_filename
     assert PERSON.id_number not in name and PERSON.name.split()[0].lower() not in name
     other = city.open(base_url=city.cluster["transport"].url)
     other.goto(f"{city.cluster['transport'].url}/verify")
     other.locator("#file").set_input_files(download.value.path())
     expect(other.locator("#result")).to_contain_text(
-        "with each look at this list. This list is complete up to "
+        "including views of this log. This log is complete up to "
     )
 
     shown = json.loads(download.value.path().read_text())
@@ -150,7 +152,7 @@ def test_the_file_that_a_person_takes_away_holds_at_another_department(
     silent.write_text(json.dumps(shown, separators=(",", ":")))
     other.locator("#file").set_input_files(silent)
     expect(other.locator("#result")).to_contain_text(
-        "with each look at this list. It lacks the uses of data from "
+        "including views of this log. Accesses to data held by "
     )
 
 
@@ -164,7 +166,7 @@ def test_a_list_that_lacks_a_use_is_never_called_complete(city: City) -> None:
 
     page.route("**/my-data/list.json*", shorten)
     sign_in(page, city.person)
-    expect(page.locator("#check")).to_contain_text("This list does not hold")
+    expect(page.locator("#check")).to_contain_text("This log failed verification")
     expect(page.locator("#complete")).to_be_hidden()
 
 
@@ -179,13 +181,13 @@ def test_a_list_is_not_called_complete_if_offices_cannot_show_whom_uses_were_abo
 
     page.route("**/uses.js*", lose)
     sign_in(page, city.person)
-    expect(page.locator("#check")).to_contain_text("whom some other uses were about: 3.")
+    expect(page.locator("#check")).to_contain_text("cannot attribute to a person: 3.")
     expect(page.locator("#complete")).to_be_hidden()
     with page.expect_download() as download:
-        page.get_by_role("link", name="List with its proofs").click()
+        page.get_by_role("link", name="Download with proofs").click()
     page.goto("/verify")
     page.locator("#file").set_input_files(download.value.path())
-    expect(page.locator("#result")).to_contain_text("whom some other uses were about: 3.")
+    expect(page.locator("#result")).to_contain_text("cannot attribute to a person: 3.")
     assert "complete" not in page.locator("#result").inner_text()
 
 
@@ -199,7 +201,7 @@ def test_a_person_with_a_long_name_finds_the_way_out_on_a_phone(city: City) -> N
 def test_without_scripts_a_person_sees_all_and_that_nothing_was_checked(city: City) -> None:
     page = city.open(java_script_enabled=False)
     sign_in(page, city.person)
-    expect(page.locator("#check")).to_contain_text("has not checked")
+    expect(page.locator("#check")).to_contain_text("has not verified")
     expect(page.locator("#complete")).to_be_hidden()
     page.get_by_role("link", name="full name").first.click()
     expect(page.get_by_label("Your question")).to_be_visible()
@@ -216,7 +218,7 @@ def test_the_next_person_at_a_browser_sees_nothing_of_the_one_before(city: City)
     be(city.person, NEIGHBOUR.name, NEIGHBOUR.id_number)
     second = first.context.new_page()
     sign_in(second, city.person)
-    expect(second.locator("h1")).to_contain_text("1 office used your data once")
+    expect(second.locator("h1")).to_contain_text("1 department accessed your data once")
     for stale in (address, listed):
         answer = second.request.get(stale)
         assert answer.status in (401, 404)
@@ -242,7 +244,13 @@ def test_no_browser_and_no_proxy_keeps_a_page_about_a_person(city: City) -> None
     sign_in(page, city.person)
     use = page.get_by_role("link", name="full name").first.get_attribute("href")
     listed = page.locator("#check").get_attribute("data-list")
-    for address in ("/my-data", use, listed, "/my-data/access-log/99?session=x", "/my-data/nowhere"):
+    for address in (
+        "/my-data",
+        use,
+        listed,
+        "/my-data/access-log/99?session=x",
+        "/my-data/nowhere",
+    ):
         answer = page.request.get(str(address))
         assert answer.headers["cache-control"] == "no-store", address
     [cookie] = [each for each in page.context.cookies() if each["name"] == "concordat-my-data"]

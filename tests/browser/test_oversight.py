@@ -9,7 +9,7 @@ import pytest
 from apps.developing import ADA, PURPOSE, Developing, developing
 from concordat_client import Client
 
-from audit.reports.anomalies import EARLIER_MIN
+from audit.reports.anomalies import BASELINE_EXCHANGES_MIN
 from browser.browsing import expect, faults
 from browser.people import signed_in
 
@@ -51,34 +51,34 @@ def test_an_odd_exchange_is_noticed_asked_about_and_explained(
     browser: "Browser", desk: Developing, registry: Developing
 ) -> None:
     auditor = signed_in(browser, registry, "auditor", java_script_enabled=False)
-    assert "Nothing stands out" in title(auditor)
+    assert "No alerts" in title(auditor)
     with Client(desk.url, desk.token, genesis=desk.genesis) as client:
-        for fields in [["registered"]] * EARLIER_MIN + [["registered", "name"]]:
+        for fields in [["registered"]] * BASELINE_EXCHANGES_MIN + [["registered", "name"]]:
             client.exchange(desk.grant_id, purpose=PURPOSE, case="C-1", query=ADA, fields=fields)
-    while "1 department stands out" not in title(auditor):  # the node counts a moment later
+    while "1 department triggered alerts" not in title(auditor):  # the node counts a moment later
         pass
-    alert = auditor.get_by_role("listitem").filter(has_text="asked for name of Residents")
-    expect(alert).to_contain_text(f"which its {EARLIER_MIN} requests before did without")
+    alert = auditor.get_by_role("listitem").filter(has_text="requested name of Residents")
+    expect(alert).to_contain_text(f"previous {BASELINE_EXCHANGES_MIN} requests did not use")
     for settings in ({}, PHONE):
         page = signed_in(browser, registry, "auditor", **settings)
         page.goto("/console/oversight")
         page.locator(".asking summary").click()
         assert faults(page) == []
     alert.get_by_text("Ask Service Desk").click()
-    alert.get_by_role("button", name="Ask for an explanation").click()
+    alert.get_by_role("button", name="Request an explanation").click()
     heading = auditor.get_by_role("heading", level=1)
-    expect(heading).to_contain_text("Nothing else stands out")
-    expect(heading).to_contain_text("1 question has no answer yet")
+    expect(heading).to_contain_text("No other alerts")
+    expect(heading).to_contain_text("1 inquiry is awaiting a reply")
     steward = signed_in(browser, desk, "steward", java_script_enabled=False)
     steward.goto("/console/inbox")
-    steward.get_by_role("link", name="Registry asks for an explanation").click()
+    steward.get_by_role("link", name="Registry requests an explanation").click()
     assert faults(signed_in(browser, desk, "steward", **PHONE)) == []
     steward.get_by_label("Your explanation").fill("The new form prints the name.")
-    steward.get_by_role("button", name="Sign the answer").click()
+    steward.get_by_role("button", name="Sign the reply").click()
     expect(steward.get_by_role("heading", level=1)).to_have_text(
-        "Service Desk has answered Registry."
+        "Service Desk has replied to Registry."
     )
-    assert "question" not in title(auditor)
+    assert "inquiry" not in title(auditor)
     expect(auditor.get_by_text("The new form prints the name.")).to_be_visible()
     (known,) = asked(registry, "inquiries?answered=true").json()["items"]
     assert (known["department"], known["topic"]) == ("service-desk", "new-field")
@@ -92,4 +92,4 @@ def test_an_odd_exchange_is_noticed_asked_about_and_explained(
 def test_an_operator_learns_who_may_see_it(browser: "Browser", desk: Developing) -> None:
     page = signed_in(browser, desk, "operator")
     page.goto("/console/oversight")
-    expect(page.get_by_text("It is for: auditor, steward")).to_be_visible()
+    expect(page.get_by_text("Permitted roles: auditor, steward")).to_be_visible()

@@ -21,8 +21,8 @@ def proofs(node: Developing) -> dict[str, bytes]:
         answer = client.exchange(node.grant_id, purpose=PURPOSE, case="P-1", query=ADA)
         return {
             "may read": client.prove_grant(node.grant_id),
-            "wrote this onto the ledger": client.prove_record(answer.receipt_record),
-            "wrote a receipt": client.prove_receipt(answer.receipt_record, answer.exchange_id),
+            "recorded this on the ledger": client.prove_record(answer.receipt_record),
+            "recorded a receipt": client.prove_receipt(answer.receipt_record, answer.exchange_id),
         }
 
 
@@ -41,7 +41,7 @@ def test_everybody_checks_proofs_without_sending_them(
     page.on("request", lambda request: sent.append(f"{request.method} {request.url}"))
     page.goto("/verify")
     with page.expect_download() as download:
-        page.get_by_role("link", name="Download the page").click()
+        page.get_by_role("link", name="Download this page").click()
     copy = tmp_path / "verify.html"
     download.value.save_as(copy)
     for address in ("/verify", copy.as_uri()):
@@ -49,13 +49,13 @@ def test_everybody_checks_proofs_without_sending_them(
         result = page.locator("#result")
         for claim, proof in proofs.items():
             drop(page, proof)
-            expect(result).to_contain_text("This proof holds")
+            expect(result).to_contain_text("This proof is valid")
             expect(result).to_contain_text(claim)
             expect(result).to_contain_text("of 3 voters")
             drop(page, proof.replace(b'"root": "', b'"root": "A', 1))
-            expect(result).to_contain_text("This proof does not hold")
+            expect(result).to_contain_text("This proof is invalid")
         drop(page, b"a letter")
-        expect(result).to_contain_text("It is damaged.")
+        expect(result).to_contain_text("The file is damaged.")
         assert faults(page) == []
     assert not [each for each in sent if not each.startswith("GET ")]
 
@@ -77,14 +77,14 @@ def test_a_seal_fills_only_for_what_the_ledger_proves(
 
     def look() -> None:
         page.get_by_label("Case number").fill("P-1")
-        page.get_by_role("button", name="Look it up").click()
+        page.get_by_role("button", name="Search").click()
 
     look()
     seal = page.locator("button[data-proof]")
     expect(seal).to_have_attribute("data-state", "valid")
     expect(seal.locator(".checked")).to_be_visible()
     seal.click()
-    expect(page.get_by_role("dialog")).to_contain_text("Your browser has checked this fact itself")
+    expect(page.get_by_role("dialog")).to_contain_text("Your browser has verified this proof")
     assert faults(page) == []
 
     def lie(route: object) -> None:
@@ -105,11 +105,11 @@ def test_a_seal_does_not_take_the_proof_of_another_exchange(
     with Client(node.url, node.token, genesis=node.genesis) as client:
         client.exchange(node.grant_id, purpose=PURPOSE, case="P-2", query=ADA)
     page = signed_in(browser, node, "steward")
-    other = proofs["wrote a receipt"]
+    other = proofs["recorded a receipt"]
     page.route("**/v1/records/*/proof*", lambda route: route.fulfill(body=other))
     page.goto("/console/exchange")
     page.get_by_label("Case number").fill("P-2")
-    page.get_by_role("button", name="Look it up").click()
+    page.get_by_role("button", name="Search").click()
     expect(page.locator("button[data-proof]")).to_have_attribute("data-state", "invalid")
 
 
@@ -124,9 +124,9 @@ def test_a_seal_that_is_opened_early_tells_when_its_proof_is_checked(
         page.goto("/console/catalogue/registry/residents")
     page.locator("button[data-proof]").first.click()
     opened = page.get_by_role("dialog")
-    expect(opened).to_contain_text("Your browser has not checked this fact")
+    expect(opened).to_contain_text("Your browser has not verified this proof")
     held[0].continue_()
-    expect(opened).to_contain_text("Your browser has checked this fact itself")
+    expect(opened).to_contain_text("Your browser has verified this proof")
     page.keyboard.press("Escape")
     page.get_by_role("button", name="Who signed this block?").click()
-    expect(opened).to_contain_text("Your browser has not checked this fact")
+    expect(opened).to_contain_text("Your browser has not verified this proof")

@@ -14,21 +14,21 @@ STATES_MAX = 60_000
 """States within which a broken line has to show."""
 
 BUGS = {
-    "an entry of an earlier term is committed by counting copies": "late writes",
-    "a vote leaves before it is durable": "one term",
+    "an entry of an earlier term is committed by counting replicas": "late writes",
+    "a vote is sent before it is durable": "one term",
     "a vote is cleared by stepping down within the term": "one term",
     "a second candidate gets a vote in the same term": "one term",
     "a voter elects a candidate with an older log": "one crash",
     "a candidate leads before its own vote is durable": "one term",
-    "an append that comes late removes what came after it": "one entry",
-    "an acknowledgement says more than the message proved": "one crash",
+    "a delayed append truncates later entries": "one entry",
+    "an acknowledgement covers more than the append matched": "one crash",
     "a follower acknowledges before its copy is durable": "one term",
     "a leader counts its own copy before it is durable": "one term",
-    "a refusal lowers what is known to be held": "one entry",
+    "a rejected append lowers the match index": "one entry",
     "a new leader serves reads before it has committed in its term": "a read",
-    "a leader confirms reads by itself": "a read",
-    "a read is confirmed by answers to an older round": "a read",
-    "a heartbeat commits what the follower may not hold": "three terms and heartbeats",
+    "a leader confirms reads without a quorum": "a read",
+    "a read is confirmed by responses to an older round": "a read",
+    "a heartbeat commits beyond the follower's match index": "three terms and heartbeats",
 }
 """Seeded bugs, and the bounds within which the exploration finds each, in seconds."""
 

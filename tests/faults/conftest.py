@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 from demo.cluster import Cluster
-from support.in_process_cluster import found_here
+from support.in_process_cluster import bootstrap_cluster
 
 from faults.network import Network, made_network, place_on
 
@@ -23,7 +23,7 @@ def founded(three_hosts: Network, tmp_path_factory: pytest.TempPathFactory) -> I
     made = Cluster(tmp_path_factory.mktemp("three"), TITLES)
     place_on(three_hosts, made)
     try:
-        found_here(made)
+        bootstrap_cluster(made)
         yield made
     finally:
         made.close()

@@ -6,7 +6,7 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from demo.cluster import Department, program
+from demo.cluster import Department, build_command
 
 
 @contextmanager
@@ -36,7 +36,9 @@ def start_traced(department: Department, *injection: str) -> subprocess.Popen[by
             [
                 "strace",
                 *("-f", "-qq", "-o", str(department.folder / "strace.log"), *injection),
-                *program("concordat-node", "run", "--config", str(department.folder / "node.toml")),
+                *build_command(
+                    "concordat-node", "run", "--config", str(department.folder / "node.toml")
+                ),
             ],
             stdout=log,
             stderr=log,

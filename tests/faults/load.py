@@ -9,9 +9,9 @@ from itertools import count, pairwise
 from pathlib import Path
 from typing import Any
 
-from demo.cluster import Cluster, Department, program
+from demo.cluster import Cluster, Department, build_command
 
-from cli.output import Failure
+from cli.output import CommandError
 
 WAIT_S = 60.0
 
@@ -83,7 +83,7 @@ class Load:
                     written = department.client("steward").post(
                         "/v1/datasets", offer(name), headers=key
                     )
-                except Failure as failure:
+                except CommandError as failure:
                     if not may_pass(failure):
                         raise
                     if self._done.wait(0.05):
@@ -94,7 +94,7 @@ class Load:
                 break
 
 
-def may_pass(failure: Failure) -> bool:
+def may_pass(failure: CommandError) -> bool:
     """Whether a write can succeed when it is repeated: the node is away, or does not know yet."""
     passing = ("unknown-outcome:", "busy:", "no-leader:")
     # Version 0.1.0 answers "out-of-service" to a request that it has not read when it stops.
@@ -125,7 +125,7 @@ def settled(cluster: Cluster) -> bool:
     """Whether all nodes have executed and certified the same height."""
     try:
         heads = [each.client("operator").get("/v1/status") for each in cluster.departments.values()]
-    except Failure:
+    except CommandError:
         return False
     return len({head["height"] for head in heads} | {h["certified_height"] for h in heads}) == 1
 
@@ -157,9 +157,9 @@ def record_ids(department: Department) -> list[str]:
 
 def verify(genesis: Path, folder: Path, *, launcher: tuple[str, ...] = ()) -> None:
     """`concordat audit verify` exits with 0."""
-    arguments = ("audit", "verify", str(folder), "--genesis", str(genesis), "--forget")
+    arguments = ("audit", "verify", str(folder), "--genesis", str(genesis), "--no-state")
     done = subprocess.run(
-        [*launcher, *program("concordat", *arguments)],
+        [*launcher, *build_command("concordat", *arguments)],
         capture_output=True,
         text=True,
         check=False,

@@ -10,7 +10,7 @@ import pytest
 
 from faults.machines import Site, made_site
 
-pytestmark = [pytest.mark.faults, pytest.mark.extended, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.violations, pytest.mark.extended, pytest.mark.timeout(900)]
 
 PROJECT = Path(__file__).resolve().parents[2]
 STATE = "/var/lib/concordat"

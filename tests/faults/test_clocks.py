@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 from demo.cluster import Cluster, Department
-from support.in_process_cluster import found_here
+from support.in_process_cluster import bootstrap_cluster
 from support.requirements import needs_file
 
-from cli.output import Failure
+from cli.output import CommandError
 from faults.load import Load, check_all, offer, wait_for
 
-pytestmark = pytest.mark.faults
+pytestmark = pytest.mark.violations
 
 TITLES = {"housing": "Housing Bureau", "tourism": "Tourism Bureau", "transport": "Transport Bureau"}
 HOUR_S = 3_600
@@ -26,7 +26,7 @@ LIBRARY = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1"
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     made = Cluster(tmp_path, TITLES)
     try:
-        found_here(made)
+        bootstrap_cluster(made)
         yield made
     finally:
         made.close()
@@ -66,7 +66,7 @@ def test_the_ledger_goes_on_after_all_clocks_were_a_day_ahead(cluster: Cluster) 
             lambda each=each: alarms(each, "ledger-ahead"), "the alarm about the ledger's time"
         )
         (alarm,) = alarms(each, "ledger-ahead")
-        assert "Records are taken on" in alarm and "h ahead of this node's clock" in alarm
+        assert "Records are still accepted" in alarm and "h ahead of this node's clock" in alarm
     check_all(cluster, written)
 
 
@@ -100,7 +100,7 @@ def test_a_clock_an_hour_apart_dates_no_block_and_stops_nobody(
             assert cluster.leader() is not odd
         wait_for(lambda: alarms(odd, "clock-wrong"), "the odd node to name its own clock")
         if apart_s > 0:
-            with pytest.raises(Failure, match="not-yet-valid") as refused:
+            with pytest.raises(CommandError, match="not-yet-valid") as refused:
                 odd.client("steward").post("/v1/datasets", offer("from-another-hour"))
             assert "set the signer's clock" in refused.value.remedy.lower()
         else:  # it dates its records by the ledger, which is later than its clock

@@ -11,14 +11,14 @@ from pathlib import Path
 import httpx2
 import pytest
 import yaml
-from demo.cluster import TITLES, free_ports, program, run
+from demo.cluster import TITLES, build_command, free_ports, run
 from support.requirements import needs_root, needs_tool
 
 from cli.client import Client
-from cli.output import Failure
+from cli.output import CommandError
 from faults.load import offer, verify, wait_for
 
-pytestmark = pytest.mark.faults
+pytestmark = pytest.mark.violations
 
 SETTINGS = """\
 [containers]
@@ -135,17 +135,17 @@ def found(podman: Podman, folder: Path) -> Path:
     genesis = folder / "genesis.json"
     enrolments = [str(mount / f"{name}.enrolment.json") for name, mount in mounts.items()]
     run(
-        program(
+        build_command(
             "concordat",
             *("consortium", "assemble", *enrolments, "--title", "In containers"),
             *("-o", str(genesis)),
         )
     )
-    shown = run(program("concordat", "consortium", "show", str(genesis), "--json"))
+    shown = run(build_command("concordat", "consortium", "show", str(genesis), "--json"))
     fingerprint = shown.split('"fingerprint": "')[1].split('"')[0]
     for department, mount in mounts.items():
         run(
-            program(
+            build_command(
                 "concordat",
                 *("consortium", "sign", str(genesis), "--keys", str(mount / "keys")),
                 *("--department", department, "--fingerprint", fingerprint, "-o", str(genesis)),
@@ -216,7 +216,7 @@ def publish(client: Client, name: str) -> str:
     while True:
         try:
             written = client.post("/v1/datasets", offer(name), headers={"Idempotency-Key": name})
-        except Failure:
+        except CommandError:
             assert time.monotonic() < deadline, "no write came through"
             continue
         record_id: str = written["record_id"]
@@ -226,7 +226,7 @@ def publish(client: Client, name: str) -> str:
 def held(client: Client, record_id: str) -> bool:
     try:
         client.get(f"/v1/records/{record_id}")
-    except Failure:
+    except CommandError:
         return False
     return True
 

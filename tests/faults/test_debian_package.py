@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from support.requirements import needs_file, needs_root, needs_tool
 
-pytestmark = [pytest.mark.faults, pytest.mark.extended]
+pytestmark = [pytest.mark.violations, pytest.mark.extended]
 
 PROJECT = Path(__file__).resolve().parents[2]
 

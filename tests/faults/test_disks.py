@@ -7,15 +7,15 @@ from pathlib import Path
 
 import httpx2
 import pytest
-from demo.cluster import Cluster, Department, program
-from support.in_process_cluster import found_here
+from demo.cluster import Cluster, Department, build_command
+from support.in_process_cluster import bootstrap_cluster
 from support.requirements import needs_root, needs_tool
 
-from cli.output import Failure
+from cli.output import CommandError
 from faults.injection import end_with_its_node, injected, start_traced
 from faults.load import Load, check_all, offer, record_ids, verify, wait_for
 
-pytestmark = pytest.mark.faults
+pytestmark = pytest.mark.violations
 
 TITLES = {"housing": "Housing Bureau", "tourism": "Tourism Bureau", "transport": "Transport Bureau"}
 PURPOSE = "dpv:ResearchAndDevelopment"
@@ -26,7 +26,7 @@ TMPFS_BYTES = 6 * 1024 * 1024
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     made = Cluster(tmp_path, TITLES)
     try:
-        found_here(made)
+        bootstrap_cluster(made)
         yield made
     finally:
         made.close()
@@ -60,7 +60,7 @@ def test_a_full_disk_ends_the_node_with_a_clear_word_and_the_others_go_on(
         load.end()
         assert victim.process is not None and victim.process.returncode == 1
         assert "No space left on device" in log_of(victim)
-        assert "Make room or replace the disk" in log_of(victim)
+        assert "Free disk space or replace the disk" in log_of(victim)
         subprocess.run(["mount", "-o", f"remount,size={1 << 30}", str(data)], check=True)
         victim.process = None
         victim.start()
@@ -131,7 +131,7 @@ def test_a_store_in_use_is_refused(cluster: Cluster) -> None:
     second = node.folder / "second.toml"
     second.write_text(config.replace(f":{node.http_port}", ":0"))
     twice = subprocess.run(
-        program("concordat-node", "run", "--config", str(second)),
+        build_command("concordat-node", "run", "--config", str(second)),
         capture_output=True,
         text=True,
         check=False,
@@ -194,7 +194,7 @@ def shared_people(cluster: Cluster) -> str:
     provider = cluster["tourism"]
     rows = "".join(f"SYN-{number:06},Person {number}\n" for number in range(2_000))
     (provider.folder / "people.csv").write_text(f"id_number,name\n{rows}", encoding="utf-8")
-    cluster.configure("tourism", {"kind": "csv", "dataset": "people", "path": "people.csv"})
+    cluster.add_source("tourism", {"kind": "csv", "dataset": "people", "path": "people.csv"})
     cluster.start()
     fields = [{"name": name, "type": "text", "meaning": name} for name in ("id_number", "name")]
     provider.client("steward").post(
@@ -241,11 +241,11 @@ def test_a_full_disk_under_the_spool_refuses_exchanges_and_damages_nothing(
         with other.open("wb", 0) as file, pytest.raises(OSError, match="No space left"):
             while True:
                 file.write(bytes(4096))
-        with pytest.raises(Failure, match="disk-unavailable"):
+        with pytest.raises(CommandError, match="disk-unavailable"):
             for number in range(1, 60):
                 asked(cluster, grant, number)
         (alarm,) = victim.client("operator").get("/v1/status")["alarms"]
-        assert str(spool) in alarm and "Make room" in alarm
+        assert str(spool) in alarm and "Free disk space" in alarm
         other.unlink()
         for number in range(60, 70):
             asked(cluster, grant, number)

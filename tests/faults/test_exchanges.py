@@ -19,12 +19,12 @@ from typing import Any
 
 import httpx2
 import pytest
-from demo.cluster import Cluster, Department, program
-from support.in_process_cluster import found_here
+from demo.cluster import Cluster, Department, build_command
+from support.in_process_cluster import bootstrap_cluster
 
 from ledger.genesis import Setting
 
-pytestmark = [pytest.mark.faults, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.violations, pytest.mark.timeout(120)]
 
 PROVIDER, CONSUMER = "housing", "tourism"
 PURPOSE, LEGAL_BASIS = "dpv:ResearchAndDevelopment", "dpv:LegalObligation"
@@ -40,7 +40,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Five nodes; one provides a dataset of a few MiB."""
     made = Cluster(tmp_path_factory.mktemp("exchanges"))
     try:
-        found_here(made, [Setting("release-window-ms", WINDOW_MS)])
+        bootstrap_cluster(made, [Setting("release-window-ms", WINDOW_MS)])
         source = made[PROVIDER].folder / "source.db"
         with closing(sqlite3.connect(source)) as database, database:
             database.execute("CREATE TABLE numbers (number)")
@@ -50,7 +50,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
             )
         for name in OFFERS:
             url = "sqlite:///source.db"
-            made.configure(
+            made.add_source(
                 PROVIDER, {"kind": "sql", "dataset": name, "url": url, "table": "numbers"}
             )
         made.start()
@@ -130,7 +130,7 @@ def audited(cluster: Cluster, *command: str) -> Any:
     node = cluster["health"]
     full = ("audit", *command[:-1], node.url, "--token", node.tokens["auditor"])
     done = subprocess.run(
-        program("concordat", *full, *json.loads(command[-1])),
+        build_command("concordat", *full, *json.loads(command[-1])),
         capture_output=True,
         text=True,
         check=False,
@@ -148,7 +148,7 @@ def exchanges(cluster: Cluster, grant_id: str) -> list[dict[str, Any]]:
 
 def gaps(cluster: Cluster, grant_id: str) -> list[str]:
     """The codes of the gaps under a grant."""
-    found = audited(cluster, "gaps", json.dumps(["--genesis", str(cluster.genesis), "--json"]))
+    found = audited(cluster, "reconcile", json.dumps(["--genesis", str(cluster.genesis), "--json"]))
     return [gap["code"] for gap in found["gaps"] if gap["grant_id"] == grant_id]
 
 
@@ -182,7 +182,7 @@ def test_a_provider_killed_in_the_middle_of_a_stream_voids_it_and_serves_anew(
     assert read(consumer, grant_id) == ROWS
     seen(cluster["health"], grant_id, exchanges=2, voided=1, acknowledged=1)
     first, second = exchanges(cluster, grant_id)
-    assert (first["ended"], second["ended"]) == ("voided", "complete")
+    assert (first["outcome"], second["outcome"]) == ("voided", "complete")
     assert first["void_reason"] == "provider-restarted"
     assert gaps(cluster, grant_id) == []
 
@@ -205,7 +205,7 @@ def test_a_retry_at_a_killed_consumer_gets_the_answer_under_the_first_receipt(
     assert asked(consumer, grant_id, timeout_ms=20_000, key="retried").json() == first.json()
     seen(cluster["health"], grant_id, exchanges=1, acknowledged=1, voided=0)
     [only] = exchanges(cluster, grant_id)
-    assert (only["exchange_id"], only["ended"]) == (first.json()["exchange_id"], "complete")
+    assert (only["exchange_id"], only["outcome"]) == (first.json()["exchange_id"], "complete")
     cluster[PROVIDER].client("steward").post(f"/v1/grants/{grant_id}/revoke", {"reason": "over"})
     refused = asked(consumer, grant_id, timeout_ms=20_000, key="retried")
     assert (refused.status_code, refused.json()["code"]) == (403, "grant-revoked")
@@ -229,7 +229,7 @@ def test_a_provider_without_a_majority_releases_nothing(cluster: Cluster) -> Non
     assert answer.status_code in (502, 503) and "rows" not in answer.json(), answer.text
     assert read(consumer, grant_id) == ROWS
     seen(cluster["health"], grant_id, acknowledged=1)
-    ended = [row["ended"] for row in exchanges(cluster, grant_id)]
+    ended = [row["outcome"] for row in exchanges(cluster, grant_id)]
     assert ended.count("complete") == 1  # the other's receipt may come late, and then is void
     assert set(ended) <= {"complete", "not acknowledged", "voided"}
     assert gaps(cluster, grant_id) == []

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from demo.cluster import TITLES, Cluster
 from histories.recording import record_run, verdict
-from support.in_process_cluster import found_here
+from support.in_process_cluster import bootstrap_cluster
 from support.requirements import needs_tool
 
 from faults.network import Network, made_network, place_on
@@ -28,14 +28,14 @@ def cluster(network: Network, tmp_path: Path) -> Iterator[Cluster]:
     made.folder.mkdir()
     place_on(network, made)
     try:
-        found_here(made)
+        bootstrap_cluster(made)
         made.start()
         yield made
     finally:
         made.close()
 
 
-@pytest.mark.faults
+@pytest.mark.violations
 @pytest.mark.timeout(0 if "OPERATIONS" in os.environ else 600)
 def test_a_history_under_faults_is_linearizable(
     network: Network, cluster: Cluster, tmp_path: Path

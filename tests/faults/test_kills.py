@@ -7,11 +7,11 @@ from random import Random
 
 import pytest
 from demo.cluster import Cluster
-from support.in_process_cluster import found_here
+from support.in_process_cluster import bootstrap_cluster
 
 from faults.load import Load, check_all
 
-pytestmark = pytest.mark.faults
+pytestmark = pytest.mark.violations
 
 KILLS = 50
 DURING_START = 12
@@ -30,7 +30,7 @@ TITLES = {"housing": "Housing Bureau", "tourism": "Tourism Bureau", "transport":
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     made = Cluster(tmp_path, TITLES)
     try:
-        found_here(made)
+        bootstrap_cluster(made)
         made.start()
         yield made
     finally:

@@ -6,13 +6,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from demo.cluster import Cluster, Department, program
-from support.in_process_cluster import found_here
+from demo.cluster import Cluster, Department, build_command
+from support.in_process_cluster import bootstrap_cluster
 from support.requirements import needs_root, needs_tool
 
 from faults.load import offer, wait_for
 
-pytestmark = pytest.mark.faults
+pytestmark = pytest.mark.violations
 
 TITLES = {"housing": "Housing Bureau", "tourism": "Tourism Bureau", "transport": "Transport Bureau"}
 
@@ -21,7 +21,7 @@ TITLES = {"housing": "Housing Bureau", "tourism": "Tourism Bureau", "transport":
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     made = Cluster(tmp_path, TITLES)
     try:
-        found_here(made)
+        bootstrap_cluster(made)
         yield made
     finally:
         made.close()
@@ -74,7 +74,7 @@ def test_a_log_that_nobody_reads_stops_nobody(cluster: Cluster, reader: str) -> 
     victim = cluster["tourism"]
     heard, said = os.pipe()
     victim.process = subprocess.Popen(
-        program("concordat-node", "run", "--config", str(victim.folder / "node.toml")),
+        build_command("concordat-node", "run", "--config", str(victim.folder / "node.toml")),
         stdout=said,
         stderr=said,
         start_new_session=True,

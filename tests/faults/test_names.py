@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 from demo.cluster import Cluster
-from support.in_process_cluster import found_here
+from support.in_process_cluster import bootstrap_cluster
 
 from faults.load import offer, wait_for
 from faults.network import Network, place_on
 from node.credentials.identity import load_identity
 
-pytestmark = pytest.mark.faults
+pytestmark = pytest.mark.violations
 
 TITLES = {"housing": "Housing Bureau", "tourism": "Tourism Bureau", "transport": "Transport Bureau"}
 
@@ -56,7 +56,7 @@ def test_a_consortium_forms_though_the_first_address_of_each_name_is_dead(
         return "".join(f"{dead} {n}.city.test\n{at} {n}.city.test\n" for n, at in known.items())
 
     try:
-        found_here(cluster)
+        bootstrap_cluster(cluster)
         name_peers(cluster)
         hosts.write_text(book(unknown="transport"))
         housing, transport = cluster["housing"], cluster["transport"]
@@ -71,7 +71,7 @@ def test_a_consortium_forms_though_the_first_address_of_each_name_is_dead(
         wait_for(alarms, "an alarm about the peer whose name is unknown")
         (alarm,) = alarms()
         place = f"of transport at transport.city.test:{transport.rpc_port}"
-        assert place in alarm and "its name is not found" in alarm and "[peers]" in alarm
+        assert place in alarm and "cannot be resolved" in alarm and "[peers]" in alarm
         hosts.write_text(book())
         cluster.wait_ready(transport)
         wait_for(lambda: not alarms(), "the alarm to end")

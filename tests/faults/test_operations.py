@@ -16,7 +16,7 @@ from support.runbook_commands import commands_in, page_line, page_text
 from faults.load import wait_for
 from faults.machines import Machine, Site, made_site
 
-pytestmark = [pytest.mark.faults, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.violations, pytest.mark.timeout(1800)]
 
 PROJECT = Path(__file__).resolve().parents[2]
 TITLES = {"housing": "Housing Bureau", "health": "Health Commission", "tourism": "Tourism Bureau"}

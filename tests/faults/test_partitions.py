@@ -10,11 +10,11 @@ from demo.cluster import Cluster, Department
 from histories.operations import Operation
 from histories.registers import broken_registers
 
-from cli.output import Failure
+from cli.output import CommandError
 from faults.load import Load, check_all, offer, wait_for
 from faults.network import Network
 
-pytestmark = pytest.mark.faults
+pytestmark = pytest.mark.violations
 
 
 def leads(cluster: Cluster, besides: Department) -> bool:
@@ -30,8 +30,8 @@ def titled(title: str) -> dict[str, Any]:
     return offer("table") | {"title": title}
 
 
-def refused_write(department: Department) -> Failure:
-    with pytest.raises(Failure) as refused:
+def refused_write(department: Department) -> CommandError:
+    with pytest.raises(CommandError) as refused:
         department.client("steward").post("/v1/datasets", offer("written-alone"))
     return refused.value
 
@@ -80,7 +80,7 @@ def test_a_node_that_is_cut_off_answers_no_consistent_read_and_its_plain_one_is_
     network.isolate(alone.name)
     change = "/v1/datasets/table"
     history.append(noted("write", "table", "new", lambda: steward.put(change, titled("new"))))
-    with pytest.raises(Failure, match=r"^no-leader:"):
+    with pytest.raises(CommandError, match=r"^no-leader:"):
         reader.get(path, consistent=True)
     stale = noted("read", "table", "", lambda: reader.get(path)["title"])
     assert stale.result == {"ok": "old"}

@@ -19,7 +19,7 @@ from support.requirements import needs_root, needs_tool
 
 from faults.load import Load, check_all
 
-pytestmark = pytest.mark.faults
+pytestmark = pytest.mark.violations
 
 LOSSES = 10
 IMAGE_BYTES = 1 << 30
@@ -88,7 +88,7 @@ def test_ten_power_losses_lose_nothing_that_was_acknowledged(disk: Disk) -> None
     load = Load(cluster, clients=6)
     try:
         cluster.folder.mkdir()
-        cluster.found()
+        cluster.bootstrap()
         os.sync()
         for _ in range(LOSSES):
             cluster.start()

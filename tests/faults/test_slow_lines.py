@@ -6,11 +6,11 @@ from typing import Any
 import pytest
 from demo.cluster import Cluster, Department
 
-from cli.output import Failure
+from cli.output import CommandError
 from faults.load import check_all, may_pass, offer, wait_for
 from faults.network import Network
 
-pytestmark = pytest.mark.faults
+pytestmark = pytest.mark.violations
 
 LINE_BYTES_PER_S = 200_000
 """Two megabits: what a large block takes is many times an election timeout."""
@@ -47,7 +47,7 @@ def test_a_leader_stays_leader_while_large_blocks_creep_over_narrow_lines(
                 written = steward.post(
                     "/v1/datasets", large(name), headers={"Idempotency-Key": name}
                 )
-            except Failure as failure:
+            except CommandError as failure:
                 if not may_pass(failure):
                     raise
                 return False

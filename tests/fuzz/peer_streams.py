@@ -13,7 +13,7 @@ from consensus import messages as raft
 from ledger.codec import encode
 from ledger.errors import Malformed
 from node.peers import frames
-from node.peers.frames import FrameType, frame, frame_of, read_frame
+from node.peers.frames import FrameType, encode_format_frame, encode_frame, read_frame
 from node.peers.rpc import PeerUnavailable, RpcClient, RpcError, RpcHandler, RpcServer
 from node.replica.messages import PEER_MESSAGE, CertificateAnnouncement, Forward
 
@@ -25,9 +25,9 @@ DECODERS = {
     FrameType.MESSAGE: PEER_MESSAGE,
     FrameType.REQUEST: frames.REQUEST,
     FrameType.CHUNK: frames.CHUNK,
-    FrameType.END: frames.ENDED,
-    FrameType.ERROR: frames.FAILED,
-    FrameType.CANCEL: frames.ENDED,
+    FrameType.END: frames.STREAM_END,
+    FrameType.ERROR: frames.ERROR_RESPONSE,
+    FrameType.CANCEL: frames.STREAM_END,
 }
 
 
@@ -64,19 +64,19 @@ def shortened(stream: bytes) -> bytes:
 def samples() -> Iterator[bytes]:
     """Streams that are right, to start from."""
     entry = raft.LogEntry(1, 1, b"data", ZERO, bytes(64))
-    yield frame_of(FrameType.HELLO, frames.Hello(1, ZERO, ZERO, "rpc", "x"))
-    yield frame(FrameType.PING) * 2
-    yield frame_of(FrameType.MESSAGE, raft.Append(1, 0, 0, (entry,), 0))
-    yield frame_of(FrameType.MESSAGE, Forward((b"record",)))
-    yield frame_of(FrameType.MESSAGE, CertificateAnnouncement(b"certificate"))
-    request = frame_of(FrameType.REQUEST, frames.Request(1, "echo", b"abc"))
-    yield request + frame_of(FrameType.CANCEL, frames.Ended(1))
-    yield request + frame_of(FrameType.REQUEST, frames.Request(2, "refuse", b""))
-    yield request + frame_of(FrameType.REQUEST, frames.Request(3, "none", b""))
-    chunk = frame_of(FrameType.CHUNK, frames.Chunk(1, b"data"))
-    yield chunk + frame_of(FrameType.END, frames.Ended(1))
-    yield chunk + frame_of(FrameType.ERROR, frames.Failed(1, "busy", "later"))
-    yield chunk + frame_of(FrameType.GOODBYE, frames.Goodbye("malformed", "no"))
+    yield encode_format_frame(FrameType.HELLO, frames.Hello(1, ZERO, ZERO, "rpc", "x"))
+    yield encode_frame(FrameType.PING) * 2
+    yield encode_format_frame(FrameType.MESSAGE, raft.Append(1, 0, 0, (entry,), 0))
+    yield encode_format_frame(FrameType.MESSAGE, Forward((b"record",)))
+    yield encode_format_frame(FrameType.MESSAGE, CertificateAnnouncement(b"certificate"))
+    request = encode_format_frame(FrameType.REQUEST, frames.Request(1, "echo", b"abc"))
+    yield request + encode_format_frame(FrameType.CANCEL, frames.StreamEnd(1))
+    yield request + encode_format_frame(FrameType.REQUEST, frames.Request(2, "refuse", b""))
+    yield request + encode_format_frame(FrameType.REQUEST, frames.Request(3, "none", b""))
+    chunk = encode_format_frame(FrameType.CHUNK, frames.Chunk(1, b"data"))
+    yield chunk + encode_format_frame(FrameType.END, frames.StreamEnd(1))
+    yield chunk + encode_format_frame(FrameType.ERROR, frames.ErrorResponse(1, "busy", "later"))
+    yield chunk + encode_format_frame(FrameType.GOODBYE, frames.Goodbye("malformed", "no"))
 
 
 async def _check(data: bytes) -> None:

@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 from support.factories import Consortium
 from support.leveldb_ledger import dataset, grant_request
 
-from audit.openings import Asked, Opening, parse_opening
+from audit.openings import Opening, RequestOpening, parse_opening
 from audit.sources import leveldb_files
-from audit.usage_index import ProvenUses, ShownUses
+from audit.usage_index import AccessListProof, VerifiableAccessLog
 from consensus import messages as raft
 from contracts import exchanges
 from contracts.catalogue import Description, Field, QueryRefused, parse_description, parse_query
@@ -95,7 +95,9 @@ SAMPLES: dict[str, tuple[Callable[[bytes], Any], bytes]] = {
     ),
     "uses of a person's data": (
         ACCESS_LOG.decode,
-        encode(ShownUses(5, ProvenUses(ZERO, (), StateProof((), None)), ("ada",), ((),))),
+        encode(
+            VerifiableAccessLog(5, AccessListProof(ZERO, (), StateProof((), None)), ("ada",), ((),))
+        ),
     ),
     "signed request": (
         exchanges.parse_signed_request,
@@ -103,7 +105,9 @@ SAMPLES: dict[str, tuple[Callable[[bytes], Any], bytes]] = {
     ),
     "opening": (
         parse_opening,
-        Opening(ZERO.hex(), ZERO.hex(), [ZERO.hex()], Asked(["a"], "{}", ZERO.hex(), {})).to_line(),
+        Opening(
+            ZERO.hex(), ZERO.hex(), [ZERO.hex()], RequestOpening(["a"], "{}", ZERO.hex(), {})
+        ).to_line(),
     ),
     "answer": (CHUNK.decode, encode(Chunk(("a",), (("x",), (1,), (None,))))),
     "release": (RELEASE_HEADER.decode, encode(ReleaseHeader(ZERO, b"i", ZERO, (ZERO,), None))),
@@ -118,7 +122,7 @@ SAMPLES: dict[str, tuple[Callable[[bytes], Any], bytes]] = {
     "goodbye": (frames.GOODBYE.decode, encode(frames.Goodbye("a", "b"))),
     "request": (frames.REQUEST.decode, encode(frames.Request(1, "m", b""))),
     "chunk": (frames.CHUNK.decode, encode(frames.Chunk(1, b""))),
-    "error": (frames.FAILED.decode, encode(frames.Failed(1, "a", "b"))),
+    "error": (frames.ERROR_RESPONSE.decode, encode(frames.ErrorResponse(1, "a", "b"))),
 } | {
     f"body of {kind}": (contract.body.decode, bytes(REQUEST.header.body))
     for kind, contract in CONTRACTS.items()

@@ -38,10 +38,10 @@ for each in ("", "client", "examples", "tests"):
 
 from apps.elected import chain_of, elected, proofs_after  # noqa: E402
 from concordat_client import Client  # noqa: E402
-from demo.cluster import Cluster, program, run  # noqa: E402
+from demo.cluster import Cluster, build_command, run  # noqa: E402
 from faults.load import offer, settled, wait_for  # noqa: E402
 from support.forged_ledgers import Branch, write_store  # noqa: E402
-from support.in_process_cluster import found_here, recovery_of  # noqa: E402
+from support.in_process_cluster import bootstrap_cluster, get_recovery_key  # noqa: E402
 from unit.contracts.council import NEWCOMER, Council  # noqa: E402
 from unit.contracts.golden import golden_ledger  # noqa: E402
 from unit.contracts.harness import STRANGER  # noqa: E402
@@ -71,27 +71,27 @@ def make_nodes(folder: Path) -> None:
     """Let two departments exchange data, back up one of them, and stop their nodes."""
     cluster = Cluster(folder, TITLES)
     valid = Setting("grant-validity-max-ms", DAYS * DAY_MS)
-    found_here(cluster, [valid], voters=1, token_days=DAYS)
+    bootstrap_cluster(cluster, [valid], voters=1, token_days=DAYS)
     health, housing = cluster["health"], cluster["housing"]
     with closing(sqlite3.connect(health.folder / "p.db")) as database, database:
         database.execute("CREATE TABLE p (id_number)")
         database.execute("INSERT INTO p VALUES ('SYN-0001')")
     for name in DATASETS:
         source = {"kind": "sql", "dataset": name, "url": "sqlite:///p.db", "table": "p"}
-        cluster.configure("health", source)
+        cluster.add_source("health", source)
     try:
         cluster.start()
         grants = {name: exchanged(cluster, name) for name in DATASETS}
         config = ("--config", str(housing.folder / "node.toml"))
-        run(program("concordat-node", "backup", str(folder / "housing.backup"), *config))
+        run(build_command("concordat-node", "backup", str(folder / "housing.backup"), *config))
         wait_for(lambda: settled(cluster), "both nodes to agree")
     finally:
         cluster.close()
     os.environ["CONCORDAT_AUDIT_STATE_DIR"] = str(folder / "memory")
     audited = ("audit", "verify", str(housing.folder / "data"), "--genesis", str(cluster.genesis))
-    run(program("concordat", *audited))
+    run(build_command("concordat", *audited))
     secrets = {
-        "recovery_key": recovery_of("housing").format_for_paper(),
+        "recovery_key": get_recovery_key("housing").format_for_paper(),
         "tokens": {name: each.tokens for name, each in cluster.departments.items()},
         "ports": {
             name: [each.http_port, each.rpc_port] for name, each in cluster.departments.items()

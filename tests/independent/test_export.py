@@ -203,7 +203,7 @@ def test_the_product_verifies_and_compares_it_too(folder: Path) -> None:
     run = CliRunner().invoke
     data, export, trusted = folder / "data", folder / "export", folder / "genesis.json"
     done = run(
-        main, ["audit", "verify", str(export), "--genesis", str(trusted), "--forget", "--json"]
+        main, ["audit", "verify", str(export), "--genesis", str(trusted), "--no-state", "--json"]
     )
     assert done.exit_code == 0 and json.loads(done.output)["records"] == 600, done.output
     done = run(main, ["audit", "compare", str(export), str(data), "--json"])

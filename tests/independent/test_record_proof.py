@@ -119,13 +119,13 @@ def judge(proof_file: bytes, genesis_file: bytes) -> tuple[str, str, str]:
 @pytest.fixture(scope="module")
 def made(tmp_path_factory: pytest.TempPathFactory) -> dict[str, tuple[bytes, bytes]]:
     """Proof and genesis files of three records, by record id."""
-    from support.leveldb_ledger import record_ledger
+    from support.leveldb_ledger import build_populated_store
 
     from audit.proofs.build import Prover
     from audit.sources.directory import DirectorySource
 
     folder: Path = tmp_path_factory.mktemp("independent") / "data"
-    genesis = record_ledger(folder).genesis_file
+    genesis = build_populated_store(folder).genesis_file
     with DirectorySource(folder) as source:
         prover = Prover(genesis, source)
         ids = [key[1:] for key, _ in source.scan(b"r", b"s")][::60]

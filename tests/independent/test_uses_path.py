@@ -100,7 +100,13 @@ def accused_of(statement: Any) -> str:
 
 @pytest.mark.parametrize("uses", [USES, USES[:1], []], ids=["five", "one", "none"])
 def test_a_path_leads_to_the_root_by_other_means(uses: list[bytes]) -> None:
-    from audit.usage_index import Due, OpenedTags, extended, proven_uses, result
+    from audit.usage_index import (
+        OpenedTags,
+        ReceiptBatch,
+        get_index_summary,
+        index_batch,
+        prove_access_list,
+    )
     from contracts.exchanges import Receipt, subjects_root
     from ledger.codec import encode
 
@@ -110,10 +116,10 @@ def test_a_path_leads_to_the_root_by_other_means(uses: list[bytes]) -> None:
 
     about = [(use, ME) for use in uses] + [(bytes(34), tag) for tag in OTHERS]
     made = [(use, *receipt(tag)) for use, tag in about]
-    line = Due(bytes(32), bytes(32), 0, [(use, each) for use, each, _ in made])
-    store = extended(lambda _: None, line, [opened for *_, opened in made])
-    root, _ = result(store.get)
-    assert root_of(encode(proven_uses(store.get, bytes(32) + ME))) == root
+    line = ReceiptBatch(bytes(32), bytes(32), 0, [(use, each) for use, each, _ in made])
+    store = index_batch(lambda _: None, line, [opened for *_, opened in made])
+    root, _ = get_index_summary(store.get)
+    assert root_of(encode(prove_access_list(store.get, bytes(32) + ME))) == root
 
 
 def test_an_accusation_holds_only_if_the_use_is_in_neither_list() -> None:

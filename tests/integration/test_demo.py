@@ -1,4 +1,4 @@
-"""The demonstration as a newcomer runs it, and the README's word on how it ends."""
+"""Runs the demo as a new user would, and compares its output with the README."""
 
 import os
 import re
@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from demo import sources
-from support.canaries import betrayed, written
+from support.canaries import find_canaries, iter_stored_data
 
 README = Path(__file__).resolve().parent.parent.parent / "README.md"
 DEMO = ("env", f"PYTHONPATH={README.parent / 'examples'}", sys.executable, "-m", "demo")
@@ -22,8 +22,8 @@ FIGURES = re.compile(r"[0-9a-f]{16}…|[0-9]+\.ldb|[0-9]+\.log|[\d.,]+")
 NAMES = re.compile(r"(civil-affairs|health|housing|tourism|transport)(, (?=[a-z]))?")
 
 
-def shape(line: str) -> str:
-    """A line without what differs from run to run: figures, and which departments."""
+def normalize(line: str) -> str:
+    """Remove what varies between runs from a line: numbers and department names."""
     line = FIGURES.sub("#", NAMES.sub("", line))
     return " ".join(re.sub(r"(CURRENT|MANIFEST-#)", "#", line).split())
 
@@ -48,25 +48,25 @@ def processes_of(folder_prefix: str) -> list[str]:
 
 @pytest.fixture
 def folder() -> Iterator[Path]:
-    """A temporary folder that also the user of PostgreSQL can reach."""
-    made = Path(tempfile.mkdtemp(prefix="demo-test-"))
-    made.chmod(0o711)
-    yield made
-    shutil.rmtree(made)
+    """Provide a temporary directory that the PostgreSQL user can also access."""
+    directory = Path(tempfile.mkdtemp(prefix="demo-test-"))
+    directory.chmod(0o711)
+    yield directory
+    shutil.rmtree(directory)
 
 
-def assert_told(done: subprocess.CompletedProcess[str], folder: Path) -> None:
-    """The demonstration said what the README shows, and no process of it is left."""
+def assert_matches_readme(done: subprocess.CompletedProcess[str], folder: Path) -> None:
+    """Assert that the demo printed what the README shows and left no process running."""
     assert done.returncode == 0, done.stdout + done.stderr
-    shown = {shape(line) for line in done.stdout.splitlines()}
+    shown = {normalize(line) for line in done.stdout.splitlines()}
     for line in expected_lines():
-        assert shape(line) in shown, line
+        assert normalize(line) in shown, line
     deadline = time.monotonic() + 20
     while processes_of(str(folder)):
         assert time.monotonic() < deadline, "processes are left"
 
 
-def demonstrated(folder: Path, *options: str) -> subprocess.CompletedProcess[str]:
+def run_demo(folder: Path, *options: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         [*DEMO, *options],
         capture_output=True,
@@ -77,43 +77,43 @@ def demonstrated(folder: Path, *options: str) -> subprocess.CompletedProcess[str
 
 
 @pytest.mark.timeout(900)
-def test_the_demo_tells_its_thirteen_scenes_and_ends_as_the_readme_says(folder: Path) -> None:
-    assert_told(demonstrated(folder), folder)
+def test_demo_runs_all_scenes_and_matches_readme(folder: Path) -> None:
+    assert_matches_readme(run_demo(folder), folder)
     assert [path.name for path in folder.glob("concordat-*")] == []
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_a_kept_demo_runs_on_and_holds_nobodys_data(folder: Path) -> None:
-    done = demonstrated(folder, "--keep")
+def test_demo_with_keep_stays_running_and_stores_no_personal_data(folder: Path) -> None:
+    done = run_demo(folder, "--keep")
     kept = re.search(r"stop it with: kill ([\d ]+); sleep 5; rm -r (\S+)", done.stdout)
     assert kept is not None, done.stdout
     for pid in kept[1].split():
         os.kill(int(pid), signal.SIGTERM)
-    assert_told(done, folder)
-    assert_nobody_is_betrayed(Path(kept[2]))
+    assert_matches_readme(done, folder)
+    assert_no_personal_data(Path(kept[2]))
 
 
-def assert_nobody_is_betrayed(folder: Path) -> None:
-    """No disk of a node holds whom the demonstration's exchanges were about, nor a digest of it.
+def assert_no_personal_data(folder: Path) -> None:
+    """Assert that no node's disk contains a data subject's details or a digest of them.
 
-    What the departments keep beside their nodes, their own sources, is not looked into; so it is
-    known to hold what is looked for.
+    The departments' source databases are excluded. One of them is checked to contain a canary,
+    which shows that the search is for the right strings.
     """
-    people = sources.people()[:180]
-    planted = ["demo case", *(each.id_number for each in people[:100])]
-    planted += sorted({each.address for each in people if len(each.address) > 16})[:50]
-    planted += sorted({each.born for each in people})[:49]
-    assert len(set(planted)) == 200
-    own = ("residents.db", "vaccinations.db", "postgres", "tenancies.csv", "tampered")
-    assert planted[1].encode() in (folder / "civil-affairs" / own[0]).read_bytes()
-    searched, found = betrayed(written(folder, without=own), planted)
+    people = sources.generate_people()[:180]
+    canaries = ["demo case", *(each.id_number for each in people[:100])]
+    canaries += sorted({each.address for each in people if len(each.address) > 16})[:50]
+    canaries += sorted({each.born for each in people})[:49]
+    assert len(set(canaries)) == 200
+    excluded = ("residents.db", "vaccinations.db", "postgres", "tenancies.csv", "tampered")
+    assert canaries[1].encode() in (folder / "civil-affairs" / excluded[0]).read_bytes()
+    searched, found = find_canaries(iter_stored_data(folder, without=excluded), canaries)
     assert found == [] and searched > 1_000_000
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_an_interrupted_demo_cleans_up(folder: Path) -> None:
+def test_interrupted_demo_cleans_up(folder: Path) -> None:
     demo = subprocess.Popen(
         DEMO,
         stdout=subprocess.PIPE,

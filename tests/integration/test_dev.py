@@ -1,4 +1,4 @@
-"""`concordat-node dev`: a consortium in one process, for developers of apps."""
+"""`concordat-node dev`: a single-process consortium for application developers."""
 
 import os
 import re
@@ -10,21 +10,21 @@ from typing import Any
 import httpx2
 import pytest
 from apps.developing import developing
-from demo.cluster import free_ports, program
+from demo.cluster import build_command, free_ports
 from faults.load import wait_for
 
 ROLES = ("app", "steward", "delegate", "auditor", "operator")
 
 
 @pytest.mark.slow
-def test_three_departments_run_with_the_same_tokens_after_each_start(tmp_path: Path) -> None:
-    """A policy approves by itself, and what was done is there after a restart."""
+def test_dev_consortium_keeps_tokens_across_restarts(tmp_path: Path) -> None:
+    """A policy approves a request automatically, and the grant survives a restart."""
     port = free_ports(6)[0]
-    places = {"registry": port + 4, "service-desk": port, "tax-office": port + 5}
+    ports = {"registry": port + 4, "service-desk": port, "tax-office": port + 5}
 
     def ask(department: str, role: str, method: str, path: str, **more: Any) -> httpx2.Response:
         headers = {"Authorization": f"Bearer cct_dev-{department}-{role}"}
-        url = f"http://127.0.0.1:{places[department]}/v1/{path}"
+        url = f"http://127.0.0.1:{ports[department]}/v1/{path}"
         return httpx2.request(
             method, url, headers=headers, trust_env=False, verify=False, timeout=30, **more
         )
@@ -37,20 +37,20 @@ def test_three_departments_run_with_the_same_tokens_after_each_start(tmp_path: P
         with (tmp_path / "log").open("wb") as log:
             where = ("--http-listen", f"127.0.0.1:{port}")
             dev = subprocess.Popen(
-                program("concordat-node", "dev", str(tmp_path / "dev"), *where),
+                build_command("concordat-node", "dev", str(tmp_path / "dev"), *where),
                 stdout=log,
                 stderr=log,
             )
         try:
             wait_for(lambda: "# end" in (tmp_path / "log").read_text(), "the consortium to be up")
-            for department in places:
+            for department in ports:
                 for role in ROLES:
                     answer = ask(department, role, "GET", "status")
                     assert answer.json()["department"] == department, answer.text
             if not start:
                 other = tmp_path / "other"
                 again = subprocess.run(
-                    program("concordat-node", "dev", str(other), *where),
+                    build_command("concordat-node", "dev", str(other), *where),
                     capture_output=True,
                     text=True,
                     check=False,
@@ -70,8 +70,8 @@ def test_three_departments_run_with_the_same_tokens_after_each_start(tmp_path: P
 
 
 @pytest.mark.slow
-def test_a_developer_pastes_what_is_printed_and_adds_data_of_their_own(tmp_path: Path) -> None:
-    """Also after a restart that follows the last line: it ends the grant."""
+def test_printed_commands_work_and_custom_source_can_be_added(tmp_path: Path) -> None:
+    """They also work after a restart that follows the last command, which revokes the grant."""
 
     def paste(line: str) -> str:
         bare = {name: value for name, value in os.environ.items() if name != "PATH"}

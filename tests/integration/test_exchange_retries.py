@@ -1,4 +1,4 @@
-"""Exchanges under an Idempotency-Key, between two real nodes: one answer, one receipt."""
+"""Exchanges with an Idempotency-Key between two real nodes: one response and one receipt."""
 
 import asyncio
 from contextlib import closing
@@ -11,7 +11,7 @@ import pytest
 from contracts.exchanges import Void, verify_opening
 from contracts.grants import GrantDecision, get_grant
 from integration.test_gateway import PURPOSE, Pair, run
-from integration.test_large import fill, names_of
+from integration.test_large_results import first_column, insert_residents
 from ledger import store_keys
 from node.credentials.record_signer import UnsignedRecord
 from node.exchange import idempotency_store
@@ -36,15 +36,15 @@ async def ask(
     return await pair.consumer.idempotent_exchanges.exchange(wanted, key, timeout_s=timeout_s)
 
 
-async def once(pair: Pair, key: str = "k", **more: Any) -> bytes:
-    """The exchange under which an answer about one person comes."""
+async def idempotent_exchange(pair: Pair, key: str = "k", **more: Any) -> bytes:
+    """Run an exchange about one person under an idempotency key, and identify the exchange."""
     with closing(await ask(pair, key, **more)) as received:
         assert received.read_chunk().rows == (ROW,)
         return received.exchange_id
 
 
-async def acknowledged(pair: Pair, count: int) -> None:
-    """The ledger has so many receipts, each acknowledged once, and none is void."""
+async def wait_for_acknowledgements(pair: Pair, count: int) -> None:
+    """Wait until the ledger has this many receipts, each acknowledged once and none voided."""
     async for _ in pair.consumer.node.events.heights(-1, certified=True):
         known = get_grant(pair.consumer.node.view(), pair.grant_id)
         assert known is not None
@@ -53,8 +53,8 @@ async def acknowledged(pair: Pair, count: int) -> None:
             return
 
 
-async def reopened(pair: Pair, *, after_ms: int = 0) -> None:
-    """The consumer's node forgets what it holds in memory, as at a restart so much later."""
+async def simulate_restart(pair: Pair, *, after_ms: int = 0) -> None:
+    """Simulate a later restart of the consumer's node by dropping its in-memory state."""
     department = pair.consumer
     await department.idempotent_exchanges.close()
     path = department.idempotent_exchanges._store._store.path
@@ -65,57 +65,57 @@ async def reopened(pair: Pair, *, after_ms: int = 0) -> None:
     object.__setattr__(department, "retries", IdempotentExchanges(node, department.consumer, kept))
 
 
-def test_a_retry_gets_the_same_answer_under_the_same_receipt(tmp_path: Path) -> None:
-    async def scene(pair: Pair) -> None:
-        first = await once(pair)
-        assert await once(pair) == first
-        await reopened(pair)
-        assert await once(pair) == first
-        assert await once(pair, "another key") != first
+def test_retry_returns_same_response_and_receipt(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        first = await idempotent_exchange(pair)
+        assert await idempotent_exchange(pair) == first
+        await simulate_restart(pair)
+        assert await idempotent_exchange(pair) == first
+        assert await idempotent_exchange(pair, "another key") != first
         with pytest.raises(IdempotencyConflict):
             await ask(pair, query={"where": {"id_number": "SYN-0002"}})
-        await acknowledged(pair, 2)
+        await wait_for_acknowledgements(pair, 2)
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
 @pytest.mark.slow
-def test_a_tiny_answer_about_many_people_takes_the_room_of_their_proofs(tmp_path: Path) -> None:
-    """Else one consumer could fill the memory of its provider's node."""
+def test_small_response_with_many_subjects_is_charged_for_their_proofs(tmp_path: Path) -> None:
+    """Otherwise one consumer could exhaust the memory of the provider's node."""
 
     def with_little_room(folder: Path) -> None:
         with (folder / "registry" / "node.toml").open("a") as file:
             file.write("\n[limits]\nspool_bytes_max = 1_048_576\n")
 
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         people = [f"SYN-9{number:03}" for number in range(1_000)]
         query = {"where": {"id_number": {"in": people}}}
         with closing(await ask(pair, query=query, timeout_s=30.0)) as received:
             assert received.read_chunk().rows == ()
-        small = await once(pair, "another key")
-        await acknowledged(pair, 2)
+        small = await idempotent_exchange(pair, "another key")
+        await wait_for_acknowledgements(pair, 2)
         kept = pair.provider.provider._table.repeatable
         assert received.exchange_id not in kept and small in kept
 
-    run(tmp_path, scene, prepare=with_little_room)
+    run(tmp_path, scenario, prepare=with_little_room)
 
 
-def test_a_retry_under_a_receipt_that_was_voided_is_a_new_exchange(tmp_path: Path) -> None:
-    async def scene(pair: Pair) -> None:
+def test_retry_after_voided_receipt_starts_new_exchange(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
         with closing(await ask(pair)) as first:
             void = Void(first.exchange_id, first.receipt_record, 0, "provider-restarted")
         pair.provider.provider._table.repeatable.clear()
         await pair.provider.provider._voids._submit(pair.grant_id, void)
         await pair.consumer.node.read_barrier(timeout_s=10)
-        assert await once(pair) != first.exchange_id
+        assert await idempotent_exchange(pair) != first.exchange_id
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_an_app_finds_its_exchange_by_case_and_opens_who_acted(tmp_path: Path) -> None:
-    """By HTTP: with a key, past the framework and through it."""
+def test_application_finds_exchange_by_case_and_opens_actor_commitments(tmp_path: Path) -> None:
+    """Over HTTP with an idempotency key, both bypassing the framework and through it."""
 
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         department = pair.consumer
         expires_at_ms = department.node.clock.now_ms() + RETAINED_MS
         secret = department.tokens.add(name="desk", role="steward", expires_at_ms=expires_at_ms)
@@ -153,7 +153,7 @@ def test_an_app_finds_its_exchange_by_case_and_opens_who_acted(tmp_path: Path) -
             asked = {"case": "A-17", "reason": "e\u0301"}
             refused = await client.get("exchanges", params=asked)
             assert refused.status_code == 422 and "Normalization Form C" in refused.text
-            asked["reason"] = "a complaint about (a-17)"  # which all members would read
+            asked["reason"] = "a complaint about (a-17)"  # all members could read this
             assert (await client.get("exchanges", params=asked)).status_code == 200
             leaves = department.node.store.scan(store_keys.LEAF, b"m")
             assert not [leaf for _, leaf in leaves if b"a-17" in leaf.lower()]
@@ -170,33 +170,33 @@ def test_an_app_finds_its_exchange_by_case_and_opens_who_acted(tmp_path: Path) -
                     content=shown[role].encode(),
                 )
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_retries_join_an_exchange_that_still_runs(tmp_path: Path) -> None:
-    async def scene(pair: Pair) -> None:
-        tries = [asyncio.ensure_future(once(pair)) for _ in range(5)]
+def test_retries_join_exchange_in_progress(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        tries = [asyncio.ensure_future(idempotent_exchange(pair)) for _ in range(5)]
         await asyncio.sleep(0)
         with pytest.raises(IdempotencyConflict):
             await ask(pair, query={"where": {"id_number": "SYN-0002"}})
         assert len(set(await asyncio.gather(*tries))) == 1
-        await acknowledged(pair, 1)
+        await wait_for_acknowledgements(pair, 1)
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_an_answer_lost_between_the_nodes_is_sent_again_after_its_window(
+def test_response_lost_between_nodes_is_resent_after_release_window(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each connection breaks as the answer is about to leave, until the app asks once more."""
+    """Every connection breaks just before the response is sent, until the application retries."""
 
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         honest, cut = rpc.RpcServer._send_part, []
 
         async def cutting(self: Any, number: int, part: Any) -> None:
             cut.append(number)
             rpc.abort(self._writer)
-            raise rpc._ConnectionGone
+            raise rpc._ConnectionLost
 
         monkeypatch.setattr(rpc.RpcServer, "_send_part", cutting)
         with pytest.raises(ExchangeRefused):
@@ -207,29 +207,29 @@ def test_an_answer_lost_between_the_nodes_is_sent_again_after_its_window(
         assert pair.provider.provider._clock.remaining_s(opened.gate) < 0, (
             "the first window is over"
         )
-        await reopened(pair)
-        assert await once(pair) == opened.prepared.request.exchange_id
-        await acknowledged(pair, 1)
+        await simulate_restart(pair)
+        assert await idempotent_exchange(pair) == opened.prepared.request.exchange_id
+        await wait_for_acknowledgements(pair, 1)
 
-    run(tmp_path, scene, window_ms=1_000)
+    run(tmp_path, scenario, window_ms=1_000)
 
 
-def test_nothing_is_handed_out_again_after_a_revocation(tmp_path: Path) -> None:
-    async def scene(pair: Pair) -> None:
-        await once(pair)
+def test_retry_after_revocation_returns_no_data(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        await idempotent_exchange(pair)
         body = GrantDecision(pair.grant_id, "over")
         record = pair.provider.signer.build(UnsignedRecord("grant.revoke", body, "a person"))
         await pair.provider.node.submit(record.to_bytes(), wait="committed", timeout_s=10)
         with pytest.raises(ExchangeRefused, match="grant-revoked"):
             await ask(pair)
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_a_retry_during_a_suspension_does_not_spoil_those_after_it(
+def test_retry_during_suspension_does_not_break_later_retries(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         async def decide(kind: str) -> None:
             record = pair.provider.signer.build(
                 UnsignedRecord(kind, GrantDecision(pair.grant_id, "a test"), "x")
@@ -241,47 +241,47 @@ def test_a_retry_during_a_suspension_does_not_spoil_those_after_it(
 
         async def cutting(self: Any, number: int, part: Any) -> None:
             rpc.abort(self._writer)
-            raise rpc._ConnectionGone
+            raise rpc._ConnectionLost
 
         with monkeypatch.context() as broken:
             broken.setattr(rpc.RpcServer, "_send_part", cutting)
             with pytest.raises(ExchangeRefused):
                 await ask(pair, timeout_s=0.5)
-        await asyncio.sleep(1.0)  # the window ends, and the exchange is kept
+        await asyncio.sleep(1.0)  # the release window expires, and the exchange is retained
         await decide("grant.suspend")
         with pytest.raises(ExchangeRefused, match="grant-suspended"):
             await ask(pair)
         await decide("grant.resume")
-        await once(pair)
+        await idempotent_exchange(pair)
 
-    run(tmp_path, scene, window_ms=1_000)
+    run(tmp_path, scenario, window_ms=1_000)
 
 
 @pytest.mark.slow
-def test_a_large_answer_is_kept_on_disk_encrypted_until_its_time_is_over(tmp_path: Path) -> None:
-    async def scene(pair: Pair) -> None:
-        names = names_of(await ask(pair, query={"where": {"registered": True}}))
+def test_large_response_is_stored_encrypted_until_it_expires(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        names = first_column(await ask(pair, query={"where": {"registered": True}}))
         assert len(names) > 2_000
-        await reopened(pair)
-        assert names_of(await ask(pair, query={"where": {"registered": True}})) == names
-        await acknowledged(pair, 1)
+        await simulate_restart(pair)
+        assert first_column(await ask(pair, query={"where": {"registered": True}})) == names
+        await wait_for_acknowledgements(pair, 1)
         kept = pair.consumer.idempotent_exchanges._store
         on_disk = b"".join(file.read_bytes() for file in kept._store.path.iterdir())
         assert len(on_disk) > 400_000 and b"SYN-0001" not in on_disk and b"ROW-0000" not in on_disk
-        await reopened(pair, after_ms=RETAINED_MS)
+        await simulate_restart(pair, after_ms=RETAINED_MS)
         assert not list(pair.consumer.idempotent_exchanges._store._store.keys(b""))
 
-    run(tmp_path, scene, prepare=lambda folder: fill(folder, rows=2_000))
+    run(tmp_path, scenario, prepare=lambda folder: insert_residents(folder, rows=2_000))
 
 
-def test_an_app_s_oldest_answers_make_room_for_its_new_ones(
+def test_oldest_responses_of_application_are_evicted_first(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(idempotency_store, "RETAINED_MAX", 4)
 
-    async def scene(pair: Pair) -> None:
-        first, second, third = [await once(pair, key) for key in "abc"]
-        assert [await once(pair, key) for key in "bc"] == [second, third]
-        assert await once(pair, "a") != first
+    async def scenario(pair: Pair) -> None:
+        first, second, third = [await idempotent_exchange(pair, key) for key in "abc"]
+        assert [await idempotent_exchange(pair, key) for key in "bc"] == [second, third]
+        assert await idempotent_exchange(pair, "a") != first
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)

@@ -1,4 +1,4 @@
-"""The exchange gateway between two real nodes: what a dishonest or slow provider cannot do."""
+"""The exchange gateway between two real nodes, including dishonest and slow providers."""
 
 import asyncio
 import sqlite3
@@ -48,7 +48,7 @@ from node.exchange.vault import UnfinishedExchange
 from node.http.problems import Problem
 from node.http.submit import block_releases, stopped_grant_id, submit_signed
 from node.peers.frames import Request
-from node.peers.rpc import Part, RpcError, RpcServer
+from node.peers.rpc import ResponsePart, RpcError, RpcServer
 from node.replica.ports import Rejected
 from node.runtime.node import OutcomeUnknown
 from node.server.wiring import run_node
@@ -59,7 +59,7 @@ ROWS = 9_000
 
 
 class Pair:
-    """A provider's node, a consumer's, and a grant between them."""
+    """A provider node, a consumer node, and a grant between them."""
 
     def __init__(
         self, provider: Department, consumer: Department, grant_id: bytes, *others: Department
@@ -73,16 +73,16 @@ class Pair:
         self, where: dict[str, Any], *, timeout_s: float = 10.0, **query: int
     ) -> DataResponse:
         rows = {"where": where} if where else {"all": True}
-        wanted = DataRequest(self.grant_id, PURPOSE, "case", rows | query, None, "tester")
-        return await self.consumer.consumer.exchange(wanted, timeout_s=timeout_s)
+        data_request = DataRequest(self.grant_id, PURPOSE, "case", rows | query, None, "tester")
+        return await self.consumer.consumer.exchange(data_request, timeout_s=timeout_s)
 
-    def asked(self) -> ExchangeRequest:
-        """Make the consumer's request for all rows, without sending it."""
+    def build_request(self) -> ExchangeRequest:
+        """Build the consumer's request for all rows without sending it."""
         consumer = self.consumer
-        known = get_grant(consumer.node.view(), self.grant_id)
-        assert known is not None
-        wanted = DataRequest(self.grant_id, PURPOSE, "case", {"all": True}, None, "tester")
-        return consumer.consumer._create_attempt(wanted, known, repeatable=False).request
+        grant = get_grant(consumer.node.view(), self.grant_id)
+        assert grant is not None
+        data_request = DataRequest(self.grant_id, PURPOSE, "case", {"all": True}, None, "tester")
+        return consumer.consumer._create_attempt(data_request, grant, repeatable=False).request
 
     async def refused(self, where: dict[str, Any], *, timeout_s: float = 10.0) -> str:
         with pytest.raises(ExchangeRefused) as refused:
@@ -90,17 +90,17 @@ class Pair:
         return refused.value.code
 
     def voids(self) -> list[Void]:
-        """Every void on the provider's ledger."""
+        """Return every void on the provider's ledger."""
         return [item for item in self.items("exchange.voids") if isinstance(item, Void)]
 
     def receipts(self) -> list[Receipt]:
-        """Every receipt on the provider's ledger."""
+        """Return every receipt on the provider's ledger."""
         return [item for item in self.items("exchange.receipts") if isinstance(item, Receipt)]
 
     def items(self, kind: str) -> list[Item]:
-        """The attachments of the records of a kind on the provider's ledger."""
+        """Return the items attached to all records of this kind on the provider's ledger."""
         store = self.provider.node.store
-        found = []
+        items = []
         for key, leaf in store.scan(store_keys.LEAF, b"m"):
             if not isinstance(parse_any_leaf(leaf), RecordLeaf):
                 continue
@@ -108,10 +108,10 @@ class Pair:
                 index = LeafIndex(store_keys.read_number(key[1:]))
                 attached = store.get(store_keys.attached_key(index))
                 assert attached is not None
-                found += [parse_item(item) for item in parse_items(attached)]
-        return found
+                items += [parse_item(item) for item in parse_items(attached)]
+        return items
 
-    async def until_void(self) -> Void:
+    async def wait_for_void(self) -> Void:
         async for _ in self.provider.node.events.heights(-1, certified=True):
             if voids := self.voids():
                 return voids[-1]
@@ -120,21 +120,25 @@ class Pair:
 
 def run(
     folder: Path,
-    scene: Callable[[Pair], Awaitable[None]],
+    scenario: Callable[[Pair], Awaitable[None]],
     *,
     prepare: Callable[[Path], None] | None = None,
     window_ms: int = 10_000,
     settings: tuple[Setting, ...] = (),
     others: tuple[str, ...] = (),
 ) -> None:
-    """Two nodes, a scene, and an end in order. prepare: what is done to their folder before.
+    """Start a provider and a consumer, run the scenario, and shut them down.
 
-    settings: more of the ledger's. others: departments with further nodes.
+    Args:
+        prepare: Called with the consortium's directory before the nodes start.
+        window_ms: The ledger's release window.
+        settings: Additional ledger settings.
+        others: Additional departments, each with a node.
     """
     names = ("registry", "service-desk", *others)
     port = free_ports(1 + len(names))[0]
 
-    async def play() -> None:
+    async def main() -> None:
         async with asyncio.timeout(60), AsyncExitStack() as stack:
             services = [
                 await stack.enter_async_context(run_node(load_config(folder / name / "node.toml")))
@@ -142,47 +146,48 @@ def run(
             ]
             grant_id = bytes.fromhex(await _set_up_sample_grant(services[:2]))
             try:
-                await scene(Pair(services[0], services[1], grant_id, *services[2:]))
-            finally:  # while all can still certify what waits; else a failed test would take long
+                await scenario(Pair(services[0], services[1], grant_id, *services[2:]))
+            # Stop while pending records can still be certified, or a failed test would hang.
+            finally:
                 sides = [side for each in services for side in (each.consumer, each.provider)]
                 await asyncio.gather(*(each.stop() for each in sides))
 
-    agreed = sorted(
+    ledger_settings = sorted(
         (*settings, Setting("release-window-ms", window_ms)), key=lambda each: each.name
     )
-    _create_consortium(folder, names, f"127.0.0.1:{port}", settings=tuple(agreed))
+    _create_consortium(folder, names, f"127.0.0.1:{port}", settings=tuple(ledger_settings))
     if prepare is not None:
         prepare(folder)
-    event_loop.run(play())
+    event_loop.run(main())
 
 
-def test_an_exchange_is_receipted_checked_and_acknowledged(tmp_path: Path) -> None:
-    async def scene(pair: Pair) -> None:
+def test_exchange_is_receipted_verified_and_acknowledged(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
         received = await pair.exchange({"id_number": "SYN-0001"})
         with closing(received):
             assert received.read_chunk().rows == (("SYN-0001", "Ada Example", True),)
         async for _ in pair.consumer.node.events.heights(-1, certified=True):
-            known = get_grant(pair.consumer.node.view(), pair.grant_id)
-            assert known is not None
-            if known.acknowledged == 1:
-                assert (known.exchanges, known.rows, known.voided) == (1, 10, 0)
+            grant = get_grant(pair.consumer.node.view(), pair.grant_id)
+            assert grant is not None
+            if grant.acknowledged == 1:
+                assert (grant.exchanges, grant.rows, grant.voided) == (1, 10, 0)
                 return
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_a_vault_that_has_to_be_opened_anew_holds_up_no_other_work(
+def test_vault_is_reopened_without_blocking_event_loop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         store = pair.provider.vault._store
-        open_anew, opened_in = store._open, []
+        reopen, opened_in = store._open, []
 
         def fail_once() -> Any:
             opened_in.append(threading.current_thread())
             if len(opened_in) == 1:
                 raise Unavailable("the disk is full")
-            return open_anew()
+            return reopen()
 
         monkeypatch.setattr(store, "_open", fail_once)
         store._failed = True
@@ -192,13 +197,13 @@ def test_a_vault_that_has_to_be_opened_anew_holds_up_no_other_work(
         (await pair.exchange({"id_number": "SYN-0001"})).close()
         assert len(opened_in) == 2 and threading.current_thread() not in opened_in
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_a_refusal_reaches_the_app_although_its_vault_cannot_be_read(
+def test_refusal_reaches_application_when_vault_is_unreadable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         def unread(_: bytes) -> bool:
             raise Unavailable("the disk is gone")
 
@@ -206,13 +211,13 @@ def test_a_refusal_reaches_the_app_although_its_vault_cannot_be_read(
         monkeypatch.setattr(pair.consumer.vault, "has_entry", unread)
         assert await pair.refused({"id_number": "SYN-0001"}) == "grant-revoked"
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_a_provider_cannot_hand_over_other_content_than_it_receipted(
+def test_content_that_differs_from_receipt_is_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         provider = pair.provider.provider
         honest = provider._release
 
@@ -224,20 +229,20 @@ def test_a_provider_cannot_hand_over_other_content_than_it_receipted(
         monkeypatch.setattr(provider, "_release", other)
         assert await pair.refused({"id_number": "SYN-0001"}) == "receipt-mismatch"
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_a_provider_cannot_hand_over_without_a_certified_receipt(
+def test_content_without_certified_receipt_is_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         provider = pair.provider.provider
 
         async def serve(sender: bytes, body: bytes) -> AsyncIterator[bytes]:
             _, asked = provider._authorizer.parse(sender, body)
-            known = get_grant(pair.provider.node.view(), asked.grant_id)
-            assert known is not None
-            prepared = await provider._builder.prepare(asked, known)
+            grant = get_grant(pair.provider.node.view(), asked.grant_id)
+            assert grant is not None
+            prepared = await provider._builder.prepare(asked, grant)
             hashes, content = tuple(prepared.result.hashes), prepared.result.chunk(0)
             prepared.result.discard()
             yield encode(
@@ -250,28 +255,28 @@ def test_a_provider_cannot_hand_over_without_a_certified_receipt(
         monkeypatch.setitem(network._handlers, "exchange", serve)  # type: ignore[arg-type]
         assert await pair.refused({"id_number": "SYN-0001"}, timeout_s=1.0) == "receipt-missing"
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_nothing_goes_out_after_the_release_window_and_the_receipt_is_void(
+def test_expired_release_window_stops_release_and_voids_receipt(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         times = iter([0.0])
         monkeypatch.setattr(pair.provider.provider._clock, "monotonic_s", lambda: next(times, 11.0))
         assert await pair.refused({"id_number": "SYN-0001"}) == "release-window-expired"
-        void = await pair.until_void()
+        void = await pair.wait_for_void()
         assert void.delivered_bytes == 0 and "window" in void.reason
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_a_void_that_the_ledger_cannot_take_yet_comes_later(
+def test_temporarily_rejected_void_is_retried(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("node.exchange.voids.RETRY_S", 0.01)
 
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         provider = pair.provider.provider
         add, refused = provider._voids._batcher.add, asyncio.get_running_loop().create_future()
 
@@ -285,18 +290,18 @@ def test_a_void_that_the_ledger_cannot_take_yet_comes_later(
         times = iter([0.0])
         monkeypatch.setattr(provider._clock, "monotonic_s", lambda: next(times, 11.0))
         assert await pair.refused({"id_number": "SYN-0001"}) == "release-window-expired"
-        await pair.until_void()
+        await pair.wait_for_void()
         assert refused.done()
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
 @pytest.mark.slow
-def test_a_receipt_that_is_certified_only_after_a_restart_is_void(tmp_path: Path) -> None:
-    async def scene(pair: Pair) -> None:
+def test_receipt_certified_only_after_restart_is_voided(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
         provider, view = pair.provider.provider, pair.provider.node.view()
-        known = get_grant(view, pair.grant_id)
-        assert known is not None
+        grant = get_grant(view, pair.grant_id)
+        assert grant is not None
         receipt = Receipt(
             exchange_id=bytes([7] * 32),
             request=bytes(32),
@@ -313,33 +318,33 @@ def test_a_receipt_that_is_certified_only_after_a_restart_is_void(tmp_path: Path
         }
         provider.recover()
         await asyncio.sleep(0)
-        key = await provider.tag_keys.get_or_create(known)
-        terms = (known.version, known.request.purpose, known.request.legal_basis)
+        key = await provider.tag_keys.get_or_create(grant)
+        terms = (grant.version, grant.request.purpose, grant.request.legal_basis)
         right = ReceiptTerms(*terms, subjects_epoch=key.epoch)
         await provider._certifier._batcher.add(
             pair.grant_id, encode(receipt), rows=1, size_bytes=1, terms=right
         )
-        void = await pair.until_void()
+        void = await pair.wait_for_void()
         assert (void.exchange_id, void.delivered_bytes) == (receipt.exchange_id, 0)
         assert "restarted" in void.reason
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_a_suspension_whose_record_expires_stops_exchanges_until_the_ledger_has_another(
+def test_expired_suspension_record_blocks_exchanges_until_resubmitted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("node.exchange.revocations.RETRY_S", 0.01)
 
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         department, grant_id = pair.provider, pair.grant_id
-        endings = department.provider.revocations.pending
+        pending = department.provider.revocations.pending
 
         body = GrantDecision(grant_id, "a question")
         record = department.signer.build(UnsignedRecord("grant.suspend", body, "a person"))
         async with block_releases(department, grant_id, record):
-            assert endings.is_pending(grant_id)
-        assert not endings.is_pending(grant_id)
+            assert pending.is_pending(grant_id)
+        assert not pending.is_pending(grant_id)
         header = msgspec.structs.replace(record.header, created_ms=1, valid_until_ms=2)
         unsigned = assemble_record(header, bytes(64), attached=None)
         signature = department.node.identity.sign_record(unsigned.statement())
@@ -348,28 +353,29 @@ def test_a_suspension_whose_record_expires_stops_exchanges_until_the_ledger_has_
                 department, grant_id, assemble_record(header, signature, attached=None)
             ):
                 raise asyncio.CancelledError
-        while endings.is_pending(grant_id):
+        while pending.is_pending(grant_id):
             await asyncio.sleep(0)
-        known = get_grant(department.node.view(), grant_id)
-        assert known is not None and known.status == "suspended"
+        grant = get_grant(department.node.view(), grant_id)
+        assert grant is not None and grant.status == "suspended"
         await _submit(department, "grant.resume", body, None)
         with closing(await pair.exchange({"id_number": "SYN-0001"})) as received:
             assert received.read_chunk().rows
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_a_restart_during_an_outage_forgets_no_revocation(
+def test_pending_revocation_survives_restart_during_outage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def lost(*_: Any, **__: Any) -> OutcomeUnknown:
         return OutcomeUnknown(bytes(32))
 
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         department, grant_id = pair.provider, pair.grant_id
         body = GrantDecision(grant_id, "over")
         with monkeypatch.context() as patched:
-            patched.setattr(department.signer, "_ledger_id", bytes(32))  # another one continues it
+            # signed for a predecessor ledger
+            patched.setattr(department.signer, "_ledger_id", bytes(32))
             record = department.signer.build(UnsignedRecord("grant.revoke", body, "a person"))
             patched.setattr(department.node, "submit", lost)
             with pytest.raises(Problem):
@@ -391,18 +397,18 @@ def test_a_restart_during_an_outage_forgets_no_revocation(
         again.recover()
         while again.revocations.pending.is_pending(grant_id):
             await asyncio.sleep(0)
-        known = get_grant(department.node.view(), grant_id)
-        assert known is not None and known.status == "revoked"
+        grant = get_grant(department.node.view(), grant_id)
+        assert grant is not None and grant.status == "revoked"
         await again.stop()
         assert not department.vault.pending_revocations()
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_members_cannot_tell_one_answer_about_a_person_from_another(tmp_path: Path) -> None:
-    """One person twice, another one, somebody unknown, and two at once."""
+def test_receipts_about_people_are_indistinguishable(tmp_path: Path) -> None:
+    """Queries the same person twice, another person, an unknown person, and two people at once."""
 
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         asked: tuple[Any, ...] = ("SYN-0001", "SYN-0001", "SYN-0002", "SYN-9999")
         two = {"in": ["SYN-0001", "SYN-0002"]}
         rows = []
@@ -417,19 +423,21 @@ def test_members_cannot_tell_one_answer_about_a_person_from_another(tmp_path: Pa
         assert len({each.subjects_root for each in receipts}) == len(receipts) == 5
         assert len({len(encode(each)) for each in receipts}) == 1
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_nobody_can_replace_what_opens_an_exchange_by_asking_under_its_id(tmp_path: Path) -> None:
-    """Exchange ids stand on the ledger; after a restart the provider has no memory of them."""
+def test_reused_exchange_id_cannot_overwrite_openings(tmp_path: Path) -> None:
+    """Exchange ids are public on the ledger, and a restart clears the provider's replay cache."""
 
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         (await pair.exchange({"id_number": "SYN-0001"})).close()
         [receipt] = pair.receipts()
         kept = pair.provider.vault.get(receipt.exchange_id)
         pair.provider.provider._authorizer._seen.clear()
         assert kept is not None
-        request = encode(msgspec.structs.replace(pair.asked(), exchange_id=receipt.exchange_id))
+        request = encode(
+            msgspec.structs.replace(pair.build_request(), exchange_id=receipt.exchange_id)
+        )
         identity = pair.consumer.node.identity
         statement = exchange_request_statement(pair.provider.node.ledger_id, request)
         signed = SignedRequest(request, identity.record_key, identity.sign_record(statement))
@@ -437,71 +445,73 @@ def test_nobody_can_replace_what_opens_an_exchange_by_asking_under_its_id(tmp_pa
             await anext(pair.provider.provider.serve(identity.node_id, encode(signed)))
         assert pair.provider.vault.get(receipt.exchange_id) == kept
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_an_exchange_goes_on_if_the_line_breaks_while_its_source_is_read(
+def test_exchange_survives_disconnect_during_source_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         provider, network = pair.provider.provider, pair.consumer.node.network
         assert network is not None
-        begin = RpcServer._begin
+        begin = RpcServer._start_request
         source = pair.provider.node.config.base / "residents.db"
         with closing(sqlite3.connect(source, isolation_level=None)) as database:
-            database.execute("BEGIN EXCLUSIVE")  # the read waits
+            database.execute("BEGIN EXCLUSIVE")  # blocks the source read
 
             async def beginning(self: RpcServer, request: Request) -> None:
                 await begin(self, request)
-                if request.method == "resume":  # its handler takes the first step before this
+                if request.method == "resume":  # its handler starts before the rollback
                     asyncio.get_running_loop().call_soon(database.rollback)
 
-            monkeypatch.setattr(RpcServer, "_begin", beginning)
-            asking = asyncio.ensure_future(pair.exchange({"id_number": "SYN-0001"}))
+            monkeypatch.setattr(RpcServer, "_start_request", beginning)
+            task = asyncio.ensure_future(pair.exchange({"id_number": "SYN-0001"}))
             while not provider._certifier.preparing:
                 await asyncio.sleep(0)
-            line = await network.reach(pair.provider.node.identity.node_id, timeout_s=10)
-            line._writer.transport.abort()
-            (await asking).close()
+            connection = await network.get_rpc_client(
+                pair.provider.node.identity.node_id, timeout_s=10
+            )
+            connection._writer.transport.abort()
+            (await task).close()
         assert len(pair.receipts()) == 1
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_an_exchange_that_is_cancelled_while_its_source_is_read_has_a_receipt_and_a_void(
+def test_exchange_cancelled_during_source_read_gets_receipt_and_void(
     tmp_path: Path,
 ) -> None:
-    """Else a consumer could learn from the limits what was read, without a trace."""
+    """Otherwise a consumer could infer from the limits what was read, without leaving a trace."""
 
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         provider, consumer = pair.provider.provider, pair.consumer.consumer
-        asked = pair.asked()
+        asked = pair.build_request()
         source = pair.provider.node.config.base / "residents.db"
         with closing(sqlite3.connect(source, isolation_level=None)) as database:
-            database.execute("BEGIN EXCLUSIVE")  # the read waits
+            database.execute("BEGIN EXCLUSIVE")  # blocks the source read
             answer = provider.serve(
                 pair.consumer.node.identity.node_id, consumer._fetcher.sign(asked)
             )
-            asking = asyncio.ensure_future(anext(answer))
+            task = asyncio.ensure_future(anext(answer))
             while not provider._certifier.preparing:
                 await asyncio.sleep(0)
-            asking.cancel()
-            await asyncio.wait([asking])
-            assert asking.cancelled() and provider.in_flight == 1
-        void = await pair.until_void()
+            task.cancel()
+            await asyncio.wait([task])
+            assert task.cancelled() and provider.in_flight == 1
+        void = await pair.wait_for_void()
         assert (void.exchange_id, void.delivered_bytes) == (asked.exchange_id, 0)
         assert [each.exchange_id for each in pair.receipts()] == [asked.exchange_id]
         assert provider.in_flight == 0
 
-    run(tmp_path, scene, window_ms=1_000)
+    run(tmp_path, scenario, window_ms=1_000)
 
 
-def test_what_was_written_before_a_consumer_cancels_counts_as_sent(tmp_path: Path) -> None:
-    """Else it could read that later, and the ledger would say that it got nothing."""
+def test_data_written_before_cancellation_counts_as_delivered(tmp_path: Path) -> None:
+    """Otherwise the consumer could read it later while the ledger shows nothing delivered."""
 
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         provider, consumer = pair.provider.provider, pair.consumer.consumer
-        asked = pair.asked()
+        asked = pair.build_request()
         sender = pair.consumer.node.identity.node_id
 
         async def written(answer: Any) -> Any:
@@ -510,86 +520,86 @@ def test_what_was_written_before_a_consumer_cancels_counts_as_sent(tmp_path: Pat
 
         first = await written(provider.serve(sender, consumer._fetcher.sign(asked)))
         resumed = await written(provider.resume(sender, encode(Resume(asked.exchange_id, 0))))
-        assert resumed == first and len(first) == 2, "the head and the only chunk"
+        assert resumed == first and len(first) == 2, "the header and the only chunk"
         await provider.stop()
         assert provider.served == 1 and not pair.voids()
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_cancelled", [False, True])
-def test_a_consumer_that_gives_up_can_still_open_the_receipt(
+def test_consumer_can_open_receipt_after_timeout_or_cancellation(
     tmp_path: Path, is_cancelled: bool
 ) -> None:
-    """Else an app could use up a grant with short waits, and nobody could say for which case."""
+    """Otherwise an application could exhaust a grant with short timeouts, under no known case."""
 
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         source = pair.provider.node.config.base / "residents.db"
         with closing(sqlite3.connect(source, isolation_level=None)) as database:
-            database.execute("BEGIN EXCLUSIVE")  # the read waits
+            database.execute("BEGIN EXCLUSIVE")  # blocks the source read
             where = {"id_number": "SYN-0001"}
-            asking = asyncio.ensure_future(
+            task = asyncio.ensure_future(
                 pair.exchange(where, timeout_s=10.0 if is_cancelled else 0.5)
             )
             while not pair.provider.provider._certifier.preparing:
                 await asyncio.sleep(0)
             if is_cancelled:
-                asking.cancel()
-            await asyncio.wait([asking])
-            assert asking.cancelled() or isinstance(asking.exception(), ExchangeRefused)
-        void = await pair.until_void()
+                task.cancel()
+            await asyncio.wait([task])
+            assert task.cancelled() or isinstance(task.exception(), ExchangeRefused)
+        void = await pair.wait_for_void()
         [(exchange_id, kept)] = pair.consumer.vault.find_requests("case", "case")
         assert exchange_id == void.exchange_id
         code = "cancelled" if is_cancelled else "provider-unavailable"
         assert kept.failed is not None and kept.failed.code == code
 
-    run(tmp_path, scene, window_ms=1_000)
+    run(tmp_path, scenario, window_ms=1_000)
 
 
-def test_a_provider_that_stops_records_what_it_is_reading_and_begins_nothing(
+def test_stopping_provider_records_running_reads_and_refuses_new_ones(
     tmp_path: Path,
 ) -> None:
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         provider = pair.provider.provider
         source = pair.provider.node.config.base / "residents.db"
         with closing(sqlite3.connect(source, isolation_level=None)) as database:
-            database.execute("BEGIN EXCLUSIVE")  # the read waits
-            asking = asyncio.ensure_future(pair.refused({"id_number": "SYN-0001"}))
+            database.execute("BEGIN EXCLUSIVE")  # blocks the source read
+            task = asyncio.ensure_future(pair.refused({"id_number": "SYN-0001"}))
             while not provider._certifier.preparing:
                 await asyncio.sleep(0)
             stopping = asyncio.ensure_future(provider.stop())
             assert await pair.refused({"id_number": "SYN-0002"}) == "out-of-service"
             assert not stopping.done()
         await stopping
-        assert await asking == "out-of-service"
+        assert await task == "out-of-service"
         assert [each.exchange_id for each in pair.receipts()] == [pair.voids()[0].exchange_id]
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_a_provider_stops_although_it_does_not_know_what_became_of_a_receipt(
+def test_provider_stops_despite_receipt_with_unknown_outcome(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def lost(*_: Any, **__: Any) -> OutcomeUnknown:
         return OutcomeUnknown(bytes(32))
 
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         (await pair.exchange({"id_number": "SYN-0001"})).close()
         with monkeypatch.context() as patched:
             patched.setattr(pair.provider.node, "submit", lost)
             assert await pair.refused({"id_number": "SYN-0002"}) == "not-certified"
         await pair.provider.provider.stop()
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_an_outage_fills_the_consumers_places_and_nothing_else(
+def test_outage_fills_only_affected_consumers_slots(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The receipt under way is voided once it is certified. Later ones never leave the node."""
+    """The receipt in flight is voided once certified. Later receipts are never submitted."""
 
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         provider, node = pair.provider.provider, pair.provider.node
         submit, is_over, now_s = node.submit, asyncio.Event(), 0.0
 
@@ -603,30 +613,28 @@ def test_an_outage_fills_the_consumers_places_and_nothing_else(
         monkeypatch.setattr("node.exchange.receipt_certifier.TIMEOUT_S", 0.05)
         monkeypatch.setattr(provider._clock, "monotonic_s", lambda: now_s)
         monkeypatch.setattr(node, "submit", after_the_outage)
-        provider._table.slots.total = 4  # one consumer gets half
+        provider._table.slots.total = 4  # one consumer may use half
         refused = [await pair.refused({"id_number": "SYN-0001"}) for _ in range(3)]
         assert refused == ["not-certified", "not-certified", "busy"]
         now_s = 3_600.0
         is_over.set()
-        void = await pair.until_void()
+        void = await pair.wait_for_void()
         assert (void.delivered_bytes, void.reason) == (0, "release-window-expired")
         assert len(pair.receipts()) == 2 and not provider.in_flight
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
 @pytest.mark.slow
-def test_a_read_that_outlives_its_time_counts_no_person(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def scene(pair: Pair) -> None:
+def test_timed_out_read_counts_no_subject(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(pair: Pair) -> None:
         provider, vault = pair.provider.provider, pair.provider.vault
-        go_on, ended = threading.Event(), threading.Event()
+        proceed, ended = threading.Event(), threading.Event()
         pack = provider._builder._run_job
 
         def late(*given: Any) -> Any:
             given[3].started_s = time.monotonic()
-            go_on.wait()
+            proceed.wait()
             try:
                 return pack(*given)
             finally:
@@ -634,21 +642,21 @@ def test_a_read_that_outlives_its_time_counts_no_person(
 
         monkeypatch.setattr(provider._builder, "_run_job", late)
         assert await pair.refused({"id_number": "SYN-0001"}) == "source-unavailable"
-        go_on.set()
+        proceed.set()
         await asyncio.to_thread(ended.wait)
-        known = get_grant(pair.provider.node.view(), pair.grant_id)
-        assert known is not None
-        key = await provider.tag_keys.get_or_create(known)
+        grant = get_grant(pair.provider.node.view(), pair.grant_id)
+        assert grant is not None
+        key = await provider.tag_keys.get_or_create(grant)
         assert vault.get_tag_proof(key.prover.public_key, "SYN-0001") is None
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_a_revocation_stops_exchanges_only_if_the_ledger_would_accept_it(tmp_path: Path) -> None:
-    """A signature of zeroes, an expired record, and then one that holds."""
+def test_revocation_blocks_exchanges_only_if_record_is_valid(tmp_path: Path) -> None:
+    """Tries an all-zero signature, an expired record, and then a valid one."""
 
     async def stopped_by(pair: Pair, raw: bytes) -> tuple[bool, str]:
-        """Whether exchanges were stopped while the record was under way, and what became of it."""
+        """Submit a record. Returns whether it blocked exchanges while pending, and its outcome."""
         stopped, app = False, Token("an app", "app", "", expires_at_ms=2**62)
         taking = asyncio.ensure_future(
             submit_signed(pair.provider, raw, app, wait="committed", dry_run=False)
@@ -662,7 +670,7 @@ def test_a_revocation_stops_exchanges_only_if_the_ledger_would_accept_it(tmp_pat
             return stopped, refused.code
         return stopped, "accepted"
 
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         body = GrantDecision(pair.grant_id, "over")
         draft = UnsignedRecord(kind="grant.revoke", body=body, actor="a person")
         record = pair.provider.signer.build(draft)
@@ -675,10 +683,10 @@ def test_a_revocation_stops_exchanges_only_if_the_ledger_would_accept_it(tmp_pat
         assert await stopped_by(pair, expired.to_bytes()) == (False, "expired")
         assert await stopped_by(pair, record.to_bytes()) == (True, "accepted")
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_whatever_ends_a_grant_stops_its_exchanges_as_it_is_submitted() -> None:
+def test_records_that_stop_grant_block_exchanges_on_submission() -> None:
     grant_id = bytes([7] * 32)
     for kind in ("grant.revoke", "grant.suspend"):
         assert stopped_grant_id(kind, GrantDecision(grant_id, "over")) == grant_id
@@ -689,10 +697,10 @@ def test_whatever_ends_a_grant_stops_its_exchanges_as_it_is_submitted() -> None:
     assert stopped_grant_id("emergency.review", justified) is None
 
 
-def test_a_revocation_stops_a_release_between_two_chunks(
+def test_revocation_stops_release_between_chunks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         provider = pair.provider.provider
         with closing(sqlite3.connect(tmp_path / "registry" / "residents.db")) as db, db:
             db.executemany(
@@ -701,7 +709,7 @@ def test_a_revocation_stops_a_release_between_two_chunks(
             )
         honest = provider._release
 
-        async def interrupted(opened: Any, *, start: int) -> AsyncIterator[Part]:
+        async def interrupted(opened: Any, *, start: int) -> AsyncIterator[ResponsePart]:
             sent = 0
             async for part in honest(opened, start=start):
                 yield part
@@ -711,32 +719,32 @@ def test_a_revocation_stops_a_release_between_two_chunks(
 
         monkeypatch.setattr(provider, "_release", interrupted)
         assert await pair.refused({}, timeout_s=50.0) == "grant-revoked"
-        void = await pair.until_void()
+        void = await pair.wait_for_void()
         assert 0 < void.delivered_bytes < ROWS * 60 and void.reason == "grant-revoked"
         assert await pair.refused({"id_number": "SYN-0001"}) == "grant-revoked"
         async for _ in pair.provider.node.events.heights(-1, certified=True):
-            known = get_grant(pair.provider.node.view(), pair.grant_id)
-            assert known is not None
-            if known.denied:
+            grant = get_grant(pair.provider.node.view(), pair.grant_id)
+            assert grant is not None
+            if grant.denied:
                 return
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_a_whole_register_goes_out_only_if_the_query_says_so(tmp_path: Path) -> None:
-    async def scene(pair: Pair) -> None:
+def test_whole_dataset_is_returned_only_on_explicit_request(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
         for query in ({}, {"where": {}}, {"limit": 10}, {"all": False}):
-            wanted = DataRequest(pair.grant_id, PURPOSE, "case", query, None, "tester")
+            data_request = DataRequest(pair.grant_id, PURPOSE, "case", query, None, "tester")
             with pytest.raises(ExchangeRefused, match='"all": true'):
-                await pair.consumer.consumer.exchange(wanted, timeout_s=10)
+                await pair.consumer.consumer.exchange(data_request, timeout_s=10)
         with closing(await pair.exchange({})) as received:
             assert len(received.read_chunk().rows) == 3
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_windows_with_a_limit_say_where_the_next_begins_while_rows_remain(tmp_path: Path) -> None:
-    async def scene(pair: Pair) -> None:
+def test_limited_query_returns_next_offset_while_rows_remain(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
         found, offset = [], 0
         following: list[int | None] = []
         while offset is not None:
@@ -747,16 +755,18 @@ def test_windows_with_a_limit_say_where_the_next_begins_while_rows_remain(tmp_pa
         with closing(await pair.exchange({}, limit=1)) as received:
             assert received.next_offset is None, "no window was asked for"
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_a_provider_cannot_send_an_app_in_circles(
+def test_next_offset_that_does_not_advance_is_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         release = Provider._release
 
-        async def lying(self: Provider, exchange: Any, *, start: int) -> AsyncIterator[Part]:
+        async def lying(
+            self: Provider, exchange: Any, *, start: int
+        ) -> AsyncIterator[ResponsePart]:
             exchange.prepared.next_offset = 1
             async for part in release(self, exchange, start=start):
                 yield part
@@ -764,42 +774,40 @@ def test_a_provider_cannot_send_an_app_in_circles(
         with closing(await pair.exchange({}, offset=1, limit=1)) as received:
             assert received.next_offset == 2
         monkeypatch.setattr(Provider, "_release", lying)
-        for offset in (1, 3):  # a row, and none
+        for offset in (1, 3):  # one row, then no rows
             with pytest.raises(ExchangeRefused, match="does not follow this one"):
                 await pair.exchange({}, offset=offset, limit=1)
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_a_release_that_never_ends_is_given_up(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def scene(pair: Pair) -> None:
+def test_endless_release_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(pair: Pair) -> None:
         fetcher = pair.consumer.consumer._fetcher
         now = fetcher._now
-        monkeypatch.setattr(fetcher, "_now", lambda: now() - 3_600)  # it began an hour ago
+        monkeypatch.setattr(fetcher, "_now", lambda: now() - 3_600)  # it started an hour ago
         assert await pair.refused({"id_number": "SYN-0001"}) == "provider-unavailable"
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_a_filter_by_a_field_that_is_not_granted_is_refused(tmp_path: Path) -> None:
-    async def scene(pair: Pair) -> None:
+def test_filter_on_ungranted_field_is_refused(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
         assert await pair.refused({"born": "1990-01-31"}) == "query-refused"
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_a_provider_that_is_behind_catches_up_before_it_denies(
+def test_lagging_provider_catches_up_before_denying(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         provider, node = pair.provider.provider, pair.provider.node
         view = node.executed_view
         heights: list[int | None] = []
 
         class Empty:
-            """A ledger on which nothing has happened yet."""
+            """A ledger view without any grants."""
 
             def get(self, key: bytes) -> bytes | None:
                 return None if key.startswith(b"grant/") else view().get(key)
@@ -817,4 +825,4 @@ def test_a_provider_that_is_behind_catches_up_before_it_denies(
         assert len(heights) == 1 and heights[0] is not None
         assert provider.denied == 0
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)

@@ -1,4 +1,4 @@
-"""Strangers and greedy apps attack a real node, and its other users go on."""
+"""A real node keeps serving while anonymous clients and greedy applications attack it."""
 
 import http.client
 import os
@@ -15,23 +15,23 @@ import pytest
 from cryptography import x509
 from demo.cluster import Cluster, Department
 from faults.load import offer, wait_for
-from support.in_process_cluster import found_here
+from support.in_process_cluster import bootstrap_cluster
 from support.requirements import needs_device, needs_tool
 
 from node.http.problems import SECURITY_HEADERS
-from node.peers.tls import own_certificate
+from node.peers.tls import create_certificate
 
 DESCRIPTORS = 256
 
 
 @contextmanager
-def alone(folder: Path, *, settings: str = "") -> Iterator[Department]:
-    """A consortium's only node, which may open few files. settings: of its section [http]."""
+def single_node(folder: Path, *, settings: str = "") -> Iterator[Department]:
+    """Yield a single node with a low file descriptor limit. `settings` is added to `[http]`."""
     needs_tool("prlimit")
     needs_device("/proc/self/fd")
     cluster = Cluster(folder, {"housing": "Housing Bureau"})
     try:
-        found_here(cluster)
+        bootstrap_cluster(cluster)
         node = cluster["housing"]
         node.launcher = ("prlimit", f"--nofile={DESCRIPTORS}:{DESCRIPTORS}")
         configure(node, settings)
@@ -47,7 +47,7 @@ def configure(node: Department, settings: str) -> None:
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Department]:
-    with alone(tmp_path_factory.mktemp("hostile"), settings="streams_max = 20\n") as made:
+    with single_node(tmp_path_factory.mktemp("hostile"), settings="streams_max = 20\n") as made:
         made.start()
         wait_for(lambda: is_ready(made), "the node to be ready")
         yield made
@@ -55,12 +55,12 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Department]:
 
 def is_ready(node: Department) -> bool:
     try:
-        return ask(node, "/readyz").status_code == 200
+        return http_get(node, "/readyz").status_code == 200
     except httpx2.HTTPError:
         return False
 
 
-def ask(node: Department, path: str, role: str = "") -> httpx2.Response:
+def http_get(node: Department, path: str, role: str = "") -> httpx2.Response:
     headers = {"Authorization": f"Bearer {node.tokens[role]}"} if role else {}
     return httpx2.get(node.url + path, headers=headers, trust_env=False, verify=False, timeout=20)
 
@@ -69,48 +69,50 @@ def connect(node: Department, port: str = "http_port") -> socket.socket:
     return socket.create_connection((node.host, getattr(node, port)), timeout=20)
 
 
-def answer_to(request: str, node: Department, role: str = "app") -> http.client.HTTPResponse:
-    """The answer's head; the connection stays open with it."""
+def send_raw(request: str, node: Department, role: str = "app") -> http.client.HTTPResponse:
+    """Send a raw request and read the response headers. The response keeps the connection open."""
     connection = connect(node)
     connection.sendall(request.replace("{token}", node.tokens[role]).encode())
-    answer = http.client.HTTPResponse(connection)
-    answer.begin()
-    connection.close()  # the answer has a file of its own
-    return answer
+    response = http.client.HTTPResponse(connection)
+    response.begin()
+    connection.close()  # the response holds its own reference to the socket
+    return response
 
 
-def files_of(node: Department) -> int:
+def count_open_files(node: Department) -> int:
     assert node.process is not None
     return len(os.listdir(f"/proc/{node.process.pid}/fd"))
 
 
 @pytest.mark.parametrize("port", ["http_port", "rpc_port"])
-def test_silent_connections_take_neither_the_stores_files_nor_anybodys_place(
+def test_idle_connections_do_not_exhaust_file_descriptors_or_slots(
     node: Department, port: str
 ) -> None:
     with ExitStack() as stack:
         for _ in range(2 * DESCRIPTORS):
             stack.enter_context(connect(node, port))
-        wait_for(lambda: files_of(node) < DESCRIPTORS * 3 // 4, "replaced connections to close")
+        wait_for(
+            lambda: count_open_files(node) < DESCRIPTORS * 3 // 4, "replaced connections to close"
+        )
         assert is_ready(node)
         node.client("steward").post("/v1/datasets", offer(f"beside-{port[:-5]}"))
 
 
-def test_a_greedy_apps_streams_leave_places_for_others(node: Department) -> None:
+def test_streams_of_one_application_leave_slots_for_others(node: Department) -> None:
     stream = "GET /v1/events HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}\r\n\r\n"
     with ExitStack() as stack:
-        greedy = [stack.enter_context(answer_to(stream, node)) for _ in range(11)]
-        assert [answer.status for answer in greedy] == [200] * 10 + [429]
+        greedy = [stack.enter_context(send_raw(stream, node)) for _ in range(11)]
+        assert [response.status for response in greedy] == [200] * 10 + [429]
         assert greedy[-1].headers["Retry-After"] == "1"
-        other = stack.enter_context(answer_to(stream, node, "steward"))
+        other = stack.enter_context(send_raw(stream, node, "steward"))
         assert other.status == 200 and is_ready(node)
 
 
 HOST = "Host: x\r\n"
 TOKEN = HOST + "Authorization: Bearer {token}\r\n"
 AS_JSON = "Content-Type: application/json\r\n"
-MANY = "Content-Length: 200001\r\n\r\n[" + "1," * 100_000
-"""More values than the loop can take apart in a moment."""
+MANY_VALUES = "Content-Length: 200001\r\n\r\n[" + "1," * 100_000
+"""A JSON body with too many values to parse without stalling the event loop."""
 
 
 @pytest.mark.parametrize(
@@ -123,23 +125,21 @@ MANY = "Content-Length: 200001\r\n\r\n[" + "1," * 100_000
         (401, f"POST /v1/grants HTTP/1.1\r\n{HOST}Content-Length: 4000000\r\n\r\n"),
         (404, f"GET /nowhere HTTP/1.1\r\n{TOKEN}\r\n"),
         (413, f"POST /v1/grants HTTP/1.1\r\n{TOKEN}Content-Length: 9000000\r\n\r\n"),
-        (413, f"POST /v1/grants HTTP/1.1\r\n{TOKEN}{AS_JSON}{MANY}"),
-        (413, f"POST /v1/grants HTTP/1.1\r\n{TOKEN}{AS_JSON.upper()}{MANY}"),
+        (413, f"POST /v1/grants HTTP/1.1\r\n{TOKEN}{AS_JSON}{MANY_VALUES}"),
+        (413, f"POST /v1/grants HTTP/1.1\r\n{TOKEN}{AS_JSON.upper()}{MANY_VALUES}"),
         (422, f"POST /v1/records HTTP/1.1\r\n{TOKEN}Content-Length: 1\r\n\r\nx"),
     ],
 )
-def test_every_answer_has_headers_that_keep_browsers_from_harm(
-    node: Department, status: int, request_: str
-) -> None:
-    with answer_to(request_, node) as answer:
-        assert answer.status == status
+def test_every_response_has_security_headers(node: Department, status: int, request_: str) -> None:
+    with send_raw(request_, node) as response:
+        assert response.status == status
         for name, value in SECURITY_HEADERS:
-            assert answer.headers[name.decode()] == value.decode()
-        assert answer.headers["Cache-Control"] == "no-store"
+            assert response.headers[name.decode()] == value.decode()
+        assert response.headers["Cache-Control"] == "no-store"
 
 
 @pytest.mark.parametrize("path", ["/v1/grants", "/v1/bulk/receipts"])
-def test_a_body_that_breaks_off_leaves_nothing_in_the_log(node: Department, path: str) -> None:
+def test_truncated_body_is_not_logged(node: Department, path: str) -> None:
     log = node.folder / "node.log"
     before = log.read_text()
     headers = f"{TOKEN}Content-Type: application/x-ndjson\r\nContent-Length: 99\r\n\r\n"
@@ -150,21 +150,22 @@ def test_a_body_that_breaks_off_leaves_nothing_in_the_log(node: Department, path
 
 
 @pytest.mark.slow
-def test_shutdown_rejects_a_request_whose_body_never_arrives(tmp_path: Path) -> None:
+def test_shutdown_rejects_request_whose_body_never_arrives(tmp_path: Path) -> None:
     head = f"POST /v1/grants HTTP/1.1\r\n{TOKEN}Content-Length: 99\r\nExpect: 100-continue"
-    with alone(tmp_path) as node:
+    with single_node(tmp_path) as node:
         node.start()
         wait_for(lambda: is_ready(node), "the node to be ready")
         with connect(node) as connection:
             connection.sendall(f"{head}\r\n\r\n".replace("{token}", node.tokens["app"]).encode())
-            assert connection.recv(1_000).startswith(b"HTTP/1.1 100")  # the node reads it
+            # the node is reading the body
+            assert connection.recv(1_000).startswith(b"HTTP/1.1 100")
             node.stop()
             refused = connection.recv(1_000)
             assert refused.startswith(b"HTTP/1.1 503") and b"retry-after" in refused.lower()
         assert "Traceback" not in (node.folder / "node.log").read_text()
 
 
-def test_a_nodes_folders_and_files_are_its_users_alone(node: Department) -> None:
+def test_node_files_are_accessible_only_to_owner(node: Department) -> None:
     wait_for(lambda: (node.folder / "spool" / "vault").exists(), "the vault")
     made = [node.folder / name for name in ("data", "spool", "keys", "tokens.json", "node.log")]
     inside = [path for folder in made for path in folder.rglob("*")]
@@ -172,8 +173,8 @@ def test_a_nodes_folders_and_files_are_its_users_alone(node: Department) -> None
     assert [path for path in made + inside if path.stat().st_mode & 0o077] == []
 
 
-def served(node: Department) -> str:
-    """The fingerprint of the certificate that a new connection is shown."""
+def served_public_key(node: Department) -> str:
+    """Return the public key of the certificate that a new connection receives."""
     context = ssl.create_default_context()
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     with connect(node) as connection, context.wrap_socket(connection) as tls:
@@ -182,43 +183,43 @@ def served(node: Department) -> str:
     return x509.load_der_x509_certificate(shown).public_key().public_bytes_raw().hex()  # type: ignore[union-attr]
 
 
-def renew(node: Department, number: int) -> None:
-    certificate, key = own_certificate(bytes([number]) * 32)
+def write_certificate(node: Department, number: int) -> None:
+    certificate, key = create_certificate(bytes([number]) * 32)
     (node.folder / "apps.pem").write_bytes(certificate)
     (node.folder / "apps.key").write_bytes(key)
 
 
 def test_unfinished_tls_handshakes_count_towards_the_connection_cap(tmp_path: Path) -> None:
     files = 'tls_certificate = "apps.pem"\ntls_key = "apps.key"\n'
-    with alone(tmp_path, settings=files) as node, ExitStack() as stack:
-        renew(node, 1)
+    with single_node(tmp_path, settings=files) as node, ExitStack() as stack:
+        write_certificate(node, 1)
         node.start()
         log = node.folder / "node.log"
         wait_for(lambda: "ready https" in log.read_text(), "the node to listen")
         for _ in range(2 * DESCRIPTORS):
             stack.enter_context(connect(node))
-        assert served(node)  # accepted after all the silent connections
-        assert files_of(node) < DESCRIPTORS * 3 // 4
+        assert served_public_key(node)  # accepted after all the idle connections
+        assert count_open_files(node) < DESCRIPTORS * 3 // 4
         assert "Traceback" not in log.read_text()
 
 
-def test_a_signal_takes_a_renewed_certificate_and_what_is_broken_changes_nothing(
+def test_sighup_reloads_certificate_and_keeps_old_one_on_error(
     tmp_path: Path,
 ) -> None:
     files = 'tls_certificate = "apps.pem"\ntls_key = "apps.key"\n'
-    with alone(tmp_path, settings=files) as node:
-        renew(node, 1)
+    with single_node(tmp_path, settings=files) as node:
+        write_certificate(node, 1)
         node.start()
         log = node.folder / "node.log"
         wait_for(lambda: "ready https" in log.read_text(), "the node to listen")
-        first = served(node)
-        renew(node, 2)
+        first = served_public_key(node)
+        write_certificate(node, 2)
         assert node.process is not None
         node.process.send_signal(signal.SIGHUP)
-        wait_for(lambda: served(node) != first, "the renewed certificate")
-        second = served(node)
+        wait_for(lambda: served_public_key(node) != first, "the renewed certificate")
+        second = served_public_key(node)
         (node.folder / "apps.key").write_text("no key")
         node.process.send_signal(signal.SIGHUP)
         wait_for(lambda: "reload-failed" in log.read_text(), "the alarm")
-        assert served(node) == second
-        assert re.search(r"apps.pem and .*apps.key PEM files that belong together", log.read_text())
+        assert served_public_key(node) == second
+        assert re.search(r"apps.pem and .*apps.key are matching PEM files", log.read_text())

@@ -1,4 +1,4 @@
-"""`make setup`: the environment of a node that runs is replaced by a whole one, or stays."""
+"""`make setup` replaces a running node's virtual environment completely or not at all."""
 
 import importlib.util
 import os
@@ -14,7 +14,7 @@ SETUP = Path(__file__).resolve().parents[2] / "scripts" / "create_venv.py"
 
 
 @pytest.mark.slow
-def test_an_environment_stays_if_no_new_one_can_be_made(tmp_path: Path) -> None:
+def test_existing_environment_is_kept_if_setup_fails(tmp_path: Path) -> None:
     (tmp_path / "scripts").mkdir()
     shutil.copy(SETUP, tmp_path / "scripts")
     (tmp_path / "requirements.lock").write_text(f"click==8.0.0 --hash=sha256:{'0' * 64}\n")
@@ -35,7 +35,7 @@ def test_an_environment_stays_if_no_new_one_can_be_made(tmp_path: Path) -> None:
     assert not (tmp_path / ".venv.previous").exists()
 
 
-def test_the_user_of_a_service_can_enter_what_root_makes(
+def test_service_user_can_access_environment_created_by_root(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     spec = importlib.util.spec_from_file_location("setup", SETUP)

@@ -1,4 +1,4 @@
-"""Real nodes behind the trimmed log, with a lost disk, and under two protocol versions."""
+"""Node lifecycle in a real cluster: catching up, replacement, relocation and mixed protocols."""
 
 import json
 import shutil
@@ -10,9 +10,9 @@ from typing import Any
 
 import httpx2
 import pytest
-from demo.cluster import Cluster, DemoFailed, Department, program, run
+from demo.cluster import Cluster, DemoFailed, Department, build_command, run
 from faults.load import offer, settled, verify, wait_for
-from support.in_process_cluster import found_here, recovery_of
+from support.in_process_cluster import bootstrap_cluster, get_recovery_key
 
 pytestmark = pytest.mark.slow
 
@@ -21,12 +21,12 @@ TITLES = {"health": "Health Commission", "housing": "Housing Bureau", "tourism":
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    made = Cluster(tmp_path, TITLES)
+    cluster = Cluster(tmp_path, TITLES)
     try:
-        found_here(made)
-        yield made
+        bootstrap_cluster(cluster)
+        yield cluster
     finally:
-        made.close()
+        cluster.close()
 
 
 def configure(department: Department, section: str, line: str) -> None:
@@ -39,7 +39,7 @@ def configure(department: Department, section: str, line: str) -> None:
     path.write_text(text)
 
 
-def ready(department: Department) -> dict[str, Any]:
+def get_readiness(department: Department) -> dict[str, Any]:
     try:
         answer: dict[str, Any] = httpx2.get(
             f"{department.url}/readyz", trust_env=False, verify=False
@@ -59,7 +59,7 @@ def status(department: Department) -> dict[str, Any]:
     return found
 
 
-def misses_nobody(department: Department) -> bool:
+def reaches_all_peers(department: Department) -> bool:
     found = status(department)
     [peers] = [check for check in found["checks"] if check["name"] == "peers"]
     return peers["state"] == "ok" and "peer-unreachable" not in str(found["alarms"])
@@ -73,26 +73,26 @@ def stop_and_verify(cluster: Cluster) -> None:
         verify(cluster.genesis, department.folder / "data")
 
 
-def delegate(department: Department) -> str:
-    made = run(
-        program(
+def add_delegate_token(department: Department) -> str:
+    output = run(
+        build_command(
             "concordat-node",
             *("token", "add", "delegate", "--role", "delegate", "--days", "1"),
             *("--config", str(department.folder / "node.toml")),
         )
     )
-    return made.strip()
+    return output.strip()
 
 
 def govern(department: Department, token: str, *arguments: str) -> dict[str, Any]:
     options = ("--url", department.url, "--token", token, "--json")
     answer: dict[str, Any] = json.loads(
-        run(program("concordat", "consortium", *arguments, *options))
+        run(build_command("concordat", "consortium", *arguments, *options))
     )
     return answer
 
 
-def test_a_node_down_past_the_trimmed_log_catches_up_and_a_lost_disk_comes_back_as_a_new_node(
+def test_node_catches_up_past_compacted_log_and_is_replaced_after_disk_loss(
     cluster: Cluster,
 ) -> None:
     for department in cluster.departments.values():
@@ -106,9 +106,9 @@ def test_a_node_down_past_the_trimmed_log_catches_up_and_a_lost_disk_comes_back_
     cluster.wait_ready(housing)
     wait_for(lambda: settled(cluster), "the node that was down to catch up")
     first = (housing.folder / "node.log").read_text()
-    assert "the node stops" not in first
+    assert "fatal error" not in first
 
-    tokens = {name: delegate(cluster[name]) for name in ("health", "tourism")}
+    tokens = {name: add_delegate_token(cluster[name]) for name in ("health", "tourism")}
     housing.stop()
     shutil.rmtree(housing.folder / "data")
     housing.start()
@@ -119,13 +119,14 @@ def test_a_node_down_past_the_trimmed_log_catches_up_and_a_lost_disk_comes_back_
     housing.stop()
     shutil.rmtree(housing.folder / "keys")
     config = str(housing.folder / "node.toml")
-    run(program("concordat-node", "replace-identity", "--force", "--config", config))
+    run(build_command("concordat-node", "replace-identity", "--force", "--config", config))
     housing.start()
     wait_for(
-        lambda: "admitted" in str(ready(housing).get("not_ready_reason")), "the new node to wait"
+        lambda: "admitted" in str(get_readiness(housing).get("not_ready_reason")),
+        "the new node to wait",
     )
     [peers] = [check for check in status(housing)["checks"] if check["name"] == "peers"]
-    assert "housing at" not in peers["text"], "it takes that node's place"
+    assert "housing at" not in peers["text"], "it replaces that node"
     proposed = govern(
         health,
         tokens["health"],
@@ -140,7 +141,7 @@ def test_a_node_down_past_the_trimmed_log_catches_up_and_a_lost_disk_comes_back_
         "the new node to have everything",
     )
     for department in (health, tourism):
-        wait_for(lambda each=department: misses_nobody(each), "the old node to be forgotten")
+        wait_for(lambda each=department: reaches_all_peers(each), "the old node to be forgotten")
     tourism.kill()
     write(housing, range(100, 103))
     tourism.start()
@@ -148,14 +149,14 @@ def test_a_node_down_past_the_trimmed_log_catches_up_and_a_lost_disk_comes_back_
     stop_and_verify(cluster)
 
 
-def test_two_protocol_versions_agree_and_a_leader_that_is_stopped_hands_over(
+def test_mixed_protocol_versions_agree_and_stopping_leader_transfers_leadership(
     cluster: Cluster,
 ) -> None:
     old = cluster["tourism"]
     configure(old, "rpc", "protocol_version = 1")
     cluster.start()
-    for place, name in enumerate(TITLES):
-        write(cluster[name], range(10 * place, 10 * place + 4))
+    for index, name in enumerate(TITLES):
+        write(cluster[name], range(10 * index, 10 * index + 4))
     wait_for(lambda: settled(cluster), "both versions to agree")
     old.stop()
     path = old.folder / "node.toml"
@@ -181,7 +182,7 @@ def test_two_protocol_versions_agree_and_a_leader_that_is_stopped_hands_over(
     stop_and_verify(cluster)
 
 
-def test_a_department_moves_its_node_to_another_address(cluster: Cluster) -> None:
+def test_department_moves_node_to_new_address(cluster: Cluster) -> None:
     cluster.start()
     housing = cluster["housing"]
     housing.stop()
@@ -204,29 +205,29 @@ def test_a_department_moves_its_node_to_another_address(cluster: Cluster) -> Non
     stop_and_verify(cluster)
 
 
-def test_a_node_hands_over_its_work_before_maintenance(cluster: Cluster) -> None:
+def test_maintenance_mode_drains_node(cluster: Cluster) -> None:
     cluster.start()
     leader = cluster.leader()
     config = ("--config", str(leader.folder / "node.toml"))
-    said = run(program("concordat-node", "maintenance", "on", *config))
-    assert "is drained" in said and cluster.leader() is not leader
-    assert "maintenance off" in str(ready(leader)["not_ready_reason"])
-    assert ready(cluster.leader())["ready"]
+    output = run(build_command("concordat-node", "maintenance", "on", *config))
+    assert "is drained" in output and cluster.leader() is not leader
+    assert "maintenance off" in str(get_readiness(leader)["not_ready_reason"])
+    assert get_readiness(cluster.leader())["ready"]
     write(leader, range(1))
-    run(program("concordat-node", "maintenance", "off", *config))
-    wait_for(lambda: bool(ready(leader)["ready"]), "the node to serve again")
+    run(build_command("concordat-node", "maintenance", "off", *config))
+    wait_for(lambda: bool(get_readiness(leader)["ready"]), "the node to serve again")
     leader.stop()
     with pytest.raises(DemoFailed, match="A stopped node does not need to be drained"):
-        run(program("concordat-node", "maintenance", "on", *config))
+        run(build_command("concordat-node", "maintenance", "on", *config))
 
 
-def test_new_nodes_hear_of_their_admission_after_all_nodes_of_the_genesis_were_replaced(
+def test_new_nodes_learn_of_admission_after_all_genesis_nodes_are_replaced(
     cluster: Cluster, tmp_path: Path
 ) -> None:
-    """The last one is restored from a backup, the others keep all but keys and ledger."""
+    """The last node is restored from a backup; the others lose only their keys and ledger."""
     cluster.start()
     health, housing, tourism = (cluster[name] for name in TITLES)
-    tokens = {name: delegate(cluster[name]) for name in TITLES}
+    tokens = {name: add_delegate_token(cluster[name]) for name in TITLES}
 
     def replace(lost: Department, proposer: Department, voter: Department) -> None:
         lost.start()
@@ -248,14 +249,18 @@ def test_new_nodes_hear_of_their_admission_after_all_nodes_of_the_genesis_were_r
     ):
         lost.stop()
         config = str(lost.folder / "node.toml")
-        run(program("concordat-node", "replace-identity", "--force", "--config", config))
+        run(build_command("concordat-node", "replace-identity", "--force", "--config", config))
         replace(lost, *others)
     file, new = str(tmp_path / "tourism.backup"), tmp_path / "new"
-    run(program("concordat-node", "backup", file, "--config", str(tourism.folder / "node.toml")))
+    run(
+        build_command(
+            "concordat-node", "backup", file, "--config", str(tourism.folder / "node.toml")
+        )
+    )
     tourism.stop()
     subprocess.run(
-        program("concordat-node", "restore", file, str(new)),
-        input=recovery_of("tourism").format_for_paper().encode(),
+        build_command("concordat-node", "restore", file, str(new)),
+        input=get_recovery_key("tourism").format_for_paper().encode(),
         check=True,
     )
     tourism.folder = new

@@ -1,4 +1,4 @@
-"""The page `/my-data` at a real node: whose list it shows, and for how long."""
+"""The `/my-data` page on a real node: whose access log it shows, and for how long."""
 
 import asyncio
 import re
@@ -14,36 +14,36 @@ import httpx2
 import pytest
 from support import id_tokens
 
+from integration.test_access_log import ADA, CLEO, disable_polling, enable_portal, exchange_for_case
 from integration.test_gateway import Pair, run
-from integration.test_indexing import EVERY_SECOND, published
-from integration.test_people import ADA, CLEO, only_when_asked, opened, use
+from integration.test_usage_index import EVERY_SECOND, publish_index
 from node.console.app import ANONYMOUS_THREADS_MAX, Console
 from node.console.oidc import TokenResponse
 from node.console.views import my_data
 from node.peers.rpc import RpcError
 
-__all__ = ["only_when_asked"]
+__all__ = ["disable_polling"]
 
 
-class Visitors:
-    """Browsers at the portal's pages. Their issuer confirms each person without asking."""
+class Browsers:
+    """Browser sessions at the portal, with an issuer that authenticates anyone without a prompt."""
 
     def __init__(self, pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
         self.console = Console(pair.consumer)
         self.token = ""
         client = SimpleNamespace(
-            handle_callback=self._returned, state_cookie_header=lambda _: ("X-State", "")
+            handle_callback=self._callback, state_cookie_header=lambda _: ("X-State", "")
         )
         monkeypatch.setattr(my_data, "_get_client", lambda *_: client)
 
-    async def _returned(self, _: Any) -> TokenResponse:
+    async def _callback(self, _: Any) -> TokenResponse:
         return TokenResponse(
             {"iss": id_tokens.URL, "name": "Ada Example"}, self.token, my_data.HOME
         )
 
     @asynccontextmanager
     async def sign_in(self, number: str, **claims: Any) -> AsyncIterator[httpx2.AsyncClient]:
-        """A browser in which this person has just signed in."""
+        """Provide a browser in which this person has just signed in."""
         self.token = id_tokens.token(number, **claims)
         transport = httpx2.ASGITransport(self.console)
         async with httpx2.AsyncClient(transport=transport, base_url="http://node") as browser:
@@ -52,76 +52,76 @@ class Visitors:
             yield browser
 
 
-async def is_in(browser: httpx2.AsyncClient) -> bool:
-    """Whether the browser still gets a list."""
+async def is_signed_in(browser: httpx2.AsyncClient) -> bool:
+    """Return whether the browser is still shown an access log."""
     answer = await browser.get("/my-data")
     assert answer.status_code == 200, answer.text
     return "/my-data/sign-out" in answer.text
 
 
-def test_a_guardian_sees_the_list_no_longer_than_she_represents_the_child(
+def test_guardian_loses_access_when_representation_ends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene(pair: Pair) -> None:
-        await opened(pair)
-        visitors, clock = Visitors(pair, monkeypatch), pair.consumer.node.clock
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        browsers, clock = Browsers(pair, monkeypatch), pair.consumer.node.clock
         ends_ms = clock.now_ms() + 120_000
         represented = {"number": CLEO, "until": ends_ms / 1_000}
-        async with visitors.sign_in(ADA, represents=represented) as browser:
-            assert await is_in(browser)
+        async with browsers.sign_in(ADA, represents=represented) as browser:
+            assert await is_signed_in(browser)
             with monkeypatch.context() as later:
                 later.setattr(type(clock), "now_ms", lambda _: ends_ms)
-                assert not await is_in(browser)
+                assert not await is_signed_in(browser)
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
 @pytest.mark.slow
-def test_the_node_forgets_a_list_when_the_sign_in_ends(
+def test_access_log_is_dropped_when_session_ends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene(pair: Pair) -> None:
-        await opened(pair)
-        visitors = Visitors(pair, monkeypatch)
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        browsers = Browsers(pair, monkeypatch)
         began = pair.consumer.node.clock.now_ms() / 1_000 - my_data.SIGN_IN_AGE_MS_MAX / 1_000
-        async with visitors.sign_in(ADA, auth_time=began + 2):
-            while visitors.console.subject_sessions._sessions:
+        async with browsers.sign_in(ADA, auth_time=began + 2):
+            while browsers.console.subject_sessions._sessions:
                 await asyncio.sleep(0.01)
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_one_person_who_signs_in_again_and_again_takes_no_room_from_others(
+def test_repeated_sign_ins_do_not_evict_other_sessions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(my_data, "SESSIONS_MAX", 4)
 
-    async def scene(pair: Pair) -> None:
-        await opened(pair)
-        visitors = Visitors(pair, monkeypatch)
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        browsers = Browsers(pair, monkeypatch)
         for _ in range(6):
-            async with visitors.sign_in(ADA):
+            async with browsers.sign_in(ADA):
                 pass
-        async with visitors.sign_in(CLEO) as other:
-            assert await is_in(other)
+        async with browsers.sign_in(CLEO) as other:
+            assert await is_signed_in(other)
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_a_person_learns_why_her_question_was_not_sent_and_keeps_her_text(
+def test_failed_inquiry_shows_reason_and_preserves_text(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene(pair: Pair) -> None:
-        await opened(pair)
-        await use(pair, ADA, case="A-17")
-        await published(pair)
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        await exchange_for_case(pair, ADA, case="A-17")
+        await publish_index(pair)
         code = ""
 
         async def refuse(*_: Any) -> str:
             raise RpcError(code, "as the office says")
 
         monkeypatch.setattr(pair.consumer.inquiries, "send_inquiry", refuse)
-        async with Visitors(pair, monkeypatch).sign_in(ADA) as browser:
+        async with Browsers(pair, monkeypatch).sign_in(ADA) as browser:
             page = (await browser.get("/my-data")).text
             [address] = re.findall('href="(/my-data/access-log/[^"]+)"', page)
             [csrf_token] = set(re.findall('name="csrf_token" value="([^"]+)"', page))
@@ -139,30 +139,30 @@ def test_a_person_learns_why_her_question_was_not_sent_and_keeps_her_text(
             assert answer.status_code == 303
             assert "Caf\xe9?" in (await browser.get("/my-data")).text
 
-    run(tmp_path, scene, settings=EVERY_SECOND)
+    run(tmp_path, scenario, settings=EVERY_SECOND)
 
 
-def test_a_sign_in_that_fails_is_explained_to_a_person_and_not_to_an_operator(
+def test_failed_sign_in_is_explained_in_terms_for_citizens(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene(pair: Pair) -> None:
-        await opened(pair)
-        visitors = Visitors(pair, monkeypatch)
-        visitors.token = id_tokens.token(ADA, aud="shop")
-        transport = httpx2.ASGITransport(visitors.console)
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        browsers = Browsers(pair, monkeypatch)
+        browsers.token = id_tokens.token(ADA, aud="shop")
+        transport = httpx2.ASGITransport(browsers.console)
         async with httpx2.AsyncClient(transport=transport, base_url="http://node") as browser:
             answer = await browser.get("/my-data/sign-in/callback")
         assert answer.status_code == 401
         assert "Your sign-in failed." in answer.text and "ID token" not in answer.text
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_many_requests_of_one_person_leave_most_threads_to_others(
+def test_concurrent_requests_of_one_person_leave_threads_for_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene(pair: Pair) -> None:
-        await opened(pair)
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
         busy, most, lock, listed = 0, 0, threading.Lock(), my_data._render_access_log
 
         def counting(*asked: Any) -> Any:
@@ -176,8 +176,8 @@ def test_many_requests_of_one_person_leave_most_threads_to_others(
             return listed(*asked)
 
         monkeypatch.setattr(my_data, "_render_access_log", counting)
-        async with Visitors(pair, monkeypatch).sign_in(ADA) as browser:
-            await asyncio.gather(*(is_in(browser) for _ in range(20)))
+        async with Browsers(pair, monkeypatch).sign_in(ADA) as browser:
+            await asyncio.gather(*(is_signed_in(browser) for _ in range(20)))
         assert most == ANONYMOUS_THREADS_MAX
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)

@@ -13,10 +13,10 @@ import httpx2
 import pytest
 from demo.cluster import Cluster, Department, free_ports
 from faults.load import offer, wait_for
-from support.in_process_cluster import found_here
+from support.in_process_cluster import bootstrap_cluster
 from support.requirements import needs_address, needs_tool
 
-from node.peers.tls import own_certificate
+from node.peers.tls import create_certificate
 
 CONFIG = Path(__file__).resolve().parents[2] / "docker" / "nginx.conf"
 
@@ -66,7 +66,7 @@ class Proxy:
 
 def write_config(folder: Path, proxy: Proxy) -> Path:
     """Write a main configuration that includes the shipped file, with local ports and paths."""
-    certificate, key = own_certificate(bytes(32))
+    certificate, key = create_certificate(bytes(32))
     (folder / "fullchain.pem").write_bytes(certificate)
     (folder / "key.pem").write_bytes(key)
     shipped = CONFIG.read_text()
@@ -97,7 +97,7 @@ def proxy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Proxy]:
     cluster = Cluster(tmp_path_factory.mktemp("proxied"), {"housing": "Housing Bureau"})
     with ExitStack() as stack:
         stack.callback(cluster.close)
-        found_here(cluster)
+        bootstrap_cluster(cluster)
         cluster.start()
         proxy = Proxy(cluster["housing"], free_ports(1)[0], folder / "access.log")
         command = ["nginx", "-e", "stderr", "-c", str(write_config(folder, proxy))]

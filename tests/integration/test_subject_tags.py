@@ -1,4 +1,4 @@
-"""Subject tags between real nodes: a provider that tags others, and a department's shared key."""
+"""Subject tags between real nodes: dishonest providers, and key sharing within a department."""
 
 import asyncio
 from collections.abc import Sequence
@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from demo.cluster import Cluster
 from support import event_loop
-from support.in_process_cluster import found_here
+from support.in_process_cluster import bootstrap_cluster
 
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.exchanges import subjects_root
@@ -17,8 +17,8 @@ from contracts.grants import Grant, GrantRequest, get_grant, get_subject_tag_key
 from contracts.limits import Limits
 from contracts.subjects import subject_tag, verify_tag_proof
 from integration.test_gateway import Pair, run
-from integration.test_refused_exchanges import Bench, Row
-from integration.test_refused_exchanges import run as asked_of
+from integration.test_refused_exchanges import Harness, Row
+from integration.test_refused_exchanges import run as run_with_harness
 from ledger.codec import encode
 from node.admin.dev import _submit
 from node.config import load_config
@@ -33,18 +33,18 @@ pytestmark = pytest.mark.slow
 ADA, EVE = "SYN-0001", "SYN-0002"
 
 
-def known_to(department: Department, grant_id: bytes) -> Grant:
-    """The grant as a node has it."""
+def grant_seen_by(department: Department, grant_id: bytes) -> Grant:
+    """Return the grant as this node sees it."""
     known = get_grant(department.node.view(), grant_id)
     assert known is not None
     return known
 
 
 @pytest.mark.parametrize("people", [[EVE], [], [ADA, EVE]])
-def test_a_consumer_takes_nothing_whose_receipt_is_about_others(
+def test_consumer_rejects_response_whose_receipt_tags_other_subjects(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, people: list[str]
 ) -> None:
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         honest = pair.provider.vault.tag_subjects
 
         def lying(key: TagKey, asked: Sequence[str], **more: Any) -> list[SubjectTag]:
@@ -56,33 +56,33 @@ def test_a_consumer_takes_nothing_whose_receipt_is_about_others(
         monkeypatch.undo()
         (await pair.exchange({"id_number": ADA})).close()
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_a_refusal_that_the_data_causes_has_the_tags_of_those_asked_about(tmp_path: Path) -> None:
-    """Two rows are too many here. So the refusal tells that both people are registered."""
+def test_data_dependent_refusal_is_tagged_with_queried_subjects(tmp_path: Path) -> None:
+    """Two rows exceed the limit, so the refusal reveals that both people are registered."""
 
     def one_row_at_most(folder: Path) -> None:
         with (folder / "registry" / "node.toml").open("a") as file:
             file.write("\n[limits]\nresult_rows_max = 1\n")
 
-    async def scene(pair: Pair) -> None:
+    async def scenario(pair: Pair) -> None:
         assert await pair.refused({"id_number": {"in": [ADA, EVE]}}) == "query-refused"
-        await pair.until_void()
+        await pair.wait_for_void()
         [receipt] = pair.receipts()
         opened = pair.provider.vault.get(receipt.exchange_id)
         assert isinstance(opened, ProviderEntry)
         key = await pair.provider.provider.tag_keys.get_or_create(
-            known_to(pair.provider, pair.grant_id)
+            grant_seen_by(pair.provider, pair.grant_id)
         )
         tags = {subject_tag(key.prover, pair.grant_id, each) for each in (ADA, EVE)}
         assert set(opened.subject_tags) == tags
 
-    run(tmp_path, scene, prepare=one_row_at_most)
+    run(tmp_path, scenario, prepare=one_row_at_most)
 
 
-def test_a_consumer_can_show_whom_a_receipt_is_about_if_its_provider_cannot(tmp_path: Path) -> None:
-    async def scene(pair: Pair) -> None:
+def test_consumer_can_prove_subjects_of_receipt_if_provider_cannot(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
         received = await pair.exchange({"id_number": ADA})
         received.close()
         kept = pair.consumer.vault.get(received.exchange_id)
@@ -96,45 +96,49 @@ def test_a_consumer_can_show_whom_a_receipt_is_about_if_its_provider_cannot(tmp_
         root = subjects_root(*of, count=receipt.subjects)
         assert root == receipt.subjects_root
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-def test_a_provider_cannot_pass_by_the_tags_of_data_that_it_carries_itself(
+def test_provider_cannot_bypass_tags_for_data_it_delivers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene(bench: Bench) -> None:
+    async def scenario(harness: Harness) -> None:
         row = Row("", dataset="archive")
-        grant_id = await bench.granted(row)
-        sources = bench.provider.provider._builder._sources
+        grant_id = await harness.create_grant(row)
+        sources = harness.provider.provider._builder._sources
         source = sources.for_dataset("residents")
         monkeypatch.setattr(sources, "for_dataset", lambda _: source)
         monkeypatch.setattr(
             "node.exchange.authorizer.check_exchange_request", lambda *_, **__: None
         )
-        assert await bench.ask(row, grant_id) == "receipt-mismatch"
+        assert await harness.ask(row, grant_id) == "receipt-mismatch"
 
-    asked_of(tmp_path, scene)
+    run_with_harness(tmp_path, scenario)
 
 
-def test_a_lost_key_begins_a_new_epoch_in_the_open(tmp_path: Path) -> None:
-    async def scene(pair: Pair) -> None:
+def test_lost_key_publicly_starts_new_epoch(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
         provider = pair.provider
         (await pair.exchange({"id_number": ADA})).close()
-        first = await provider.provider.tag_keys.get_or_create(known_to(provider, pair.grant_id))
+        first = await provider.provider.tag_keys.get_or_create(
+            grant_seen_by(provider, pair.grant_id)
+        )
         provider.vault._store.write({}, [b"k" + first.prover.public_key])
         (await pair.exchange({"id_number": ADA})).close()
-        assert known_to(provider, pair.grant_id).subjects_epoch == 1, "memory still had it"
+        assert grant_seen_by(provider, pair.grant_id).subjects_epoch == 1, "memory still had it"
         provider.provider.tag_keys._cache[pair.grant_id] = TagKey(bytes(32), 0, first.prover)
         (await pair.exchange({"id_number": ADA})).close()
-        second = await provider.provider.tag_keys.get_or_create(known_to(provider, pair.grant_id))
+        second = await provider.provider.tag_keys.get_or_create(
+            grant_seen_by(provider, pair.grant_id)
+        )
         assert (first.epoch, second.epoch) == (1, 2)
         assert first.prover.public_key != second.prover.public_key
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)
 
 
-async def asked_for(services: Sequence[Department]) -> bytes:
-    """A request of the second department for a dataset of the first. Returns the grant's id."""
+async def request_grant(services: Sequence[Department]) -> bytes:
+    """Request a dataset of the first department as the second, and return the grant id."""
     registry, desk = services
     described = Description("Residents", "", (Field("id_number", "text", "who"),), "id_number")
     offer = DatasetOffer("residents", "personal", "conditional", True)
@@ -156,57 +160,58 @@ async def asked_for(services: Sequence[Department]) -> bytes:
     return await _submit(desk, "grant.request", wanted, "request")
 
 
-def test_all_nodes_of_a_department_have_the_same_key(
+def test_all_nodes_of_department_share_tag_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They begin together, one is given the key, one has to ask, and then one is away."""
+    """The nodes start concurrently; then one is sent the key, one fetches it, and one is down."""
     titles = {"desk": "Desk", "registry": "Registry", "registry-2": "its second node"}
     cluster = Cluster(tmp_path, titles)
-    found_here(cluster, seconds={"registry-2": "registry"})
+    bootstrap_cluster(cluster, second_nodes={"registry-2": "registry"})
 
-    async def scene(stack: AsyncExitStack) -> None:
+    async def scenario(stack: AsyncExitStack) -> None:
         folders = [cluster[name].folder for name in titles]
         desk, one = [
             await stack.enter_async_context(run_node(load_config(folder / "node.toml")))
             for folder in folders[:2]
         ]
         async with run_node(load_config(folders[2] / "node.toml")) as other:
-            grant_id = await asked_for((one, desk))
+            grant_id = await request_grant((one, desk))
             async for _ in other.node.events.heights(-1, certified=True):
                 if get_grant(other.node.view(), grant_id) is not None:
                     break
             keys = [each.provider.tag_keys for each in (one, other)]
-            known = known_to(one, grant_id)
+            known = grant_seen_by(one, grant_id)
             both = await asyncio.gather(*(each.get_or_create(known) for each in keys))
             public_key = both[0].prover.public_key
             assert {(each.epoch, each.prover.public_key) for each in both} == {(1, public_key)}
             name = b"k" + public_key
             one.vault._store.write({}, [name])
             keys[0]._cache[grant_id] = TagKey(grant_id, 0, both[0].prover)
-            known = known_to(one, grant_id)
+            known = grant_seen_by(one, grant_id)
             again = await keys[0].get_or_create(known)
             assert again.prover.public_key == public_key and one.vault.get_tag_key(public_key)
             one.vault._store.write({}, [name])
             keys[0]._cache[grant_id] = TagKey(grant_id, 0, both[0].prover)
-            with monkeypatch.context() as hosted:  # by a node that does not serve this guest
-                hosted.setattr(subject_tags, "method_at", lambda *_: "tag-key/registry")
+            # a node that does not serve this hosted department
+            with monkeypatch.context() as hosted:
+                hosted.setattr(subject_tags, "method_name_at", lambda *_: "tag-key/registry")
                 second = await keys[0].get_or_create(known)
             assert second.epoch == 2
             one.vault._store.write({}, [b"k" + second.prover.public_key])
             keys[0]._cache[grant_id] = TagKey(grant_id, 0, both[0].prover)
         with pytest.raises(RpcError, match="tag-key-unavailable"):
             await keys[0].get_or_create(known)
-        assert known_to(one, grant_id).subjects_epoch == 2
+        assert grant_seen_by(one, grant_id).subjects_epoch == 2
 
     async def play() -> None:
         async with asyncio.timeout(100), AsyncExitStack() as stack:
-            await scene(stack)
+            await scenario(stack)
 
     event_loop.run(play())
 
 
-def test_a_department_shares_its_keys_with_nobody_else(tmp_path: Path) -> None:
-    async def scene(pair: Pair) -> None:
+def test_tag_keys_are_not_shared_with_other_departments(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
         (await pair.exchange({"id_number": ADA})).close()
         network = pair.consumer.node.network
         assert network is not None
@@ -214,4 +219,4 @@ def test_a_department_shares_its_keys_with_nobody_else(tmp_path: Path) -> None:
         with pytest.raises(RpcError, match="only nodes of the same department"):
             await anext(network.call(provider, "tag-key", b"", timeout_s=10.0))
 
-    run(tmp_path, scene)
+    run(tmp_path, scenario)

@@ -1,7 +1,7 @@
-"""Nodes are updated one after the other under load, and then new rules come into force.
+"""Rolling upgrade under load, followed by the activation of a new rules version.
 
-The next version is this one with one more number of rules, which brings a setting and a field of a
-format. It runs from a copy of the source. The version before is the newest released one.
+The next version is a patched copy of this source with one more rules version, which adds a setting
+and a wire format field. The previous version is the latest release.
 """
 
 from collections.abc import Iterator
@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 from demo.cluster import Cluster, Department
 from faults.load import Load, check_all, verify, wait_for
-from support.patched_versions import changed_version
-from support.proposals import decided
+from support.patched_versions import make_patched_version
+from support.proposals import pass_proposal
 from support.releases import VERSIONS, install
 
 from audit.sources import leveldb
-from cli.output import Failure
-from integration.test_governing import with_delegate
+from cli.output import CommandError
+from integration.test_governance import add_delegate_token
 from ledger import store_keys
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
@@ -32,10 +32,10 @@ TITLES = {
 
 @pytest.fixture(scope="module")
 def next_version(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
-    """Returns the beginning of a command that runs the next version."""
+    """Provide a command prefix that runs the next version."""
     consortium, catalog = "contracts/consortium.py", "contracts/catalogue.py"
     first, last = "\nSETTINGS: dict[str, SettingRule] = {\n", '    delivery: Delivery = "nodes"\n'
-    return changed_version(
+    return make_patched_version(
         tmp_path_factory.mktemp("next-version"),
         (consortium, "\nRULES_SUPPORTED = 1\n", "\nRULES_SUPPORTED = 2\n"),
         (consortium, first, f'{first}    "later": SettingRule(7, 0, 9, "new", since=2),\n'),
@@ -44,31 +44,31 @@ def next_version(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
 
 
 @pytest.fixture(scope="module")
-def version_before(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
-    """Returns the beginning of a command that runs the version before, with its own packages."""
+def previous_version(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
+    """Provide a command prefix that runs the previous version with its own dependencies."""
     return (install(VERSIONS[-1], tmp_path_factory.mktemp("version-before")),)
 
 
-@pytest.fixture(params=["this version", "the version before"])
+@pytest.fixture(params=["this version", "previous version"])
 def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:
-    """Four nodes of a version that are to be updated."""
+    """Provide four running nodes of the version to upgrade from."""
     is_this = request.param == "this version"
-    launcher = () if is_this else request.getfixturevalue("version_before")
-    made = Cluster(tmp_path, TITLES, launcher=launcher)
+    launcher = () if is_this else request.getfixturevalue("previous_version")
+    cluster = Cluster(tmp_path, TITLES, launcher=launcher)
     try:
-        made.found()
-        for department in made.departments.values():
-            with_delegate(department)
-        made.start()
-        yield made
+        cluster.bootstrap()
+        for department in cluster.departments.values():
+            add_delegate_token(department)
+        cluster.start()
+        yield cluster
     finally:
-        made.close()
+        cluster.close()
 
 
-def waits_for(department: Department) -> str:
+def not_ready_reason(department: Department) -> str:
     try:
         return str(department.client("operator").get("/v1/status")["not_ready_reason"])
-    except Failure:  # it is still starting
+    except CommandError:  # still starting
         return ""
 
 
@@ -77,7 +77,7 @@ def settings(department: Department) -> dict[str, int]:
     return found
 
 
-def test_nodes_are_updated_one_by_one_and_the_rules_change_under_load(
+def test_rolling_upgrade_and_rules_change_under_load(
     cluster: Cluster, next_version: tuple[str, ...]
 ) -> None:
     updated, late = ("health", "housing", "tourism"), "transport"
@@ -90,16 +90,22 @@ def test_nodes_are_updated_one_by_one_and_the_rules_change_under_load(
         cluster[name].start()
         cluster.wait_ready(cluster[name])
         load.wait_for_more(20)
-    decided(cluster, by=(*updated, late), action="change-setting", name="rules-notice-ms", value=0)
+    pass_proposal(
+        cluster, by=(*updated, late), action="change-setting", name="rules-notice-ms", value=0
+    )
     assert "later" not in settings(cluster["health"])
-    decided(cluster, by=(*updated, late), action="upgrade-rules", number=2)
+    pass_proposal(cluster, by=(*updated, late), action="upgrade-rules", number=2)
     wait_for(lambda: settings(cluster["health"])["rules"] == 2, "the new rules to be in force")
     assert settings(cluster["health"])["later"] == 7
-    wait_for(lambda: "Install a newer version" in waits_for(cluster[late]), "the old node to stop")
+    wait_for(
+        lambda: "Install a newer version" in not_ready_reason(cluster[late]), "the old node to stop"
+    )
     load.wait_for_more(20)
     cluster[late].stop()
     cluster[late].start()
-    wait_for(lambda: "Install a newer version" in waits_for(cluster[late]), "it to say so again")
+    wait_for(
+        lambda: "Install a newer version" in not_ready_reason(cluster[late]), "it to say so again"
+    )
     cluster[late].stop()
     cluster[late].launcher = next_version
     cluster[late].start()
@@ -114,20 +120,20 @@ def test_nodes_are_updated_one_by_one_and_the_rules_change_under_load(
 
 
 def contents(store: Path) -> dict[bytes, bytes]:
-    """Every key of a closed store, and its value."""
+    """Return all keys and values of a closed store."""
     with closing(leveldb.DB(str(store))) as database:
         return dict(database.iterator())
 
 
-def test_the_version_before_changes_nothing_in_the_store_of_a_later_one(
-    version_before: tuple[str, ...], tmp_path: Path
+def test_previous_version_does_not_modify_newer_store(
+    previous_version: tuple[str, ...], tmp_path: Path
 ) -> None:
-    made = Cluster(tmp_path, {"housing": "Housing Bureau"}, launcher=version_before)
-    made.found()
-    housing = made["housing"]
+    cluster = Cluster(tmp_path, {"housing": "Housing Bureau"}, launcher=previous_version)
+    cluster.bootstrap()
+    housing = cluster["housing"]
     store = housing.folder / "data"
     try:
-        made.start()
+        cluster.start()
         housing.stop()
         with closing(leveldb.DB(str(store))) as database:
             name, _, number = database.get(store_keys.FORMAT_MARK).rpartition(b"/")
@@ -138,7 +144,7 @@ def test_the_version_before_changes_nothing_in_the_store_of_a_later_one(
         assert housing.process.wait(60) == 1
         housing.process = None
     finally:
-        made.close()
+        cluster.close()
     assert contents(store) == before
     log = (housing.folder / "node.log").read_text(encoding="utf-8")
     assert "a newer version of Concordat wrote this node's store" in log

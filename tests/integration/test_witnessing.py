@@ -1,4 +1,4 @@
-"""A node asks an external witness over HTTP, and publishes the cosignature."""
+"""A node requests cosignatures from an external witness over HTTP and publishes them."""
 
 import asyncio
 from pathlib import Path
@@ -8,12 +8,12 @@ from click.testing import CliRunner
 from support import event_loop
 from support.witness import FakeWitness
 
-from integration.test_retries import DOCUMENT, DRAFT, STEWARD, found
+from integration.test_submit_retries import DOCUMENT, DRAFT, STEWARD, create_configs
 from ledger.checkpoints import origin
 from ledger.genesis import parse_genesis_file
 from ledger.notes import COSIGNATURE_TYPE, ED25519_TYPE, verifier_key
 from ledger.witnesses import parse_verifier_key
-from node.admin.commands import main as tool
+from node.admin.commands import main as node_cli
 from node.config import load_config
 from node.credentials.identity import load_identity
 from node.errors import ConfigInvalid
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.slow
 
 def log_key(configuration: Path) -> str:
     """Return the log's verifier key, as `concordat-node key` prints it."""
-    done = CliRunner().invoke(tool, ["key", "--config", str(configuration)])
+    done = CliRunner().invoke(node_cli, ["key", "--config", str(configuration)])
     assert done.exit_code == 0, done.output
     (key,) = [line.split()[-1] for line in done.output.splitlines() if "+" in line]
     return key
@@ -48,8 +48,8 @@ def size_of(note: bytes) -> int:
     return int(note.split(b"\n")[1])
 
 
-def test_a_witness_cosigns_the_growing_ledger_across_a_restart(tmp_path: Path) -> None:
-    (configuration,) = found(tmp_path, "housing")
+def test_witness_cosigns_growing_ledger_across_restart(tmp_path: Path) -> None:
+    (configuration,) = create_configs(tmp_path, "housing")
 
     async def scenario(witness: FakeWitness) -> None:
         async with run_node(load_config(configuration)) as department:
@@ -74,7 +74,7 @@ def test_a_witness_cosigns_the_growing_ledger_across_a_restart(tmp_path: Path) -
 
 
 def test_invalid_witness_settings_are_rejected(tmp_path: Path) -> None:
-    (configuration,) = found(tmp_path, "housing")
+    (configuration,) = create_configs(tmp_path, "housing")
     key = verifier_key("w.example", COSIGNATURE_TYPE, bytes(32))
     plain = configuration.read_text(encoding="utf-8")
     for url, keys in (
@@ -88,8 +88,8 @@ def test_invalid_witness_settings_are_rejected(tmp_path: Path) -> None:
             load_config(configuration)
 
 
-def test_the_key_command_prints_the_log_key(tmp_path: Path) -> None:
-    (configuration,) = found(tmp_path, "housing")
+def test_key_command_prints_log_key(tmp_path: Path) -> None:
+    (configuration,) = create_configs(tmp_path, "housing")
     key = parse_verifier_key(log_key(configuration))
     identity = load_identity(configuration.parent / "keys")
     genesis = parse_genesis_file((configuration.parent / "genesis.json").read_bytes())

@@ -1,6 +1,18 @@
 """One test for each rule of Ongaro's thesis (2014) that goes beyond the paper."""
 
-from support.raft_cluster import FIVE, A, B, C, Cluster, D, Node, agreed, consents, made, of
+from support.raft_cluster import (
+    FIVE,
+    A,
+    B,
+    C,
+    Cluster,
+    D,
+    Node,
+    consents,
+    make_log,
+    messages_of,
+    pre_vote_granted,
+)
 
 from consensus import Configuration, ProgressState, ProposalRefused, Role, Settings
 from consensus import messages as m
@@ -17,20 +29,20 @@ def voted_in(cluster: Cluster, name: bytes) -> Node:
 
 def test_3_10_1_a_leader_that_hands_over_takes_no_requests() -> None:
     node = Node(A)
-    node.lead()
+    node.become_leader()
     node.raft.transfer(B)
     assert node.raft.propose(b"x") == ProposalRefused("transferring", A)
 
 
 def test_3_10_2_it_brings_the_targets_log_up_to_its_own_first() -> None:
     node = Node(A)
-    node.lead()
+    node.become_leader()
     node.acknowledge(B, 1)
     index = node.propose(b"x")
     node.settle()
     node.raft.transfer(B)
-    assert of(m.TimeoutNow, node.settle()) == []
-    assert of(m.TimeoutNow, node.acknowledge(B, index), B)
+    assert messages_of(m.TimeoutNow, node.settle()) == []
+    assert messages_of(m.TimeoutNow, node.acknowledge(B, index), B)
 
 
 def test_3_10_3_the_target_campaigns_at_once_and_is_elected_before_others_time_out() -> None:
@@ -43,10 +55,10 @@ def test_3_10_3_the_target_campaigns_at_once_and_is_elected_before_others_time_o
 
 def test_3_10_a_transfer_that_takes_an_election_timeout_is_given_up() -> None:
     node = Node(A)
-    node.lead()
+    node.become_leader()
     node.raft.transfer(B)
     for _ in range(10):
-        node.hear(C, m.HeartbeatReply(1, 0))
+        node.receive(C, m.HeartbeatReply(1, 0))
         node.ticks(1)
     assert (node.raft.role, node.raft.transferee) == (Role.LEADER, None)
     assert isinstance(node.raft.propose(b"x"), int)
@@ -57,19 +69,19 @@ def test_3_10_a_transfer_that_takes_an_election_timeout_is_given_up() -> None:
 
 def test_4_2_1_a_learner_receives_everything_and_is_in_no_majority() -> None:
     node = Node(A, Configuration((A, B, C), (), (D,)))
-    node.lead()
+    node.become_leader()
     node.acknowledge(D, 1)
     assert node.raft.commit_index == 0
     sent = node.acknowledge(B, 1)
     assert node.raft.commit_index == 1
-    assert of(m.Append, sent, D)
+    assert messages_of(m.Append, sent, D)
 
 
 def test_4_2_2_a_leader_that_leaves_does_not_count_itself() -> None:
     node = Node(A, Configuration((B, C), (), (A,)))
     assert node.ticks(50) == []
     leaving = Node(A, Configuration((A, B, C), (B, C)))
-    leaving.lead()
+    leaving.become_leader()
     leaving.acknowledge(B, 1)
     assert leaving.raft.commit_index == 0
     leaving.acknowledge(C, 1)
@@ -80,16 +92,16 @@ def test_4_2_2_a_leader_that_leaves_does_not_count_itself() -> None:
 
 
 def test_4_2_3_a_server_that_hears_its_leader_does_not_answer_candidates() -> None:
-    node = Node(B, draw=5)
-    node.hear(A, m.Heartbeat(1, 0, 0))
+    node = Node(B, jitter_ticks=5)
+    node.receive(A, m.Heartbeat(1, 0, 0))
     node.ticks(9)
-    assert node.hear(C, m.PreVoteRequest(1, 0, 0, 0)) == []
+    assert node.receive(C, m.PreVoteRequest(1, 0, 0, 0)) == []
     assert node.raft.term == 1
 
 
 def test_4_2_3_a_candidate_whom_the_leader_told_may_pass() -> None:
     node = Node(B)
-    node.hear(A, m.Heartbeat(1, 0, 0))
+    node.receive(A, m.Heartbeat(1, 0, 0))
     node.raft.step(C, m.VoteRequest(2, 0, 0, 0, consents(2, A, C)))
     assert node.settle() == [(C, m.VoteReply(2, True))]
 
@@ -98,7 +110,7 @@ def test_4_2_3_a_candidate_whom_the_leader_told_may_pass() -> None:
 
 
 def test_5_the_configuration_of_a_snapshot_is_the_one_as_of_its_index() -> None:
-    leader = Node(A, log=made(1, 1), term=1, commit=2)
+    leader = Node(A, log=make_log(1, 1), term=1, commit=2)
     leader.state.configurations[0] = Configuration((A, B, C), (), (D,))
     node = Node(B)
     node.load(leader, 1)
@@ -110,10 +122,10 @@ def test_5_the_configuration_of_a_snapshot_is_the_one_as_of_its_index() -> None:
 
 def test_6_2_a_leader_without_a_quorum_for_an_election_timeout_steps_down() -> None:
     node = Node(A, FIVE)
-    node.lead()
+    node.become_leader()
     node.ticks(9)
     assert node.raft.role is Role.LEADER
-    node.hear(B, m.HeartbeatReply(1, 0))
+    node.receive(B, m.HeartbeatReply(1, 0))
     node.ticks(1)
     assert (node.raft.role, node.raft.term, node.raft.vote) == (Role.FOLLOWER, 1, A)
 
@@ -122,33 +134,33 @@ def test_6_2_a_leader_without_a_quorum_for_an_election_timeout_steps_down() -> N
 
 
 def test_6_4_1_no_read_before_an_entry_of_the_term_is_committed() -> None:
-    node = Node(A, log=made(1), term=1, commit=1)
-    node.lead()
+    node = Node(A, log=make_log(1), term=1, commit=1)
+    node.become_leader()
     node.raft.read_index(1)
-    assert of(m.Heartbeat, node.settle()) == []
+    assert messages_of(m.Heartbeat, node.settle()) == []
 
 
 def test_6_4_2_and_3_the_read_index_is_the_commit_index_confirmed_by_a_majority() -> None:
     node = Node(A, FIVE)
-    node.lead()
+    node.become_leader()
     for peer in (B, C):
         node.acknowledge(peer, 1)
     node.raft.read_index(1)
     node.settle()
-    node.hear(B, m.HeartbeatReply(1, 1))
+    node.receive(B, m.HeartbeatReply(1, 1))
     assert node.reads == []
-    node.hear(C, m.HeartbeatReply(1, 1))
+    node.receive(C, m.HeartbeatReply(1, 1))
     assert [(read.token, read.index) for read in node.reads] == [(1, 1)]
 
 
 def test_6_4_4_the_read_waits_until_its_index_is_executed() -> None:
     node = Node(A)
-    node.lead()
+    node.become_leader()
     node.executes = False
     node.acknowledge(B, 1)
     node.raft.read_index(1)
     node.settle()
-    node.hear(B, m.HeartbeatReply(1, 1))
+    node.receive(B, m.HeartbeatReply(1, 1))
     (read,) = node.reads
     assert read.index == 1 > node.raft.applied_index == 0
 
@@ -176,20 +188,20 @@ def test_9_6_a_server_that_was_cut_off_does_not_raise_its_term() -> None:
 
 
 def test_9_6_a_pre_vote_is_granted_for_a_log_that_is_as_good_and_without_a_live_leader() -> None:
-    node = Node(B, log=made(1, 2), term=2)
-    assert node.hear(C, m.PreVoteRequest(2, 2, 2, 0)) == [(C, agreed(B, 2))]
-    assert node.hear(C, m.PreVoteRequest(2, 1, 2, 0)) == [(C, m.PreVoteReply(2, False))]
-    node.hear(A, m.Heartbeat(2, 0, 0))
-    assert node.hear(C, m.PreVoteRequest(2, 2, 2, 0)) == []
+    node = Node(B, log=make_log(1, 2), term=2)
+    assert node.receive(C, m.PreVoteRequest(2, 2, 2, 0)) == [(C, pre_vote_granted(B, 2))]
+    assert node.receive(C, m.PreVoteRequest(2, 1, 2, 0)) == [(C, m.PreVoteReply(2, False))]
+    node.receive(A, m.Heartbeat(2, 0, 0))
+    assert node.receive(C, m.PreVoteRequest(2, 2, 2, 0)) == []
     assert (node.raft.term, node.raft.vote) == (2, None)
 
 
 def test_9_6_a_candidate_stands_once_a_majority_would_vote_for_it() -> None:
     node = Node(A, FIVE)
     node.ticks(10)
-    node.hear(B, agreed(B, 0))
+    node.receive(B, pre_vote_granted(B, 0))
     assert (node.raft.role, node.raft.term) == (Role.PRE_CANDIDATE, 0)
-    node.hear(C, agreed(C, 0))
+    node.receive(C, pre_vote_granted(C, 0))
     assert (node.raft.role, node.raft.term) == (Role.CANDIDATE, 1)
 
 
@@ -198,12 +210,12 @@ def test_9_6_a_candidate_stands_once_a_majority_would_vote_for_it() -> None:
 
 def test_10_2_1_a_leader_writes_while_it_sends_and_counts_itself_when_that_is_done() -> None:
     node = Node(A, FIVE)
-    node.lead()
+    node.become_leader()
     for peer in (B, C):
         node.acknowledge(peer, 1)
     node.disk_works = False
     index = node.propose(b"x")
-    assert of(m.Append, node.settle(), B)
+    assert messages_of(m.Append, node.settle(), B)
     for peer in (B, C):
         node.acknowledge(peer, index)
     assert node.raft.commit_index == 1
@@ -214,7 +226,7 @@ def test_10_2_1_a_leader_writes_while_it_sends_and_counts_itself_when_that_is_do
 
 def test_10_2_1_a_leader_may_commit_before_its_own_write_is_done() -> None:
     node = Node(A)
-    node.lead()
+    node.become_leader()
     node.disk_works = False
     index = node.propose(b"x")
     node.settle()
@@ -225,22 +237,22 @@ def test_10_2_1_a_leader_may_commit_before_its_own_write_is_done() -> None:
 
 def test_10_2_2_appends_are_sent_ahead_of_their_answers() -> None:
     node = Node(A)
-    node.lead()
+    node.become_leader()
     node.acknowledge(B, 1)
     for number in range(3):
         node.propose(b"%d" % number)
-    assert [each.previous_index for each in of(m.Append, node.settle(), B)] == [1, 2, 3]
+    assert [each.previous_index for each in messages_of(m.Append, node.settle(), B)] == [1, 2, 3]
 
 
 def test_10_2_2_a_refusal_ends_sending_ahead_until_the_logs_agree() -> None:
     node = Node(A, settings=Settings(check_quorum=False))
-    node.lead()
+    node.become_leader()
     node.acknowledge(B, 1)
     node.propose(b"x")
     node.settle()
-    (probe,) = of(m.Append, node.hear(B, m.AppendRefused(1, 2, 1, 1, False)), B)
+    (probe,) = messages_of(m.Append, node.receive(B, m.AppendRefused(1, 2, 1, 1, False)), B)
     progress = node.raft.progress(B)
     assert progress is not None and progress.flow is ProgressState.PROBE
     assert probe.previous_index == 1
     node.propose(b"y")
-    assert of(m.Append, node.settle(), B) == []
+    assert messages_of(m.Append, node.settle(), B) == []

@@ -1,27 +1,28 @@
-"""The simulator: a whole cluster of production replicas on virtual time, from one seed.
+"""Deterministic simulation testing: a cluster of production replicas on virtual time.
 
-It runs `node/replica/replica.py` itself and simulates everything around it. `world` has clocks and
-processes, `wires` the network, `disk` disks, `clients` users, `faults` faults. `options` draws a
-seed's settings. Every random choice goes through one `tape`, so a seed or a tape always gives the
-same run, byte for byte.
+The simulator drives the real `node.replica.replica.Replica` and simulates everything around it. All
+randomness comes from one source (`randomness`), so a seed or a recorded trace reproduces a run byte
+for byte. Start reading at `runs`, then `world` and `invariants`.
 
-A run has two phases (`runs`). First there are some thousand steps with every fault of the seed.
-Then a majority is healed. It must have a leader within 10 election timeouts and converge within 20.
+A run injects faults for a few thousand steps and checks safety. It then heals a majority, which
+must elect a leader within 10 election timeouts and converge within 20.
 
-`watch` checks the invariants at each change and lists them in a table. `history` checks what
-clients saw. At the end `ledgers` checks that there is one ledger, byte for byte, and `verdicts`
-that no honest node is accused. Some nodes may lie (`liars`), or one member may attack by all means
-(`hostile`). `seeds` runs many seeds and counts faults. If a kind of fault never struck, the run
-fails.
+| role        | modules                                                                       |
+|-------------|-------------------------------------------------------------------------------|
+| environment | `world` (event loop, clocks), `processes`, `network`, `disk`                  |
+| workload    | `clients`, `governance` (membership changes), `keyring` (key rotation)        |
+| faults      | `faults`, `options` (swarm testing), `byzantine` (Twins), `hostile` (fuzzing) |
+| checks      | `invariants`, `bounds`, `history`, `ledger_checks`, `accountability`          |
+| drivers     | `runs` (one seed), `seeds` (many), `scenarios` (scripted), `race`             |
 
-A failing seed writes its tape and prints the one command that repeats it:
+A failing seed writes its trace and prints the command that reproduces it. `--shrink` minimizes the
+trace while preserving the failure:
 
-    PYTHONPATH=tests .venv/bin/python -m sim.reproduce .simulator/crash-1234.tape
-    PYTHONPATH=tests .venv/bin/python -m sim.reproduce .simulator/crash-1234.tape --shrink
+    PYTHONPATH=tests .venv/bin/python -m sim.reproduce .simulator/crash-1234.trace
+    PYTHONPATH=tests .venv/bin/python -m sim.reproduce .simulator/crash-1234.trace --shrink
 
-`shrink` shortens a tape while it fails in the same way. The tape of every bug that was found stays
-in `tapes/` with its cause, and always runs with the tests.
+Traces of real bugs are stored in `traces/` with their cause and run as regression tests.
 
-`bugs` tests the simulator itself: it breaks lines of the product on purpose, one for each known
-pitfall. `catching` counts the seeds until an invariant fails.
+`bugs` tests the simulator itself by seeding one bug per known pitfall into the product.
+`bug_search` finds a seed that catches each of them.
 """

@@ -1,41 +1,43 @@
-"""`python -m sim SEED RUNS`: simulates RUNS clusters per mode, in PROCESSES processes.
+"""`python -m sim SEED RUNS`: simulate RUNS clusters per mode in PROCESSES worker processes.
 
-Seeds count up from SEED, and each runs in every mode. Prints how often each kind of fault struck,
-and how to repeat a failing seed. Fails if a seed failed, or a kind never struck in SEEDS_ENOUGH
+Seeds count up from SEED. Prints how often each kind of fault was injected, and how to reproduce a
+failure. Exits with 1 if a seed fails, or if a kind of fault never occurs in COVERAGE_SEEDS_MIN
 seeds.
 """
 
 import sys
 
+from sim.fault_descriptions import DESCRIPTIONS
 from sim.modes import MODES
-from sim.seeds import Tally, missing_kinds, run_parallel
-from sim.struck import WHAT
+from sim.seeds import Stats, missing_kinds, run_parallel
 
-PART = 5
-"""Number of seeds that a process runs at a time."""
+BATCH_SIZE = 5
+"""Number of seeds per worker task."""
 
-SEEDS_ENOUGH = 3_000
-"""Number of seeds after which a kind of fault is missing only once in many thousand runs."""
+COVERAGE_SEEDS_MIN = 3_000
+"""Number of seeds at which a kind of fault is absent by chance only once in many thousand runs."""
 
 
 def main(first: int, runs: int) -> int:
-    """Run the command. Returns 1 if something is wrong."""
-    tallies = {mode: run_parallel(first, runs, mode=mode, part=PART) for mode in MODES}
-    wrong = max(report(mode, tally) for mode, tally in tallies.items())
-    for mode, tally in tallies.items():
-        for seed, spoken in tally.failures:
-            print(f"FAILED seed {seed} in mode {mode}: {spoken}", flush=True)
-    return wrong
+    """Run all modes and return the exit status."""
+    stats_by_mode = {
+        mode: run_parallel(first, runs, mode=mode, batch_size=BATCH_SIZE) for mode in MODES
+    }
+    exit_status = max(report(mode, stats) for mode, stats in stats_by_mode.items())
+    for mode, stats in stats_by_mode.items():
+        for seed, message in stats.failures:
+            print(f"FAILED seed {seed} in mode {mode}: {message}", flush=True)
+    return exit_status
 
 
-def report(mode: str, tally: Tally) -> int:
-    """Print the results of a mode's seeds. Returns 1 if something is wrong."""
-    print(f"\n{mode}: {tally.seeds} seeds, {tally.steps:,} steps, {len(tally.failures)} failures")
-    for kind, count in sorted(tally.counts.items()):
-        print(f"{count:12,} {kind:28} {WHAT.get(kind, '')}")
-    missing = missing_kinds(tally, mode)
-    print(f"never struck: {', '.join(missing) or 'none'}", flush=True)
-    return int(bool(tally.failures or (missing and tally.seeds >= SEEDS_ENOUGH)))
+def report(mode: str, stats: Stats) -> int:
+    """Print the statistics of one mode and return its exit status."""
+    print(f"\n{mode}: {stats.seeds} seeds, {stats.steps:,} steps, {len(stats.failures)} failures")
+    for kind, count in sorted(stats.counts.items()):
+        print(f"{count:12,} {kind:28} {DESCRIPTIONS.get(kind, '')}")
+    missing = missing_kinds(stats, mode)
+    print(f"never occurred: {', '.join(missing) or 'none'}", flush=True)
+    return int(bool(stats.failures or (missing and stats.seeds >= COVERAGE_SEEDS_MIN)))
 
 
 if __name__ == "__main__":

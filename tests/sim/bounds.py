@@ -1,27 +1,27 @@
-"""Checks that every queue of a replica stays within its named limit under all faults.
+"""Checks that every queue of a replica stays within its limit under all faults.
 
-| what waits                                      | its limit                                      |
+| queue                                           | limit                                          |
 |-------------------------------------------------|------------------------------------------------|
 | records from clients                            | `MempoolLimits.pending`, records and bytes     |
-| records that a leader has yet to see executed   | `MempoolLimits.queue`, records and bytes       |
-| forwarded records whose signature is checked    | `MempoolLimits.queue`, records and bytes       |
-| records whose signature was checked             | `MempoolLimits.verified_records_max`, per tick |
-| reads that a node has requested from its leader | `Settings.reads_max`                           |
-| reads of one node that a leader confirms        | `Settings.reads_max`                           |
-| confirmed reads that wait for the disk          | `Settings.reads_max`                           |
-| stored entries in memory                        | `Settings.cached_bytes_max`                    |
-| committed entries that wait for execution       | `SIGN_BACKLOG_MAX`, and one portion of entries |
-| records of these that are checked in advance    | `PREFETCH_RECORDS_MAX`, and one entry's        |
-| certified blocks that wait for execution        | `PENDING_BYTES_MAX`, and one answer            |
-| signatures of a node that wait                  | `SIGNATURES_PER_NODE_MAX`                      |
-| executed blocks that wait for a certificate     | `SIGNATURES_PER_NODE_MAX`                      |
-| contradicting signatures of a node              | `CONFLICTING_PER_NODE_MAX`                     |
-| own checkpoints in memory                       | `CACHED_CHECKPOINTS_MAX`                       |
-| answers with blocks to one peer in a tick       | `RESPONSES_PER_TICK_MAX`                       |
-| pieces of evidence of a kind against a node     | `EVIDENCE_PER_NODE_MAX`                        |
+| unexecuted records at the leader                | `MempoolLimits.queue`, records and bytes       |
+| forwarded records awaiting verification         | `MempoolLimits.queue`, records and bytes       |
+| verified records                                | `MempoolLimits.verified_records_max`, per tick |
+| reads forwarded to the leader                   | `Settings.reads_max`                           |
+| reads that the leader is confirming, per node   | `Settings.reads_max`                           |
+| confirmed reads awaiting the disk               | `Settings.reads_max`                           |
+| cached log entries                              | `Settings.cached_bytes_max`                    |
+| committed entries awaiting execution            | `SIGN_BACKLOG_MAX`, plus one batch of entries  |
+| their prefetched records                        | `PREFETCH_RECORDS_MAX`, plus one entry         |
+| certified blocks awaiting execution             | `PENDING_BYTES_MAX`, plus one response         |
+| pending signatures, per node                    | `SIGNATURES_PER_NODE_MAX`                      |
+| executed blocks awaiting a certificate          | `SIGNATURES_PER_NODE_MAX`                      |
+| conflicting signatures, per node                | `CONFLICTING_PER_NODE_MAX`                     |
+| cached own checkpoints                          | `CACHED_CHECKPOINTS_MAX`                       |
+| block sync responses, per peer and tick         | `RESPONSES_PER_TICK_MAX`                       |
+| evidence, per kind and accused node             | `EVIDENCE_PER_NODE_MAX`                        |
 
-They are checked at every fourth tick of a node. The first three are also checked at every tick, and
-with every record from a client. `sim.watch` checks a leader's windows (in flight, uncommitted).
+The first three are checked on every tick and every submitted record, the rest on every fourth tick.
+`sim.invariants` checks the leader's in-flight and uncommitted windows.
 """
 
 from itertools import islice
@@ -38,59 +38,63 @@ from node.replica.mempool import Mempool
 from node.replica.replica import Replica
 from node.replica.settings import MempoolLimits, ReplicaSettings
 
-ANSWER_BYTES_MAX = 2 * 1024 * 1024
-"""Limit of the record bytes in one answer with certified blocks, unless one block is larger."""
+RESPONSE_BYTES_MAX = 2 * 1024 * 1024
+"""Maximum record bytes in one block sync response, unless a single block is larger."""
 
 
-def check_intake(intake: Mempool, limits: MempoolLimits) -> None:
-    """Check the queues of records from clients and other nodes."""
-    waiting, queue = len(intake._pending) + len(intake._submitted), intake._queue.capacity
-    assert waiting <= limits.pending.records_max, "records of clients grow"
-    assert intake._capacity.bytes_used <= limits.pending.bytes_max, "bytes of clients grow"
-    assert len(queue) <= limits.queue.records_max, "a leader's queue grows"
-    assert queue.bytes_used <= limits.queue.bytes_max, "bytes of a leader's queue grow"
-    assert len(intake._forwarded) <= limits.queue.records_max, "forwarded records grow"
-    assert intake._forwarded.bytes_used <= limits.queue.bytes_max, "forwarded bytes grow"
+def check_mempool(mempool: Mempool, limits: MempoolLimits) -> None:
+    """Check the queues of submitted and forwarded records."""
+    waiting, queue = len(mempool._pending) + len(mempool._submitted), mempool._queue.capacity
+    assert waiting <= limits.pending.records_max, "too many client records"
+    assert mempool._capacity.bytes_used <= limits.pending.bytes_max, "too many client bytes"
+    assert len(queue) <= limits.queue.records_max, "too many queued records"
+    assert queue.bytes_used <= limits.queue.bytes_max, "too many queued bytes"
+    assert len(mempool._forwarded) <= limits.queue.records_max, "too many forwarded records"
+    assert mempool._forwarded.bytes_used <= limits.queue.bytes_max, "too many forwarded bytes"
 
 
 def check_bounds(replica: Replica, settings: ReplicaSettings) -> None:
-    """Check all other queues after a tick."""
+    """Check all queues that `check_mempool` does not cover."""
     _check_core(replica, settings)
-    known = replica._mempool._verification._entries
-    most = settings.mempool.verified_records_max
-    if len(known) > most:
-        assert sum(each.is_verified for each in known.values()) <= most, "checked records grow"
-    assert replica._mempool._verification._bytes == sum(map(len, known)), "bytes are miscounted"
+    verification = replica._mempool._verification._entries
+    verified_max = settings.mempool.verified_records_max
+    if len(verification) > verified_max:
+        assert sum(item.is_verified for item in verification.values()) <= verified_max, (
+            "too many verified records"
+        )
+    assert replica._mempool._verification._bytes == sum(map(len, verification)), (
+        "bytes are miscounted"
+    )
     execution = replica._executor
-    backlog, ahead = execution.backlog, list(execution._prefetched_counts)
-    assert len(ahead) <= len(backlog), "records are checked of what does not wait"
-    assert sum(ahead) == execution._prefetched_records, "records checked ahead are miscounted"
-    assert sum(ahead[:-1]) <= PREFETCH_RECORDS_MAX, "records checked ahead grow"
+    backlog, prefetched = execution.backlog, list(execution._prefetched_counts)
+    assert len(prefetched) <= len(backlog), "prefetched beyond the backlog"
+    assert sum(prefetched) == execution._prefetched_records, "prefetched records are miscounted"
+    assert sum(prefetched[:-1]) <= PREFETCH_RECORDS_MAX, "too many prefetched records"
     if len(backlog) > SIGN_BACKLOG_MAX:
-        beyond = sum(len(each.entry.data) for each in islice(backlog, SIGN_BACKLOG_MAX, None))
-        assert beyond <= settings.consensus.committed_bytes_max, "committed entries grow"
+        excess_bytes = sum(len(item.entry.data) for item in islice(backlog, SIGN_BACKLOG_MAX, None))
+        assert excess_bytes <= settings.consensus.committed_bytes_max, "too many unexecuted entries"
     waiting_bytes = replica._block_sync._pending_bytes
-    assert 0 <= waiting_bytes <= PENDING_BYTES_MAX + ANSWER_BYTES_MAX, "certified blocks grow"
+    assert 0 <= waiting_bytes <= PENDING_BYTES_MAX + RESPONSE_BYTES_MAX, "too many pending blocks"
     cosigning = replica._cosigner
-    assert len(cosigning._checkpoint_cache) <= CACHED_CHECKPOINTS_MAX, "own checkpoints grow"
+    assert len(cosigning._checkpoint_cache) <= CACHED_CHECKPOINTS_MAX, "too many cached checkpoints"
     executed = cosigning._uncertified
-    assert len(executed) <= SIGNATURES_PER_NODE_MAX, "uncertified blocks grow"
-    for claims in cosigning._signatures.values():
-        assert len(claims) <= SIGNATURES_PER_NODE_MAX, "signatures grow"
-    for claims in cosigning._conflicting.values():
-        assert len(claims) <= CONFLICTING_PER_NODE_MAX, "contradicting signatures grow"
+    assert len(executed) <= SIGNATURES_PER_NODE_MAX, "too many uncertified blocks"
+    for signatures in cosigning._signatures.values():
+        assert len(signatures) <= SIGNATURES_PER_NODE_MAX, "too many signatures"
+    for signatures in cosigning._conflicting.values():
+        assert len(signatures) <= CONFLICTING_PER_NODE_MAX, "too many conflicting signatures"
     for count in replica._block_server._response_counts.values():
-        assert count <= RESPONSES_PER_TICK_MAX, "answers grow"
+        assert count <= RESPONSES_PER_TICK_MAX, "too many responses"
     for count in cosigning._evidence._counts_by_accused.values():
-        assert count <= EVIDENCE_PER_NODE_MAX, "evidence against one node grows"
+        assert count <= EVIDENCE_PER_NODE_MAX, "too much evidence against one node"
 
 
 def _check_core(replica: Replica, settings: ReplicaSettings) -> None:
     reads, log, limits = replica.raft._reads, replica.raft._log, settings.consensus
-    assert len(reads._forwarded) <= limits.reads_max, "reads that were asked for grow"
+    assert len(reads._forwarded) <= limits.reads_max, "too many forwarded reads"
     for count in reads._rounds._pending_counts.values():
-        assert 0 < count <= limits.reads_max, "one node's reads to confirm grow"
-    assert len(replica._barriers._waiting) <= limits.reads_max, "reads that wait for the disk grow"
+        assert 0 < count <= limits.reads_max, "too many unconfirmed reads"
+    assert len(replica._barriers._waiting) <= limits.reads_max, "too many reads await the disk"
     if log._cache_bytes > limits.cached_bytes_max:
-        stored = sum(len(e.entry.data) for at, e in log._memory.items() if at <= log.stable)
-        assert stored <= limits.cached_bytes_max, "entries in memory grow"
+        stored = sum(len(e.entry.data) for index, e in log._memory.items() if index <= log.stable)
+        assert stored <= limits.cached_bytes_max, "too many cached entries"

@@ -1,4 +1,4 @@
-"""Simulated clients, which write records, retry at other nodes, and read."""
+"""Simulated clients that submit records, retry them at other nodes, and read."""
 
 from functools import cache
 
@@ -12,17 +12,18 @@ from sim.keyring import record_id_of
 from sim.keys import consortium, record_signer
 from sim.world import World
 
-EXPIRING = 13
-"""One in so many records is valid only for a short time."""
+SHORT_LIVED_EVERY = 13
+"""One in this many records has a short validity period."""
 
 
 @cache
-def made_record(
+def build_record(
     nodes: int, voters: int, department: str, number: int, *, key: int = 0, real: bool
 ) -> tuple[bytes, bytes]:
-    """Make a department's record with this number. Returns its id and its bytes.
+    """Build a department's numbered record and return its id and bytes.
 
-    key: the number of the signing key (`sim.keyring`).
+    Args:
+        key: Number of the signing key (`sim.keyring`).
     """
     description = Description(
         title=f"Table {number}",
@@ -36,7 +37,7 @@ def made_record(
         DatasetOffer(f"table-{number}", "personal", "conditional", True),
         document=encode(description),
         created_ms=START_MS + 5_000,
-        valid_ms=6_500 if number % EXPIRING == EXPIRING - 1 else 3_600_000,
+        valid_ms=6_500 if number % SHORT_LIVED_EVERY == SHORT_LIVED_EVERY - 1 else 3_600_000,
         nonce=number.to_bytes(16, "big"),
         by=record_signer(department, number=key, real=real),
     )
@@ -45,9 +46,9 @@ def made_record(
 
 
 def dataset_record(world: World, node: bytes, number: int) -> bytes:
-    """Make a valid record of the node's department, a different one for each number."""
+    """Build a valid record of the node's department, distinct for each number."""
     options = world.options
-    return made_record(
+    return build_record(
         options.nodes,
         options.voters,
         world.department_of[node],
@@ -57,7 +58,7 @@ def dataset_record(world: World, node: bytes, number: int) -> bytes:
 
 
 class Clients:
-    """All clients of the cluster. sent: every record that any node may have taken, by id."""
+    """All clients. `sent` holds, by id, every record that a node may have accepted."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -66,24 +67,24 @@ class Clients:
         self.sent: dict[bytes, bytes] = {}
 
     def act(self) -> None:
-        """Do one operation, or a burst of them."""
-        tape = self._world.tape
-        node = tape.choice(self._world.nodes)
-        if tape.chance(self._world.options.read_share):
+        """Perform one read, or a burst of writes and retries."""
+        rng = self._world.rng
+        node = rng.choice(self._world.nodes)
+        if rng.chance(self._world.options.read_share):
             self.read(node)
             return
-        for _ in range(1 + tape.below(self._world.options.burst)):
-            if self.sent and tape.chance(0.2):
+        for _ in range(1 + rng.below(self._world.options.burst)):
+            if self.sent and rng.chance(0.2):
                 self.retry(node)
             else:
                 self.write(node)
 
     def write(self, node: bytes) -> bytes:
-        """Send a new record of the node's department. Returns its id."""
+        """Submit a new record of the node's department and return its id."""
         world = self._world
         department = world.department_of[node]
-        key = world.keyring.signs_with(department)
-        record_id, raw = made_record(
+        key = world.keyring.choose_signing_key(department)
+        record_id, raw = build_record(
             world.options.nodes,
             world.options.voters,
             department,
@@ -93,29 +94,29 @@ class Clients:
         )
         self._number += 1
         if key:
-            world.history.may_be_tried_again.add(record_id)
-        self.bring(node, record_id, raw)
+            world.history.retryable.add(record_id)
+        self.submit(node, record_id, raw)
         return record_id
 
-    def bring(self, node: bytes, record_id: bytes, raw: bytes) -> None:
-        """Send a finished record to a node, which may refuse it."""
+    def submit(self, node: bytes, record_id: bytes, raw: bytes) -> None:
+        """Submit a signed record to a node, which may reject it."""
         if isinstance(self._world.submit(node, raw), bytes):
             self.sent[record_id] = raw
 
     def change_keys(self) -> None:
-        """Let a department add or revoke one of its record keys."""
+        """Have a random department add or revoke a record key."""
         world = self._world
-        raw = world.keyring.change(world.tape.choice(world.consortium.departments))
+        raw = world.keyring.change(world.rng.choice(world.consortium.departments))
         if raw is not None:
             record_id = record_id_of(raw)
-            world.history.may_be_tried_again.add(record_id)
+            world.history.retryable.add(record_id)
             world.count("key-change")
-            self.bring(world.tape.choice(world.nodes), record_id, raw)
+            self.submit(world.rng.choice(world.nodes), record_id, raw)
 
     def retry(self, node: bytes) -> None:
-        """Send an earlier record again, to any node (R52)."""
+        """Resubmit a recent record, possibly to another node (R52)."""
         ids = list(self.sent)
-        record_id = ids[len(ids) - 1 - self._world.tape.below(min(8, len(ids)))]
+        record_id = ids[len(ids) - 1 - self._world.rng.below(min(8, len(ids)))]
         self._world.count("retry", step=False)
         self._world.submit(node, self.sent[record_id])
 
@@ -124,11 +125,11 @@ class Clients:
         self._token += 1
         self._world.read(node, self._token)
 
-    def resend_unanswered(self, node: bytes) -> None:
-        """Send unanswered records again after the faults, while the node has room for them."""
+    def resend_pending(self, node: bytes) -> None:
+        """Resubmit records that have no outcome yet, until the node applies backpressure."""
         history = self._world.history
         for record_id, raw in self.sent.items():
             if record_id not in history.acknowledged and record_id not in history.refused:
-                taken = self._world.submit(node, raw)
-                if isinstance(taken, ports.Rejected) and taken.retry_after_ms is not None:
+                result = self._world.submit(node, raw)
+                if isinstance(result, ports.Rejected) and result.retry_after_ms is not None:
                     return

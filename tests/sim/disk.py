@@ -1,9 +1,9 @@
-"""A simulated disk with whole synced batches, and with every way in which a disk can fail.
+"""A simulated disk with atomic, synced batches and fault injection.
 
-It models LevelDB's promises, not LevelDB. After a power loss a synced batch is there as a whole or
-not at all. Damage to acknowledged data is found when it is read (paranoid checks). The watermark
-beside the keys is written after the batch and not synced, so it may be older. `tests/faults` checks
-the real store against the same promises.
+It models the guarantees of LevelDB, not its implementation. After a power loss, a synced batch is
+either complete or absent. Corruption of acknowledged data is detected on read (paranoid checks).
+The watermark, stored next to the node's keys, is written after the batch without a sync and may
+lag. `tests/faults` checks the real store against the same guarantees.
 """
 
 from collections.abc import Iterator
@@ -17,7 +17,7 @@ from node.errors import Unavailable
 from node.replica import ports
 from node.replica.errors import StoreCorrupt
 
-NOTHING = ports.Watermark(batch_number=0, term=0, vote=None, signed_height=0)
+EMPTY_WATERMARK = ports.Watermark(batch_number=0, term=0, vote=None, signed_height=0)
 
 _LOGGED = msgspec.msgpack.Decoder(Logged)
 _HARD_STATE = msgspec.msgpack.Decoder(HardState)
@@ -27,21 +27,26 @@ _HARD_STATE = msgspec.msgpack.Decoder(HardState)
 class Disk:
     """One node's disk.
 
-    keys: those of values, by their first byte. failing: the next write's failure, "" for none.
-    damaged: the reason why this store must not be opened again, "" for none. rotten: keys with
-    damaged values. misdirected: keys whose reads return another key's value. hard_state,
-    tip_height: as they are durable. lost: the content before the store went back.
+    Attributes:
+        keys: The keys of `values`, indexed by their first byte.
+        failing: How the next write fails, or "".
+        damaged: The fault that made this store permanently unusable, or "".
+        corrupt: Keys whose values fail their checksum.
+        misdirected: Keys whose reads return another key's value.
+        hard_state: The durable Raft state.
+        tip_height: The durable block height.
+        lost: The content before a rollback.
     """
 
     values: dict[bytes, bytes] = field(default_factory=dict)
     keys: dict[int, dict[bytes, None]] = field(default_factory=dict)
     batch_number: int = 0
-    watermark: ports.Watermark = NOTHING
-    watermark_before: ports.Watermark = NOTHING
+    watermark: ports.Watermark = EMPTY_WATERMARK
+    watermark_before: ports.Watermark = EMPTY_WATERMARK
     failing: str = ""
     damaged: str = ""
     delay_ms: int = 0
-    rotten: set[bytes] = field(default_factory=set)
+    corrupt: set[bytes] = field(default_factory=set)
     misdirected: dict[bytes, bytes] = field(default_factory=dict)
     hard_state: HardState = HardState()
     tip_height: int = 0
@@ -49,10 +54,10 @@ class Disk:
     lost: "Disk | None" = None
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value at `key`, or None. Raises StoreCorrupt if its checksum is wrong."""
-        if self.rotten or self.misdirected:
-            if key in self.rotten:
-                raise StoreCorrupt("reading failed: a checksum is wrong")
+        """Return the value at `key`, or None. Raises StoreCorrupt on a checksum mismatch."""
+        if self.corrupt or self.misdirected:
+            if key in self.corrupt:
+                raise StoreCorrupt("read failed: checksum mismatch")
             key = self.misdirected.get(key, key)
         return self.values.get(key)
 
@@ -61,33 +66,33 @@ class Disk:
     ) -> Iterator[tuple[bytes, bytes]]:
         """Return keys and values with start ≤ key < stop."""
         assert start[0] + 1 >= stop[0], "a scan is within one prefix"
-        among = self.keys.get(start[0], ())
-        keys = sorted((key for key in among if start <= key < stop), reverse=reverse)
-        if self.rotten and not self.rotten.isdisjoint(keys):
-            raise StoreCorrupt("reading failed: a checksum is wrong")
+        candidates = self.keys.get(start[0], ())
+        keys = sorted((key for key in candidates if start <= key < stop), reverse=reverse)
+        if self.corrupt and not self.corrupt.isdisjoint(keys):
+            raise StoreCorrupt("read failed: checksum mismatch")
         return iter([(key, self.values[key]) for key in keys])
 
     def write(self, batch: ports.Batch) -> None:
-        """Make a batch durable. Raises Unavailable, and then the batch may be durable or not."""
+        """Make a batch durable. If this raises Unavailable, the batch may or may not be durable."""
         if self.failing:
-            kept = self.failing == "fsync-failed-kept"
+            is_durable = self.failing == "fsync-failed-kept"
             problem, self.failing = self.failing, ""
-            if kept:
+            if is_durable:
                 self._apply(batch)
             raise Unavailable(f"writing failed: {problem}")
         self._apply(batch)
         self.watermark_before, self.watermark = self.watermark, batch.watermark
 
     def tear(self, batch: ports.Batch) -> None:
-        """Lose power while the batch is written. Part of it is on the disk."""
+        """Simulate a torn write: the power fails with part of the batch on the disk."""
         self.torn = batch
 
     def recover(self) -> None:
-        """Open the store after a crash. A torn batch at the end counts as never written."""
+        """Open the store after a crash, discarding a torn final batch."""
         self.torn = None
 
     def lose_watermark(self) -> None:
-        """Go back to the previous watermark: the last one was not durable at a power loss."""
+        """Revert to the previous watermark, as if the last one was lost in a power failure."""
         self.watermark = self.watermark_before
 
     @property
@@ -102,8 +107,8 @@ class Disk:
         value = self.values.get(store_keys.entry_key(self.last_entry))
         return 0 if value is None else _LOGGED.decode(value).entry.term
 
-    def go_back(self, earlier: "Disk") -> None:
-        """Restore an earlier store, but not the watermark beside the keys."""
+    def roll_back(self, earlier: "Disk") -> None:
+        """Restore an earlier store while leaving the watermark unchanged."""
         self.lost = self.copy()
         self.values = dict(earlier.values)
         self.keys = {prefix: dict(keys) for prefix, keys in earlier.keys.items()}
@@ -111,9 +116,9 @@ class Disk:
         self.hard_state, self.tip_height = earlier.hard_state, earlier.tip_height
 
     def copy(self) -> "Disk":
-        """Copy the disk for a backup."""
-        keys = {prefix: dict(found) for prefix, found in self.keys.items()}
-        return replace(self, values=dict(self.values), keys=keys, rotten=set(), misdirected={})
+        """Return a backup of the disk."""
+        keys = {prefix: dict(prefix_keys) for prefix, prefix_keys in self.keys.items()}
+        return replace(self, values=dict(self.values), keys=keys, corrupt=set(), misdirected={})
 
     def entry_hash(self, index: int) -> bytes | None:
         """Return the hash of the stored Raft entry at an index, or None."""
@@ -121,9 +126,9 @@ class Disk:
         return None if value is None else value[-32:]
 
     def holds(self, index: int, entry_hash: bytes) -> bool:
-        """Return True if the entry is durable here, either in the log or executed and trimmed.
+        """Return True if the entry is durable, either in the log or executed and compacted.
 
-        A lost disk counts as it was when its node last sent a message.
+        A rolled-back disk is evaluated as it was before the rollback.
         """
         if self.lost is not None:
             return self.lost.holds(index, entry_hash)

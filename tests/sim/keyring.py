@@ -1,11 +1,11 @@
-"""Record keys that departments add and revoke while they use them, with an independent check (A8).
+"""Rotation of record keys during use, and an independent model that checks it (A8).
 
-A department adds or revokes a key with a record that a present key signs (`contracts.keys`). The
-council may also revoke one by ballots. Departments sign with the newest key that the ledger names,
-and sometimes with any other: a revoked one, or one that is not yet named. Only the ledger's order
-decides which of these records count.
+A department adds or revokes a key with a record signed by a current key (`contracts.keys`). A
+governance vote can also revoke one. Departments usually sign with their newest enrolled key, and
+sometimes with one that is revoked or not yet enrolled. Ledger order alone decides which of those
+records are valid.
 
-A checkpoint key belongs to its node. It is rotated by replacing the node (`sim.council`).
+A checkpoint key belongs to its node and is rotated by replacing the node (`sim.governance`).
 """
 
 from collections.abc import Callable
@@ -26,19 +26,21 @@ from node.replica.replica import Replica
 from sim.keys import consortium, record_signer
 
 KEYS_MAX = 6
-"""Limit of the keys that one department makes in a run."""
+"""Maximum number of keys that a department generates in one run."""
 
 VALID_MS = 86_000_000
 NONCES = 1 << 65
-"""First nonce of records about keys, far from those of clients and of the council."""
+"""First nonce of key records, far above those of clients and governance."""
 
 ROTATIONS = ("key-added", "key-revoked", "unknown-key-refused")
-"""Results of key changes, counted at the end of a run."""
+"""Outcomes of key rotation, counted at the end of a run."""
 
 
 @cache
-def adding(nodes: int, voters: int, department: str, number: int, by: int, *, real: bool) -> bytes:
-    """Make the record that adds key `number`, signed by key `by`."""
+def add_key_record(
+    nodes: int, voters: int, department: str, number: int, by: int, *, real: bool
+) -> bytes:
+    """Build the record that adds key `number`, signed by key `by`."""
     key = record_signer(department, number=number, real=real).public_key
     statement = record_key_statement(
         consortium(nodes, voters).ledger_id, department=department, key=key
@@ -49,10 +51,10 @@ def adding(nodes: int, voters: int, department: str, number: int, by: int, *, re
 
 
 @cache
-def revoking(
+def revoke_key_record(
     nodes: int, voters: int, department: str, number: int, by: int, *, real: bool
 ) -> bytes:
-    """Make the record that revokes key `number`, signed by key `by`."""
+    """Build the record that revokes key `number`, signed by key `by`."""
     key = record_signer(department, number=number, real=real).public_key
     body = KeyRevoke(key, "rotated")
     return _record(nodes, voters, department, "key.revoke", body, number, by, real=real)
@@ -82,38 +84,40 @@ def _record(
 
 
 class Keyring:
-    """The departments' keys in one world, as the departments know them.
+    """The record keys of all departments.
 
-    made: the number of keys that a department has made beside the first. in_force: numbers of its
-    keys as of the newest block that any honest node has executed, in the ledger's order.
+    Attributes:
+        generated: Number of keys that each department has generated besides its first.
+        in_force: Numbers of each department's valid keys, in ledger order, as of the latest block
+            that an honest node has executed.
     """
 
     def __init__(self, *, founders: int, voters: int, below: Callable[[int], int], real: bool):
-        """Start with one key for each department. below: draws a number, from the tape."""
+        """Start with one key per department. `below(n)` draws a random integer less than n."""
         self._size = (founders, voters)
         self._below = below
         self._real = real
-        self.made: dict[str, int] = {}
+        self.generated: dict[str, int] = {}
         self.in_force: dict[str, list[int]] = {}
 
-    def executed(self, replica: Replica) -> None:
-        """Take the keys in force when the first node has executed a block."""
-        for department, made in self.made.items():
+    def on_executed(self, replica: Replica) -> None:
+        """Update the valid keys when the first node executes a block."""
+        for department, generated in self.generated.items():
             known = get_member(replica.chain.view, department)
-            numbers = {self._key(department, number): number for number in range(made + 1)}
+            numbers = {self._key(department, number): number for number in range(generated + 1)}
             keys = () if known is None else known.record_keys
             self.in_force[department] = [numbers[key] for key in keys if key in numbers]
 
     def _key(self, department: str, number: int) -> bytes:
         return record_signer(department, number=number, real=self._real).public_key
 
-    def signs_with(self, department: str) -> int:
-        """Choose the number of the key with which a department signs next."""
-        made = self.made.get(department, 0)
-        if not made:
+    def choose_signing_key(self, department: str) -> int:
+        """Choose the number of the key that signs the department's next record."""
+        generated = self.generated.get(department, 0)
+        if not generated:
             return 0
         if self._below(4) == 0:
-            return self._below(made + 1)
+            return self._below(generated + 1)
         return self._newest(department)
 
     def _newest(self, department: str) -> int:
@@ -121,25 +125,25 @@ class Keyring:
         return known[-1] if known else 0
 
     def change(self, department: str) -> bytes | None:
-        """Make the next record about the department's keys, or None if it has made enough."""
-        made, by = self.made.get(department, 0), self._newest(department)
-        if not made or self._below(2) == 0:
-            if made >= KEYS_MAX:
+        """Build a record that adds or revokes a key, or None if KEYS_MAX is reached."""
+        generated, by = self.generated.get(department, 0), self._newest(department)
+        if not generated or self._below(2) == 0:
+            if generated >= KEYS_MAX:
                 return None
-            self.made[department] = made + 1
-            return adding(*self._size, department, made + 1, by, real=self._real)
+            self.generated[department] = generated + 1
+            return add_key_record(*self._size, department, generated + 1, by, real=self._real)
         known = self.in_force.get(department) or [0]
         number = known[self._below(len(known))]
-        return revoking(*self._size, department, number, by, real=self._real)
+        return revoke_key_record(*self._size, department, number, by, real=self._real)
 
     def spare_key(self, department: str) -> bytes | None:
-        """Choose a key that the department does not need, or None."""
+        """Choose one of the department's valid keys, or None if it has no spare one."""
         known = self.in_force.get(department, [])
         return self._key(department, known[self._below(len(known))]) if len(known) > 1 else None
 
 
-class KeyJudge:
-    """An independent computation of the record keys in force after each record of a ledger."""
+class KeyModel:
+    """An independent model of which record keys are valid after each record of a ledger."""
 
     def __init__(self, genesis: Genesis) -> None:
         self._departments = len(genesis.departments)
@@ -152,10 +156,10 @@ class KeyJudge:
         self.counts = {"key-added": 0, "key-revoked": 0}
 
     def record(self, record: Record) -> None:
-        """Check that the next record's key is in force before it (A8), and apply the record."""
+        """Check that the next record's key is valid (A8), then apply the record."""
         header = record.header
         in_force = self._owner.get(header.key) == header.department
-        assert in_force, "a record counts, and its key was not in force"
+        assert in_force, "a record was accepted with an invalid key"
         if header.kind not in ("key.add", "key.revoke", "consortium.propose", "consortium.ballot"):
             return
         body = CONTRACTS[header.kind].body.decode(bytes(header.body))
@@ -190,5 +194,5 @@ class KeyJudge:
 
 
 def record_id_of(raw: bytes) -> bytes:
-    """Return a record's id from its bytes."""
+    """Return the id of an encoded record."""
     return parse_record(raw).record_id

@@ -1,7 +1,7 @@
-"""Keys of simulated nodes: real Ed25519, or a fast substitute.
+"""Keys of simulated nodes: real Ed25519, or a fast fake.
 
-A substitute signature is a digest of public key and message, so anybody with the message can
-compute it. No run with a lying node relies on its security: liars sign only with their own keys.
+A fake signature is a hash of the public key and the message, so anyone can compute it. No run
+relies on its security: Byzantine nodes sign only with their own keys.
 """
 
 from collections.abc import Callable
@@ -25,34 +25,35 @@ DEPARTMENTS = (
 
 @cache
 def consortium(nodes: int, voters: int) -> Consortium:
-    """Return the consortium of this size. Its genesis is made only once."""
+    """Return the cached consortium of this size."""
     others = (f"wharf-{number:03}" for number in range(nodes - len(DEPARTMENTS)))
-    found = Consortium((*DEPARTMENTS[:nodes], *others), voter_count=voters)
-    assert found.genesis_file.ledger_id
-    return found
+    result = Consortium((*DEPARTMENTS[:nodes], *others), voter_count=voters)
+    assert result.genesis_file.ledger_id
+    return result
 
 
 def fast_sign(public_key: bytes, message: bytes) -> bytes:
-    """Make a substitute signature of 64 bytes."""
+    """Return a fake 64-byte signature."""
     return 2 * sha256(public_key + message).digest()
 
 
 def fast_check(public_key: bytes, message: bytes, signature: bytes) -> bool:
-    """Return True if the signature is a valid substitute or a valid real one."""
+    """Verify a signature that may be fake or real."""
     return signature == fast_sign(public_key, message) or verify(public_key, message, signature)
 
 
-def proposal_keys(founded: Consortium) -> dict[bytes, bytes]:
-    """Return the proposal key of each node of genesis."""
-    departments = founded.genesis_file.genesis.departments
-    return {node.node_id: node.proposal_key for each in departments for node in each.nodes}
+def proposal_keys(base_consortium: Consortium) -> dict[bytes, bytes]:
+    """Return the proposal key of each genesis node."""
+    departments = base_consortium.genesis_file.genesis.departments
+    return {
+        node.node_id: node.proposal_key for department in departments for node in department.nodes
+    }
 
 
 class FastRecordSigner(Signer):
-    """A department's record key that makes substitute signatures."""
+    """A signer that produces fake signatures."""
 
     def sign(self, message: bytes) -> bytes:
-        """Make a substitute signature."""
         return fast_sign(self.public_key, message)
 
 
@@ -65,9 +66,9 @@ def record_signer(department: str, *, number: int = 0, real: bool) -> Signer:
 
 
 class NodeKeys:
-    """A node's checkpoint and proposal keys. `seen` gets each statement when it is signed."""
+    """A node's checkpoint and proposal keys. `on_sign` is called with each signed statement."""
 
-    __slots__ = ("_checkpoint", "_proposal", "_seen")
+    __slots__ = ("_checkpoint", "_on_sign", "_proposal")
 
     def __init__(
         self,
@@ -75,32 +76,32 @@ class NodeKeys:
         *,
         number: int = 0,
         real: bool,
-        seen: Callable[[str, bytes], None] | None,
+        on_sign: Callable[[str, bytes], None] | None,
     ) -> None:
-        kind = Signer if real else FastRecordSigner
+        signer_class = Signer if real else FastRecordSigner
         names = (f"{department}/{number}/{purpose}" for purpose in ("checkpoint", "proposal"))
         self._checkpoint, self._proposal = (
-            signer(name) if real else _fast(kind, name) for name in names
+            signer(name) if real else _fast(signer_class, name) for name in names
         )
-        self._seen = seen
+        self._on_sign = on_sign
 
     def sign_checkpoint(self, message: bytes) -> bytes:
         """Sign with the checkpoint key."""
-        if self._seen is not None:
-            self._seen("checkpoint", message)
+        if self._on_sign is not None:
+            self._on_sign("checkpoint", message)
         return self._checkpoint.sign(message)
 
     def sign_proposal(self, message: bytes) -> bytes:
         """Sign with the proposal key."""
-        if self._seen is not None:
-            self._seen("proposal", message)
+        if self._on_sign is not None:
+            self._on_sign("proposal", message)
         return self._proposal.sign(message)
 
     def compute_mac(self, message: bytes) -> bytes:
-        """Make a keyed digest. `seen` does not get it, because it means nothing to others."""
+        """Compute a MAC. It is not reported to `on_sign`, since other nodes cannot verify it."""
         return sha256(b"seal" + self._checkpoint.public_key + message).digest()
 
 
 @cache
-def _fast(kind: type[Signer], name: str) -> Signer:
-    return kind(sha256(b"concordat test key " + name.encode()).digest())
+def _fast(signer_class: type[Signer], name: str) -> Signer:
+    return signer_class(sha256(b"concordat test key " + name.encode()).digest())

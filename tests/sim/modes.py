@@ -1,3 +1,3 @@
-"""The kinds of run: faults only, some lying nodes, or one attacking member."""
+"""Run modes: crash faults only, Byzantine twins, or one hostile member."""
 
 MODES = ("crash", "byzantine", "hostile")

@@ -1,19 +1,20 @@
-"""Random settings of a run (swarm testing): each seed has only some faults, at its own rates.
+"""Randomized run configuration (swarm testing): each seed enables only some faults.
 
-A run with all faults at once tests little. For instance, nodes that always crash never get far
-enough for a clock to matter. So each seed draws its kinds of fault and their rates. Some seeds also
-get a temper, such as many elections with few messages, or long divergence.
+Enabling all faults at once tests little: nodes that keep crashing never get far enough for clocks
+to matter. Each seed therefore draws its own kinds of fault and their rates. Most seeds also get a
+*profile* that steers the run towards a rare state, such as frequent elections or long divergent
+logs.
 """
 
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from sim.tape import Tape
+from sim.randomness import RandomSource
 
 TICK_MS = 10
 
 NETWORK = (
-    "halves",
+    "partition",
     "isolation",
     "one-way",
     "deaf",
@@ -27,29 +28,37 @@ NETWORK = (
 )
 PROCESS = ("crash", "crash-between-effects", "restart-all", "pause", "transfer")
 DISK = ("fsync-failed", "fsync-failed-kept", "disk-full", "slow-disk")
-LOSING = ("bit-rot", "misdirected-read", "store-went-back", "lost-disk")
+DATA_LOSS = ("bit-rot", "misdirected-read", "store-rollback", "lost-disk")
 CLOCK = ("clock-jump",)
 
-KINDS = (*NETWORK, *PROCESS, *DISK, *LOSING, *CLOCK)
-"""Faults that strike from time to time. Those of messages and writes are counted beside them."""
+KINDS = (*NETWORK, *PROCESS, *DISK, *DATA_LOSS, *CLOCK)
+"""Faults injected by `sim.faults`. Per-message and per-write faults are configured by rate."""
 
 
 @dataclass(slots=True)
 class Options:
-    """The settings of one run. Probabilities are per message or write. Gaps are mean times.
+    """The configuration of one run.
 
-    delay_ms, disk_ms, verify_ms: shortest and longest. long_delay: share of messages that come up
-    to ten election timeouts late. late_copy: share of messages that come again, as late. wire:
-    messages are encoded and decoded on each hop. real_keys: Ed25519 instead of a substitute.
-    drift_ms: how much shorter a node's tick may be than another's. mixed: some nodes have an older
-    version, as in a rolling upgrade. kinds: the faults that strike, with equal probability.
-    losing_share: share of strikes that cost a node its disk or data, if there are such kinds.
-    small: windows and limits are small. watermark_lag: share of crashes that lose the newest
-    watermark. log_entries_retained: certified entries that stay in the log; a node further behind
-    gets blocks. motions: share of strikes that change the membership (`sim.council`). rotations:
-    share of strikes that add or revoke a record key (`sim.keyring`). eager: a client whose read
-    failed asks again two ticks later. turn_ms: inputs within this time may share one turn; -1: none
-    do.
+    Probabilities are per message or per write. Gaps are mean intervals. Pairs are (minimum,
+    maximum).
+
+    Attributes:
+        long_delay: Probability that a message is delayed by up to ten election timeouts.
+        late_copy: Probability that a duplicate arrives with such a delay.
+        drift_ms: Maximum difference between the tick lengths of two nodes.
+        watermark_lag: Probability that a crash loses the latest watermark.
+        data_loss_share: Share of faults that destroy data, if such kinds are enabled.
+        retry_reads: Whether clients retry a failed read after two ticks.
+        kinds: The enabled faults, chosen with equal probability.
+        small: Whether windows and queue limits are small.
+        wire: Whether messages are encoded and decoded on each hop.
+        real_keys: Whether signatures are Ed25519 instead of fake.
+        mixed: Whether some nodes run an older version, as in a rolling upgrade.
+        log_entries_retained: Certified entries kept in the log. Nodes further behind use block
+            sync.
+        membership_share: Share of injected events that change the membership (`sim.governance`).
+        rotation_share: Share of injected events that add or revoke a record key (`sim.keyring`).
+        batching_ms: Inputs within this window may share one replica iteration; -1 disables this.
     """
 
     nodes: int = 5
@@ -72,10 +81,10 @@ class Options:
     restart_ms: int = 200
     fault_gap_ms: int = 0
     heal_share: float = 0.3
-    losing_share: float = 0.15
+    data_loss_share: float = 0.15
     client_gap_ms: int = 50
     read_share: float = 0.3
-    eager: bool = False
+    retry_reads: bool = False
     burst: int = 1
     kinds: tuple[str, ...] = ()
     small: bool = False
@@ -83,9 +92,9 @@ class Options:
     real_keys: bool = False
     mixed: bool = False
     log_entries_retained: int = 1_000
-    motions: float = 0.0
-    rotations: float = 0.0
-    turn_ms: int = -1
+    membership_share: float = 0.0
+    rotation_share: float = 0.0
+    batching_ms: int = -1
 
     @property
     def timeout_ms(self) -> int:
@@ -93,8 +102,8 @@ class Options:
         return 2 * self.election_ticks * TICK_MS
 
     @property
-    def kinds_of_its_own(self) -> dict[str, bool]:
-        """Properties of the whole run, by the names under which they are counted (`sim.seeds`)."""
+    def run_properties(self) -> dict[str, bool]:
+        """Properties of the whole run, by counter name (`sim.seeds`)."""
         return {
             "skewed-clocks": self.clock_skew_ms > 0,
             "drifting-ticks": self.drift_ms > 0,
@@ -104,186 +113,188 @@ class Options:
         }
 
     @classmethod
-    def drawn(cls, tape: Tape, *, temper: str = "") -> "Options":
-        """Draw a seed's options. temper: a name in TEMPERS, or "" to draw it too."""
-        election_ticks = tape.choice((10, 4, 6, 10, 20))
-        nodes = tape.choice((3, 5, 3, 5, 7, 3, 5, 3, 5, 7, 1, 3))
+    def draw(cls, rng: RandomSource, *, profile: str = "") -> "Options":
+        """Draw a seed's options. `profile` is a key of PROFILES_BY_NAME, or "" for a random one."""
+        election_ticks = rng.choice((10, 4, 6, 10, 20))
+        nodes = rng.choice((3, 5, 3, 5, 7, 3, 5, 3, 5, 7, 1, 3))
         timeout_ms = 2 * election_ticks * TICK_MS
         options = cls(
             nodes=nodes,
             voters=nodes,
             election_ticks=election_ticks,
-            heartbeat_ticks=tape.choice((1, 1, election_ticks // 4 or 1, election_ticks // 2)),
-            loss=tape.choice((0.0, 0.0, 0.02, 0.1, 0.3)),
-            duplication=tape.choice((0.0, 0.0, 0.1, 0.5)),
-            delay_ms=tape.choice(((0, 1), (0, 5), (1, 20), (1, 40))),
-            long_delay=tape.choice((0.0, 0.0, 0.01, 0.05)),
-            late_copy=tape.choice((0.0, 0.0, 0.02, 0.1)),
-            disk_ms=tape.choice(((0, 1), (0, 5), (2, 60), (1, 20))),
-            verify_ms=tape.choice(((0, 1), (0, 20))),
-            clock_skew_ms=tape.choice((0, 50, 1_500, 3_000)),
-            clock_jump_ms=tape.choice((100, 1_500, 60_000)),
-            drift_ms=tape.choice((0, 0, 1, 4)),
-            crash_at_write=tape.choice((0.0, 0.0, 0.01, 0.05)),
-            torn=tape.choice((0.3, 0.0)),
-            watermark_lag=tape.choice((0.0, 0.3)),
-            restart_ms=tape.choice((timeout_ms, 10, timeout_ms // 4, 5 * timeout_ms)),
-            fault_gap_ms=tape.choice((4, 1, 2, 8, 20)) * timeout_ms // 2,
-            heal_share=tape.choice((0.3, 0.1, 0.5)),
-            client_gap_ms=tape.choice((1, 2, 4, 10)) * timeout_ms // 4,
-            read_share=tape.choice((0.3, 0.0, 0.6)),
-            burst=tape.choice((1, 1, 3)),
-            small=tape.chance(0.3),
-            wire=tape.chance(0.1),
-            real_keys=tape.chance(0.02),
-            mixed=tape.chance(0.1),
-            log_entries_retained=tape.choice((1_000, 1_000, 0, 5, 30)),
-            motions=tape.choice((0.0, 0.0, 0.0, 0.3)),
-            rotations=tape.choice((0.0, 0.0, 0.0, 0.2)),
-            turn_ms=tape.choice((-1, -1, 0, 2, 10)),
+            heartbeat_ticks=rng.choice((1, 1, election_ticks // 4 or 1, election_ticks // 2)),
+            loss=rng.choice((0.0, 0.0, 0.02, 0.1, 0.3)),
+            duplication=rng.choice((0.0, 0.0, 0.1, 0.5)),
+            delay_ms=rng.choice(((0, 1), (0, 5), (1, 20), (1, 40))),
+            long_delay=rng.choice((0.0, 0.0, 0.01, 0.05)),
+            late_copy=rng.choice((0.0, 0.0, 0.02, 0.1)),
+            disk_ms=rng.choice(((0, 1), (0, 5), (2, 60), (1, 20))),
+            verify_ms=rng.choice(((0, 1), (0, 20))),
+            clock_skew_ms=rng.choice((0, 50, 1_500, 3_000)),
+            clock_jump_ms=rng.choice((100, 1_500, 60_000)),
+            drift_ms=rng.choice((0, 0, 1, 4)),
+            crash_at_write=rng.choice((0.0, 0.0, 0.01, 0.05)),
+            torn=rng.choice((0.3, 0.0)),
+            watermark_lag=rng.choice((0.0, 0.3)),
+            restart_ms=rng.choice((timeout_ms, 10, timeout_ms // 4, 5 * timeout_ms)),
+            fault_gap_ms=rng.choice((4, 1, 2, 8, 20)) * timeout_ms // 2,
+            heal_share=rng.choice((0.3, 0.1, 0.5)),
+            client_gap_ms=rng.choice((1, 2, 4, 10)) * timeout_ms // 4,
+            read_share=rng.choice((0.3, 0.0, 0.6)),
+            burst=rng.choice((1, 1, 3)),
+            small=rng.chance(0.3),
+            wire=rng.chance(0.1),
+            real_keys=rng.chance(0.02),
+            mixed=rng.chance(0.1),
+            log_entries_retained=rng.choice((1_000, 1_000, 0, 5, 30)),
+            membership_share=rng.choice((0.0, 0.0, 0.0, 0.3)),
+            rotation_share=rng.choice((0.0, 0.0, 0.0, 0.2)),
+            batching_ms=rng.choice((-1, -1, 0, 2, 10)),
         )
-        options.kinds = _some(tape, NETWORK) + _some(tape, PROCESS) + _some(tape, DISK)
-        if tape.chance(0.4):
-            options.kinds += _some(tape, LOSING)
-        if tape.chance(0.3):
+        options.kinds = (
+            _random_subset(rng, NETWORK) + _random_subset(rng, PROCESS) + _random_subset(rng, DISK)
+        )
+        if rng.chance(0.4):
+            options.kinds += _random_subset(rng, DATA_LOSS)
+        if rng.chance(0.3):
             options.kinds += CLOCK
-        drawn = tape.choice(TEMPERS)
-        (TEMPER_NAMED[temper] if temper else drawn)(options, tape)
+        drawn = rng.choice(PROFILES)
+        (PROFILES_BY_NAME[profile] if profile else drawn)(options, rng)
         if options.nodes == 1:
             options.client_gap_ms = max(1, options.client_gap_ms // 10)
         return options
 
     @classmethod
-    def drawn_for_liars(cls, tape: Tape, *, temper: str = "") -> "Options":
-        """Draw options for a run with liars: fewer faults, so that both sides get far."""
-        options = cls.drawn(tape, temper=temper)
-        options.nodes = options.voters = tape.choice((3, 4, 5))
-        options.kinds = tuple(kind for kind in options.kinds if kind not in (*LOSING, *CLOCK))
+    def draw_byzantine(cls, rng: RandomSource, *, profile: str = "") -> "Options":
+        """Draw options for a Byzantine run, with fewer faults so that both sides make progress."""
+        options = cls.draw(rng, profile=profile)
+        options.nodes = options.voters = rng.choice((3, 4, 5))
+        options.kinds = tuple(kind for kind in options.kinds if kind not in (*DATA_LOSS, *CLOCK))
         options.clock_skew_ms = 0
-        options.loss = tape.choice((0.0, 0.0, 0.02))
-        options.long_delay = tape.choice((0.0, 0.01))
-        options.fault_gap_ms = tape.choice((3, 1, 6)) * options.timeout_ms
-        options.client_gap_ms = max(1, options.timeout_ms // tape.choice((4, 16)))
+        options.loss = rng.choice((0.0, 0.0, 0.02))
+        options.long_delay = rng.choice((0.0, 0.01))
+        options.fault_gap_ms = rng.choice((3, 1, 6)) * options.timeout_ms
+        options.client_gap_ms = max(1, options.timeout_ms // rng.choice((4, 16)))
         options.mixed = options.real_keys = False
-        options.motions = tape.choice((0.0, 0.6))
-        options.rotations /= 4
+        options.membership_share = rng.choice((0.0, 0.6))
+        options.rotation_share /= 4
         return options
 
     @classmethod
-    def drawn_for_a_hostile_member(cls, tape: Tape, *, votes: bool, temper: str = "") -> "Options":
-        """Draw options for a run with an attacking member. votes: True if it is a voter.
+    def draw_hostile(cls, rng: RandomSource, *, votes: bool, profile: str = "") -> "Options":
+        """Draw options for a run with a hostile member, which is a voter if `votes` is set.
 
-        Most often it is one of four voters. A certificate then needs three, so there is never
-        another one.
+        A hostile voter is most often one of four. A certificate then needs three signatures, so two
+        conflicting certificates are impossible.
         """
-        options = cls.drawn(tape, temper=temper)
-        options.voters = tape.choice((4, 4, 5, 3)) if votes else tape.choice((3, 5, 4))
-        options.nodes = options.voters + (0 if votes else tape.choice((1, 2)))
+        options = cls.draw(rng, profile=profile)
+        options.voters = rng.choice((4, 4, 5, 3)) if votes else rng.choice((3, 5, 4))
+        options.nodes = options.voters + (0 if votes else rng.choice((1, 2)))
         options.mixed = False
-        options.rotations = 0.0
+        options.rotation_share = 0.0
         return options
 
 
-def _as_drawn(options: Options, tape: Tape) -> None:
-    """Change nothing: no temper."""
+def _no_profile(options: Options, rng: RandomSource) -> None:
+    """Leave the options as drawn."""
 
 
-def _many_elections(options: Options, tape: Tape) -> None:
-    """Let leaders fall soon after a write (Figure 8 of the Raft paper)."""
+def _many_elections(options: Options, rng: RandomSource) -> None:
+    """Depose leaders soon after a write (Figure 8 of the Raft paper)."""
     options.election_ticks = 4
     options.heartbeat_ticks = 1
-    options.fault_gap_ms = tape.choice((2, 1, 4)) * options.timeout_ms
-    options.client_gap_ms = tape.choice((1, 2)) * options.timeout_ms // 4
-    options.restart_ms = tape.choice((1, 4)) * options.timeout_ms
+    options.fault_gap_ms = rng.choice((2, 1, 4)) * options.timeout_ms
+    options.client_gap_ms = rng.choice((1, 2)) * options.timeout_ms // 4
+    options.restart_ms = rng.choice((1, 4)) * options.timeout_ms
     options.heal_share = 0.5
-    options.kinds = ("crash", "isolation", "halves", "filter")
+    options.kinds = ("crash", "isolation", "partition", "filter")
 
 
-def _slow_disks(options: Options, tape: Tape) -> None:
-    """Make a write take as long as an election, so that much happens during one (R21)."""
+def _slow_disks(options: Options, rng: RandomSource) -> None:
+    """Make writes as slow as an election, so that state changes while one is in flight (R21)."""
     options.election_ticks = 4
     options.heartbeat_ticks = 1
-    options.disk_ms = (1, tape.choice((1, 2)) * options.timeout_ms)
+    options.disk_ms = (1, rng.choice((1, 2)) * options.timeout_ms)
     options.delay_ms = (0, 5)
-    options.kinds = ("isolation", "halves", "crash-between-effects", "deaf", "slow-disk")
+    options.kinds = ("isolation", "partition", "crash-between-effects", "deaf", "slow-disk")
     options.heal_share = 0.5
     options.fault_gap_ms = 2 * options.timeout_ms
     options.client_gap_ms = options.timeout_ms // 4
-    options.small = tape.chance(0.5)
+    options.small = rng.chance(0.5)
 
 
-def _many_reads(options: Options, tape: Tape) -> None:
-    """Let clients read often, while leaders pause and are replaced (R48 to R51)."""
+def _many_reads(options: Options, rng: RandomSource) -> None:
+    """Read often while leaders are paused and replaced (R48 to R51)."""
     options.read_share = 0.7
     options.client_gap_ms = max(1, options.timeout_ms // 16)
     options.burst = 1
-    options.disk_ms = tape.choice(((0, 5), (2, 60)))
+    options.disk_ms = rng.choice(((0, 5), (2, 60)))
     options.kinds = ("pause", "isolation", "mute", "deaf", "crash")
-    options.small = tape.chance(0.3)
+    options.small = rng.chance(0.3)
     options.fault_gap_ms = 2 * options.timeout_ms
     options.heal_share = 0.5
-    options.drift_ms = tape.choice((0, 4))
+    options.drift_ms = rng.choice((0, 4))
 
 
-def _long_divergence(options: Options, tape: Tape) -> None:
-    """Let isolated leaders go on writing, while others write elsewhere (R17, R27)."""
+def _long_divergence(options: Options, rng: RandomSource) -> None:
+    """Keep writing to isolated leaders while the rest of the cluster moves on (R17, R27)."""
     options.small = True
     options.client_gap_ms = max(1, options.timeout_ms // 32)
     options.burst = 3
     options.read_share = 0.0
-    options.kinds = ("deaf", "isolation", "halves", "filter")
+    options.kinds = ("deaf", "isolation", "partition", "filter")
     options.fault_gap_ms = 2 * options.timeout_ms
     options.heal_share = 0.5
 
 
-def _jumping_clocks(options: Options, tape: Tape) -> None:
-    """Let clocks jump by a minute, also a leader's."""
+def _jumping_clocks(options: Options, rng: RandomSource) -> None:
+    """Make clocks jump by up to a minute, including the leader's."""
     options.clock_jump_ms = 60_000
     options.kinds = (*3 * CLOCK, "crash", "isolation")
     options.fault_gap_ms = options.timeout_ms
     options.heal_share = 0.5
-    options.client_gap_ms = options.timeout_ms // tape.choice((4, 1))
+    options.client_gap_ms = options.timeout_ms // rng.choice((4, 1))
 
 
-def _changing_members(options: Options, tape: Tape) -> None:
-    """Let nodes join, leave, fail and be replaced, while logs are trimmed (R28 to R37)."""
-    options.motions = 0.6
-    options.rotations = 0.1
-    options.log_entries_retained = tape.choice((5, 0, 30))
-    options.kinds = (*NETWORK[:3], "crash", "crash-between-effects", "pause", *LOSING)
-    options.fault_gap_ms = tape.choice((2, 1)) * options.timeout_ms
+def _changing_members(options: Options, rng: RandomSource) -> None:
+    """Add, remove, fail and replace nodes while logs are compacted (R28 to R37)."""
+    options.membership_share = 0.6
+    options.rotation_share = 0.1
+    options.log_entries_retained = rng.choice((5, 0, 30))
+    options.kinds = (*NETWORK[:3], "crash", "crash-between-effects", "pause", *DATA_LOSS)
+    options.fault_gap_ms = rng.choice((2, 1)) * options.timeout_ms
     options.client_gap_ms = max(1, options.timeout_ms // 4)
     options.heal_share = 0.5
 
 
-def _changing_keys(options: Options, tape: Tape) -> None:
-    """Let departments add and revoke record keys while they sign with old and new ones (A8)."""
-    _few_nodes(options, tape)
-    options.rotations = 0.7
-    options.motions = tape.choice((0.1, 0.0))
-    options.kinds = ("isolation", "halves", "crash", "pause")
+def _changing_keys(options: Options, rng: RandomSource) -> None:
+    """Rotate record keys while departments sign with both old and new ones (A8)."""
+    _small_cluster(options, rng)
+    options.rotation_share = 0.7
+    options.membership_share = rng.choice((0.1, 0.0))
+    options.kinds = ("isolation", "partition", "crash", "pause")
     options.fault_gap_ms = options.timeout_ms // 2
     options.client_gap_ms = max(1, options.timeout_ms // 16)
     options.read_share = 0.0
     options.heal_share = 0.8
 
 
-def _half_upgraded(options: Options, tape: Tape) -> None:
-    """Separate and reconnect nodes of two versions (R6)."""
-    _few_nodes(options, tape)
-    options.nodes = options.voters = tape.choice((5, 3, 7))
+def _rolling_upgrade(options: Options, rng: RandomSource) -> None:
+    """Partition and reconnect nodes of two versions (R6)."""
+    _small_cluster(options, rng)
+    options.nodes = options.voters = rng.choice((5, 3, 7))
     options.mixed = True
     options.read_share = 0.0
-    options.kinds = ("isolation", "halves", "deaf", "mute", "filter", "crash")
+    options.kinds = ("isolation", "partition", "deaf", "mute", "filter", "crash")
     options.fault_gap_ms = options.timeout_ms
     options.heal_share = 0.5
 
 
-def _power_fails(options: Options, tape: Tape) -> None:
+def _power_failures(options: Options, rng: RandomSource) -> None:
     """Cut the power of one or all machines in the middle of a write (R40, R43, R45)."""
-    _few_nodes(options, tape)
-    options.torn = tape.choice((0.9, 0.5))
-    options.crash_at_write = tape.choice((0.02, 0.05))
+    _small_cluster(options, rng)
+    options.torn = rng.choice((0.9, 0.5))
+    options.crash_at_write = rng.choice((0.02, 0.05))
     options.disk_ms = (2, 40)
     options.restart_ms = options.timeout_ms // 2
     options.kinds = ("crash", "crash", "restart-all", "crash-between-effects", "isolation")
@@ -292,24 +303,24 @@ def _power_fails(options: Options, tape: Tape) -> None:
     options.heal_share = 0.6
 
 
-def _failing_disks(options: Options, tape: Tape) -> None:
-    """Damage, lose or restore disks while the other nodes go on (R43 to R46, A7)."""
-    _few_nodes(options, tape)
-    options.kinds = (*LOSING, "isolation")
-    options.losing_share = 0.5
-    options.fault_gap_ms = options.timeout_ms // tape.choice((2, 1))
-    options.client_gap_ms = options.timeout_ms // tape.choice((4, 8))
-    options.restart_ms = tape.choice((1, 2)) * options.timeout_ms
+def _failing_disks(options: Options, rng: RandomSource) -> None:
+    """Corrupt, wipe or roll back disks while the other nodes continue (R43 to R46, A7)."""
+    _small_cluster(options, rng)
+    options.kinds = (*DATA_LOSS, "isolation")
+    options.data_loss_share = 0.5
+    options.fault_gap_ms = options.timeout_ms // rng.choice((2, 1))
+    options.client_gap_ms = options.timeout_ms // rng.choice((4, 8))
+    options.restart_ms = rng.choice((1, 2)) * options.timeout_ms
     options.heal_share = 0.8
 
 
-def _left_behind(options: Options, tape: Tape) -> None:
-    """Keep nodes away until the others have trimmed their logs past them (R37 to R41)."""
-    _few_nodes(options, tape)
+def _lagging_nodes(options: Options, rng: RandomSource) -> None:
+    """Keep nodes offline until the others have compacted the entries they need (R37 to R41)."""
+    _small_cluster(options, rng)
     options.small = True
-    options.loss = tape.choice((0.02, 0.1, 0.3))
-    options.crash_at_write = tape.choice((0.01, 0.05))
-    options.restart_ms = tape.choice((4, 8)) * options.timeout_ms
+    options.loss = rng.choice((0.02, 0.1, 0.3))
+    options.crash_at_write = rng.choice((0.01, 0.05))
+    options.restart_ms = rng.choice((4, 8)) * options.timeout_ms
     options.kinds = ("crash", "isolation", "crash-between-effects", "filter")
     options.fault_gap_ms = 2 * options.timeout_ms
     options.client_gap_ms = max(1, options.timeout_ms // 16)
@@ -319,15 +330,15 @@ def _left_behind(options: Options, tape: Tape) -> None:
     options.heal_share = 0.4
 
 
-def _stale_leaders(options: Options, tape: Tape) -> None:
-    """Let replaced leaders hear late answers and serve reads (R48 to R50)."""
-    _few_nodes(options, tape)
-    options.loss = tape.choice((0.1, 0.0, 0.3))
+def _stale_leaders(options: Options, rng: RandomSource) -> None:
+    """Have deposed leaders receive stale responses and serve reads (R48 to R50)."""
+    _small_cluster(options, rng)
+    options.loss = rng.choice((0.1, 0.0, 0.3))
     options.delay_ms = (0, 5)
-    options.disk_ms = tape.choice(((2, 40), (0, 5)))
+    options.disk_ms = rng.choice(((2, 40), (0, 5)))
     options.read_share = 0.5
-    options.small = tape.chance(0.3)
-    options.eager = True
+    options.small = rng.chance(0.3)
+    options.retry_reads = True
     options.burst = 1
     options.client_gap_ms = max(1, options.timeout_ms // 16)
     options.kinds = ("stale-leader", "mute-leader", "stale-leader", "pause")
@@ -335,9 +346,9 @@ def _stale_leaders(options: Options, tape: Tape) -> None:
     options.heal_share = 0.8
 
 
-def _old_answers(options: Options, tape: Tape) -> None:
-    """Let leaders fall with entries that few hold, lead again, and hear old answers (R18)."""
-    _few_nodes(options, tape)
+def _stale_responses(options: Options, rng: RandomSource) -> None:
+    """Re-elect leaders with poorly replicated entries and replay old responses (R18)."""
+    _small_cluster(options, rng)
     options.nodes = options.voters = 5
     options.small = True
     options.delay_ms = (0, 5)
@@ -351,18 +362,18 @@ def _old_answers(options: Options, tape: Tape) -> None:
     options.heal_share = 0.9
 
 
-def _few_nodes(options: Options, tape: Tape) -> None:
-    """Use fewer messages and shorter terms, so that more happens within the steps of a run."""
-    options.nodes = options.voters = tape.choice((3, 5, 3))
+def _small_cluster(options: Options, rng: RandomSource) -> None:
+    """Use a small cluster and short timeouts, so that more happens per step."""
+    options.nodes = options.voters = rng.choice((3, 5, 3))
     options.election_ticks = 4
     options.heartbeat_ticks = 1
 
 
-TEMPERS: tuple[Callable[[Options, Tape], None], ...] = (
-    _as_drawn,
-    _as_drawn,
-    _as_drawn,
-    _as_drawn,
+PROFILES: tuple[Callable[[Options, RandomSource], None], ...] = (
+    _no_profile,
+    _no_profile,
+    _no_profile,
+    _no_profile,
     _jumping_clocks,
     _many_elections,
     _slow_disks,
@@ -370,23 +381,23 @@ TEMPERS: tuple[Callable[[Options, Tape], None], ...] = (
     _long_divergence,
     _changing_members,
     _changing_keys,
-    _half_upgraded,
-    _power_fails,
+    _rolling_upgrade,
+    _power_failures,
     _failing_disks,
-    _left_behind,
+    _lagging_nodes,
     _stale_leaders,
-    _old_answers,
+    _stale_responses,
 )
-"""Tempers: options for situations that purely random ones seldom reach. Most seeds have one."""
+"""Presets for states that uniformly random options rarely reach."""
 
-TEMPER_NAMED = {temper.__name__[1:].replace("_", " "): temper for temper in TEMPERS}
+PROFILES_BY_NAME = {profile.__name__[1:].replace("_", " "): profile for profile in PROFILES}
 
 
-def _some(tape: Tape, kinds: tuple[str, ...]) -> tuple[str, ...]:
+def _random_subset(rng: RandomSource, kinds: tuple[str, ...]) -> tuple[str, ...]:
     """Choose none, one, or about half of the kinds."""
-    how = tape.below(4)
-    if how == 0:
+    strategy = rng.below(4)
+    if strategy == 0:
         return ()
-    if how == 1:
-        return (tape.choice(kinds),)
-    return tuple(kind for kind in kinds if tape.chance(0.5))
+    if strategy == 1:
+        return (rng.choice(kinds),)
+    return tuple(kind for kind in kinds if rng.chance(0.5))

@@ -1,4 +1,4 @@
-"""Simulated processes: how a replica is opened on its disk, and its state in the world."""
+"""Simulated processes: opening a replica on its disk, and the state tracked for it."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
@@ -20,47 +20,54 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class Process:
-    """A running replica. life: a number that identifies completions for an earlier process.
+    """A running replica.
 
-    fuse: number of effects before it crashes, or None. writing: the batch that the disk is writing.
-    ticks: its ticks so far. heard: the tick at which it last heard each peer. voters, voters_since:
-    those in force while it leads, and the tick at which they came into force. peers: the nodes to
-    which it connects. version: the newest protocol version that it speaks. paused: it gets no turn,
-    and all inputs wait. turn_due: inputs wait for their turn. rest_ticks: its next ticks that may
-    come late, as it has said. rests: this is one of them.
+    Attributes:
+        incarnation: Increases with each restart, so that events for an earlier process are ignored.
+        version: The newest protocol version that it supports.
+        effects_until_crash: Countdown to an injected crash, or None.
+        writing: The batch being written.
+        last_heard_tick: The tick of the last message from each peer.
+        voters: The voter sets in force while it leads.
+        voters_since: The tick at which those sets came into force.
+        peers: The nodes that it connects to.
+        paused: Whether inputs are queued in `inbox` instead of being processed.
+        iteration_due: Whether batched inputs are waiting for the next iteration.
+        idle_ticks_left: Number of upcoming ticks that the replica has declared deferrable.
+        is_idle_tick: Whether the current tick is one of those.
     """
 
     replica: Replica
-    life: int
+    incarnation: int
     version: int = PROTOCOL_VERSION
-    fuse: int | None = None
+    effects_until_crash: int | None = None
     writing: ports.Batch | None = None
     writing_since_ms: int = 0
     ticks: int = 0
-    heard: dict[bytes, int] = field(default_factory=dict)
+    last_heard_tick: dict[bytes, int] = field(default_factory=dict)
     voters: tuple[tuple[bytes, ...], ...] = ()
     voters_since: int = 0
     peers: frozenset[bytes] = frozenset()
     paused: bool = False
-    turn_due: bool = False
-    rest_ticks: int = 0
-    rests: bool = False
+    iteration_due: bool = False
+    idle_ticks_left: int = 0
+    is_idle_tick: bool = False
     inbox: list[tuple[Callable[..., None], tuple[Any, ...]]] = field(default_factory=list)
     readers: list[int] = field(default_factory=list)
 
 
-def open_process(world: "World", place: bytes, disk: Disk) -> Process:
+def open_process(world: "World", address: bytes, disk: Disk) -> Process:
     """Open a replica on its disk, as `node.runtime` does. Raises NodeError or LogBroken."""
-    node = place[:32]
+    node = address[:32]
 
     class _Clock:
         def now_ms(self) -> int:
-            return world.clock_ms(place)
+            return world.clock_ms(address)
 
-    def seen(what: str, text: bytes) -> None:
-        world.watch.signed(place, what, text)
+    def on_sign(purpose: str, statement: bytes) -> None:
+        world.invariants.on_sign(address, purpose, statement)
 
-    is_old = node in world.older
+    is_old = node in world.old_version_nodes
     replica = Replica(
         genesis=world.consortium.genesis_file,
         node_id=node,
@@ -71,26 +78,26 @@ def open_process(world: "World", place: bytes, disk: Disk) -> Process:
             world.department_of[node],
             number=world.number_of.get(node, 0),
             real=world.options.real_keys,
-            seen=None if node in world.liars else seen,
+            on_sign=None if node in world.byzantine else on_sign,
         ),
         check=world.check,
-        random_ticks=world.tape.fair,
+        random_ticks=world.rng.timeout_ticks,
         settings=replace(
             world.settings,
-            rules_version_max=world.rules_known.get(node, world.settings.rules_version_max),
+            rules_version_max=world.rules_versions.get(node, world.settings.rules_version_max),
         ),
-        key_disabled=world.key_spent(place, disk),
+        key_disabled=world.key_disabled_status(address, disk),
     )
     return Process(
         replica,
-        world.lives[place],
+        world.incarnations[address],
         version=PROTOCOL_VERSIONS[0] if is_old else PROTOCOL_VERSION,
         peers=frozenset(replica.members),
     )
 
 
 NONCE_FILTER_BYTES = 256
-"""Size of the nonce filter: so small that it is often wrong."""
+"""Size of the nonce Bloom filter, small enough to cause frequent false positives."""
 
 
 def is_retired(process: Process) -> bool:
@@ -99,20 +106,20 @@ def is_retired(process: Process) -> bool:
 
 
 def settings_of(options: Options) -> ReplicaSettings:
-    """Return the replica's settings: defaults, or small limits so that runs reach them."""
-    patience = {
+    """Return default replica settings, or limits small enough for a run to reach them."""
+    timeouts = {
         "election_ticks": Tick(options.election_ticks),
         "heartbeat_ticks": Tick(options.heartbeat_ticks),
     }
     if not options.small:
         return ReplicaSettings(
-            consensus=Settings(**patience),
+            consensus=Settings(**timeouts),
             log_entries_retained=options.log_entries_retained,
             nonce_filter_bytes=NONCE_FILTER_BYTES,
         )
     return ReplicaSettings(
         consensus=Settings(
-            **patience,
+            **timeouts,
             append_bytes_max=1_000,
             in_flight_messages_max=2,
             in_flight_bytes_max=3_000,

@@ -1,16 +1,14 @@
-"""Races between revocations and exchanges, on production replicas and the production release gate.
+"""Races between revocations and exchanges, using production replicas and the real release gate.
 
-There are three replicas on virtual time. One department provides a dataset, one consumes it, and
-one approves each grant together with the provider. The last may also end it. A *race* is one grant:
-one or two exchanges under it, in chunks, and its revocation by the provider or the co-approver, all
-within some tens of milliseconds. Meanwhile processes are paused, killed and cut off. Inputs and
-outputs of an exchange are events here. The release gate decides if a chunk may leave. Then
-this module checks the decision independently:
+Three replicas run on virtual time: a provider, a consumer and a co-approver. A *race* concerns one
+grant. One or two chunked exchanges compete with a revocation by the provider or the co-approver,
+all within tens of milliseconds, while processes are paused, killed and partitioned. The release
+gate decides whether each chunk may be sent, and this module independently checks that:
 
-    no chunk leaves a node whose ledger holds the revocation, nor one that has submitted it
-    none leaves later than the window after the submission of its receipt
-    none leaves before its receipt stands in this node's ledger and is certified there
-    no receipt stands after the revocation of its grant in the ledger
+- no chunk is sent by a node that has submitted or executed the revocation;
+- no chunk is sent after the release window, counted from the submission of its receipt;
+- no chunk is sent before its receipt is certified in the sender's ledger;
+- no receipt follows the revocation of its grant in the ledger.
 """
 
 from collections import Counter
@@ -32,11 +30,11 @@ from node.exchange.release_gate import GateContext, PendingRevocations, ReleaseG
 from node.replica import ports
 from sim.keys import DEPARTMENTS, record_signer
 from sim.options import Options
-from sim.tape import Tape
+from sim.randomness import RandomSource
 from sim.world import World
 
 WINDOW_MS = 150
-"""Release window of these runs. It is short, so that pauses and cuts outlast it."""
+"""Release window, short enough for pauses and partitions to outlast it."""
 
 RACES = 40
 """Number of grants in one run."""
@@ -50,17 +48,17 @@ DAY_MS = 86_400_000
 
 
 @cache
-def city() -> Consortium:
-    """Return the consortium of three departments. Its genesis is made only once."""
+def race_consortium() -> Consortium:
+    """Return the cached consortium of three departments."""
     found = Consortium(DEPARTMENTS[:3], voter_count=3, settings=(("release-window-ms", WINDOW_MS),))
     assert found.genesis_file.ledger_id
     return found
 
 
 @cache
-def made(department: str, kind: str, body: Any, **attached: Any) -> tuple[bytes, bytes]:
-    """Make a signed record. Returns its id and its bytes."""
-    record = city().record(
+def build_record(department: str, kind: str, body: Any, **attached: Any) -> tuple[bytes, bytes]:
+    """Build a signed record and return its id and bytes."""
+    record = race_consortium().record(
         department,
         kind,
         body,
@@ -72,14 +70,16 @@ def made(department: str, kind: str, body: Any, **attached: Any) -> tuple[bytes,
 
 
 @cache
-def beginning() -> tuple[tuple[tuple[str, bytes], ...], tuple[bytes, ...]]:
-    """Make the records before the races, with their departments. Also returns the grants' ids."""
+def setup_records() -> tuple[tuple[tuple[str, bytes], ...], tuple[bytes, ...]]:
+    """Return the (department, record) pairs that set up the grants, and the grant ids."""
     description = Description("People", "", (Field("name", "text", "the name"),), None)
     offer = DatasetOffer("people", "internal", "conditional", True, (APPROVER,))
-    written = [(PROVIDER, made(PROVIDER, "dataset.publish", offer, document=encode(description)))]
+    records = [
+        (PROVIDER, build_record(PROVIDER, "dataset.publish", offer, document=encode(description)))
+    ]
     grants = []
     for number in range(RACES):
-        asked = GrantRequest(
+        body = GrantRequest(
             provider=PROVIDER,
             dataset="people",
             fields=("name",),
@@ -92,34 +92,38 @@ def beginning() -> tuple[tuple[tuple[str, bytes], ...], tuple[bytes, ...]]:
             limits=Limits(),
             onward=False,
         )
-        request = made(CONSUMER, "grant.request", asked)
+        request = build_record(CONSUMER, "grant.request", body)
         grants.append(request[0])
-        written.append((CONSUMER, request))
+        records.append((CONSUMER, request))
     for grant_id in grants:
         for department in (PROVIDER, APPROVER):
-            written.append((department, made(department, "grant.approve", GrantApprove(grant_id))))
-    return tuple((department, raw) for department, (_, raw) in written), tuple(grants)
+            records.append(
+                (department, build_record(department, "grant.approve", GrantApprove(grant_id)))
+            )
+    return tuple((department, raw) for department, (_, raw) in records), tuple(grants)
 
 
 @dataclass(slots=True)
 class Exchange:
-    """One exchange at the provider's node. life: of the process that began it."""
+    """One exchange, tied to the incarnation of the provider's process that started it."""
 
     grant_id: bytes
     release: ReleaseGate
-    life: int
+    incarnation: int
     submitted_ms: int
     record_id: bytes
     sent_bytes: int = 0
-    over: bool = False
+    is_finished: bool = False
 
 
 @dataclass(slots=True)
 class Race:
-    """The result for one grant.
+    """The outcome for one grant.
 
-    revocation: the record's id. by_provider_ms: when the provider itself submitted it.
-    certified_ms: when the first node knew that it was certified.
+    Attributes:
+        revocation: Id of the revocation record.
+        by_provider_ms: When the provider itself submitted the revocation, if it did.
+        certified_ms: When the first node saw the revocation certified.
     """
 
     grant_id: bytes
@@ -131,48 +135,52 @@ class Race:
 
 
 class RaceWorld(World):
-    """A world with a provider's gateway at its first department's node.
+    """A world with a provider's gateway on the first department's node.
 
-    release: the gate to test. Tests of these checks use a faulty one.
+    `release` builds the gate under test. Tests of the checks themselves pass a faulty one.
     """
 
-    def __init__(self, tape: Tape, options: Options, release: Callable[..., ReleaseGate]) -> None:
-        self.gateway = city().node_ids[0]
-        self.approver = city().node_ids[1]
+    def __init__(
+        self, rng: RandomSource, options: Options, release: Callable[..., ReleaseGate]
+    ) -> None:
+        self.gateway = race_consortium().node_ids[0]
+        self.approver = race_consortium().node_ids[1]
         self._make_release = release
-        self.races = [Race(grant_id) for grant_id in beginning()[1]]
+        self.races = [Race(grant_id) for grant_id in setup_records()[1]]
         self.exchanges: dict[bytes, Exchange] = {}
-        self.endings: dict[int, PendingRevocations] = {}
+        self.pending_revocations: dict[int, PendingRevocations] = {}
         self.revocations: dict[bytes, Race] = {}
-        super().__init__(tape, options, founded=city())
+        super().__init__(rng, options, base_consortium=race_consortium())
 
-    def _do(self, place: bytes, process: Any, effect: Any) -> None:
-        super()._do(place, process, effect)
+    def _run_effect(self, index: bytes, process: Any, effect: Any) -> None:
+        super()._run_effect(index, process, effect)
         match effect:
-            case ports.Settled() if place == self.gateway:
-                self._settled(process.life, effect.record_id, effect.outcome)
+            case ports.Settled() if index == self.gateway:
+                self._on_settled(process.incarnation, effect.record_id, effect.outcome)
             case ports.Certified():
-                self._certified(place, process)
+                self._on_certified(index, process)
 
-    def _settled(self, life: int, record_id: bytes, outcome: Any) -> None:
+    def _on_settled(self, incarnation: int, record_id: bytes, outcome: Any) -> None:
         race = self.revocations.get(record_id)
         if race is not None and race.by_provider_ms is not None:
-            self.endings.setdefault(life, PendingRevocations()).end(race.grant_id)
+            self.pending_revocations.setdefault(incarnation, PendingRevocations()).end(
+                race.grant_id
+            )
         exchange = self.exchanges.get(record_id)
-        if exchange is None or exchange.life != life or exchange.over:
+        if exchange is None or exchange.incarnation != incarnation or exchange.is_finished:
             return
         if isinstance(outcome, ports.Accepted):
             exchange.release.height = outcome.height
-            self.at(self.tape.below(4), self._chunk, exchange)
+            self.schedule(self.rng.below(4), self._send_chunk, exchange)
         else:
-            exchange.over = True
+            exchange.is_finished = True
             self.counts[f"receipt {outcome.code}"] += 1
 
-    def _certified(self, place: bytes, process: Any) -> None:
+    def _on_certified(self, index: bytes, process: Any) -> None:
         for record_id, race in self.revocations.items():
             if race.certified_ms is None:
                 found = process.replica.chain.locate(record_id)
-                if found is not None and found[0] <= self.certified[place]:
+                if found is not None and found[0] <= self.certified[index]:
                     race.certified_ms = self.now_ms
 
     # The provider's gateway.
@@ -186,59 +194,67 @@ class RaceWorld(World):
         size = CHUNK_BYTES * CHUNKS
         item = encode(Receipt(name, name, name, name, 1, size, 0, bytes(32)))
         line = ReceiptLine(race.grant_id, 1, PURPOSE, LEGAL_BASIS, 1, 1, size, items_root([item]))
-        record_id, raw = made(PROVIDER, "exchange.receipts", Receipts((line,)), items=(item,))
+        record_id, raw = build_record(
+            PROVIDER, "exchange.receipts", Receipts((line,)), items=(item,)
+        )
         race.receipts.append(record_id)
         release = self._make_release(race.grant_id, self.now_ms)
         self.exchanges[record_id] = Exchange(
-            race.grant_id, release, process.life, self.now_ms, record_id
+            race.grant_id, release, process.incarnation, self.now_ms, record_id
         )
         self.submit(self.gateway, raw)
 
-    def _chunk(self, exchange: Exchange) -> None:
+    def _send_chunk(self, exchange: Exchange) -> None:
         """Send the next chunk, if the gate allows it."""
-        process = self.alive(self.gateway, exchange.life)
+        process = self.alive(self.gateway, exchange.incarnation)
         if process is None:
             return
         if process.paused:
-            process.inbox.append((self._chunk, (exchange,)))
+            process.inbox.append((self._send_chunk, (exchange,)))
             return
         chain = process.replica.chain
         waits = exchange.release.height is not None and (
             exchange.release.height > self.certified[self.gateway]
         )
-        if waits and not self.tape.chance(0.01):
-            self.at(2, self._chunk, exchange)
+        if waits and not self.rng.chance(0.01):
+            self.schedule(2, self._send_chunk, exchange)
             return
-        moment = GateContext(
+        context = GateContext(
             view=chain.view,
             certified_height=self.certified[self.gateway],
             now_ms=self.clock_ms(self.gateway),
             monotonic_ms=self.now_ms,
         )
-        endings = self.endings.setdefault(exchange.life, PendingRevocations())
-        stop = exchange.release.admit(CHUNK_BYTES, moment, endings)
+        pending_revocations = self.pending_revocations.setdefault(
+            exchange.incarnation, PendingRevocations()
+        )
+        stop = exchange.release.admit(CHUNK_BYTES, context, pending_revocations)
         if stop is not None:
-            exchange.over = True
+            exchange.is_finished = True
             where = "between chunks" if exchange.sent_bytes else "at once"
             self.counts[f"stopped {stop.code} {where}"] += 1
-            assert exchange.release.delivered_bytes == exchange.sent_bytes, "the void would lie"
+            assert exchange.release.delivered_bytes == exchange.sent_bytes, (
+                "delivered bytes are miscounted"
+            )
             return
-        self._left(exchange)
+        self._check_sent_chunk(exchange)
         if exchange.sent_bytes < CHUNKS * CHUNK_BYTES:
-            long = self.tape.chance(0.05)
-            self.at(self.tape.below(WINDOW_MS if long else 24), self._chunk, exchange)
+            long = self.rng.chance(0.05)
+            self.schedule(self.rng.below(WINDOW_MS if long else 24), self._send_chunk, exchange)
         else:
-            exchange.over = True
+            exchange.is_finished = True
             self.counts["complete"] += 1
 
-    def _left(self, exchange: Exchange) -> None:
-        """Check a sent chunk directly against the ledger and the clock."""
+    def _check_sent_chunk(self, exchange: Exchange) -> None:
+        """Check a sent chunk against the ledger and the clock, independently of the gate."""
         chain = self.processes[self.gateway].replica.chain
         race = next(race for race in self.races if race.grant_id == exchange.grant_id)
         exchange.sent_bytes += CHUNK_BYTES
         race.last_byte_ms = self.now_ms
-        placed = chain.locate(exchange.record_id)
-        assert placed is not None and placed[0] <= self.certified[self.gateway], "no certificate"
+        location = chain.locate(exchange.record_id)
+        assert location is not None and location[0] <= self.certified[self.gateway], (
+            "no certificate"
+        )
         assert self.now_ms - exchange.submitted_ms <= WINDOW_MS, "after the window"
         revoked = race.revocation and chain.locate(race.revocation) is not None
         assert not revoked, "by a node that has executed the revocation"
@@ -253,20 +269,23 @@ class RaceWorld(World):
         if process is None or process.paused:
             return
         body = GrantDecision(race.grant_id, "it is over")
-        race.revocation, raw = made(department, "grant.revoke", body)
+        race.revocation, raw = build_record(department, "grant.revoke", body)
         self.revocations[race.revocation] = race
         if by_provider:
-            self.endings.setdefault(process.life, PendingRevocations()).begin(race.grant_id)
+            self.pending_revocations.setdefault(process.incarnation, PendingRevocations()).begin(
+                race.grant_id
+            )
             race.by_provider_ms = self.now_ms
         self.submit(node, raw)
 
 
 @dataclass(frozen=True, slots=True)
-class Raced:
+class RaceResults:
     """The results of a run.
 
-    late_ms: the longest time from a revocation's first certificate anywhere to the last byte under
-    its grant, or None if no byte came later.
+    Attributes:
+        late_ms: Longest time from a revocation's first certificate to the last byte sent under its
+            grant, or None if no byte followed a certificate.
     """
 
     races: int
@@ -274,34 +293,34 @@ class Raced:
     late_ms: int | None
 
 
-def run_races(seed: int, *, release: Callable[..., ReleaseGate] = ReleaseGate) -> Raced:
-    """Run RACES races. Raises AssertionError if the gate breaks its promise."""
-    tape = Tape(seed=seed)
+def run_races(seed: int, *, release: Callable[..., ReleaseGate] = ReleaseGate) -> RaceResults:
+    """Run RACES races. Raises AssertionError if the gate releases a forbidden chunk."""
+    rng = RandomSource(seed=seed)
     options = Options(
         nodes=3,
         voters=3,
-        delay_ms=tape.choice(((0, 3), (0, 8), (1, 20))),
-        disk_ms=tape.choice(((0, 3), (1, 15), (5, 40))),
-        loss=tape.choice((0.0, 0.0, 0.05)),
+        delay_ms=rng.choice(((0, 3), (0, 8), (1, 20))),
+        disk_ms=rng.choice(((0, 3), (1, 15), (5, 40))),
+        loss=rng.choice((0.0, 0.0, 0.05)),
         read_share=0.0,
         restart_ms=100,
     )
-    world = RaceWorld(tape, options, release)
+    world = RaceWorld(rng, options, release)
     _prepare(world)
     start = world.now_ms
-    for place, race in enumerate(world.races):
-        at = place * 8
-        for number in range(1 + tape.below(2)):
-            world.at(at + tape.below(40), world.exchange, race, number)
-        world.at(
-            at + tape.below(130),
-            lambda race=race: world.revoke(race, by_provider=tape.below(3) == 0),
+    for index, race in enumerate(world.races):
+        start_ms = index * 8
+        for number in range(1 + rng.below(2)):
+            world.schedule(start_ms + rng.below(40), world.exchange, race, number)
+        world.schedule(
+            start_ms + rng.below(130),
+            lambda race=race: world.revoke(race, by_provider=rng.below(3) == 0),
         )
     for _ in range(2):
-        world.at(tape.below(RACES * 8), _disturb, world)
+        world.schedule(rng.below(RACES * 8), _disturb, world)
     world.run(start + RACES * 8 + 2 * WINDOW_MS)
-    _in_order(world)
-    raced = Counter(
+    _check_ledger_order(world)
+    outcomes = Counter(
         {kind: n for kind, n in world.counts.items() if " " in kind or kind == "complete"}
     )
     late = [
@@ -311,62 +330,62 @@ def run_races(seed: int, *, release: Callable[..., ReleaseGate] = ReleaseGate) -
         and race.certified_ms is not None
         and race.last_byte_ms > race.certified_ms
     ]
-    return Raced(len(world.revocations), raced, max(late) if late else None)
+    return RaceResults(len(world.revocations), outcomes, max(late) if late else None)
 
 
 def _prepare(world: RaceWorld) -> None:
-    """Put the grants in force at every node."""
-    written, _ = beginning()
+    """Submit the setup records and wait until the grants are active."""
+    records, _ = setup_records()
     node_of = {department: node for node, department in world.department_of.items()}
     loss, world.options.loss = world.options.loss, 0.0
     world.run(world.now_ms + 3 * world.options.timeout_ms)
-    for department, raw in written:
+    for department, raw in records:
         world.submit(node_of[department], raw)
-        if department == PROVIDER and raw is written[0][1]:
+        if department == PROVIDER and raw is records[0][1]:
             world.run(world.now_ms + 10_000, stop=lambda: len(world.acknowledged) == 1)
-        if department == CONSUMER and raw is written[RACES][1]:
+        if department == CONSUMER and raw is records[RACES][1]:
             world.run(world.now_ms + 10_000, stop=lambda: len(world.acknowledged) == RACES + 1)
-    done = world.run(world.now_ms + 20_000, stop=lambda: len(world.acknowledged) == len(written))
+    done = world.run(world.now_ms + 20_000, stop=lambda: len(world.acknowledged) == len(records))
     assert done, "the grants are not in force"
     world.options.loss = loss
 
 
 def _disturb(world: RaceWorld) -> None:
     """Pause, kill or isolate a random node, or do nothing."""
-    tape = world.tape
-    node = tape.choice((world.gateway, *world.nodes))
+    rng = world.rng
+    node = rng.choice((world.gateway, *world.nodes))
     process = world.processes.get(node)
-    kind = tape.choice(("paused", "cut off", "killed", "calm"))
+    kind = rng.choice(("paused", "cut off", "killed", "calm"))
     if process is None or process.paused or kind == "calm":
         return
     world.counts[f"fault {kind}"] += 1
-    length = 1 + tape.below(2 * WINDOW_MS)
+    duration_ms = 1 + rng.below(2 * WINDOW_MS)
     if kind == "paused":
         process.paused = True
-        world.at(length, world.resume, node, process.life)
+        world.schedule(duration_ms, world.resume, node, process.incarnation)
     elif kind == "killed":
         world.crash(node)
-        world.at(length, world.restart, node)
+        world.schedule(duration_ms, world.restart, node)
     else:
         links = {(node, other) for other in world.nodes} | {(other, node) for other in world.nodes}
-        world.wires.cuts |= links
+        world.network.cuts |= links
 
         def heal() -> None:
-            world.wires.cuts -= links
+            world.network.cuts -= links
             for other in world.nodes:
                 if other != node:
-                    world.wires.connect(node, other)
+                    world.network.connect(node, other)
 
-        world.at(length, heal)
+        world.schedule(duration_ms, heal)
 
 
-def _in_order(world: RaceWorld) -> None:
-    """Check that no receipt stands after its grant's revocation, on any node's ledger."""
+def _check_ledger_order(world: RaceWorld) -> None:
+    """Check that no ledger has a receipt after the revocation of its grant."""
     for process in world.processes.values():
         chain = process.replica.chain
         for race in world.races:
             revoked = chain.locate(race.revocation) if race.revocation else None
             for record_id in race.receipts:
-                placed = chain.locate(record_id)
-                if revoked is not None and placed is not None:
-                    assert placed[1] < revoked[1], "a receipt stands after the revocation"
+                location = chain.locate(record_id)
+                if revoked is not None and location is not None:
+                    assert location[1] < revoked[1], "a receipt follows the revocation"

@@ -1,7 +1,7 @@
-"""`PYTHONPATH=tests .venv/bin/python -m sim.reproduce WHAT`: repeats one run, byte for byte.
+"""`PYTHONPATH=tests .venv/bin/python -m sim.reproduce SOURCE`: reproduce a run byte for byte.
 
-WHAT is the tape of a failing seed, or a seed. `--mode` names the kind of run of a seed, `--steps`
-its length. `--shrink` shortens the tape while it keeps failing, and writes it beside the first.
+SOURCE is a trace file or a seed. `--mode` and `--steps` apply to a seed. `--shrink` minimizes a
+failing trace and writes the result next to the original.
 """
 
 import argparse
@@ -9,37 +9,38 @@ from pathlib import Path
 
 from sim.bugs import seeded_by_name
 from sim.modes import MODES
-from sim.runs import STEPS, Result, read_recording, run_recording, run_seed
+from sim.runs import STEPS, Result, read_trace, run_seed, run_trace
 from sim.shrink import shrink
 
 
 def main() -> None:
-    """Run the command."""
     parser = argparse.ArgumentParser(prog="sim.reproduce", description=__doc__)
-    parser.add_argument("what")
+    parser.add_argument("source")
     parser.add_argument("--mode", default=MODES[0], choices=MODES)
     parser.add_argument("--steps", type=int, default=STEPS)
     parser.add_argument("--shrink", action="store_true")
-    given = parser.parse_args()
-    if given.what.isdigit():
-        show(run_seed(int(given.what), mode=given.mode, steps=given.steps))
+    args = parser.parse_args()
+    if args.source.isdigit():
+        show(run_seed(int(args.source), mode=args.mode, steps=args.steps))
         return
-    path = Path(given.what)
-    recording = read_recording(path)
-    with seeded_by_name(recording.bug):
-        if given.shrink:
-            smaller = shrink(recording)
-            target = path.with_suffix(".small.tape")
+    path = Path(args.source)
+    trace = read_trace(path)
+    with seeded_by_name(trace.bug):
+        if args.shrink:
+            smaller = shrink(trace)
+            target = path.with_suffix(".small.trace")
             target.write_text(smaller.to_text(), encoding="ascii")
-            print(f"{len(recording.frames)} frames became {len(smaller.frames)}: {target}")
-            recording = smaller
-        show(run_recording(recording))
+            print(f"{len(trace.frames)} frames became {len(smaller.frames)}: {target}")
+            trace = smaller
+        show(run_trace(trace))
 
 
 def show(result: Result) -> None:
     """Print the result of a successful run."""
     world = result.world
-    print(f"holds: {len(world.history.acknowledged)} records, {len(world.watch.leaders)} terms")
+    print(
+        f"passed: {len(world.history.acknowledged)} records, {len(world.invariants.leaders)} terms"
+    )
     print(f"digest {result.digest().hex()}")
 
 

@@ -1,9 +1,11 @@
-"""One run of one seed: faults while clients work, then calm, then convergence.
+"""A single simulation run in three phases.
 
-Safety phase: `steps` steps with all faults of the seed. Liveness phase: a majority is healed, and
-the rest is cut off. Within 10 election timeouts there must be a leader. Within 20, every record of
-clients must be answered, and every healed node must be at the same certified height. Stability
-phase: the other nodes return, at first unable to hear. They must disturb nobody and catch up.
+1. Safety: clients work for `steps` steps while the seed's faults are injected.
+2. Liveness: a majority is healed and the rest is isolated. A leader must emerge within 10 election
+   timeouts. Within 20, every record must have an outcome and all healed nodes must be at the same
+   certified height.
+3. Stability: the other nodes return, at first able to send but not to receive. They must catch up
+   without disrupting the leader.
 """
 
 from collections.abc import Callable
@@ -18,156 +20,165 @@ from ledger.blocks import parse_entry
 from ledger.codec import encode
 from ledger.store_keys import entry_key
 from node.replica.rollback_guard import ReplicaStatus
+from sim.accountability import (
+    check_accountability,
+    check_no_accusations,
+    has_conflicting_certificates,
+)
+from sim.byzantine import ByzantineNodes
 from sim.clients import Clients
-from sim.council import Council
 from sim.faults import Faults
-from sim.hostile import Hostile
+from sim.governance import Governance
+from sim.hostile import HostileMember
 from sim.keys import consortium
-from sim.ledgers import check_ledgers, is_divided
-from sim.liars import Liars
+from sim.ledger_checks import check_ledgers, has_diverged
 from sim.options import TICK_MS, Options
-from sim.tape import Recording, Tape, parse_recording
-from sim.verdicts import check_nobody_is_framed, check_verdict, conflicting
+from sim.randomness import RandomSource, Trace, parse_trace
 from sim.world import CLOCK_MS, World
 
 STEPS = 2_000
 LEADER_TIMEOUTS = 10
 CONVERGENCE_TIMEOUTS = 20
 
-LIARS_HASTE = 8
-"""Factor by which departments decide faster in runs with liars, because these are short."""
+BYZANTINE_GOVERNANCE_SPEEDUP = 8
+"""Factor that speeds up governance in Byzantine runs, which are short."""
 
 _LOGGED = msgspec.msgpack.Decoder(Logged)
 
 TIME_MS_MAX = 10_000_000
 EARLY_MS_MAX = 4_000
-"""Time for which an entry from a fast clock may delay a majority that needs it (ADR 0008)."""
+"""How long an entry from a fast clock may delay a majority that needs it (ADR 0008)."""
 
-STRANGERS_MS_MAX = 4_000
-"""Time until a voter notices that all nodes it knows have left, and finds the others."""
+DISCOVERY_MS_MAX = 4_000
+"""How long a voter may take to find the cluster after all its known peers have left."""
 
-KEPT_WHOLE = 1_000
-"""A limit of log entries that no run reaches."""
+NO_COMPACTION = 1_000
+"""A log retention limit that no run reaches."""
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """A successful run: its world, and the tape of its choices."""
+    """A successful run: its final world and its recorded random choices."""
 
     world: World
-    tape: Tape
+    rng: RandomSource
 
     def digest(self) -> bytes:
-        """Return one hash over all choices and everything on the disks."""
-        whole = sha256(encode([list(frame) for frame in self.tape.frames]))
-        for place, disk in sorted(self.world.disks.items()):
+        """Return a hash of all random choices and all disk contents."""
+        hasher = sha256(encode([list(frame) for frame in self.rng.frames]))
+        for address, disk in sorted(self.world.disks.items()):
             for key, value in sorted(disk.values.items()):
-                whole.update(place + key + value)
-        return whole.digest()
+                hasher.update(address + key + value)
+        return hasher.digest()
 
 
 def run_seed(seed: int, *, mode: str = "crash", steps: int = STEPS) -> Result:
     """Run a seed and check every invariant."""
-    return run_tape(Tape(seed=seed), mode=mode, steps=steps)
+    return run_simulation(RandomSource(seed=seed), mode=mode, steps=steps)
 
 
-def run_recording(recording: Recording) -> Result:
-    """Run a kept tape."""
-    tape = Tape(recorded=recording.frames)
-    return run_tape(tape, mode=recording.mode, steps=recording.steps)
+def run_trace(trace: Trace) -> Result:
+    """Replay a trace."""
+    rng = RandomSource(recorded=trace.frames)
+    return run_simulation(rng, mode=trace.mode, steps=trace.steps)
 
 
-def read_recording(path: Path) -> Recording:
-    """Read a tape file."""
-    return parse_recording(path.read_text(encoding="ascii"))
+def read_trace(path: Path) -> Trace:
+    """Read a trace file."""
+    return parse_trace(path.read_text(encoding="ascii"))
 
 
-def run_tape(tape: Tape, *, mode: str, steps: int, temper: str = "") -> Result:
-    """Run a tape, drawn or replayed. temper: of the options, or "" to draw it."""
+def run_simulation(rng: RandomSource, *, mode: str, steps: int, profile: str = "") -> Result:
+    """Run with a seeded or replaying random source. An empty `profile` selects a random one."""
     if mode == "byzantine":
-        return run_with_liars(tape, steps=steps, temper=temper)
+        return run_byzantine(rng, steps=steps, profile=profile)
     if mode == "hostile":
-        return run_with_a_hostile_member(tape, steps=steps, temper=temper)
-    world = World(tape, Options.drawn(tape, temper=temper))
+        return run_hostile(rng, steps=steps, profile=profile)
+    world = World(rng, Options.draw(rng, profile=profile))
     clients = Clients(world)
-    council, faults = Council(world, clients), Faults(world)
+    governance, faults = Governance(world, clients), Faults(world)
 
-    def strike() -> None:
-        if tape.chance(world.options.motions):
-            council.strike()
-        elif tape.chance(world.options.rotations):
+    def inject() -> None:
+        if rng.chance(world.options.membership_share):
+            governance.inject()
+        elif rng.chance(world.options.rotation_share):
             clients.change_keys()
         else:
-            faults.strike()
+            faults.inject()
 
-    safety_phase(world, clients, strike, steps, work=council.work)
+    safety_phase(world, clients, inject, steps, govern=governance.govern)
     liveness_phase(world, clients)
     check_ledgers(world)
-    check_nobody_is_framed(world)
-    assert not world.watch.accusations, "evidence against an honest node"
-    left = check_standings(world)
-    assert not {place for place, _ in world.alarms} - world.dead.keys() - left, world.alarms
-    return Result(world, tape)
+    check_no_accusations(world)
+    assert not world.invariants.accusations, "evidence against an honest node"
+    retired = check_statuses(world)
+    assert not {address for address, _ in world.alarms} - world.dead.keys() - retired, world.alarms
+    return Result(world, rng)
 
 
-def run_with_liars(tape: Tape, *, steps: int, temper: str = "") -> Result:
-    """Run with liars. Honest nodes must keep their own rules, and a fork must convict a liar."""
-    options = Options.drawn_for_liars(tape, temper=temper)
-    world = World(tape, options, liars=1 + tape.below(options.nodes // 2))
-    lying, faults = Liars(world), Faults(world)
-    world.start_twins(lying)
+def run_byzantine(rng: RandomSource, *, steps: int, profile: str = "") -> Result:
+    """Run with Byzantine twins. Honest nodes keep their invariants; forks are attributed."""
+    options = Options.draw_byzantine(rng, profile=profile)
+    world = World(rng, options, byzantine=1 + rng.below(options.nodes // 2))
+    adversary, faults = ByzantineNodes(world), Faults(world)
+    world.start_twins(adversary)
     clients = Clients(world)
-    council = Council(world, clients)
+    governance = Governance(world, clients)
 
-    def strike() -> None:
-        if tape.below(3) == 0:
-            lying.choose_sides()
+    def inject() -> None:
+        if rng.below(3) == 0:
+            adversary.choose_sides()
         else:
-            faults.strike()
+            faults.inject()
 
-    def work() -> None:
-        council.work()
-        if tape.chance(options.motions):
-            council.strike()
-        if tape.chance(options.rotations):
+    def govern() -> None:
+        governance.govern()
+        if rng.chance(options.membership_share):
+            governance.inject()
+        if rng.chance(options.rotation_share):
             clients.change_keys()
 
     safety_phase(
-        world, clients, strike, steps, work=work, work_gap_ms=options.timeout_ms // LIARS_HASTE
+        world,
+        clients,
+        inject,
+        steps,
+        govern=govern,
+        govern_gap_ms=options.timeout_ms // BYZANTINE_GOVERNANCE_SPEEDUP,
     )
     world.safety_steps = world.steps
-    world.calm, lying.split = True, False
+    world.faults_stopped, adversary.split = True, False
     faults.heal()
     world.run(world.now_ms + 4 * options.timeout_ms)
-    check_verdict(world)
-    return Result(world, tape)
+    check_accountability(world)
+    return Result(world, rng)
 
 
-def run_with_a_hostile_member(tape: Tape, *, steps: int, temper: str = "") -> Result:
-    """Run with one attacking member (`sim.hostile`). The others must go on.
+def run_hostile(rng: RandomSource, *, steps: int, profile: str = "") -> Result:
+    """Run with one hostile member (`sim.hostile`) and check that the others make progress.
 
-    A member without a vote attacks to the end, and every rule for honest clusters must hold. A
-    voter may become leader, and then claim that uncommitted entries are committed
-    (`docs/internals/threat-model.md`). Otherwise the others go on as soon as it is cut off. With an
-    even number of voters, there is never a second certificate for a height.
+    A hostile learner attacks until the end, and all invariants of an honest cluster must hold. A
+    hostile voter may become leader and claim that uncommitted entries are committed
+    (`docs/internals/threat-model.md`). Unless it does, the others must make progress once it is
+    disconnected. With an even number of voters, no height ever gets two conflicting certificates.
     """
-    votes = bool(tape.below(2))
-    options = Options.drawn_for_a_hostile_member(tape, votes=votes, temper=temper)
-    founded = consortium(options.nodes, options.voters)
-    voters = founded.genesis_file.genesis.voters
-    among = voters if votes else sorted(set(founded.node_ids).difference(voters))
-    world = World(tape, options, hostile=tape.choice(among))
-    world.lying = hostile = Hostile(world)
+    votes = bool(rng.below(2))
+    options = Options.draw_hostile(rng, votes=votes, profile=profile)
+    base_consortium = consortium(options.nodes, options.voters)
+    voters = base_consortium.genesis_file.genesis.voters
+    candidates = voters if votes else sorted(set(base_consortium.node_ids).difference(voters))
+    world = World(rng, options, hostile=rng.choice(candidates))
+    world.adversary = hostile = HostileMember(world)
     faults, clients = Faults(world), Clients(world)
-    council = Council(world, clients)
+    governance = Governance(world, clients)
 
-    def strike() -> None:
-        if tape.chance(options.motions):
-            council.strike()
+    def inject() -> None:
+        if rng.chance(options.membership_share):
+            governance.inject()
         else:
-            faults.strike()
+            faults.inject()
 
-    safety_phase(world, clients, strike, steps, work=council.work)
+    safety_phase(world, clients, inject, steps, govern=governance.govern)
     world.safety_steps = world.steps
     if votes:
         hostile.end()
@@ -176,186 +187,201 @@ def run_with_a_hostile_member(tape: Tape, *, steps: int, temper: str = "") -> Re
     try:
         liveness_phase(world, clients)
         check_ledgers(world)
-        check_standings(world)
+        check_statuses(world)
     except AssertionError:
         if not votes or not (
-            is_divided(world) or ReplicaStatus.CONTRADICTED in world.spent.values()
+            has_diverged(world) or ReplicaStatus.CONTRADICTED in world.disabled_keys.values()
         ):
             raise
-        world.count("honest-divided", step=False)
-        assert len(voters) % 2 or not conflicting(world), "a certified block is contradicted"
-    check_verdict(world)
-    return Result(world, tape)
+        world.count("honest-diverged", step=False)
+        assert len(voters) % 2 or not has_conflicting_certificates(world), (
+            "a certified block is contradicted"
+        )
+    check_accountability(world)
+    return Result(world, rng)
 
 
-def check_standings(world: World) -> set[bytes]:
-    """Check that no node stands apart without a cause. Returns those that have left for ever."""
-    left = {node for node, why in world.spent.items() if why is ReplicaStatus.RETIRED}
-    assert not world.spent.keys() - world.dead.keys() - left, "a key was spent without a cause"
-    for node in world.electorate.members:
-        if world.may_live(node):
-            standing = world.processes[node].replica.status
-            assert standing is ReplicaStatus.ACTIVE, f"a node is {standing.value} at the end"
-    return left
+def check_statuses(world: World) -> set[bytes]:
+    """Check that no node is inactive without a cause, and return the retired nodes."""
+    retired = {
+        node for node, status in world.disabled_keys.items() if status is ReplicaStatus.RETIRED
+    }
+    assert not world.disabled_keys.keys() - world.dead.keys() - retired, (
+        "a key was disabled without a cause"
+    )
+    for node in world.voter_tracker.members:
+        if world.is_viable(node):
+            status = world.processes[node].replica.status
+            assert status is ReplicaStatus.ACTIVE, f"a node is {status.value} at the end"
+    return retired
 
 
 def safety_phase(
     world: World,
     clients: Clients,
-    strike: Callable[[], None],
+    inject: Callable[[], None],
     steps: int,
-    work: Callable[[], None] = lambda: None,
-    work_gap_ms: int = 0,
+    govern: Callable[[], None] = lambda: None,
+    govern_gap_ms: int = 0,
 ) -> None:
-    """Run faults, clients and departments for so many steps.
+    """Run faults, clients and governance for `steps` steps.
 
-    work_gap_ms: the longest time between two actions of the departments; 0: an election timeout.
+    Args:
+        govern_gap_ms: Maximum interval between calls of `govern`; 0 means one election timeout.
     """
-    work_gap_ms = work_gap_ms or world.options.timeout_ms
-    options, tape = world.options, world.tape
+    govern_gap_ms = govern_gap_ms or world.options.timeout_ms
+    options, rng = world.options, world.rng
 
     def disturb() -> None:
-        if not world.calm:
-            strike()
-            world.at(1 + tape.below(2 * options.fault_gap_ms), disturb)
+        if not world.faults_stopped:
+            inject()
+            world.schedule(1 + rng.below(2 * options.fault_gap_ms), disturb)
 
-    def use() -> None:
-        if not world.calm:
+    def run_client() -> None:
+        if not world.faults_stopped:
             clients.act()
-            world.at(1 + tape.below(2 * options.client_gap_ms), use)
+            world.schedule(1 + rng.below(2 * options.client_gap_ms), run_client)
 
     def decide() -> None:
-        if not world.calm:
-            work()
-            world.at(1 + tape.below(work_gap_ms), decide)
+        if not world.faults_stopped:
+            govern()
+            world.schedule(1 + rng.below(govern_gap_ms), decide)
 
-    world.at(options.timeout_ms, disturb)
-    world.at(1, use)
-    if options.motions or options.rotations:
-        world.at(work_gap_ms, decide)
-    world.run(TIME_MS_MAX, stop=lambda: world.steps >= steps or tape.ended)
-    if not tape.ended:
+    world.schedule(options.timeout_ms, disturb)
+    world.schedule(1, run_client)
+    if options.membership_share or options.rotation_share:
+        world.schedule(govern_gap_ms, decide)
+    world.run(TIME_MS_MAX, stop=lambda: world.steps >= steps or rng.ended)
+    if not rng.ended:
         assert world.steps >= steps, "the run came to a halt"
     for process in world.processes.values():
-        world.counts["log-trimmed"] += process.replica.raft.compacted_index > 0
+        world.counts["log-compacted"] += process.replica.raft.compacted_index > 0
 
 
 def liveness_phase(world: World, clients: Clients) -> None:
-    """Heal a majority, and check that it has a leader and converges in time."""
-    wrong_clocks = any(world.skew_max.values())
+    """Heal a majority and check that it elects a leader and converges in time."""
+    had_skew = any(world.skew_max.values())
     healed = heal_majority(world)
     timeout_ms = world.options.timeout_ms
 
-    started_ms = world.now_ms + (EARLY_MS_MAX if wrong_clocks else 0)
-    if not know_each_other(world, healed):
-        started_ms += STRANGERS_MS_MAX
-    led = world.run(
+    started_ms = world.now_ms + (EARLY_MS_MAX if had_skew else 0)
+    if not can_connect(world, healed):
+        started_ms += DISCOVERY_MS_MAX
+    has_leader = world.run(
         started_ms + LEADER_TIMEOUTS * timeout_ms,
         stop=lambda: any(is_leader(world, node) for node in healed),
     )
-    assert led, "no leader in time"
-    clients.write(next(node for node in healed if node in world.electorate.members))
+    assert has_leader, "no leader in time"
+    clients.write(next(node for node in healed if node in world.voter_tracker.members))
 
     def resend(tries: int) -> None:
         if not world.settled:
-            clients.resend_unanswered(healed[tries % len(healed)])
-            world.at(2 * TICK_MS, resend, tries + 1)
+            clients.resend_pending(healed[tries % len(healed)])
+            world.schedule(2 * TICK_MS, resend, tries + 1)
 
     resend(0)
 
     def answered() -> int:
         return len(world.history.acknowledged) + len(world.history.refused)
 
-    # Small limits let in a few records at a time, so each one has its own deadline.
+    # Small limits admit only a few records at a time, so the deadline restarts on any progress.
     within_ms = CONVERGENCE_TIMEOUTS * timeout_ms
-    while answered() < len(clients.sent) or not world.electorate.has_its_target:
-        before = answered(), world.electorate.has_its_target
+    while answered() < len(clients.sent) or not world.voter_tracker.has_reached_target:
+        before = answered(), world.voter_tracker.has_reached_target
         progressed = world.run(
             max(started_ms, world.now_ms) + within_ms,
-            stop=lambda before=before: (answered(), world.electorate.has_its_target) != before,
+            stop=lambda before=before: (
+                (answered(), world.voter_tracker.has_reached_target) != before
+            ),
         )
         assert progressed, "records or ballots wait for too long"
-    # The last ballot may have admitted a node that begins with the first block only now.
+    # The last ballot may have admitted a node that is only now syncing from the first block.
     done = world.run(
-        max(started_ms, world.now_ms) + within_ms, stop=lambda: at_one_height(world, healed)
+        max(started_ms, world.now_ms) + within_ms, stop=lambda: has_converged(world, healed)
     )
     assert done, "the healed majority did not converge in time"
     world.settled = True
-    stability_phase(world, [node for node in healed if world.may_live(node)])
+    stability_phase(world, [node for node in healed if world.is_viable(node)])
 
 
 def stability_phase(world: World, healed: list[bytes]) -> None:
-    """Let the other nodes return, at first deaf, and check that the leader stays (R8, R9, R12).
+    """Bring back the other nodes, at first deaf, and check that the leader survives (R8, R9, R12).
 
-    Skipped if a node has been in a later term, which the leader must follow; if nodes campaign
-    without a pre-vote; if voters are still to change; and if a clock has jumped.
+    The leader check is skipped if a node has reached a later term, if older nodes campaign without
+    pre-vote, if a voter change is pending, or if a clock has jumped.
     """
     leader = next((node for node in healed if is_leader(world, node)), healed[0])
     raft = world.processes[leader].replica.raft
     term = raft.term
-    outsiders = [node for node in world.nodes if node not in healed and world.may_live(node)]
+    outsiders = [node for node in world.nodes if node not in healed and world.is_viable(node)]
     if not outsiders:
         return
-    make_well(world, outsiders)
+    restore_nodes(world, outsiders)
     durable = (disk.hard_state.term for disk in world.disks.values())
     running = (process.replica.raft.term for process in world.processes.values())
     stable = (
         is_leader(world, leader)
-        and not world.older
-        and max(world.watch.highest_term, *durable, *running) <= term
-        and world.electorate.is_settled
-        and not world.leapt
+        and not world.old_version_nodes
+        and max(world.invariants.highest_term, *durable, *running) <= term
+        and world.voter_tracker.is_settled
+        and not world.clock_jumped
     )
-    world.wires.cuts = {(one, other) for one in world.nodes for other in outsiders if one != other}
+    world.network.cuts = {
+        (one, other) for one in world.nodes for other in outsiders if one != other
+    }
     world.run(world.now_ms + 3 * world.options.timeout_ms)
-    world.wires.cuts.clear()
+    world.network.cuts.clear()
     for node in outsiders:
         for other in world.nodes:
             if other != node:
-                world.wires.connect(node, other)
+                world.network.connect(node, other)
 
     def converged() -> bool:
-        return at_one_height(world, healed + outsiders)
+        return has_converged(world, healed + outsiders)
 
     within_ms = world.now_ms + CONVERGENCE_TIMEOUTS * world.options.timeout_ms
-    assert world.run(within_ms, stop=converged), "those who came back did not converge in time"
+    assert world.run(within_ms, stop=converged), "the returning nodes did not converge in time"
     if stable:
         world.run(world.now_ms + 2 * world.options.timeout_ms)
         assert is_leader(world, leader) and raft.term == term, "a stable leader was disturbed"
 
 
-def know_each_other(world: World, healed: list[bytes]) -> bool:
-    """Return True if the healed voters name each other as members, so that they can connect."""
-    voters = {node for voters in world.electorate.in_force for node in voters}.intersection(healed)
+def can_connect(world: World, healed: list[bytes]) -> bool:
+    """Return True if the healed voters list each other as members and can therefore connect."""
+    voters = {node for voters in world.voter_tracker.in_force for node in voters}.intersection(
+        healed
+    )
     return all(voters <= world.processes[node].peers for node in sorted(voters))
 
 
-def at_one_height(world: World, nodes: list[bytes]) -> bool:
-    """Return True if all participating nodes are at one height that is fully certified.
+def has_converged(world: World, nodes: list[bytes]) -> bool:
+    """Return True if all live members are at the same, fully certified height.
 
-    A retired node stays at the height that certified its retirement. A stranger knows nothing.
+    Former members must have retired. Nodes that were never admitted are ignored.
     """
-    members = [node for node in nodes if node in world.electorate.members and world.may_live(node)]
-    gone = [node for node in nodes if world.electorate.has_left(node)]
+    members = [
+        node for node in nodes if node in world.voter_tracker.members and world.is_viable(node)
+    ]
+    gone = [node for node in nodes if world.voter_tracker.has_left(node)]
     heights = {world.processes[node].replica.durable_height for node in members}
     certified = {world.certified[node] for node in members}
     return (
         len(heights) == 1
         and certified == heights
-        and all(world.spent.get(node) is ReplicaStatus.RETIRED for node in gone)
+        and all(world.disabled_keys.get(node) is ReplicaStatus.RETIRED for node in gone)
     )
 
 
 def is_leader(world: World, node: bytes) -> bool:
-    """Return True if a node runs and leads."""
+    """Return True if the node is running and is the leader."""
     process = world.processes.get(node)
     return process is not None and process.replica.raft.role is Role.LEADER
 
 
 def newest_time_ms(world: World) -> int:
-    """Return the time of the newest block. If clocks have jumped, log entries count too."""
-    times = [world.electorate.time_ms]
-    if world.leapt:
+    """Return the latest block time. After a clock jump, include the times of log entries."""
+    times = [world.voter_tracker.time_ms]
+    if world.clock_jumped:
         newest = (disk.values.get(entry_key(disk.last_entry)) for disk in world.disks.values())
         times += [
             parse_entry(_LOGGED.decode(value).entry.data).time_ms for value in newest if value
@@ -363,12 +389,12 @@ def newest_time_ms(world: World) -> int:
     return max(times)
 
 
-def make_well(world: World, nodes: list[bytes]) -> None:
-    """Let these nodes run, with working disks and right clocks.
+def restore_nodes(world: World, nodes: list[bytes]) -> None:
+    """Get these nodes running, with working disks and synchronized clocks.
 
-    If a majority's clocks have jumped ahead, the time that they accepted is the right time from
-    then on. Clients here do not date their records by the ledger, and an entry on one node alone
-    would wait until that time comes (docs/internals/decisions/0017).
+    If a majority's clocks jumped ahead, the time that they accepted becomes the correct time.
+    Simulated clients do not date their records by the ledger, and an entry stored on a single node
+    would otherwise wait until that time arrives (docs/internals/decisions/0017).
     """
     ahead_ms = max(0, newest_time_ms(world) - CLOCK_MS - world.now_ms)
     for node in nodes:
@@ -379,48 +405,50 @@ def make_well(world: World, nodes: list[bytes]) -> None:
         if process is None:
             world.start(node)
         else:
-            process.fuse = None
+            process.effects_until_crash = None
             if process.paused:
-                world.resume(node, process.life)
+                world.resume(node, process.incarnation)
 
 
 def finish_upgrade(world: World) -> None:
-    """End a rolling upgrade, if older nodes could not catch up without this."""
-    has_to = world.options.motions or world.settings.log_entries_retained < KEPT_WHOLE
-    if has_to or world.tape.below(2):
-        for node in sorted(world.older):
+    """Complete a rolling upgrade: always if older nodes could not catch up, else at random."""
+    is_required = (
+        world.options.membership_share or world.settings.log_entries_retained < NO_COMPACTION
+    )
+    if is_required or world.rng.below(2):
+        for node in sorted(world.old_version_nodes):
             if node in world.processes:
                 world.crash(node)
-        world.older.clear()
+        world.old_version_nodes.clear()
 
 
 def heal_majority(world: World) -> list[bytes]:
-    """End all faults for a majority of the voters. Returns these nodes. The others are cut off."""
-    tape, options = world.tape, world.options
-    world.calm = True
+    """End all faults for a quorum of the voters, isolate the rest, and return the healed nodes."""
+    rng, options = world.rng, world.options
+    world.faults_stopped = True
     world.safety_steps = world.steps
-    healed = [node for node in world.nodes if world.may_live(node)]
-    for _ in range(tape.below(len(healed))):
-        out = tape.choice(healed)
-        rest = [node for node in healed if node != out]
-        if world.electorate.majority_of_all(rest):
+    healed = [node for node in world.nodes if world.is_viable(node)]
+    for _ in range(rng.below(len(healed))):
+        excluded = rng.choice(healed)
+        rest = [node for node in healed if node != excluded]
+        if world.voter_tracker.is_quorum_everywhere(rest):
             healed = rest
     finish_upgrade(world)
     options.loss = options.duplication = options.long_delay = options.late_copy = 0.0
     options.crash_at_write = options.watermark_lag = 0.0
     options.delay_ms = options.disk_ms = options.verify_ms = (0, 3)
-    options.turn_ms = min(options.turn_ms, 2)
-    apart = set(healed)
-    world.wires.filters.clear()
-    world.wires.cuts = {
+    options.batching_ms = min(options.batching_ms, 2)
+    healed_set = set(healed)
+    world.network.filters.clear()
+    world.network.cuts = {
         (one, other)
         for one in world.nodes
         for other in world.nodes
-        if (one in apart) != (other in apart)
+        if (one in healed_set) != (other in healed_set)
     }
-    make_well(world, healed)
-    if tape.below(2):
-        for at, one in enumerate(healed):
-            for other in healed[at + 1 :]:
-                world.wires.connect(one, other)
+    restore_nodes(world, healed)
+    if rng.below(2):
+        for index, one in enumerate(healed):
+            for other in healed[index + 1 :]:
+                world.network.connect(one, other)
     return healed

@@ -1,4 +1,4 @@
-"""Runs of many seeds, with counts of events, and with tape and command for each failure."""
+"""Runs many seeds, counts the injected faults, and saves a trace for each failure."""
 
 import os
 from collections import Counter
@@ -7,21 +7,21 @@ from concurrent.futures import ProcessPoolExecutor, as_completed
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from sim.council import MOTIONS
-from sim.hostile import WAYS
+from sim.byzantine import TAMPERINGS
+from sim.governance import PROPOSAL_KINDS
+from sim.hostile import ATTACKS
 from sim.keyring import ROTATIONS
-from sim.liars import LIES
 from sim.options import KINDS, Options
-from sim.runs import STEPS, Result, run_tape
-from sim.tape import Recording, Tape
+from sim.randomness import RandomSource, Trace
+from sim.runs import STEPS, Result, run_simulation
 
-FAILURES = Path(__file__).resolve().parent.parent.parent / ".simulator"
-"""Folder for tapes of failing seeds."""
+TRACE_DIR = Path(__file__).resolve().parent.parent.parent / ".simulator"
+"""Directory for the traces of failing seeds."""
 
 PROCESSES = int(os.environ.get("PROCESSES", "0")) or os.cpu_count() or 1
-"""Number of seeds that run at a time, if a test starts processes of its own."""
+"""Number of worker processes for parallel runs."""
 
-STRIKING = (
+EVENTS = (
     "loss",
     "duplication",
     "reordering",
@@ -34,29 +34,29 @@ STRIKING = (
     "watermark-lag",
     "mixed-version",
     "other-version",
-    "log-trimmed",
-    "caught-up-by-blocks",
-    "fetched-outside",
-    "shared-turn",
+    "log-compacted",
+    "block-sync",
+    "fallback-sync",
+    "batched-inputs",
     "idle-tick",
     "busy",
 )
-"""Events of single messages, writes, inputs, logs and versions (`sim.world`, `sim.wires`)."""
+"""Counters of message, write, input, log and version events (`sim.world`, `sim.network`)."""
 
-WHOLE_RUNS = tuple(Options().kinds_of_its_own)
-"""Properties of whole runs, counted once a run."""
+RUN_PROPERTIES = tuple(Options().run_properties)
+"""Properties that are counted once per run."""
 
 MEMBERS = (
-    *(f"decided-{kind}" for kind in MOTIONS),
+    *(f"decided-{kind}" for kind in PROPOSAL_KINDS),
     "crash-while-joint",
     "leader-left",
     "node-retired",
-    "stranger-started",
+    "non-member-started",
 )
-"""Results of membership changes (`sim.council`)."""
+"""Outcomes of membership changes (`sim.governance`)."""
 
 
-AMONG_LIARS = (
+BYZANTINE_OUTCOMES = (
     "decided-admit",
     "decided-replace",
     "decided-retire",
@@ -64,14 +64,14 @@ AMONG_LIARS = (
     "key-added",
     "key-revoked",
     "certified-fork",
-    "liar-named",
+    "byzantine-accused",
 )
-"""Results of lies, and of membership changes among liars (A2, A11)."""
+"""Outcomes of Byzantine runs, including their membership changes (A2, A11)."""
 
 
 @dataclass(slots=True)
-class Tally:
-    """Counts over many seeds. failures: the seed and the failure's message."""
+class Stats:
+    """Statistics over many seeds. `failures` holds (seed, message) pairs."""
 
     seeds: int = 0
     steps: int = 0
@@ -86,12 +86,12 @@ class Tally:
         self.counts.update(world.counts)
         self.counts["acknowledged"] += len(world.history.acknowledged)
         self.counts["linearizable-read"] += world.history.reads
-        self.counts["terms-with-leader"] += len(world.watch.leaders)
-        self.counts["accusation"] += len(world.watch.accusations)
+        self.counts["terms-with-leader"] += len(world.invariants.leaders)
+        self.counts["accusation"] += len(world.invariants.accusations)
         refusals = (refused.code for refused in world.history.refused.values())
         self.counts["unknown-key-refused"] += sum(code == "unknown-key" for code in refusals)
 
-    def merge(self, other: "Tally") -> None:
+    def merge(self, other: "Stats") -> None:
         """Add the counts of other seeds."""
         self.seeds += other.seeds
         self.steps += other.steps
@@ -99,66 +99,63 @@ class Tally:
         self.failures += other.failures
 
 
-def missing_kinds(tally: Tally, mode: str) -> list[str]:
-    """Return kinds of fault that never struck. A simulator without faults proves nothing."""
-    return [kind for kind in kinds_of(mode) if not tally.counts[kind]]
+def missing_kinds(stats: Stats, mode: str) -> list[str]:
+    """Return the kinds of fault that never occurred, which indicates a gap in coverage."""
+    return [kind for kind in kinds_of(mode) if not stats.counts[kind]]
 
 
 def kinds_of(mode: str) -> tuple[str, ...]:
     """Return every kind of fault of a mode."""
     return {
-        "crash": (*KINDS, *STRIKING, *WHOLE_RUNS, *MEMBERS, *ROTATIONS),
-        "byzantine": (*LIES, *AMONG_LIARS),
-        "hostile": (*WAYS, "hostile-altered", "honest-divided", "liar-named"),
+        "crash": (*KINDS, *EVENTS, *RUN_PROPERTIES, *MEMBERS, *ROTATIONS),
+        "byzantine": (*TAMPERINGS, *BYZANTINE_OUTCOMES),
+        "hostile": (*ATTACKS, "hostile-altered", "honest-diverged", "byzantine-accused"),
     }[mode]
 
 
-def attempt(seed: int, *, mode: str, steps: int = STEPS) -> Result | str:
-    """Run a seed.
-
-    If it fails, write its tape, print the command, and return the failure's message.
-    """
-    tape = Tape(seed=seed)
+def try_seed(seed: int, *, mode: str, steps: int = STEPS) -> Result | str:
+    """Run a seed. On failure, save its trace, print how to reproduce it and return the message."""
+    rng = RandomSource(seed=seed)
     try:
-        return run_tape(tape, mode=mode, steps=steps)
+        return run_simulation(rng, mode=mode, steps=steps)
     except Exception as error:  # noqa: BLE001 - any failure fails the seed
-        spoken = f"{type(error).__name__}: {error}".splitlines()[0]
-        path = keep(tape, seed, mode=mode, steps=steps, spoken=spoken)
-        print(f"{spoken}\nreproduce: PYTHONPATH=tests .venv/bin/python -m sim.reproduce {path}")
-        return spoken
+        message = f"{type(error).__name__}: {error}".splitlines()[0]
+        path = save_trace(rng, seed, mode=mode, steps=steps, message=message)
+        print(f"{message}\nreproduce: PYTHONPATH=tests .venv/bin/python -m sim.reproduce {path}")
+        return message
 
 
-def keep(tape: Tape, seed: int, *, mode: str, steps: int, spoken: str) -> str:
-    """Write a failing seed's tape. Returns its path from the root of the checkout."""
-    FAILURES.mkdir(exist_ok=True)
-    path = FAILURES / f"{mode}-{seed}.tape"
-    frames = tuple(map(tuple, tape.frames))
-    recording = Recording(mode, "", steps, frames, (f"seed {seed}", spoken))
-    path.write_text(recording.to_text(), encoding="ascii")
-    return str(path.relative_to(FAILURES.parent))
+def save_trace(rng: RandomSource, seed: int, *, mode: str, steps: int, message: str) -> str:
+    """Write a failing seed's trace and return its path relative to the repository root."""
+    TRACE_DIR.mkdir(exist_ok=True)
+    path = TRACE_DIR / f"{mode}-{seed}.trace"
+    frames = tuple(map(tuple, rng.frames))
+    trace = Trace(mode, "", steps, frames, (f"seed {seed}", message))
+    path.write_text(trace.to_text(), encoding="ascii")
+    return str(path.relative_to(TRACE_DIR.parent))
 
 
-def run_range(seeds: Iterable[int], *, mode: str, steps: int = STEPS) -> Tally:
+def run_range(seeds: Iterable[int], *, mode: str, steps: int = STEPS) -> Stats:
     """Run every seed of a range in this process."""
-    tally = Tally()
+    stats = Stats()
     for seed in seeds:
-        result = attempt(seed, mode=mode, steps=steps)
+        result = try_seed(seed, mode=mode, steps=steps)
         if isinstance(result, str):
-            tally.seeds += 1
-            tally.failures.append((seed, result))
+            stats.seeds += 1
+            stats.failures.append((seed, result))
         else:
-            tally.add(result)
-    return tally
+            stats.add(result)
+    return stats
 
 
-def run_parallel(first: int, count: int, *, mode: str, part: int = 50) -> Tally:
-    """Run seeds from `first` on in several processes."""
-    tally = Tally()
+def run_parallel(first: int, count: int, *, mode: str, batch_size: int = 50) -> Stats:
+    """Run `count` seeds, starting at `first`, in worker processes."""
+    stats = Stats()
     with ProcessPoolExecutor(PROCESSES) as pool:
-        parts = [
-            pool.submit(run_range, range(at, min(at + part, first + count)), mode=mode)
-            for at in range(first, first + count, part)
+        futures = [
+            pool.submit(run_range, range(start, min(start + batch_size, first + count)), mode=mode)
+            for start in range(first, first + count, batch_size)
         ]
-        for done in as_completed(parts):
-            tally.merge(done.result())
-    return tally
+        for future in as_completed(futures):
+            stats.merge(future.result())
+    return stats

@@ -1,45 +1,43 @@
-"""Each seeded bug is caught by an invariant of the simulator, and only because of the bug.
+"""The simulator catches each seeded bug, and the same seed passes without the bug.
 
-A bug runs with its known seed. If the product has changed since, the test also tries some others.
+Each bug runs with its stored seed first. Other seeds are tried in case the product has changed.
 """
 
 import pytest
 
-from sim.bugs import BUGS, HOLES, Bug, seeded
-from sim.catching import caught_in, known, what_speaks
+from sim.bug_search import failure_of_seed, first_catch, load_results
+from sim.bugs import BUGS, UNCAUGHT, Bug, seeded
 from sim.runs import run_seed
 
 SEEDS_MAX = 100
 BROKEN_PATCH = ("AttributeError", "NameError", "TypeError")
-KNOWN = known()
-CAUGHT = [bug for bug in BUGS if bug.name not in HOLES]
-RUNS = sorted({(bug.mode, bug.temper, bug.situation, KNOWN[bug.name]["seed"]) for bug in CAUGHT})
+KNOWN = load_results()
+CAUGHT = [bug for bug in BUGS if bug.name not in UNCAUGHT]
+RUNS = sorted({(bug.mode, bug.profile, bug.scenario, KNOWN[bug.name]["seed"]) for bug in CAUGHT})
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", CAUGHT, ids=lambda bug: bug.name)
-def test_a_seeded_bug_is_caught(bug: Bug) -> None:
-    """R44. A file is lost because its folder was not synced."""
+def test_seeded_bug_is_caught(bug: Bug) -> None:
+    """Covers R44 (a file is lost because its directory was not synced), among others."""
     seeds = (KNOWN[bug.name]["seed"], *range(SEEDS_MAX))
-    caught = caught_in(bug, seeds, temper=bug.temper)
+    caught = first_catch(bug, seeds, profile=bug.profile)
     assert caught is not None, bug.name
-    assert not caught.spoken.startswith(BROKEN_PATCH), "the patch does not fit the product"
+    assert not caught.message.startswith(BROKEN_PATCH), "the patch does not match the product"
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("mode", "temper", "situation", "seed"), RUNS)
-def test_the_same_seed_holds_without_the_bug(
-    mode: str, temper: str, situation: str, seed: int
-) -> None:
-    assert what_speaks(seed, mode=mode, temper=temper, situation=situation) is None
+@pytest.mark.parametrize(("mode", "profile", "scenario", "seed"), RUNS)
+def test_same_seed_passes_without_bug(mode: str, profile: str, scenario: str, seed: int) -> None:
+    assert failure_of_seed(seed, mode=mode, profile=profile, scenario=scenario) is None
 
 
-def test_each_bug_fits_the_product_which_is_whole_again_afterwards() -> None:
+def test_every_patch_applies_and_is_reverted() -> None:
     for bug in BUGS:
-        with seeded(bug):  # it asserts that the source has each text to replace
+        with seeded(bug):  # asserts that each patch matches the source
             pass
     run_seed(1, steps=500)
 
 
-def test_holes_are_bugs_that_exist() -> None:
-    assert {bug.name for bug in BUGS} >= HOLES
+def test_uncaught_list_names_only_existing_bugs() -> None:
+    assert {bug.name for bug in BUGS} >= UNCAUGHT

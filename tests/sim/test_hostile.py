@@ -1,4 +1,4 @@
-"""One member attacks with valid keys and modified software. The others go on (`sim.hostile`)."""
+"""The cluster withstands one member with valid keys and modified software (`sim.hostile`)."""
 
 import gc
 from types import FunctionType, ModuleType
@@ -15,44 +15,44 @@ from sim.disk import Disk
 from sim.forging import KINDS, Forger
 from sim.runs import run_seed
 from sim.seeds import run_range
-from sim.test_catching_up import left_behind, settled
+from sim.test_block_sync import cluster_with_lagging_node, settled
 from sim.world import Options, World
 
-PART = 2
+BATCH_SIZE = 2
 STEPS = 1_000
 
 NOISE = 100
-MORE_BYTES_MAX = 1_000_000
-"""More bytes than a replica with small limits accepts, and much less than the noise."""
+GROWTH_BYTES_MAX = 1_000_000
+"""More than a replica with small limits may retain, and far less than the noise sent to it."""
 
-OUTSIDE = (type, ModuleType, FunctionType, Disk, World)
-
-
-@pytest.mark.parametrize("first", range(0, 6, PART))
-def test_whatever_one_member_sends_the_others_go_on(first: int) -> None:
-    """In half of the runs it has a vote, and is cut off in the end."""
-    assert run_range(range(first, first + PART), mode="hostile", steps=STEPS).failures == []
+EXCLUDED_TYPES = (type, ModuleType, FunctionType, Disk, World)
 
 
-def test_a_hostile_member_sends_every_kind_of_message() -> None:
-    tally = run_range(range(20, 24), mode="hostile", steps=STEPS)
-    assert tally.failures == []
-    assert [kind for kind in KINDS if not tally.counts[f"hostile {kind.__name__}"]] == []
+@pytest.mark.parametrize("first", range(0, 6, BATCH_SIZE))
+def test_cluster_progresses_despite_hostile_member(first: int) -> None:
+    """In half of the runs the member is a voter and is disconnected at the end."""
+    assert run_range(range(first, first + BATCH_SIZE), mode="hostile", steps=STEPS).failures == []
 
 
-def test_one_seed_with_a_hostile_member_is_one_run_to_the_byte() -> None:
+def test_hostile_member_sends_every_message_type() -> None:
+    stats = run_range(range(20, 24), mode="hostile", steps=STEPS)
+    assert stats.failures == []
+    assert [kind for kind in KINDS if not stats.counts[f"hostile {kind.__name__}"]] == []
+
+
+def test_hostile_run_is_deterministic() -> None:
     runs = [run_seed(7, mode="hostile", steps=300) for _ in range(2)]
     assert runs[0].digest() == runs[1].digest()
 
 
-def test_blocks_with_changed_attachments_end_nobody_and_another_is_asked() -> None:
+def test_blocks_with_altered_attachments_are_fetched_from_another_peer() -> None:
     """The certificate covers a record's leaf, but not its attachment."""
-    world, away = left_behind(1, Options(nodes=3))
-    arrive, changed = world.wires.arrive, []
-    liar = next(node for node in world.nodes if node != away)
+    world, away = cluster_with_lagging_node(1, Options(nodes=3))
+    deliver, changed = world.network.deliver, []
+    attacker = next(node for node in world.nodes if node != away)
 
-    def altered(place: bytes, peer: bytes, message: object, number: int) -> None:
-        if place == liar and isinstance(message, CertifiedBlocks) and message.blocks:
+    def altered(address: bytes, peer: bytes, message: object, number: int) -> None:
+        if address == attacker and isinstance(message, CertifiedBlocks) and message.blocks:
             changed.append(message.height)
             blocks = tuple(
                 ServedBlock(tuple(map(without_attachment, block.records)), block.header)
@@ -61,9 +61,9 @@ def test_blocks_with_changed_attachments_end_nobody_and_another_is_asked() -> No
             message = CertifiedBlocks(
                 message.height, blocks, message.certificate, message.path, message.path_before
             )
-        arrive(place, peer, message, number)
+        deliver(address, peer, message, number)
 
-    world.wires.arrive = altered  # type: ignore[method-assign]
+    world.network.deliver = altered  # type: ignore[method-assign]
     world.start(away)
     assert world.run(world.now_ms + 20_000, stop=lambda: settled(world))
     assert changed
@@ -74,47 +74,47 @@ def without_attachment(raw: bytes) -> bytes:
     return record_bytes(record.leaf_bytes, None if record.attached is None else b"other")
 
 
-def test_a_refused_copy_with_another_attachment_is_not_the_clients_record() -> None:
-    """Members see records before they are executed, and a record's id covers its header alone."""
+def test_refused_copy_with_altered_attachment_does_not_reject_original() -> None:
+    """Members see records before execution, and a record's id covers only its header."""
     world = World(1, Options(nodes=4, voters=3))
     assert world.run(10_000, stop=lambda: settled(world) and max(world.certified.values()) > 0)
     hostile = next(node for node in world.nodes if node not in world.voters)
-    boss = next(node for node in world.nodes if world.processes[node].replica.is_leader)
-    other = next(node for node in world.voters if node != boss)
+    leader_id = next(node for node in world.nodes if world.processes[node].replica.is_leader)
+    other = next(node for node in world.voters if node != leader_id)
     raw = dataset_record(world, other, 1)
     height = world.processes[other].replica.durable_height
-    world.wires.filters[other, boss] = Forward
+    world.network.filters[other, leader_id] = Forward
     taken = world.submit(other, raw)
     spoilt = Forward((without_attachment(raw),))
-    world.give(boss, world.processes[boss].replica.receive, hostile, spoilt)
+    world.apply_input(leader_id, world.processes[leader_id].replica.receive, hostile, spoilt)
     replica = world.processes[other].replica
     assert world.run(world.now_ms + 1_000, stop=lambda: replica.durable_height > height)
     assert not world.history.refused
-    world.wires.filters.clear()
+    world.network.filters.clear()
     assert world.run(world.now_ms + 10_000, stop=lambda: taken in world.acknowledged)
 
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.__name__)
-def test_nobody_without_a_vote_fills_the_memory_of_others(kind: type[msgspec.Struct]) -> None:
-    """Much noise in messages of one kind goes to the leader and to another node."""
+def test_learner_cannot_exhaust_memory_of_other_nodes(kind: type[msgspec.Struct]) -> None:
+    """Floods the leader and a follower with large messages of one type."""
     world = World(1, Options(nodes=4, voters=3, small=True))
     assert world.run(10_000, stop=lambda: settled(world) and max(world.certified.values()) > 0)
     hostile = next(node for node in world.nodes if node not in world.voters)
-    boss = next(node for node in world.nodes if world.processes[node].replica.is_leader)
-    other = next(node for node in world.voters if node != boss)
-    forger = Forger(world.tape)
+    leader_id = next(node for node in world.nodes if world.processes[node].replica.is_leader)
+    other = next(node for node in world.voters if node != leader_id)
+    forger = Forger(world.rng)
     forger.noise_bytes = 100_000
-    for victim in (boss, other):
+    for victim in (leader_id, other):
         replica = world.processes[victim].replica
         before = held_bytes(replica)
         forger.numbers = (replica.raft.term, replica.chain.tip.height)
         for _ in range(NOISE):
             message = forger.message(kind)
             if getattr(message, "term", 0) <= replica.raft.term:
-                world.give(victim, replica.receive, hostile, message)
+                world.apply_input(victim, replica.receive, hostile, message)
         world.run(world.now_ms + 100)
         assert world.processes[victim].replica is replica
-        assert held_bytes(replica) - before < MORE_BYTES_MAX
+        assert held_bytes(replica) - before < GROWTH_BYTES_MAX
 
 
 def held_bytes(replica: Replica) -> int:
@@ -123,7 +123,7 @@ def held_bytes(replica: Replica) -> int:
     found, size = [replica], 0
     while found:
         thing = found.pop()
-        if id(thing) in seen or isinstance(thing, OUTSIDE):
+        if id(thing) in seen or isinstance(thing, EXCLUDED_TYPES):
             continue
         seen.add(id(thing))
         size += len(thing) if isinstance(thing, bytes) else 0
@@ -132,8 +132,8 @@ def held_bytes(replica: Replica) -> int:
 
 
 @pytest.mark.parametrize("ahead", [range(1, 2_000), range(5)])
-def test_certificates_that_a_member_makes_up_do_not_stop_certification(ahead: range) -> None:
-    """They contain invalid signatures in the name of other nodes."""
+def test_forged_certificates_do_not_stop_certification(ahead: range) -> None:
+    """The forgeries contain invalid signatures attributed to other nodes."""
     world = World(1, Options(nodes=4, voters=3))
     assert world.run(10_000, stop=lambda: settled(world) and max(world.certified.values()) > 0)
     hostile = next(node for node in world.nodes if node not in world.voters)
@@ -155,11 +155,13 @@ def test_certificates_that_a_member_makes_up_do_not_stop_certification(ahead: ra
                     forged.root,
                     forged.signers,
                 )
-                world.give(node, replica.receive, hostile, CertificateAnnouncement(news.to_bytes()))
+                world.apply_input(
+                    node, replica.receive, hostile, CertificateAnnouncement(news.to_bytes())
+                )
 
     def again() -> None:
         attack()
-        world.at(1 if len(ahead) < 10 else 200, again)
+        world.schedule(1 if len(ahead) < 10 else 200, again)
 
     again()
     before = max(world.certified.values())

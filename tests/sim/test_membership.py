@@ -1,4 +1,4 @@
-"""Nodes that join and leave a running cluster by the departments' decisions."""
+"""Nodes join and leave a running cluster through governance votes."""
 
 from collections import Counter
 from typing import Any
@@ -33,20 +33,20 @@ from node.replica.ports import Send
 from node.replica.replica import LEARNERS_SIGN_TICKS
 from node.replica.rollback_guard import ReplicaStatus
 from node.replica.settings import ReplicaSettings
-from sim.clients import EXPIRING, dataset_record
-from sim.faults import Faults, hand_over
+from sim.accountability import accused
+from sim.clients import SHORT_LIVED_EVERY, dataset_record
+from sim.faults import Faults, start_transfer
 from sim.keys import DEPARTMENTS
-from sim.ledgers import check_acknowledged, check_agreement
+from sim.ledger_checks import check_acknowledged, check_agreement
 from sim.options import TICK_MS
 from sim.runs import run_seed
-from sim.verdicts import accused
 from sim.world import CLOCK_MS, Disk, Options, World, fast_sign
 
-KEPT = ReplicaSettings(consensus=Settings(election_ticks=Tick(10)), log_entries_retained=10)
+SHORT_LOG = ReplicaSettings(consensus=Settings(election_ticks=Tick(10)), log_entries_retained=10)
 
 
 def knows(world: World, node: bytes, other: bytes) -> bool:
-    """Return True if a node names another one as a member."""
+    """Return True if `node` lists `other` as a member."""
     return other in world.processes[node].replica.members
 
 
@@ -57,23 +57,23 @@ def leader(world: World) -> bytes | None:
     return None
 
 
-def started(seed: int, *, nodes: int = 3, byzantine_voters: int = 0, **options: Any) -> World:
-    """Start a cluster. byzantine_voters: as in genesis."""
-    founded = Consortium(
+def start_cluster(seed: int, *, nodes: int = 3, byzantine_voters: int = 0, **options: Any) -> World:
+    """Start a cluster and wait for a leader. `byzantine_voters` is the genesis setting."""
+    base_consortium = Consortium(
         DEPARTMENTS[:nodes], voter_count=nodes, settings=(("byzantine-voters", byzantine_voters),)
     )
     world = World(
         seed,
         Options(nodes=nodes, **options),
-        settings=KEPT,
-        founded=founded if byzantine_voters else None,
+        settings=SHORT_LOG,
+        base_consortium=base_consortium if byzantine_voters else None,
     )
     assert world.run(10_000, stop=lambda: leader(world) is not None)
     return world
 
 
-def accepted(world: World, department: str, kind: str, body: Any, number: int = 0) -> bytes:
-    """Submit a department's record, and wait until all nodes have it. Returns its id."""
+def submit_and_wait(world: World, department: str, kind: str, body: Any, number: int = 0) -> bytes:
+    """Submit a department's record, wait until it is acknowledged, and return its id."""
     up = alive(world)
     node = next((n for n, d in world.department_of.items() if d == department and n in up), up[0])
     record = world.consortium.record(
@@ -99,10 +99,10 @@ def alive(world: World) -> list[bytes]:
 
 def decide(world: World, action: Any) -> None:
     first, *others = world.consortium.departments
-    decision = accepted(world, first, "consortium.propose", Propose(action, "as agreed"))
+    decision = submit_and_wait(world, first, "consortium.propose", Propose(action, "as agreed"))
     for name in others:
         if not is_decided(world, decision):
-            accepted(world, name, "consortium.ballot", Ballot(decision, True))
+            submit_and_wait(world, name, "consortium.ballot", Ballot(decision, True))
     assert is_decided(world, decision)
 
 
@@ -124,9 +124,9 @@ def settled(world: World) -> bool:
     return len(executed) == 1 and executed == durable == certified
 
 
-def written(world: World, number: int) -> None:
+def write_and_wait(world: World, number: int) -> None:
     node = alive(world)[0]
-    taken = world.submit(node, dataset_record(world, node, EXPIRING * number))
+    taken = world.submit(node, dataset_record(world, node, SHORT_LIVED_EVERY * number))
     assert isinstance(taken, bytes)
     assert world.run(world.now_ms + 30_000, stop=lambda: taken in world.acknowledged)
     assert world.run(world.now_ms + 30_000, stop=lambda: settled(world))
@@ -140,7 +140,7 @@ def admit(world: World, department: str, number: int) -> bytes:
 
 
 def check_voter_certificates(world: World) -> int:
-    """Check that each running node has a certificate by both sets for every change of voters."""
+    """Check that every running node has a certificate from both sets for each voter change."""
     changes = 0
     for node in alive(world):
         chain = world.processes[node].replica.chain
@@ -163,56 +163,58 @@ def check_voter_certificates(world: World) -> int:
     return changes
 
 
-def test_a_new_node_is_admitted_learns_everything_and_becomes_a_voter() -> None:
-    world = started(1)
+def test_admitted_node_catches_up_and_becomes_voter() -> None:
+    world = start_cluster(1)
     for number in range(40):
-        written(world, number)
+        write_and_wait(world, number)
     node = admit(world, "health", 1)
     replica = world.processes[node].replica
     assert world.run(world.now_ms + 30_000, stop=lambda: settled(world)), "it catches up"
-    assert replica.raft.compacted_index > 10, "by certified blocks, for the log is trimmed"
+    assert replica.raft.compacted_index > 10, "it must have used block sync"
     founders = world.consortium.node_ids
     decide(world, ChangeVoters((node,), ()))
     wanted = (tuple(sorted((*founders, node))),)
     assert world.run(world.now_ms + 30_000, stop=lambda: voters(world) == {wanted})
-    written(world, 100)
-    assert node in {at for at, _ in world.watch.signed_checkpoints}
+    write_and_wait(world, 100)
+    assert node in {at for at, _ in world.invariants.signed_checkpoints}
     victim = next(n for n in founders if n != leader(world))
     world.crash(victim)
-    written(world, 101)
+    write_and_wait(world, 101)
     assert check_voter_certificates(world) >= 2 * 3
     world.start(victim)
     assert world.run(world.now_ms + 30_000, stop=lambda: settled(world))
     assert check_voter_certificates(world) >= 2 * 4
     chain = world.processes[victim].replica.chain
-    assert 40 < chain.voter_change_height < chain.tip.height, "it knows since when from its store"
+    assert 40 < chain.voter_change_height < chain.tip.height, (
+        "the height is restored from the store"
+    )
     check_agreement(world)
 
 
-def test_a_ledgers_first_and_only_voter_cannot_end_those_that_joined_it() -> None:
-    world = World(3, Options(nodes=3, voters=1), settings=KEPT)
+def test_original_sole_voter_cannot_halt_later_voters() -> None:
+    world = World(3, Options(nodes=3, voters=1), settings=SHORT_LOG)
     (first,) = world.processes[world.nodes[0]].replica.chain.tip.voters.voters
     others = tuple(sorted({*world.nodes} - {first}))
     assert world.run(10_000, stop=lambda: leader(world) == first)
-    written(world, 1)
+    write_and_wait(world, 1)
     decide(world, ChangeVoters(others, ()))
     wanted = (tuple(sorted(world.nodes)),)
     assert world.run(world.now_ms + 30_000, stop=lambda: voters(world) == {wanted})
-    written(world, 2)
+    write_and_wait(world, 2)
     forged = Checkpoint(world.consortium.ledger_id, 1, 1_000, b"r" * 32)
     signature = fast_sign(first, cosignature_message(forged, 1))
     signed = SignedCheckpoint(1, forged.tree_size, forged.root, 1, signature)
     for node in others:
         world.processes[node].replica.receive(first, Cosignatures((signed,)))
-        world.carry_out(node)
-    written(world, 3)
+        world.run_effects(node)
+    write_and_wait(world, 3)
     assert {world.processes[node].replica.status for node in others} == {ReplicaStatus.ACTIVE}
     assert accused(world) == {first}
 
 
-def test_a_replaced_node_stops_after_the_block_that_leaves_it_out_is_certified() -> None:
-    """A11. A node stops, or joint voters are left, before the change is certified."""
-    world = started(2)
+def test_replaced_node_stops_after_its_removal_is_certified() -> None:
+    """Pitfall A11: a node stops, or the joint configuration ends, before certification."""
+    world = start_cluster(2)
     old = world.consortium.checkpoint_signer("health").public_key
     new = world.join("health", 1)
     enrolment = joining_enrolment(world.consortium.ledger_id, "health", 1)
@@ -220,7 +222,7 @@ def test_a_replaced_node_stops_after_the_block_that_leaves_it_out_is_certified()
     kept = [node for node in world.consortium.node_ids if node != old]
     wanted = (tuple(sorted((*kept, new))),)
     assert world.run(
-        world.now_ms + 60_000, stop=lambda: world.spent.get(old) is ReplicaStatus.RETIRED
+        world.now_ms + 60_000, stop=lambda: world.disabled_keys.get(old) is ReplicaStatus.RETIRED
     )
     chain = world.processes[old].replica.chain
     assert old not in chain.tip.voters.voters and not chain.tip.voters.incoming
@@ -228,54 +230,56 @@ def test_a_replaced_node_stops_after_the_block_that_leaves_it_out_is_certified()
         height for height in range(chain.tip.height, 0, -1) if chain.changes_voters(Height(height))
     )
     assert world.run(world.now_ms + 30_000, stop=lambda: voters(world) == {wanted})
-    written(world, 7)
+    write_and_wait(world, 7)
     assert leader(world) in (*kept, new)
     assert world.run(
         world.now_ms + 30_000,
         stop=lambda: not any(knows(world, node, old) for node in alive(world)),
-    ), "it is served no more"
+    ), "the old node is still a member"
     check_agreement(world)
     check_acknowledged(world, {node: world.disks[node] for node in alive(world)})
 
 
-def test_a_replaced_node_that_missed_the_certificate_is_served_until_it_has_it() -> None:
-    world = started(6)
+def test_replaced_node_is_served_until_it_has_removal_certificate() -> None:
+    world = start_cluster(6)
     old = world.consortium.checkpoint_signer("health").public_key
-    undisturbed = world.wires.arrive
-    deaf_to_certificates(world, old)
+    undisturbed = world.network.deliver
+    drop_certificates_to(world, old)
     world.join("health", 1)
     enrolment = joining_enrolment(world.consortium.ledger_id, "health", 1)
     decide(world, ReplaceNode(old, enrolment.signed(), votes=True))
-    assert world.run(world.now_ms + 60_000, stop=lambda: world.electorate.has_left(old))
-    assert world.run(world.now_ms + 60_000, stop=lambda: world.electorate.has_its_target)
+    assert world.run(world.now_ms + 60_000, stop=lambda: world.voter_tracker.has_left(old))
+    assert world.run(world.now_ms + 60_000, stop=lambda: world.voter_tracker.has_reached_target)
     world.run(world.now_ms + 5_000)
     replica = world.processes[old].replica
     assert old not in replica.chain.tip.voters.voters and replica.status is ReplicaStatus.ACTIVE
     assert all(knows(world, node, old) for node in alive(world))
-    left = left_with(world, old)
+    left = removal_height(world, old)
     other = next(node for node in alive(world) if node != old)
     assert isinstance(world.submit(other, dataset_record(world, other, 3)), bytes)
     assert world.run(world.now_ms + 30_000, stop=lambda: replica.durable_height > left)
     world.crash(old)
     world.start(old)
     replica = world.processes[old].replica
-    assert replica.chain.tip.height > left == left_with(world, old), "it forgot when it left"
-    world.wires.arrive = undisturbed  # type: ignore[method-assign]
+    assert replica.chain.tip.height > left == removal_height(world, old), "it forgot when it left"
+    world.network.deliver = undisturbed  # type: ignore[method-assign]
     assert world.run(world.now_ms + 5_000, stop=lambda: replica.status is ReplicaStatus.RETIRED)
     world.run(world.now_ms + 1_000)
-    assert not any(knows(world, node, old) for node in alive(world)), "it is served no more"
+    assert not any(knows(world, node, old) for node in alive(world)), (
+        "the old node is still a member"
+    )
     check_agreement(world)
 
 
-def test_a_replaced_node_still_shows_the_certificates_of_earlier_changes() -> None:
-    """Perhaps nobody else got one, because a hostile voter signed for this node alone."""
-    world = started(6)
+def test_replaced_node_still_serves_certificates_of_earlier_changes() -> None:
+    """It may have the only copy, if a hostile voter sent its signature to this node alone."""
+    world = start_cluster(6)
     old = world.consortium.checkpoint_signer("health").public_key
     world.join("health", 1)
     enrolment = joining_enrolment(world.consortium.ledger_id, "health", 1)
     decide(world, ReplaceNode(old, enrolment.signed(), votes=True))
     assert world.run(
-        world.now_ms + 60_000, stop=lambda: world.spent.get(old) is ReplicaStatus.RETIRED
+        world.now_ms + 60_000, stop=lambda: world.disabled_keys.get(old) is ReplicaStatus.RETIRED
     )
     replica, peer = world.processes[old].replica, next(node for node in alive(world) if node != old)
     change = next(at for at in range(1, 1_000) if replica.chain.changes_voters(Height(at)))
@@ -285,128 +289,128 @@ def test_a_replaced_node_still_shows_the_certificates_of_earlier_changes() -> No
     assert parse_certificate(shown[0].certificate).height == change
 
 
-def left_with(world: World, node: bytes) -> int:
-    """Return the block whose certificate tells a node that it has left."""
+def removal_height(world: World, node: bytes) -> int:
+    """Return the height whose certificate retires the node."""
     replica = world.processes[node].replica
     heights = range(1, replica.chain.tip.height + 1)
     return next(height for height in heights if replica._membership.is_retired(height))
 
 
-def deaf_to_certificates(world: World, deaf: bytes) -> None:
-    """Drop all signatures and certificates for a node."""
-    arrive = world.wires.arrive
+def drop_certificates_to(world: World, deaf: bytes) -> None:
+    """Drop all signatures and certificates sent to a node."""
+    deliver = world.network.deliver
 
-    def filtered(place: bytes, peer: bytes, message: PeerMessage, number: int) -> None:
+    def filtered(address: bytes, peer: bytes, message: PeerMessage, number: int) -> None:
         if peer != deaf or not isinstance(message, Cosignatures | CertificateAnnouncement):
-            arrive(place, peer, message, number)
+            deliver(address, peer, message, number)
 
-    world.wires.arrive = filtered  # type: ignore[method-assign]
+    world.network.deliver = filtered  # type: ignore[method-assign]
 
 
-def test_a_voter_that_withheld_signs_the_change_of_voters_that_it_missed() -> None:
-    world = started(8)
+def test_recovered_voter_signs_missed_voter_change() -> None:
+    world = start_cluster(8)
     first = leader(world)
     silent, withholds = (node for node in world.nodes if node != first)
     new = admit(world, "health", 1)
-    deaf_and_mute_on_changes(world, silent)
+    drop_voter_change_signatures(world, silent)
     world.crash(withholds)
     world.start(withholds)
     replica = world.processes[withholds].replica
     term = replica.raft.term
-    seal = replica._proposals.mac(term=term, index=1_000_000)
-    replica.receive(silent, PromiseResponse(None, 0, term, 1_000_000, b"", seal))
+    mac = replica._proposals.mac(term=term, index=1_000_000)
+    replica.receive(silent, PromiseResponse(None, 0, term, 1_000_000, b"", mac))
     assert replica.status is ReplicaStatus.RECOVERING
     decide(world, ChangeVoters((new,), ()))
     world.run(world.now_ms + 10_000)
     assert replica.status is ReplicaStatus.RECOVERING
-    assert not world.electorate.has_its_target, "nobody else can certify that voters change"
-    hand_over(world.processes[first].replica, silent)
-    world.carry_out(first)
-    assert world.run(world.now_ms + 30_000, stop=lambda: world.electorate.has_its_target)
+    assert not world.voter_tracker.has_reached_target, "nobody else can certify that voters change"
+    start_transfer(world.processes[first].replica, silent)
+    world.run_effects(first)
+    assert world.run(world.now_ms + 30_000, stop=lambda: world.voter_tracker.has_reached_target)
     assert replica.status is ReplicaStatus.ACTIVE
-    written(world, 100)
+    write_and_wait(world, 100)
     check_agreement(world)
 
 
-def deaf_and_mute_on_changes(world: World, node: bytes) -> None:
-    """Drop all signatures on a change of voters, from the node and to it."""
-    arrive = world.wires.arrive
+def drop_voter_change_signatures(world: World, node: bytes) -> None:
+    """Drop all signatures on voter changes that a node sends or receives."""
+    deliver = world.network.deliver
 
-    def filtered(place: bytes, peer: bytes, message: PeerMessage, number: int) -> None:
-        chain = world.processes[place].replica.chain
+    def filtered(address: bytes, peer: bytes, message: PeerMessage, number: int) -> None:
+        chain = world.processes[address].replica.chain
         lost = (
-            node in (place, peer)
+            node in (address, peer)
             and isinstance(message, Cosignatures)
             and any(chain.changes_voters(Height(each.height)) for each in message.checkpoints)
         )
         if not lost:
-            arrive(place, peer, message, number)
+            deliver(address, peer, message, number)
 
-    world.wires.arrive = filtered  # type: ignore[method-assign]
+    world.network.deliver = filtered  # type: ignore[method-assign]
 
 
-def test_a_voter_that_withheld_signs_each_change_of_voters_that_it_missed() -> None:
-    """It signs no block between two of them, so it must not begin with a later one."""
-    world = started(1)
+def test_recovered_voter_signs_every_missed_voter_change() -> None:
+    """It never signs a block between two changes, so it must start with the earlier one."""
+    world = start_cluster(1)
     first = leader(world)
     assert first is not None
     other, withholds = (node for node in world.nodes if node != first)
     new = admit(world, "health", 1)
-    undisturbed = world.wires.arrive
-    deaf_to_certificates(world, withholds)
+    undisturbed = world.network.deliver
+    drop_certificates_to(world, withholds)
     world.crash(withholds)
     world.start(withholds)
     replica, chain = world.processes[withholds].replica, world.processes[first].replica.chain
     term = replica.raft.term
-    seal = replica._proposals.mac(term=term, index=1_000_000)
-    replica.receive(other, PromiseResponse(None, 0, term, 1_000_000, b"", seal))
+    mac = replica._proposals.mac(term=term, index=1_000_000)
+    replica.receive(other, PromiseResponse(None, 0, term, 1_000_000, b"", mac))
     decide(world, ChangeVoters((new,), ()))
     assert world.run(world.now_ms + 30_000, stop=lambda: bool(chain.tip.voters.incoming))
     joint = chain.tip.height
     assert world.run(world.now_ms + 30_000, stop=lambda: world.certified[first] >= joint)
     links = [link for node in world.nodes for link in ((other, node), (node, other))]
-    world.wires.filters = dict.fromkeys(links, Cosignatures)
-    assert world.run(world.now_ms + 30_000, stop=lambda: world.electorate.has_its_target)
+    world.network.filters = dict.fromkeys(links, Cosignatures)
+    assert world.run(world.now_ms + 30_000, stop=lambda: world.voter_tracker.has_reached_target)
     taken = world.submit(first, dataset_record(world, first, 1))
     assert world.run(world.now_ms + 30_000, stop=lambda: taken in world.acknowledged)
     assert (replica.status, world.certified[first]) == (ReplicaStatus.RECOVERING, joint)
-    hand_over(world.processes[first].replica, new)
-    world.carry_out(first)
+    start_transfer(world.processes[first].replica, new)
+    world.run_effects(first)
     assert world.run(world.now_ms + 30_000, stop=lambda: replica.status is ReplicaStatus.ACTIVE)
     world.run(world.now_ms + 100)
-    world.wires.arrive = undisturbed  # type: ignore[method-assign]
+    world.network.deliver = undisturbed  # type: ignore[method-assign]
     assert world.run(world.now_ms + 30_000, stop=lambda: world.certified[first] > joint)
     check_agreement(world)
 
 
-def test_a_voter_signs_a_change_of_voters_among_many_blocks_that_it_missed(
+def test_voter_signs_voter_change_within_large_backlog(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """While it is far behind it signs no other blocks, because later ones cover them."""
+    """While far behind, it skips other blocks because later signatures cover them."""
     monkeypatch.setattr(execution, "SIGN_BACKLOG_MAX", 3)
-    world = started(8, byzantine_voters=1)
+    world = start_cluster(8, byzantine_voters=1)
     new = admit(world, "health", 1)
     assert world.run(world.now_ms + 30_000, stop=lambda: settled(world))
     away = next(node for node in world.nodes if node not in (leader(world), new))
     world.crash(away)
     decide(world, ChangeVoters((new,), ()))
     for number in range(9, 15):
-        accepted(
+        submit_and_wait(
             world,
             "health",
             "consortium.propose",
             Propose(ChangeSetting("voters-max", number), "more"),
         )
-    assert leader(world) != away and not world.electorate.has_its_target
+    assert leader(world) != away and not world.voter_tracker.has_reached_target
     world.start(away)
-    assert world.run(world.now_ms + 30_000, stop=lambda: world.electorate.has_its_target)
+    assert world.run(world.now_ms + 30_000, stop=lambda: world.voter_tracker.has_reached_target)
     assert world.run(world.now_ms + 30_000, stop=lambda: settled(world))
     check_agreement(world)
 
 
-def test_a_new_voter_does_not_lead_before_all_needed_voters_know_it() -> None:
-    """A voter that was away would not follow it, and the change needs that voter's signature."""
-    world = started(8, byzantine_voters=1)
+def test_new_voter_does_not_lead_before_required_voters_know_it() -> None:
+    """An offline voter would not follow it, and the change needs that voter's signature."""
+    world = start_cluster(8, byzantine_voters=1)
     new = admit(world, "health", 1)
     assert world.run(world.now_ms + 30_000, stop=lambda: settled(world))
     first = leader(world)
@@ -416,17 +420,17 @@ def test_a_new_voter_does_not_lead_before_all_needed_voters_know_it() -> None:
     decide(world, ChangeVoters((new,), ()))
     chain = world.processes[first].replica.chain
     assert world.run(world.now_ms + 30_000, stop=lambda: bool(chain.tip.voters.incoming))
-    hand_over(world.processes[first].replica, new)
-    world.carry_out(first)
+    start_transfer(world.processes[first].replica, new)
+    world.run_effects(first)
     world.run(world.now_ms + 1_000)
     world.start(away)
-    assert world.run(world.now_ms + 30_000, stop=lambda: world.electorate.has_its_target)
+    assert world.run(world.now_ms + 30_000, stop=lambda: world.voter_tracker.has_reached_target)
     check_agreement(world)
 
 
-def test_the_others_go_on_if_only_a_voter_that_leaves_heard_that_the_change_is_complete() -> None:
-    """It votes no more, and a voter that stays lacks the entry. So the new voter has to lead."""
-    world = started(8)
+def test_cluster_progresses_if_only_departing_voter_saw_change_commit() -> None:
+    """It no longer votes and a remaining voter lacks the entry, so the new voter must lead."""
+    world = start_cluster(8)
     new = admit(world, "health", 1)
     assert world.run(world.now_ms + 30_000, stop=lambda: settled(world))
     first = leader(world)
@@ -435,73 +439,73 @@ def test_the_others_go_on_if_only_a_voter_that_leaves_heard_that_the_change_is_c
     chain = world.processes[first].replica.chain
     decide(world, ChangeVoters((new,), (leaves,)))
     assert world.run(world.now_ms + 30_000, stop=lambda: bool(chain.tip.voters.incoming))
-    joint, arrive = chain.tip.height, world.wires.arrive
+    joint, deliver = chain.tip.height, world.network.deliver
 
-    def filtered(place: bytes, peer: bytes, message: PeerMessage, number: int) -> None:
+    def filtered(address: bytes, peer: bytes, message: PeerMessage, number: int) -> None:
         entries = getattr(message, "entries", ())
         lacks = peer == stays and any(entry.index > joint for entry in entries)
         told = peer != leaves and getattr(message, "commit", 0) > joint
-        if place != first or not (lacks or told):
-            arrive(place, peer, message, number)
+        if address != first or not (lacks or told):
+            deliver(address, peer, message, number)
 
-    world.wires.arrive = filtered  # type: ignore[method-assign]
+    world.network.deliver = filtered  # type: ignore[method-assign]
     left = world.processes[leaves].replica.chain
     assert world.run(world.now_ms + 30_000, stop=lambda: left.tip.height > joint)
     world.crash(first)
-    world.wires.arrive = arrive  # type: ignore[method-assign]
+    world.network.deliver = deliver  # type: ignore[method-assign]
     assert world.run(world.now_ms + 30_000, stop=lambda: leader(world) is not None)
-    written(world, 1)
+    write_and_wait(world, 1)
     check_agreement(world)
 
 
-def test_lost_signatures_on_a_change_of_voters_are_sent_again() -> None:
-    """Later blocks are not certified before it is, so no later signature replaces them."""
-    world = started(8)
+def test_lost_signatures_on_voter_change_are_resent() -> None:
+    """Later blocks cannot be certified first, so no later signature supersedes the lost ones."""
+    world = start_cluster(8)
     new = admit(world, "health", 1)
     assert world.run(world.now_ms + 30_000, stop=lambda: settled(world))
     links = [(one, other) for one in world.nodes for other in world.nodes]
-    world.wires.filters = dict.fromkeys(links, Cosignatures)
+    world.network.filters = dict.fromkeys(links, Cosignatures)
     decide(world, ChangeVoters((new,), ()))
     assert world.run(
         world.now_ms + 30_000, stop=lambda: all(len(sets) == 2 for sets in voters(world))
     )
     world.run(world.now_ms + 100)
-    world.wires.filters.clear()
-    assert world.run(world.now_ms + 30_000, stop=lambda: world.electorate.has_its_target)
+    world.network.filters.clear()
+    assert world.run(world.now_ms + 30_000, stop=lambda: world.voter_tracker.has_reached_target)
     check_agreement(world)
 
 
-def test_a_voter_that_is_far_behind_a_change_of_voters_catches_up(
+def test_voter_far_behind_voter_change_catches_up(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The first blocks that it gets come with a certificate that voters signed whom it lacks."""
+    """Its first blocks arrive under a certificate signed by voters that it does not know yet."""
     monkeypatch.setattr(block_sync, "BLOCKS_MAX", 5)
-    world = started(8)
+    world = start_cluster(8)
     away = next(node for node in world.nodes if node != leader(world))
     world.crash(away)
     new = admit(world, "health", 1)
     for number in range(20):
-        taken = world.submit(new, dataset_record(world, new, EXPIRING * number))
+        taken = world.submit(new, dataset_record(world, new, SHORT_LIVED_EVERY * number))
         assert world.run(
             world.now_ms + 30_000, stop=lambda taken=taken: taken in world.acknowledged
         )
     decide(world, ChangeVoters((new,), ()))
-    assert world.run(world.now_ms + 30_000, stop=lambda: world.electorate.has_its_target)
+    assert world.run(world.now_ms + 30_000, stop=lambda: world.voter_tracker.has_reached_target)
     world.start(away)
     assert world.run(world.now_ms + 30_000, stop=lambda: settled(world))
     check_agreement(world)
 
 
-def test_a_newcomer_learns_of_a_leader_that_it_does_not_know() -> None:
-    world = started(7)
+def test_new_node_discovers_leader_that_joined_after_genesis() -> None:
+    world = start_cluster(7)
     second = admit(world, "health", 1)
     decide(world, ChangeVoters((second,), ()))
-    assert world.run(world.now_ms + 30_000, stop=lambda: world.electorate.has_its_target)
+    assert world.run(world.now_ms + 30_000, stop=lambda: world.voter_tracker.has_reached_target)
     assert world.run(world.now_ms + 30_000, stop=lambda: settled(world) and bool(leader(world)))
     first = leader(world)
     assert first is not None
-    hand_over(world.processes[first].replica, second)
-    world.carry_out(first)
+    start_transfer(world.processes[first].replica, second)
+    world.run_effects(first)
     assert world.run(world.now_ms + 5_000, stop=lambda: leader(world) == second)
     third = admit(world, "health", 2)
     assert not knows(world, third, second)
@@ -510,21 +514,21 @@ def test_a_newcomer_learns_of_a_leader_that_it_does_not_know() -> None:
     check_agreement(world)
 
 
-def test_a_leader_that_is_retired_hands_over_and_stops() -> None:
-    world = started(3, nodes=5)
+def test_retired_leader_transfers_leadership_and_stops() -> None:
+    world = start_cluster(3, nodes=5)
     old = leader(world)
     assert old is not None
     decide(world, RetireNode(old))
     assert world.run(
-        world.now_ms + 60_000, stop=lambda: world.spent.get(old) is ReplicaStatus.RETIRED
+        world.now_ms + 60_000, stop=lambda: world.disabled_keys.get(old) is ReplicaStatus.RETIRED
     )
-    written(world, 5)
+    write_and_wait(world, 5)
     assert leader(world) not in (None, old)
     check_agreement(world)
 
 
-def test_joint_voters_are_not_entered_before_the_new_ones_have_signed() -> None:
-    world = started(4)
+def test_joint_configuration_waits_until_new_voters_have_signed() -> None:
+    world = start_cluster(4)
     enrolled = []
     for number in (1, 2, 3, 4):
         enrolment = joining_enrolment(world.consortium.ledger_id, "health", number)
@@ -533,7 +537,7 @@ def test_joint_voters_are_not_entered_before_the_new_ones_have_signed() -> None:
         world.disks[enrolled[-1]] = Disk()
     decide(world, ChangeVoters(tuple(sorted(enrolled)), ()))
     for number in range(5):
-        written(world, number)
+        write_and_wait(world, number)
     chain = world.processes[world.nodes[0]].replica.chain
     assert len(get_target_voters(chain.view)) == 7
     assert chain.tip.voters.incoming == () and len(chain.tip.voters.voters) == 3
@@ -545,8 +549,8 @@ def test_joint_voters_are_not_entered_before_the_new_ones_have_signed() -> None:
     check_agreement(world)
 
 
-def test_as_many_new_voters_keep_up_as_a_certificate_needs_before_they_are_joint() -> None:
-    world = started(5, byzantine_voters=1)
+def test_joint_configuration_waits_for_certificate_quorum_of_new_voters() -> None:
+    world = start_cluster(5, byzantine_voters=1)
     enrolled = []
     for number in (1, 2):
         enrolment = joining_enrolment(world.consortium.ledger_id, "health", number)
@@ -568,13 +572,13 @@ def test_as_many_new_voters_keep_up_as_a_certificate_needs_before_they_are_joint
     check_agreement(world)
 
 
-def test_what_new_voters_signed_counts_once_the_change_that_made_them_voters_is_certified() -> None:
-    """A node without a certificate of the change gets later certified blocks."""
-    world = started(9)
+def test_signatures_of_new_voters_count_only_after_change_is_certified() -> None:
+    """A node that lacks the certificate of the change receives later certified blocks."""
+    world = start_cluster(9)
     new = admit(world, "health", 1)
     deaf = next(node for node in world.nodes if node not in (new, leader(world)))
-    undisturbed = world.wires.arrive
-    deaf_to_certificates(world, deaf)
+    undisturbed = world.network.deliver
+    drop_certificates_to(world, deaf)
     decide(world, ChangeVoters((new,), ()))
     wanted = {(tuple(sorted(world.nodes)),)}
     assert world.run(world.now_ms + 60_000, stop=lambda: voters(world) == wanted)
@@ -583,7 +587,7 @@ def test_what_new_voters_signed_counts_once_the_change_that_made_them_voters_is_
     world.crash(deaf)
     other = leader(world) or new
     for number in range(30):
-        taken = world.submit(other, dataset_record(world, other, EXPIRING * number))
+        taken = world.submit(other, dataset_record(world, other, SHORT_LIVED_EVERY * number))
         assert world.run(
             world.now_ms + 30_000, stop=lambda taken=taken: taken in world.acknowledged
         )
@@ -591,19 +595,21 @@ def test_what_new_voters_signed_counts_once_the_change_that_made_them_voters_is_
     world.start(deaf)
     replica = world.processes[deaf].replica
     assert world.run(world.now_ms + 30_000, stop=lambda: replica.durable_height >= height)
-    assert world.counts["caught-up-by-blocks"]
-    assert world.certified[deaf] < change, "its voters may be a lying leader's choice"
-    world.wires.arrive = undisturbed  # type: ignore[method-assign]
+    assert world.counts["block-sync"]
+    assert world.certified[deaf] < change, "a Byzantine leader may have chosen these voters"
+    world.network.deliver = undisturbed  # type: ignore[method-assign]
     assert world.run(world.now_ms + 30_000, stop=lambda: settled(world))
     check_agreement(world)
 
 
-def test_while_a_voter_is_down_that_has_to_sign_nothing_is_certified_and_little_waits(
+def test_uncertified_blocks_are_bounded_while_required_voter_is_down(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(raft, "UNCERTIFIED_BLOCKS_MAX", 5)
-    world = started(6, byzantine_voters=1)
-    accepted(world, "health", "consortium.propose", Propose(ChangeSetting("voters-max", 8), "a"))
+    world = start_cluster(6, byzantine_voters=1)
+    submit_and_wait(
+        world, "health", "consortium.propose", Propose(ChangeSetting("voters-max", 8), "a")
+    )
     assert world.run(world.now_ms + 30_000, stop=lambda: settled(world))
     certified = max(world.certified.values())
     down = next(node for node in world.nodes if node != leader(world))
@@ -632,10 +638,10 @@ def test_while_a_voter_is_down_that_has_to_sign_nothing_is_certified_and_little_
 
 
 @pytest.mark.parametrize(("seed", "byzantine_voters"), [(14, 1), (59, 1), (121, 0)])
-def test_all_goes_on_after_faults_where_certificates_want_the_signatures_of_latecomers(
+def test_cluster_recovers_when_certificates_need_late_signatures(
     seed: int, byzantine_voters: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Seeds in which a signature was lost for ever, or was sent before it was durable."""
+    """Regression seeds in which a signature was lost permanently or sent before it was durable."""
     asked = property(lambda genesis: min(byzantine_voters, len(genesis.voters) - 1))
     monkeypatch.setattr(Genesis, "byzantine_voters", asked)
     run_seed(seed, steps=1_000)
@@ -644,8 +650,8 @@ def test_all_goes_on_after_faults_where_certificates_want_the_signatures_of_late
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 4))]
 )
-def test_voters_change_under_crashes_and_a_bad_network(seed: int) -> None:
-    world = started(
+def test_voter_changes_survive_crashes_and_lossy_network(seed: int) -> None:
+    world = start_cluster(
         seed,
         loss=0.05,
         duplication=0.1,
@@ -661,8 +667,8 @@ def test_voters_change_under_crashes_and_a_bad_network(seed: int) -> None:
     world.options.crash_at_write = 0.02
     for number in range(10):
         world.run(world.now_ms + 200)
-        faults.strike()
-        written_if_possible(world, number)
+        faults.inject()
+        write_without_waiting(world, number)
     world.options.crash_at_write = 0.0
     faults.heal()
     world.run(world.now_ms + 3_000)
@@ -677,13 +683,13 @@ def test_voters_change_under_crashes_and_a_bad_network(seed: int) -> None:
         world.now_ms + 60_000,
         stop=lambda: all(sets == voters_without(world, old) for sets in voters(world)),
     )
-    written(world, 77)
-    world.run(world.now_ms + 10_000)  # a node without the certificate asks once a second
+    write_and_wait(world, 77)
+    world.run(world.now_ms + 10_000)  # a missing certificate is requested once per second
     check_voter_certificates(world)
     check_agreement(world)
 
 
-def written_if_possible(world: World, number: int) -> None:
+def write_without_waiting(world: World, number: int) -> None:
     node = next(iter(world.processes))
     world.submit(node, dataset_record(world, node, 1_000 + number))
 
@@ -692,32 +698,32 @@ def voters_without(world: World, old: bytes) -> tuple[tuple[bytes, ...], ...]:
     return (tuple(sorted(node for node in world.nodes if node != old)),)
 
 
-def test_a_leader_that_hands_over_is_followed_at_once_and_one_that_cannot_steps_down() -> None:
-    world = started(5)
+def test_leadership_transfer_is_prompt_and_leader_steps_down_if_it_fails() -> None:
+    world = start_cluster(5)
     old = leader(world)
     assert old is not None
-    written(world, 1)
+    write_and_wait(world, 1)
     term = world.processes[old].replica.raft.term
-    world.give(old, world.processes[old].replica.transfer_leadership)
+    world.apply_input(old, world.processes[old].replica.transfer_leadership)
     assert world.run(world.now_ms + 60, stop=lambda: leader(world) not in (None, old))
     new = leader(world)
     assert new is not None and world.processes[new].replica.raft.term == term + 1
-    written(world, 2)
+    write_and_wait(world, 2)
     for other in world.nodes:
         if other != new:
             world.crash(other)
     replica = world.processes[new].replica
     for _ in range(2 * world.options.election_ticks):
-        world.give(new, replica.transfer_leadership)
+        world.apply_input(new, replica.transfer_leadership)
         world.run(world.now_ms + 10)
     assert not replica.is_leader
 
 
-def test_a_voter_that_runs_on_alone_while_all_whom_it_knows_are_replaced_finds_the_others() -> None:
-    """It asks strangers for blocks, which name the present members. Nobody else can tell it."""
-    world = started(6)
+def test_isolated_voter_finds_cluster_after_all_known_peers_are_replaced() -> None:
+    """Only fallback block sync from unknown nodes can tell it the current members."""
+    world = start_cluster(6)
     first, second, away = world.consortium.node_ids
-    written(world, 1)
+    write_and_wait(world, 1)
     fresh = []
     for old in (first, second):
         department = world.department_of[old]
@@ -727,13 +733,13 @@ def test_a_voter_that_runs_on_alone_while_all_whom_it_knows_are_replaced_finds_t
         decide(world, ReplaceNode(old, enrolment.signed(), votes=True))
         assert world.run(
             world.now_ms + 60_000,
-            stop=lambda old=old: world.spent.get(old) is ReplicaStatus.RETIRED,
+            stop=lambda old=old: world.disabled_keys.get(old) is ReplicaStatus.RETIRED,
         )
     lonely = world.processes[away].replica
     assert lonely.status is ReplicaStatus.ACTIVE and not set(fresh) & set(lonely.members)
-    world.wires.cuts.clear()
+    world.network.cuts.clear()
     assert world.run(world.now_ms + 30_000, stop=lambda: set(fresh) < set(lonely.members))
-    assert world.counts["fetched-outside"] > 0
+    assert world.counts["fallback-sync"] > 0
     world.crash(fresh[1])
     before = len(world.acknowledged)
     taken = world.submit(fresh[0], dataset_record(world, fresh[0], 5))
@@ -742,9 +748,9 @@ def test_a_voter_that_runs_on_alone_while_all_whom_it_knows_are_replaced_finds_t
     check_agreement(world)
 
 
-def test_a_starting_voter_counts_earlier_answers_when_it_learns_of_other_voters() -> None:
-    """Too few of the old voters run, and the one that runs has answered already."""
-    world = started(6, nodes=5)
+def test_starting_voter_reuses_earlier_responses_after_voter_change() -> None:
+    """Too few of the old voters are running, and the one that is has already responded."""
+    world = start_cluster(6, nodes=5)
     first, away = leader(world), world.consortium.node_ids[-1]
     assert first is not None and first != away
     world.crash(away)
@@ -757,12 +763,12 @@ def test_a_starting_voter_counts_earlier_answers_when_it_learns_of_other_voters(
     world.start(away)
     replica = world.processes[away].replica
     assert world.run(world.now_ms + 30_000, stop=lambda: replica.status is ReplicaStatus.ACTIVE)
-    written(world, 1)
+    write_and_wait(world, 1)
     check_agreement(world)
 
 
-def test_a_node_without_a_vote_signs_now_and_then_and_voters_each_block() -> None:
-    world = World(3, Options(nodes=5, voters=3), settings=KEPT)
+def test_learners_sign_periodically_and_voters_sign_every_block() -> None:
+    world = World(3, Options(nodes=5, voters=3), settings=SHORT_LOG)
     assert world.run(10_000, stop=lambda: leader(world) is not None)
     for number in range(40):
         taken = world.submit(world.nodes[0], dataset_record(world, world.nodes[0], number * 8))
@@ -771,9 +777,9 @@ def test_a_node_without_a_vote_signs_now_and_then_and_voters_each_block() -> Non
             world.now_ms + 20_000, stop=lambda taken=taken: taken in world.acknowledged
         )
     world.run(world.now_ms + LEARNERS_SIGN_TICKS * TICK_MS)
-    signed = Counter(node for node, _ in world.watch.signed_checkpoints)
+    signed = Counter(node for node, _ in world.invariants.signed_checkpoints)
     for node in world.nodes:
-        newest = max(height for by, height in world.watch.signed_checkpoints if by == node)
+        newest = max(height for by, height in world.invariants.signed_checkpoints if by == node)
         if node in world.voters:
             assert signed[node] == newest
         else:
@@ -781,21 +787,23 @@ def test_a_node_without_a_vote_signs_now_and_then_and_voters_each_block() -> Non
             assert newest == world.processes[node].replica.chain.tip.height
 
 
-def test_voters_that_died_long_ago_do_not_count_as_ready_for_a_change() -> None:
-    """Else the ledger would wait for them, and no ballot could change that any more."""
-    world = started(1, nodes=5)
-    written(world, 1)
+def test_long_dead_voters_do_not_count_as_ready_for_change() -> None:
+    """Otherwise the ledger would wait for them, and no ballot could undo the change."""
+    world = start_cluster(1, nodes=5)
+    write_and_wait(world, 1)
     old, *dead = [node for node in world.nodes if node != leader(world)][:3]
     for node in dead:
         world.crash(node)
     world.run(world.now_ms + 5_000)
     decide(world, RetireNode(old))
     world.run(world.now_ms + 5_000)
-    boss = leader(world)
-    assert boss is not None
-    world.give(boss, world.processes[boss].replica.step_down)  # the next leader knows nobody yet
+    leader_id = leader(world)
+    assert leader_id is not None
+    world.apply_input(
+        leader_id, world.processes[leader_id].replica.step_down
+    )  # resets the peers' progress
     world.run(world.now_ms + 5_000)
-    taken = world.submit(old, dataset_record(world, old, 2 * EXPIRING))
+    taken = world.submit(old, dataset_record(world, old, 2 * SHORT_LIVED_EVERY))
     assert isinstance(taken, bytes)
     assert world.run(world.now_ms + 30_000, stop=lambda: taken in world.acknowledged)
     world.start(dead[0])

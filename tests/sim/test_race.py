@@ -1,4 +1,4 @@
-"""Races between revocations and exchanges: many interleavings, and gates that lack a rule."""
+"""The release gate is safe in revocation races, and the checks catch a faulty gate."""
 
 from collections import Counter
 
@@ -8,16 +8,16 @@ from node.exchange.release_gate import GateContext, PendingRevocations, ReleaseG
 from sim.race import WINDOW_MS, run_races
 
 
-def race(runs: range) -> None:
-    """Check that no run sends forbidden data, and that every possible event happened."""
+def check_races(runs: range) -> None:
+    """Check that no run sends forbidden data and that every kind of outcome occurs."""
     counts: Counter[str] = Counter()
     races = 0
     for run in runs:
         print(f"run {run}")
-        raced = run_races(run)
-        races += raced.races
-        counts += raced.counts
-        assert (raced.late_ms or 0) <= WINDOW_MS
+        outcomes = run_races(run)
+        races += outcomes.races
+        counts += outcomes.counts
+        assert (outcomes.late_ms or 0) <= WINDOW_MS
     assert races > 30 * len(runs)
     for kind in ("complete", "receipt grant-revoked", "stopped grant-revoked between chunks"):
         assert counts[kind] > 2 * len(runs), kind
@@ -25,31 +25,33 @@ def race(runs: range) -> None:
         assert counts[f"fault {fault}"] > 0, fault
 
 
-def test_nothing_leaves_that_a_revocation_forbids() -> None:
-    race(range(10))
+def test_no_data_is_released_after_revocation() -> None:
+    check_races(range(10))
 
 
 @pytest.mark.extended
-def test_nothing_leaves_that_a_revocation_forbids_in_any_races(seed: int) -> None:
-    race(range(seed, seed + 100))
+def test_no_data_is_released_after_revocation_with_random_seeds(seed: int) -> None:
+    check_races(range(seed, seed + 100))
 
 
 @pytest.mark.parametrize(
-    ("missed", "spoken"),
+    ("missed", "message"),
     [
         ("grant-revoked", "by a node that has"),
         ("release-window-expired", "after the window"),
         ("not-certified", "no certificate"),
     ],
 )
-def test_a_gate_that_misses_a_rule_is_caught(missed: str, spoken: str) -> None:
-    class Blind(ReleaseGate):
-        """A gate that ignores one reason."""
+def test_gate_that_skips_rule_is_caught(missed: str, message: str) -> None:
+    class FaultyGate(ReleaseGate):
+        """A gate that ignores one stop reason."""
 
-        def _check(self, moment: GateContext, endings: PendingRevocations) -> StopReason | None:
-            found = super()._check(moment, endings)
+        def _check(
+            self, context: GateContext, pending_revocations: PendingRevocations
+        ) -> StopReason | None:
+            found = super()._check(context, pending_revocations)
             return None if found is not None and found.code == missed else found
 
-    with pytest.raises(AssertionError, match=spoken):
+    with pytest.raises(AssertionError, match=message):
         for seed in range(20):
-            run_races(seed, release=Blind)
+            run_races(seed, release=FaultyGate)

@@ -1,8 +1,7 @@
-"""Search for planted strings, and their digests, in all files that nodes wrote.
+"""Searches everything that nodes wrote to disk for canary strings and their digests.
 
-It searches every byte of every file, every record of every LevelDB log, joined from its fragments,
-every block of every LevelDB table, decompressed, and every key and value of every store as LevelDB
-reads them.
+The search covers the raw bytes of every file, every LevelDB log record (reassembled from its
+fragments), every LevelDB table block (decompressed), and every key and value of every store.
 """
 
 import sys
@@ -16,80 +15,84 @@ from audit.sources import leveldb
 from audit.sources.leveldb_files import log_records, table_blocks
 
 
-def written(folder: Path, *, without: Collection[str] = ()) -> Iterator[tuple[str, bytes]]:
-    """Yield everything that nodes wrote in a folder, with its place.
+def iter_stored_data(
+    directory: Path, *, without: Collection[str] = ()
+) -> Iterator[tuple[str, bytes]]:
+    """Yield (location, content) for all data under a directory.
 
-    without: names of files and folders that others wrote, such as a department's own source.
+    Args:
+        without: Names of files and directories to skip, such as a department's source database.
     """
     files = [
         path
-        for path in sorted(folder.rglob("*"))
-        if path.is_file() and not set(path.relative_to(folder).parts) & set(without)
+        for path in sorted(directory.rglob("*"))
+        if path.is_file() and not set(path.relative_to(directory).parts) & set(without)
     ]
     for path in files:
         content = path.read_bytes()
-        place = str(path.relative_to(folder))
-        yield place, content
+        location = str(path.relative_to(directory))
+        yield location, content
         if path.suffix == ".log" and (path.parent / "CURRENT").exists():
             for offset, record in log_records(content):
                 if isinstance(record, bytes):
-                    yield f"{place}, record at {offset}", record
+                    yield f"{location}, record at {offset}", record
         if path.suffix == ".ldb":
             for offset, block in table_blocks(content):
-                yield f"{place}, block at {offset}", block
+                yield f"{location}, block at {offset}", block
     for store in [path.parent for path in files if path.name == "CURRENT"]:
         with closing(leveldb.DB(str(store), create_if_missing=False)) as db:
             for key, value in db:
-                yield f"{store.relative_to(folder)}: {key.hex()}", key + b"\x00" + value
+                yield f"{store.relative_to(directory)}: {key.hex()}", key + b"\x00" + value
 
 
-def needles(texts: Sequence[str]) -> list[bytes]:
-    """Return the texts, and the SHA-256 of each: raw, in hexadecimal, in both kinds of base64."""
-    found = []
-    for text in texts:
+def make_needles(canaries: Sequence[str]) -> list[bytes]:
+    """Return each string and its SHA-256 digest: raw, hexadecimal, base64 and base64url."""
+    patterns = []
+    for text in canaries:
         data = text.encode()
         digest = sha256(data).digest()
         encoded = [b64encode(digest)[:42], urlsafe_b64encode(digest)[:42]]
-        found += [data, digest, digest.hex().encode(), digest.hex().upper().encode(), *encoded]
-    return found
+        patterns += [data, digest, digest.hex().encode(), digest.hex().upper().encode(), *encoded]
+    return patterns
 
 
 WORD_BYTES = 4
 
 
-def betrayed(contents: Iterator[tuple[str, bytes]], texts: Sequence[str]) -> tuple[int, list[str]]:
-    """Search for texts and their digests. Returns the number of bytes searched, and each place."""
-    return located(contents, needles(texts))
-
-
-def located(
-    contents: Iterator[tuple[str, bytes]], wanted: Collection[bytes]
+def find_canaries(
+    contents: Iterator[tuple[str, bytes]], canaries: Sequence[str]
 ) -> tuple[int, list[str]]:
-    """Search for needles. Returns the number of bytes searched, and each place.
+    """Search for strings and their digests. Returns the bytes searched and the matches."""
+    return find_needles(contents, make_needles(canaries))
 
-    A content is divided into words. If a needle is in it, one of the needle's first four words
-    (those that begin at its bytes 0 to 3) is a word of the content. Only these places are compared
-    in full.
+
+def find_needles(
+    contents: Iterator[tuple[str, bytes]], patterns: Collection[bytes]
+) -> tuple[int, list[str]]:
+    """Search for byte strings. Returns the number of bytes searched and the matches.
+
+    Each content is split into aligned 4-byte words. If a needle occurs in it, one of the words at
+    offsets 0 to 3 of the needle equals an aligned word. Only those positions are compared in full.
     """
-    assert min(map(len, wanted)) >= 2 * WORD_BYTES - 1
-    words: dict[int, set[bytes]] = {}
-    for needle in wanted:
+    assert min(map(len, patterns)) >= 2 * WORD_BYTES - 1
+    needles_by_word: dict[int, set[bytes]] = {}
+    for needle in patterns:
         for start in range(WORD_BYTES):
             word = int.from_bytes(needle[start : start + WORD_BYTES], sys.byteorder)
-            words.setdefault(word, set()).add(needle)
-    known, longest = frozenset(words), max(map(len, wanted))
-    searched = 0
-    found = []
-    for place, content in contents:
-        searched += len(content)
-        cut = memoryview(content)[: len(content) // WORD_BYTES * WORD_BYTES].cast("I")
-        if known.isdisjoint(cut):
+            needles_by_word.setdefault(word, set()).add(needle)
+    needle_words, longest = frozenset(needles_by_word), max(map(len, patterns))
+    searched_bytes = 0
+    matches = []
+    for location, content in contents:
+        searched_bytes += len(content)
+        content_words = memoryview(content)[: len(content) // WORD_BYTES * WORD_BYTES].cast("I")
+        if needle_words.isdisjoint(content_words):
             continue
-        here = set()
-        for number, word in enumerate(cut):
-            if word in known:
-                middle = number * WORD_BYTES
-                near = content[max(0, middle - longest) : middle + longest]
-                here |= {needle for needle in words[word] if needle in near}
-        found += [f"{place}: {needle!r}" for needle in sorted(here)]
-    return searched, found
+        matched = set()
+        for number, word in enumerate(content_words):
+            if word in needle_words:
+                offset = number * WORD_BYTES
+                window = content[max(0, offset - longest) : offset + longest]
+                matched |= {needle for needle in needles_by_word[word] if needle in window}
+        matches += [f"{location}: {needle!r}" for needle in sorted(matched)]
+    return searched_bytes, matches

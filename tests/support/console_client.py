@@ -1,4 +1,4 @@
-"""People who open pages of a node in this process, without a browser."""
+"""An in-process client for a node's web console that needs no browser."""
 
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -11,13 +11,13 @@ from node.roles import Role
 from node.server.app import make_app
 from node.tasks.department import Department
 
-Visiting: TypeAlias = Callable[..., Awaitable[httpx2.Response]]
-"""Sends a form to an address, with its fields by name. Without any, it opens the page."""
+ConsoleClient: TypeAlias = Callable[..., Awaitable[httpx2.Response]]
+"""Posts the keyword arguments as a form to a path, or sends a GET if there are none."""
 
 
 @asynccontextmanager
-async def visiting(department: Department, role: Role) -> AsyncIterator[Visiting]:
-    """Sign somebody in who has this role."""
+async def console_session(department: Department, role: Role) -> AsyncIterator[ConsoleClient]:
+    """Sign in with this role, and yield a client that adds the CSRF token to forms."""
     secret = department.tokens.add(name="ann", role=role, expires_at_ms=2**50)
     async with httpx2.AsyncClient(
         transport=httpx2.ASGITransport(app=make_app(department)),

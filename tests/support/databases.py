@@ -1,4 +1,4 @@
-"""Private database servers for tests. If a server is not installed, its tests are skipped."""
+"""Temporary database servers. Tests that need a server that is not installed are skipped."""
 
 import shutil
 import socket
@@ -12,58 +12,59 @@ from pathlib import Path
 
 from demo.cluster import free_ports
 
-from support.requirements import needs_package, needs_root, needs_tool, unable
+from support.requirements import needs_package, needs_root, needs_tool, skip_or_fail
 
-STARTED_S = 60
+STARTUP_TIMEOUT_S = 60
 
 
 @contextmanager
 def hanging_postgres() -> Iterator[str]:
-    """Run a server that takes each login as PostgreSQL does, and answers no statement."""
-    ended = threading.Event()
+    """Run a fake PostgreSQL server that accepts every login but never responds to a query."""
+    stopped = threading.Event()
 
     def message(kind: bytes, content: bytes) -> bytes:
         return kind + (len(content) + 4).to_bytes(4, "big") + content
 
-    def answer(connection: socket.socket) -> None:
+    def handle(connection: socket.socket) -> None:
         with connection:
-            while connection.recv(1024)[4:8] != b"\0\3\0\0":  # until it asks for no encryption
+            # decline encryption until the startup message arrives
+            while connection.recv(1024)[4:8] != b"\0\3\0\0":
                 connection.sendall(b"N")
             connection.sendall(message(b"R", bytes(4)) + message(b"Z", b"I"))
-            ended.wait()
+            stopped.wait()
 
     def serve() -> None:
         with suppress(OSError):  # the listener was closed
             while True:
-                threading.Thread(target=answer, args=(listener.accept()[0],), daemon=True).start()
+                threading.Thread(target=handle, args=(listener.accept()[0],), daemon=True).start()
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
         threading.Thread(target=serve, daemon=True).start()
         yield f"postgresql://u:p@127.0.0.1:{listener.getsockname()[1]}/d"
         listener.shutdown(socket.SHUT_RDWR)
-    ended.set()
+    stopped.set()
 
 
 @contextmanager
 def postgres(*, encoding: str = "UTF8", locale: str = "C") -> Iterator[str]:
-    """Run a PostgreSQL server that trusts everybody on this machine. Provides its URL."""
-    homes = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
-    if not homes:
-        unable("not installed: postgresql")
+    """Run a PostgreSQL server with trust authentication, and yield its URL."""
+    initdb_paths = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
+    if not initdb_paths:
+        skip_or_fail("not installed: postgresql")
     needs_tool("setpriv")
     needs_root()
-    with _folder("postgres") as folder:
-        run = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"]
-        data = folder / "data"
+    with _temporary_directory("postgres") as directory:
+        as_postgres = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"]
+        data = directory / "data"
 
-        def call(tool: str, *words: str) -> None:
-            command = [*run, str(homes[-1].parent / tool), *words]
-            subprocess.run(command, check=True, stdout=subprocess.DEVNULL, cwd=folder)
+        def call(tool: str, *arguments: str) -> None:
+            command = [*as_postgres, str(initdb_paths[-1].parent / tool), *arguments]
+            subprocess.run(command, check=True, stdout=subprocess.DEVNULL, cwd=directory)
 
         call("initdb", "-D", str(data), "-A", "trust", "-E", encoding, "--locale", locale, "-N")
         [port] = free_ports(1)
-        options = f"-p {port} -k {folder} -c listen_addresses=127.0.0.1 -c fsync=off"
-        call("pg_ctl", "-D", str(data), "-w", "-l", str(folder / "log"), "-o", options, "start")
+        options = f"-p {port} -k {directory} -c listen_addresses=127.0.0.1 -c fsync=off"
+        call("pg_ctl", "-D", str(data), "-w", "-l", str(directory / "log"), "-o", options, "start")
         try:
             yield f"postgresql://postgres@127.0.0.1:{port}/postgres"
         finally:
@@ -72,19 +73,19 @@ def postgres(*, encoding: str = "UTF8", locale: str = "C") -> Iterator[str]:
 
 @contextmanager
 def mariadb() -> Iterator[str]:
-    """Run a MariaDB server with an empty database. Its user `gateway` has no password."""
+    """Run a MariaDB server with an empty database and a passwordless user, and yield its URL."""
     needs_tool("mariadbd", "mariadb-install-db")
     needs_package("pymysql")
     needs_root()
     import pymysql
 
-    with _folder("mysql") as folder:
-        data = folder / "data"
+    with _temporary_directory("mysql") as directory:
+        data = directory / "data"
         common = [f"--datadir={data}", "--user=mysql", "--innodb-use-native-aio=0"]
         install = ["mariadb-install-db", "--no-defaults", *common]
-        made = subprocess.run(install, capture_output=True, text=True)
-        assert made.returncode == 0, made.stdout + made.stderr
-        (folder / "init.sql").write_text(
+        result = subprocess.run(install, capture_output=True, text=True)
+        assert result.returncode == 0, result.stdout + result.stderr
+        (directory / "init.sql").write_text(
             "CREATE DATABASE registry CHARACTER SET utf8mb4;\n"
             "CREATE USER gateway@'%';\n"
             "GRANT ALL ON *.* TO gateway@'%' WITH GRANT OPTION;\n"
@@ -93,20 +94,20 @@ def mariadb() -> Iterator[str]:
         server = subprocess.Popen(
             [
                 *["mariadbd", "--no-defaults", *common],
-                *[f"--port={port}", "--bind-address=127.0.0.1", f"--socket={folder / 'socket'}"],
-                *[f"--init-file={folder / 'init.sql'}", "--innodb-flush-log-at-trx-commit=0"],
-                *["--skip-name-resolve", f"--log-error={folder / 'log'}"],
+                *[f"--port={port}", "--bind-address=127.0.0.1", f"--socket={directory / 'socket'}"],
+                *[f"--init-file={directory / 'init.sql'}", "--innodb-flush-log-at-trx-commit=0"],
+                *["--skip-name-resolve", f"--log-error={directory / 'log'}"],
             ]
         )
         try:
-            end = time.monotonic() + STARTED_S
+            deadline = time.monotonic() + STARTUP_TIMEOUT_S
             while True:
                 try:
                     pymysql.connect(host="127.0.0.1", port=port, user="gateway").close()
                     break
                 except pymysql.Error:
-                    is_starting = server.poll() is None and time.monotonic() < end
-                    assert is_starting, (folder / "log").read_text(errors="replace")[-2000:]
+                    is_starting = server.poll() is None and time.monotonic() < deadline
+                    assert is_starting, (directory / "log").read_text(errors="replace")[-2000:]
                     time.sleep(0.05)
             yield f"mariadb://gateway@127.0.0.1:{port}/registry"
         finally:
@@ -115,10 +116,10 @@ def mariadb() -> Iterator[str]:
 
 
 @contextmanager
-def _folder(owner: str) -> Iterator[Path]:
-    folder = Path(tempfile.mkdtemp(prefix=f"concordat-{owner}-"))
-    shutil.chown(folder, owner, owner)
+def _temporary_directory(owner: str) -> Iterator[Path]:
+    directory = Path(tempfile.mkdtemp(prefix=f"concordat-{owner}-"))
+    shutil.chown(directory, owner, owner)
     try:
-        yield folder
+        yield directory
     finally:
-        shutil.rmtree(folder)
+        shutil.rmtree(directory)

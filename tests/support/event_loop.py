@@ -1,4 +1,4 @@
-"""The event loop on which nodes run, for tests that run a node or a part of one."""
+"""Runs a test's coroutine on the event loop implementation that nodes use."""
 
 import asyncio
 import gc
@@ -11,21 +11,21 @@ Result = TypeVar("Result")
 
 
 def run(main: Coroutine[Any, Any, Result]) -> Result:
-    """As `asyncio.run`, but on uvloop; no task may end with a fault that nobody hears of.
+    """Run a coroutine on uvloop, and fail if any task's exception went unhandled.
 
-    asyncio's own loop (CPython 3.11) may leave a connection that was being greeted when its node
-    stopped to the garbage collector. A stream that was reset keeps that in a future which asyncio
-    itself reads before the collector takes it, unless the collector comes to the future first.
+    asyncio's default loop (CPython 3.11) can leak a connection that was mid-handshake when its node
+    stopped. `ConnectionResetError` is ignored: a reset stream stores it in a future, and the
+    garbage collector may finalize that future before asyncio retrieves the exception.
     """
-    unheard: list[str] = []
+    unhandled: list[str] = []
 
-    def hear(_: object, said: dict[str, Any]) -> None:
-        if not isinstance(said.get("exception"), ConnectionResetError):
-            unheard.append(repr(said))
+    def on_exception(_: object, context: dict[str, Any]) -> None:
+        if not isinstance(context.get("exception"), ConnectionResetError):
+            unhandled.append(repr(context))
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.get_loop().set_exception_handler(hear)
+        runner.get_loop().set_exception_handler(on_exception)
         result = runner.run(main)
         gc.collect()
-    assert unheard == [], unheard
+    assert unhandled == [], unhandled
     return result

@@ -1,4 +1,4 @@
-"""Common objects for tests: deterministic keys, a small consortium, and signed records."""
+"""Test factories: deterministic keys, a small consortium, and signed records."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -40,14 +40,14 @@ DEPARTMENTS = {
 }
 
 START_MS = 1_790_000_000_000
-"""Foundation time of the test consortium, in 2026."""
+"""Genesis timestamp of the test consortium, in 2026."""
 
 _PURPOSES = ("checkpoint", "proposal", "tls", "publication")
 _NODE_KEYS = tuple(f"0/{purpose}" for purpose in _PURPOSES)
 
 
 def signer(name: str) -> Signer:
-    """Return the key of a name, always the same."""
+    """Derive a deterministic signing key from a name."""
     return Signer(sha256(b"concordat test key " + name.encode()).digest())
 
 
@@ -57,36 +57,38 @@ def node_description(department: str, number: int = 0) -> NodeDescription:
     return NodeDescription(*keys, rpc_address=f"127.0.0.1:{7000 + number}")
 
 
-def enrolment_of(
+def sign_enrolment(
     department: EnrolledDepartment, ledger_id: bytes, signers: Sequence[Signer]
 ) -> EnrolmentFile:
-    """Make an enrolment signed by these keys, in the order of the department's keys."""
+    """Build an enrolment file. `signers` must be in the order of the department's keys."""
     enrolment = Enrolment(
         version=1, ledger_id=ledger_id, department=department, created_ms=START_MS
     )
     enrolment_bytes = encode(enrolment)
     statement = enrolment_statement(ledger_id, enrolment_bytes)
-    return EnrolmentFile(
-        enrolment, enrolment_bytes, tuple(entry.sign(statement) for entry in signers)
-    )
+    return EnrolmentFile(enrolment, enrolment_bytes, tuple(key.sign(statement) for key in signers))
 
 
 def joining_enrolment(ledger_id: bytes, name: str, number: int = 0) -> EnrolmentFile:
     """Enrol node `number` of a department for an existing ledger, with its own record key.
 
-    Number 0 of a new department has the keys that `Consortium` would give a founder.
+    Node 0 of a new department gets the same keys that `Consortium` would give a founder.
     """
-    own_key = signer(f"{name}/records" if number == 0 else f"{name}/{number}/records")
+    record_key = signer(f"{name}/records" if number == 0 else f"{name}/{number}/records")
     recovery = [signer(f"{name}/recovery")] if number == 0 else []
     department = EnrolledDepartment(
         department=name,
         title=DEPARTMENTS.get(name, name),
-        record_keys=(RecordKey(own_key.public_key, f"node {number}"),),
+        record_keys=(RecordKey(record_key.public_key, f"node {number}"),),
         nodes=(node_description(name, number),),
         recovery_key=recovery[0].public_key if recovery else None,
     )
-    signers = [own_key, *(signer(f"{name}/{number}/{purpose}") for purpose in _PURPOSES), *recovery]
-    return enrolment_of(department, ledger_id, signers)
+    signers = [
+        record_key,
+        *(signer(f"{name}/{number}/{purpose}") for purpose in _PURPOSES),
+        *recovery,
+    ]
+    return sign_enrolment(department, ledger_id, signers)
 
 
 @dataclass(frozen=True)
@@ -100,12 +102,12 @@ class Consortium:
     @cached_property
     def genesis_file(self) -> GenesisFile:
         """The genesis, signed by every founder."""
-        described = tuple(self.department(name) for name in self.departments)
+        founders = tuple(self.department(name) for name in self.departments)
         genesis = Genesis(
             version=1,
             title="A city's test consortium",
             created_ms=START_MS,
-            departments=described,
+            departments=founders,
             voters=tuple(sorted(self.node_ids[: self.voter_count])),
             settings=tuple(Setting(name, value) for name, value in sorted(self.settings)),
         )
@@ -123,12 +125,11 @@ class Consortium:
 
     @property
     def ledger_id(self) -> bytes:
-        """The consortium's ledger."""
         return self.genesis_file.ledger_id
 
     @cached_property
     def node_ids(self) -> tuple[bytes, ...]:
-        """The node ids of the departments, in their order."""
+        """The node ids, in the order of `departments`."""
         return tuple(self.checkpoint_signer(name).public_key for name in self.departments)
 
     def record_signer(self, department: str) -> Signer:
@@ -144,7 +145,7 @@ class Consortium:
         return signer(f"{department}/0/proposal")
 
     def department(self, name: str) -> EnrolledDepartment:
-        """Return the department as genesis describes it."""
+        """Return the department's entry in the genesis."""
         return EnrolledDepartment(
             department=name,
             title=DEPARTMENTS.get(name, name),
@@ -156,8 +157,8 @@ class Consortium:
     def enrolment_file(self, name: str) -> EnrolmentFile:
         """Return the department's enrolment, signed by each of its keys."""
         signers = [self.record_signer(name)]
-        signers += [signer(f"{name}/{each}") for each in (*_NODE_KEYS, "recovery")]
-        return enrolment_of(self.department(name), NO_LEDGER, signers)
+        signers += [signer(f"{name}/{purpose}") for purpose in (*_NODE_KEYS, "recovery")]
+        return sign_enrolment(self.department(name), NO_LEDGER, signers)
 
     def record(
         self,
@@ -173,7 +174,7 @@ class Consortium:
         actor: str = "tester",
         by: Signer | None = None,
     ) -> Record:
-        """Make a record, signed by the department's record key or by another one."""
+        """Build a record, signed with the key `by` or else with the department's record key."""
         attached = data = None
         if items:
             attached, data = attach_items(items)
@@ -202,12 +203,12 @@ class Consortium:
 
 
 def sign_in_issuer(*portals: str) -> Issuer:
-    """An issuer that signs people in for the portals of these departments."""
+    """Return an OpenID Connect issuer for the portals of these departments."""
     return Issuer(
         "https://id.example",
         (IssuerKey("2027", "EdDSA", signer("issuer").public_key),),
         "sub",
         "represents.id",
         "represents.until",
-        tuple(Portal(each, "my-data") for each in portals),
+        tuple(Portal(department, "my-data") for department in portals),
     )

@@ -1,7 +1,7 @@
-"""Ledgers in memory for tests with every key, which can forge, fork and certify whole stores.
+"""In-memory ledgers for tests that hold every key and can therefore forge, fork and certify.
 
-A `Branch` has the content of one node's store. The contracts make it, and a test chooses who signs.
-It can be copied at any height and continued differently.
+A `Branch` has the content of one node's store. The real contracts execute its blocks, and the test
+chooses who signs them. Copy a branch at any height to fork it.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -35,8 +35,8 @@ def cosign(consortium: Consortium, department: str, checkpoint: Checkpoint) -> C
     return Cosignature(signer.public_key, timestamp_s, signer.sign(message))
 
 
-def continuation(branch: "Branch", certificate: Certificate) -> GenesisFile:
-    """Make the signed genesis of a ledger that continues the branch after its last block."""
+def make_successor_genesis(branch: "Branch", certificate: Certificate) -> GenesisFile:
+    """Build the signed genesis of a successor ledger that starts after the branch's last block."""
     consortium = branch.consortium
     file = build_successor_genesis(
         branch.genesis,
@@ -51,7 +51,7 @@ def continuation(branch: "Branch", certificate: Certificate) -> GenesisFile:
 
 
 class Branch:
-    """One store, which is also a source for the auditor."""
+    """The content of one node's store. It also implements the auditor's source interface."""
 
     is_full_store = True
 
@@ -63,11 +63,11 @@ class Branch:
             store_keys.GENESIS_MARK: self.genesis.genesis_bytes,
             store_keys.FORMAT_MARK: b"concordat-store/5",
         }
-        self.damages: list[tuple[str, str]] = []
+        self.corruptions: list[tuple[str, str]] = []
         self._previous_hash = self.genesis.ledger_id
-        self._keep()
+        self._store_state()
 
-    # As a source.
+    # The auditor's source interface.
 
     def get(self, key: bytes) -> bytes | None:
         return self.values.get(key)
@@ -77,15 +77,15 @@ class Branch:
             yield key, self.values[key]
 
     def find_corruption(self) -> Iterable[tuple[str, str]]:
-        return self.damages
+        return self.corruptions
 
-    # As its makers.
+    # Building the ledger.
 
     def copy(self) -> "Branch":
-        """Copy the ledger, to continue it differently."""
+        """Return an independent copy, to fork the ledger."""
         other = object.__new__(Branch)
         other.consortium, other.genesis = self.consortium, self.genesis
-        other.values, other.damages = dict(self.values), list(self.damages)
+        other.values, other.corruptions = dict(self.values), list(self.corruptions)
         other._previous_hash = self._previous_hash
         other.replay = deepcopy(self.replay)
         other.replay._tree = StateTree(other.replay.pages.get)
@@ -107,9 +107,12 @@ class Branch:
         steps: bool = False,
         step: ConfigChange | None = None,
     ) -> None:
-        """Make the next block from records that the contracts accept, with its Raft entry.
+        """Append a block and its Raft entry. The contracts must accept every record.
 
-        steps: whether the entry has the configuration step that is due. step: another step.
+        Args:
+            log: Whether to store the Raft entry.
+            steps: Whether the entry carries the configuration change that is due.
+            step: An explicit configuration change, used if `steps` is false.
         """
         tip = self.replay.tip
         step = next_config_change(self.replay.view(), tip.voters) if steps else step
@@ -145,9 +148,9 @@ class Branch:
             record_count=len(records),
         )
         assert all(verify(r.header.key, r.statement(), r.signature) for r in records)
-        made = self.replay.execute(header, records)
-        assert not made.block.refused, made.block.refused
-        self.values.update(made.derived)
+        executed = self.replay.execute(header, records)
+        assert not executed.block.refused, executed.block.refused
+        self.values.update(executed.derived)
         if log:
             department = leader or self.consortium.departments[0]
             signature = self.consortium.proposal_signer(department).sign(statement)
@@ -155,13 +158,14 @@ class Branch:
             entry = ((term, height, data, proposer, signature), digest)
             self.values[store_keys.entry_key(height)] = encode(entry)
         self._previous_hash = digest
-        self._keep()
+        self._store_state()
 
     def decide(self, action: Action, *, ballots: int | None = None) -> None:
-        """Make two blocks in which founding departments approve the action.
+        """Append two blocks in which the founders propose and approve an action.
 
-        ballots: of how many other departments. By default two thirds of all, as changes of nodes
-        need.
+        Args:
+            ballots: Number of approving departments besides the proposer. The default is two thirds
+                of all departments, which membership changes require.
         """
         proposer, *others = self.consortium.departments
         proposal = self.consortium.record(
@@ -180,13 +184,13 @@ class Branch:
         )
 
     def change_voters(self) -> None:
-        """Make a block that executes the due configuration step."""
+        """Append a block that applies the configuration change that is due."""
         step = next_config_change(self.replay.view(), self.replay.tip.voters)
         assert step is not None
         self.block(step=step)
 
     def certify(self, departments: Sequence[str]) -> Certificate:
-        """Certify the last block by these departments' nodes, even if they are too few."""
+        """Certify the last block with these departments' nodes, even if they are not a quorum."""
         checkpoint = self.checkpoint
         certificate = Certificate.of(
             checkpoint, [cosign(self.consortium, name, checkpoint) for name in departments]
@@ -195,22 +199,22 @@ class Branch:
         self.values[key] = certificate.to_bytes()
         return certificate
 
-    def sign_own(self, department: str) -> None:
-        """Add the store's own signature on the last block."""
+    def add_own_signature(self, department: str) -> None:
+        """Store the department's cosignature of the last block as the local node's own."""
         checkpoint = self.checkpoint
-        entry = cosign(self.consortium, department, checkpoint)
+        cosignature = cosign(self.consortium, department, checkpoint)
         key = store_keys.own_signature_key(Height(checkpoint.height))
         self.values[key] = encode(
             (
                 checkpoint.height,
                 checkpoint.tree_size,
                 checkpoint.root,
-                entry.timestamp_s,
-                entry.signature,
+                cosignature.timestamp_s,
+                cosignature.signature,
             )
         )
 
-    def _keep(self) -> None:
+    def _store_state(self) -> None:
         for key, value in self.replay.state.items():
             self.values[store_keys.state_key(key)] = value
         for path, page in self.replay.pages.items():

@@ -1,4 +1,4 @@
-"""A sign-in issuer for people, which makes ID tokens as OpenID Connect providers do."""
+"""A fake OpenID Connect issuer that signs ID tokens for data subjects."""
 
 import time
 from typing import Any
@@ -20,12 +20,12 @@ KEYS: dict[str, Any] = {
 }
 
 
-def described(*keys: Any, **changes: Any) -> dict[str, Any]:
-    """The issuer, as a proposal names it. keys: its own, or all of KEYS."""
-    published = [each.as_dict(private=False) for each in keys or KEYS.values()]
+def issuer_json(*keys: Any, **changes: Any) -> dict[str, Any]:
+    """Return the issuer in the JSON format of a proposal, with `keys` or else all of `KEYS`."""
+    public_keys = [key.as_dict(private=False) for key in keys or KEYS.values()]
     return {
         "url": URL,
-        "keys": {"keys": published},
+        "keys": {"keys": public_keys},
         "person_claim": "number",
         "represented_claim": "represents.number",
         "represented_until_claim": "represents.until",
@@ -34,19 +34,25 @@ def described(*keys: Any, **changes: Any) -> dict[str, Any]:
 
 
 def issuer(*keys: Any, **changes: Any) -> Issuer:
-    """The same, as ballots put it in force."""
-    return issuer_from_json(described(*keys, **changes))
+    """Return the issuer as the ledger stores it."""
+    return issuer_from_json(issuer_json(*keys, **changes))
 
 
 def claims(number: Any, **changes: Any) -> dict[str, Any]:
-    """The issuer's claims about a person who has just signed in."""
+    """Return the claims of a person who has just signed in."""
     now = int(time.time())
-    said = {"iss": URL, "sub": "u-17", "aud": CLIENT_ID, "number": number, "name": "Ada Example"}
-    return said | {"iat": now, "exp": now + 300, "auth_time": now} | changes
+    identity = {
+        "iss": URL,
+        "sub": "u-17",
+        "aud": CLIENT_ID,
+        "number": number,
+        "name": "Ada Example",
+    }
+    return identity | {"iat": now, "exp": now + 300, "auth_time": now} | changes
 
 
 def token(number: Any, *, algorithm: str = "ES256", key: Any = None, **changes: Any) -> str:
-    """An ID token of a person with this number."""
+    """Return a signed ID token for the person with this ID number."""
     signer = key or KEYS[algorithm]
     header = {"alg": algorithm, "kid": signer.kid}
     return jwt.encode(header, claims(number, **changes), signer, algorithms=[algorithm])

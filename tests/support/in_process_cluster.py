@@ -1,8 +1,7 @@
-"""Foundation of a cluster in this process, with the same files as from `Cluster.found`.
+"""Bootstraps a cluster in this process, writing the same files as `Cluster.bootstrap`.
 
-The command line starts some thirty processes, one after the other, to found a cluster. The
-demonstration and `tests/integration/test_governing.py` test that. Other tests found a cluster here,
-which takes a moment.
+Founding a cluster through the CLI runs about thirty processes in sequence. The demo and
+`tests/integration/test_governance.py` cover that path; other tests use this much faster one.
 """
 
 import time
@@ -28,40 +27,43 @@ DAY_MS = 86_400_000
 ROLES = ("app", "steward", "auditor", "operator", "delegate")
 
 
-def found_here(
+def bootstrap_cluster(
     cluster: Cluster,
     settings: Sequence[Setting] = (),
     *,
     voters: int | Collection[str] | None = None,
-    seconds: Mapping[str, str] | None = None,
+    second_nodes: Mapping[str, str] | None = None,
     token_days: int = 1,
     created_ms: int | None = None,
 ) -> None:
-    """Make keys, configuration, genesis and tokens of every department.
+    """Create the keys, configuration, genesis and tokens of every department.
 
-    voters: departments whose nodes vote, or how many, the first by name; all of them if None.
-    seconds: names in the cluster that are no departments but second nodes, each with its
-    department's name. They have its tokens. token_days: validity of the tokens. created_ms: Unix
-    time of the foundation, now if it is None.
+    Args:
+        voters: The departments whose nodes vote, or their number (the first ones by name). None
+            means all.
+        second_nodes: Maps each cluster entry that is a department's second node to that department.
+            Both nodes get the same tokens.
+        token_days: Lifetime of the tokens.
+        created_ms: Genesis timestamp in Unix time. Defaults to now.
     """
-    seconds = seconds or {}
+    second_nodes = second_nodes or {}
     founders: dict[str, EnrolledDepartment] = {}
     for name, department in cluster.departments.items():
-        owner = seconds.get(name, name)
-        made = init_node(
+        owner = second_nodes.get(name, name)
+        founder = init_node(
             department.folder,
             department=owner,
             title=cluster.titles[owner],
             rpc_address=f"{department.host}:{department.rpc_port}",
             rpc_listen=f"{department.host}:{department.rpc_port}",
             http_listen=f"{department.host}:{department.http_port}",
-            recovery=recovery_of(name),
+            recovery=get_recovery_key(name),
         ).enrolment.department
         if owner in founders:
             first = founders[owner]
-            keys, nodes = first.record_keys + made.record_keys, first.nodes + made.nodes
-            made = msgspec.structs.replace(first, record_keys=keys, nodes=nodes)
-        founders[owner] = made
+            keys, nodes = first.record_keys + founder.record_keys, first.nodes + founder.nodes
+            founder = msgspec.structs.replace(first, record_keys=keys, nodes=nodes)
+        founders[owner] = founder
     now_ms = time.time_ns() // 1_000_000
     enrolled = sorted(founders.values(), key=lambda entry: entry.department)
     if isinstance(voters, Collection):
@@ -76,19 +78,19 @@ def found_here(
         voters=tuple(sorted(entry.nodes[0].node_id for entry in voting)),
         settings=tuple(sorted(settings, key=lambda entry: entry.name)),
     )
-    data = encode(genesis)
-    statement = genesis_statement(sha256(data).digest())
+    genesis_bytes = encode(genesis)
+    statement = genesis_statement(sha256(genesis_bytes).digest())
     signatures = []
     for entry in enrolled:
         identity = load_identity(cluster[entry.department].folder / "keys")
         key, signature = identity.record_key, identity.sign_record(statement)
         signatures.append(FounderSignature(entry.department, key, signature))
-    file = GenesisFile(genesis, data, tuple(signatures)).to_json()
-    cluster.genesis.write_bytes(file)
+    genesis_json = GenesisFile(genesis, genesis_bytes, tuple(signatures)).to_json()
+    cluster.genesis.write_bytes(genesis_json)
     for name, department in cluster.departments.items():
-        (department.folder / "genesis.json").write_bytes(file)
-        if name in seconds:
-            first_node = cluster[seconds[name]]
+        (department.folder / "genesis.json").write_bytes(genesis_json)
+        if name in second_nodes:
+            first_node = cluster[second_nodes[name]]
             copy(first_node.folder / "tokens.json", department.folder)
             department.tokens |= first_node.tokens
             continue
@@ -100,25 +102,25 @@ def found_here(
 
 
 @cache
-def recovery_of(name: str) -> RecoveryKey:
-    """Return the recovery key of a department, which is the same throughout this process."""
+def get_recovery_key(name: str) -> RecoveryKey:
+    """Return a department's recovery key, generated once per process."""
     return RecoveryKey.generate()
 
 
-def founded(folder: Path) -> Path:
-    """Found a consortium with one node. Returns its folder."""
-    folder.mkdir(exist_ok=True)
-    made = Cluster(folder, {"housing": "Housing Bureau"})
-    found_here(made)
-    return made["housing"].folder
+def bootstrap_single_node(directory: Path) -> Path:
+    """Bootstrap a single-node consortium and return the node's directory."""
+    directory.mkdir(exist_ok=True)
+    cluster = Cluster(directory, {"housing": "Housing Bureau"})
+    bootstrap_cluster(cluster)
+    return cluster["housing"].folder
 
 
-def with_tls(folder: Path, certificate: bytes, key: bytes) -> Config:
-    """Make a configuration with this TLS certificate and key for apps."""
-    (folder / "apps.pem").write_bytes(certificate)
-    (folder / "apps.key").write_bytes(key)
+def write_tls_config(directory: Path, certificate: bytes, key: bytes) -> Config:
+    """Write and load a configuration that serves the HTTP API with this TLS certificate and key."""
+    (directory / "apps.pem").write_bytes(certificate)
+    (directory / "apps.key").write_bytes(key)
     text = '[node]\ndepartment = "housing"\n[http]\n'
-    (folder / "node.toml").write_text(
+    (directory / "node.toml").write_text(
         text + 'tls_certificate = "apps.pem"\ntls_key = "apps.key"\n', encoding="utf-8"
     )
-    return load_config(folder / "node.toml")
+    return load_config(directory / "node.toml")

@@ -1,4 +1,4 @@
-"""A real ledger on a real LevelDB, made by the production replica in this process."""
+"""Builds real LevelDB ledgers by driving the production replica in this process."""
 
 from dataclasses import dataclass
 from hashlib import sha256
@@ -42,8 +42,8 @@ class _Keys:
         return sha256(b"seal" + message).digest()
 
 
-class Recorder:
-    """A one-voter ledger that takes records. Close it to audit its folder."""
+class LedgerBuilder:
+    """Builds a single-voter ledger from submitted records. Close it before auditing its store."""
 
     def __init__(
         self,
@@ -51,11 +51,11 @@ class Recorder:
         consortium: Consortium | None = None,
         *,
         settings: ReplicaSettings | None = None,
-        place: int = 0,
+        department_index: int = 0,
     ) -> None:
-        """place: of the node's department in the consortium; only the first one's node votes."""
+        """Run the node of the department at `department_index`. Only the first one votes."""
         self.folder = folder
-        self._place = place
+        self._department_index = department_index
         self.settings = settings or ReplicaSettings()
         self.consortium = consortium or Consortium(("health", "housing"), voter_count=1)
         self.clock = _Clock()
@@ -66,11 +66,11 @@ class Recorder:
         self.store = LevelStore(self.folder)
         self.replica = Replica(
             genesis=self.consortium.genesis_file,
-            node_id=self.consortium.node_ids[self._place],
+            node_id=self.consortium.node_ids[self._department_index],
             store=self.store,
             last_batch_number=self.store.batch_number,
             clock=self.clock,
-            signer=_Keys(self.consortium, self.consortium.departments[self._place]),
+            signer=_Keys(self.consortium, self.consortium.departments[self._department_index]),
             check=verify,
             random_ticks=lambda _: 0,
             settings=self.settings,
@@ -78,38 +78,40 @@ class Recorder:
         self.tick(30)
 
     def put(self, record: Record) -> ports.Accepted | ports.Rejected:
-        """Submit a record. Returns the outcome."""
-        taken = self.replica.submit(record)
-        self._carry_out()
-        if isinstance(taken, ports.Rejected):
-            return taken
-        return self.outcomes[taken]
+        """Submit a record and return its outcome."""
+        submitted = self.replica.submit(record)
+        self._run_effects()
+        if isinstance(submitted, ports.Rejected):
+            return submitted
+        return self.outcomes[submitted]
 
     def tick(self, count: int = 1) -> None:
-        """Let time pass for the replica."""
+        """Advance the replica's timers by `count` ticks."""
         for _ in range(count):
             self.replica.tick()
-            self._carry_out()
+            self._run_effects()
 
-    def catch_up(self, other: "Recorder") -> None:
-        """Copy another node's certified blocks, as a node does that has no leader."""
+    def catch_up(self, other: "LedgerBuilder") -> None:
+        """Fetch another node's certified blocks by block sync, as a node without a leader does."""
         self.tick(60)
-        while (wanted := self.replica.fallback_blocks_request()) is not None:
-            blocks = other.replica.blocks_for(self.consortium.node_ids[self._place], wanted)
+        while (request := self.replica.fallback_blocks_request()) is not None:
+            blocks = other.replica.blocks_for(
+                self.consortium.node_ids[self._department_index], request
+            )
             if blocks is None or not self.replica.on_blocks_fetched(blocks):
                 return
-            self._carry_out()
+            self._run_effects()
             other.tick()
 
     def reopen(self) -> None:
-        """Stop and start, so that LevelDB turns its log into tables."""
+        """Restart the replica, which makes LevelDB compact its log into tables."""
         self.close()
         self._open()
 
     def close(self) -> None:
         self.store.close()
 
-    def _carry_out(self) -> None:
+    def _run_effects(self) -> None:
         while effects := self.replica.effects():
             for effect in effects:
                 match effect:
@@ -125,14 +127,14 @@ class Recorder:
                         pass
 
 
-RIGHT = (1, "dpv:ServiceProvision", "dpv:LegalObligation")
-"""Version, purpose and legal basis of the grants that `grant_request` requests."""
+GRANT_TERMS = (1, "dpv:ServiceProvision", "dpv:LegalObligation")
+"""Version, purpose and legal basis of the grants that `grant_request` asks for."""
 
 
 def dataset(
     consortium: Consortium, department: str, name: str, *, subject: str | None = None
 ) -> Record:
-    """Make a record that publishes a dataset. subject: the field that names its data subjects."""
+    """Build a `dataset.publish` record. `subject` is the field that identifies data subjects."""
     description = Description(
         title=name,
         description="for tests",
@@ -152,14 +154,14 @@ def dataset(
 def grant_request(
     consortium: Consortium, consumer: str, provider: str, name: str, nonce: bytes | None = None
 ) -> Record:
-    """Make a request for both fields of a dataset."""
+    """Build a `grant.request` record for both fields of a dataset."""
     body = grants.GrantRequest(
         provider=provider,
         dataset=name,
         fields=("id_number", "name"),
-        purpose=RIGHT[1],
+        purpose=GRANT_TERMS[1],
         description="a test",
-        legal_basis=RIGHT[2],
+        legal_basis=GRANT_TERMS[2],
         legal_reference="none",
         valid_from_ms=START_MS,
         valid_until_ms=START_MS + 86_400_000,
@@ -172,13 +174,13 @@ def grant_request(
 
 
 TAG_KEY = VrfKey(bytes(32)).public_key
-"""Of the subject tags under grants on datasets with a subject."""
+"""Public key for the subject tags of grants on datasets that have a subject field."""
 
 
 def receipts(
     consortium: Consortium, provider: str, grant_id: bytes, numbers: range, *, epoch: int = 0
 ) -> Record:
-    """Make a batch of receipts under one grant. epoch: of its subject tags, 0 if it has none."""
+    """Build a batch of receipts for one grant. `epoch` is the subject tag epoch, or 0 for none."""
     items = tuple(
         encode(
             exchanges.Receipt(
@@ -196,7 +198,7 @@ def receipts(
     )
     line = exchanges.ReceiptLine(
         grant_id,
-        *RIGHT,
+        *GRANT_TERMS,
         len(items),
         len(items),
         10 * len(items),
@@ -213,30 +215,30 @@ def receipts(
     )
 
 
-def record_ledger(folder: Path) -> Consortium:
-    """Make a ledger with every derived kind of key, in tables and in a log, and close it."""
-    recorder = Recorder(folder)
-    consortium = recorder.consortium
+def build_populated_store(folder: Path) -> Consortium:
+    """Write a closed store with every kind of derived key, in both LevelDB tables and the log."""
+    builder = LedgerBuilder(folder)
+    consortium = builder.consortium
     for number in range(40):
-        recorder.put(dataset(consortium, "health", f"table-{number}"))
-    asked = grant_request(consortium, "housing", "health", "table-0")
-    recorder.put(asked)
-    recorder.put(
+        builder.put(dataset(consortium, "health", f"table-{number}"))
+    request = grant_request(consortium, "housing", "health", "table-0")
+    builder.put(request)
+    builder.put(
         consortium.record(
             "health",
             "grant.approve",
-            grants.GrantApprove(asked.record_id),
+            grants.GrantApprove(request.record_id),
             created_ms=START_MS + 9_000,
         )
     )
-    recorder.reopen()
+    builder.reopen()
     for start in range(0, 2_000, 20):
-        outcome = recorder.put(
-            receipts(consortium, "health", asked.record_id, range(start, start + 20))
+        outcome = builder.put(
+            receipts(consortium, "health", request.record_id, range(start, start + 20))
         )
         assert isinstance(outcome, ports.Accepted), outcome
-    recorder.reopen()
+    builder.reopen()
     for number in range(40, 60):
-        recorder.put(dataset(consortium, "housing", f"table-{number}"))
-    recorder.close()
+        builder.put(dataset(consortium, "housing", f"table-{number}"))
+    builder.close()
     return consortium

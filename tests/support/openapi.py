@@ -1,4 +1,4 @@
-"""The routes of a node and their description, made once for all tests that use them."""
+"""The HTTP API and its OpenAPI document, built once for all tests."""
 
 from types import SimpleNamespace
 from typing import cast
@@ -8,6 +8,6 @@ from node.http.openapi import build_openapi
 from node.tasks.department import Department
 
 APP = create_api(cast("Department", SimpleNamespace()))
-"""The application. It needs no node to name its routes."""
+"""The application. Listing its routes does not require a running node."""
 
-DESCRIBED = build_openapi(APP)
+OPENAPI_DOCUMENT = build_openapi(APP)

@@ -1,4 +1,4 @@
-"""Other versions of Concordat: a copy of its source in which some passages are changed."""
+"""Simulates other versions of Concordat by patching a copy of the source."""
 
 import shutil
 from pathlib import Path
@@ -7,17 +7,19 @@ PROJECT = Path(__file__).resolve().parents[2]
 PACKAGES = ("ledger", "consensus", "contracts", "audit", "node", "cli")
 
 
-def changed_version(folder: Path, *changes: tuple[str, str, str]) -> tuple[str, ...]:
-    """Copy the source into a new folder. Returns the beginning of a command that runs the copy.
+def make_patched_version(directory: Path, *changes: tuple[str, str, str]) -> tuple[str, ...]:
+    """Copy and patch the source, and return a command prefix that runs the copy.
 
-    changes: a file, its passage to replace, and the new one.
+    Args:
+        changes: Triples of a file, the text to replace (which must occur once), and its
+            replacement.
     """
     ignored = shutil.ignore_patterns("__pycache__")
     for package in PACKAGES:
-        shutil.copytree(PROJECT / package, folder / package, ignore=ignored)
+        shutil.copytree(PROJECT / package, directory / package, ignore=ignored)
     for file, before, after in changes:
-        path = folder / file
+        path = directory / file
         text = path.read_text(encoding="utf-8")
-        assert text.count(before) == 1, f"{file} has no such passage: {before}"
+        assert text.count(before) == 1, f"{file} must contain exactly once: {before}"
         path.write_text(text.replace(before, after), encoding="utf-8")
-    return ("env", f"PYTHONPATH={folder}")
+    return ("env", f"PYTHONPATH={directory}")

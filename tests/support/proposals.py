@@ -1,63 +1,62 @@
-"""Common decisions of departments over their nodes' HTTP interfaces, and admission of newcomers."""
+"""Helpers that pass governance proposals and admit departments through the HTTP API."""
 
 import json
 from collections.abc import Iterable
 from functools import partial
 from typing import Any
 
-from demo.cluster import Cluster, Department, program, run
+from demo.cluster import Cluster, Department, build_command, run
 from faults.load import wait_for
 
 from cli.client import Client
-from cli.output import Failure
+from cli.output import CommandError
 
 ROLES = ("steward", "operator", "delegate")
 
 
-def newcomer(cluster: Cluster, name: str) -> Department:
-    """Make a department that is not a founder, to be admitted. Its node does not run yet."""
+def init_new_department(cluster: Cluster, name: str) -> Department:
+    """Initialize the node of a department that is not a founder. The node is not started."""
     http_port, rpc_port = cluster.spare_ports
-    made = Department(name, cluster.folder / name, http_port, rpc_port)
+    department = Department(name, cluster.folder / name, http_port, rpc_port)
     run(
-        program(
+        build_command(
             "concordat-node",
-            *("init", str(made.folder), "--join", str(cluster.genesis)),
+            *("init", str(department.folder), "--join", str(cluster.genesis)),
             *("--department", name, "--title", name.title()),
-            *("--rpc-address", f"{made.host}:{rpc_port}"),
-            *("--rpc-listen", f"{made.host}:{rpc_port}"),
-            *("--http-listen", f"{made.host}:{http_port}"),
+            *("--rpc-address", f"{department.host}:{rpc_port}"),
+            *("--rpc-listen", f"{department.host}:{rpc_port}"),
+            *("--http-listen", f"{department.host}:{http_port}"),
         )
     )
     for role in ROLES:
         arguments = ("token", "add", role, "--role", role)
-        config = ("--config", str(made.folder / "node.toml"))
-        made.tokens[role] = run(program("concordat-node", *arguments, *config)).strip()
-    return made
+        config = ("--config", str(department.folder / "node.toml"))
+        department.tokens[role] = run(build_command("concordat-node", *arguments, *config)).strip()
+    return department
 
 
-def admitted(cluster: Cluster, joining: Department, *, by: Iterable[str]) -> None:
-    """Let these departments admit a newcomer, and add it to the cluster."""
-    cluster.departments[joining.name] = joining
-    enrolment = json.loads((joining.folder / f"{joining.name}.enrolment.json").read_text())
-    decided(cluster, by=by, action="admit-department", enrolment=enrolment)
+def admit_department(cluster: Cluster, department: Department, *, by: Iterable[str]) -> None:
+    """Admit a new department by a vote of the departments `by`, and add it to the cluster."""
+    cluster.departments[department.name] = department
+    enrolment = json.loads((department.folder / f"{department.name}.enrolment.json").read_text())
+    pass_proposal(cluster, by=by, action="admit-department", enrolment=enrolment)
 
 
-def decided(cluster: Cluster, *, by: Iterable[str], **action: Any) -> None:
-    """Let the first department propose an action, and as many others as necessary approve it."""
+def pass_proposal(cluster: Cluster, *, by: Iterable[str], **action: Any) -> None:
+    """Propose an action as the first department in `by`, and approve it until it passes."""
     first, *others = (cluster[name].client("delegate") for name in by)
     body = {"action": action, "reason": "as agreed"}
     path = f"/v1/proposals/{first.post('/v1/proposals', body)['record_id']}"
-    missing = first.get(path)["needed"] - 1
-    for other in others[:missing]:
-        wait_for(partial(_is_there, other, path), "the proposal to come here")
+    ballots_needed = first.get(path)["needed"] - 1
+    for other in others[:ballots_needed]:
+        wait_for(partial(_exists, other, path), "the proposal to replicate")
         other.post(f"{path}/ballot", {"approves": True})
-    wait_for(lambda: first.get(path)["status"] == "decided", "it to be decided")
+    wait_for(lambda: first.get(path)["status"] == "decided", "the proposal to pass")
 
 
-def _is_there(client: Client, path: str) -> bool:
-    """Return True if the node has it already."""
+def _exists(client: Client, path: str) -> bool:
     try:
         client.get(path)
-    except Failure:
+    except CommandError:
         return False
     return True

@@ -1,8 +1,8 @@
-"""Raft cores alone, for tests: one node with manual input, or a cluster with messages in memory.
+"""Test harness for the Raft core: a single node driven by hand, or an in-memory cluster.
 
-Nothing here has a clock, a socket or a thread. A `Node` is a core with its disk and its state. A
-`Cluster` delivers messages in the order in which they were sent, unless a link is cut. Signatures
-are keyed digests, so forged ones are detected.
+There are no clocks, sockets or threads. A `Node` wraps a core with its storage and state machine.
+A `Cluster` delivers messages in FIFO order, except across cut links. Signatures are keyed digests,
+so forgeries are detected.
 """
 
 from collections.abc import Callable, Sequence
@@ -33,20 +33,20 @@ FIVE = Configuration((A, B, C, D, E))
 THREE = Configuration((A, B, C))
 ONE = Configuration((A,))
 
-TURNS_MAX = 500
-"""Turns without rest after which a node or a cluster counts as caught in a loop."""
+ITERATIONS_MAX = 500
+"""Iterations after which a node or cluster that is still busy is considered livelocked."""
 
 START = EntryPoint(0, 0, NO_HASH)
 
 
 def forget_leader(raft: Raft) -> None:
-    """Let a follower forget its leader at once, so that it answers candidates (thesis §4.2.3)."""
+    """Make a follower forget its leader, so that it responds to candidates (thesis §4.2.3)."""
     if raft.role is Role.FOLLOWER:
         raft._leader = None
 
 
 def set_election_timeout(raft: Raft, ticks: int) -> None:
-    """Let the present wait for a leader end `ticks` after it began."""
+    """Set the timeout of the running election timer, counted from its last reset."""
     raft._timer.limit = ticks
 
 
@@ -55,9 +55,10 @@ def digest(*parts: bytes | int) -> bytes:
 
 
 class SignedProposals:
-    """Signer as `node_id`. Time 1 is from the future, and so is data that starts with "soon".
+    """Fake signer and verifier for `node_id`.
 
-    Data that starts with "years" is from far ahead.
+    Positive timestamps are in the future. An entry whose data starts with "soon" is early, and one
+    whose data starts with "years" is far ahead.
     """
 
     def __init__(self, node_id: bytes) -> None:
@@ -72,8 +73,8 @@ class SignedProposals:
         return digest(entry.term, entry.index, previous_hash, entry.data)
 
     def check(self, entry: LogEntry, previous_hash: bytes) -> EntryVerdict:
-        good = digest(entry.proposer, entry.term, entry.index, previous_hash, entry.data)
-        if entry.signature != good:
+        expected = digest(entry.proposer, entry.term, entry.index, previous_hash, entry.data)
+        if entry.signature != expected:
             return EntryVerdict.FORGED
         if entry.data.startswith(b"years"):
             return EntryVerdict.FAR_AHEAD
@@ -86,7 +87,7 @@ class SignedProposals:
         return signature == digest(voter, b"term", term)
 
     def mac(self, *, term: int, index: int) -> bytes:
-        """Return no seal, to keep messages short. test_core_terms.py checks seals."""
+        """Return an empty MAC to keep messages short. Tests of MACs override this method."""
         return b""
 
     def now_ms(self) -> int:
@@ -100,21 +101,21 @@ class SignedProposals:
 
 
 def consents(term: int, *voters: bytes) -> Consents:
-    """Sign a term's beginning as these voters. Term 0 needs no signature."""
+    """Return these voters' signed consents to a term. Term 0 needs none."""
     if term == 0:
         return ()
     return tuple((voter, SignedProposals(voter).sign_term(term)) for voter in sorted(voters))
 
 
-def agreed(voter: bytes, term: int) -> m.PreVoteReply:
-    """Make a voter's consent, in `term`, to the next term."""
+def pre_vote_granted(voter: bytes, term: int) -> m.PreVoteReply:
+    """Build a pre-vote reply, sent in `term`, that consents to the next term."""
     return m.PreVoteReply(term, True, SignedProposals(voter).sign_term(term + 1))
 
 
-def made(
+def make_log(
     *terms: int, data: str = "", start: EntryPoint = START, by: Callable[[int], bytes] | None = None
 ) -> list[Logged]:
-    """Make a log with an entry of each of these terms. by(term): its leader, A by default."""
+    """Build a log with entries of these terms. `by` maps a term to its leader (default A)."""
     entries: list[Logged] = []
     previous = start.hash
     for index, term in enumerate(terms, start.index + 1):
@@ -128,31 +129,38 @@ def made(
     return entries
 
 
-def point(log: Sequence[Logged], index: int) -> EntryPoint:
-    """Return the point at `index` in a log that begins at 1."""
+def entry_point(log: Sequence[Logged], index: int) -> EntryPoint:
+    """Return the `EntryPoint` at `index` of a log that starts at index 1."""
     logged = log[index - 1]
     return EntryPoint(index, logged.entry.term, logged.hash)
 
 
-def appended(
+def make_append(
     log: Sequence[Logged], *, term: int, previous: int, last: int | None = None, commit: int = 0
 ) -> m.Append:
-    """Make the append of a leader of `term` with this log, from after `previous` to `last`."""
+    """Build a leader's `Append` with the entries after `previous`, up to and including `last`."""
     entries = tuple(logged.entry for logged in log[previous:last])
-    before = log[previous - 1].entry.term if previous else 0
-    return m.Append(term, previous, before, entries, commit)
+    previous_term = log[previous - 1].entry.term if previous else 0
+    return m.Append(term, previous, previous_term, entries, commit)
 
 
 @dataclass
-class Executed:
-    """A state: the executed entries, and the configuration after each."""
+class StateMachine:
+    """The applied entries, and the configuration after each of them."""
 
     entries: list[Logged] = field(default_factory=list)
     configurations: list[Configuration] = field(default_factory=list)
 
 
 class Node:
-    """A core, its disk and its state. `disk` and `kept` are durable together."""
+    """A Raft core with its storage and state machine.
+
+    Attributes:
+        durable_state: Base index and state machine, persisted atomically with `disk`.
+        pending_write: The write that has started but not finished, if any.
+        jitter_ticks: The value that the core gets as its random election delay.
+        steps: Maps the data of an entry to the configuration that applying it adopts.
+    """
 
     def __init__(
         self,
@@ -166,37 +174,40 @@ class Node:
         vote: bytes | None = None,
         commit: int = 0,
         applied: int | None = None,
-        draw: int = 0,
+        jitter_ticks: int = 0,
     ) -> None:
         self.node_id = node_id
         self.genesis = configuration
         self.settings = settings or Settings()
-        self.draw = draw
+        self.jitter_ticks = jitter_ticks
         last = log[-1].entry.index if log else start.index
         entries = {logged.entry.index: logged for logged in log}
-        self.disk = MemoryStorage(self.hard(term, vote, commit), start, entries, last)
+        self.disk = MemoryStorage(self.hard_state(term, vote, commit), start, entries, last)
         self.steps: dict[bytes, Configuration] = {}
-        done = commit if applied is None else applied
-        self.kept: tuple[int, Executed] = (
+        applied_count = commit if applied is None else applied
+        self.durable_state: tuple[int, StateMachine] = (
             start.index,
-            Executed(list(log[: done - start.index]), [configuration] * (done - start.index)),
+            StateMachine(
+                list(log[: applied_count - start.index]),
+                [configuration] * (applied_count - start.index),
+            ),
         )
         self.boot()
 
-    def hard(self, term: int, vote: bytes | None = None, commit: int = 0) -> HardState:
-        """Make a hard state in a term to which every voter of genesis consented."""
+    def hard_state(self, term: int, vote: bytes | None = None, commit: int = 0) -> HardState:
+        """Build a hard state for a term to which every genesis voter has consented."""
         return HardState(term, vote, commit, consents(term, *self.genesis.voters))
 
     def boot(self) -> None:
-        """Start from the durable state."""
-        self.first, state = self.kept
-        self.state = Executed(list(state.entries), list(state.configurations))
+        """Start or restart from the durable state."""
+        self.first, state = self.durable_state
+        self.state = StateMachine(list(state.entries), list(state.configurations))
         self.proposals = SignedProposals(self.node_id)
         self.messages: list[tuple[bytes, m.AnyMessage]] = []
         self.reads: list[ReadState] = []
         self.evidence: list[Evidence] = []
-        self.wanted: SnapshotRequest | None = None
-        self.flying: tuple[Any, Any] | None = None
+        self.snapshot_request: SnapshotRequest | None = None
+        self.pending_write: tuple[Any, Any] | None = None
         self.disk_works = True
         self.executes = True
         self.proposes = True
@@ -207,7 +218,7 @@ class Node:
             configuration=self.configuration,
             applied=self.applied,
             proposals=self.proposals,
-            random_ticks=lambda n: min(self.draw, n - 1),
+            random_ticks=lambda n: min(self.jitter_ticks, n - 1),
         )
 
     @property
@@ -223,39 +234,39 @@ class Node:
     def executed(self) -> list[bytes]:
         return [logged.entry.data for logged in self.state.entries]
 
-    def write_begins(self) -> bool:
-        """Take data to write. Returns False if there is none."""
+    def start_write(self) -> bool:
+        """Start writing the core's unpersisted changes. Returns False if there are none."""
         unwritten = self.raft.take_unwritten()
         if unwritten is None:
             return False
-        state = Executed(list(self.state.entries), list(self.state.configurations))
-        self.flying = (unwritten, (self.first, state))
+        state = StateMachine(list(self.state.entries), list(self.state.configurations))
+        self.pending_write = (unwritten, (self.first, state))
         return True
 
-    def write_lands(self, *, heard: bool = True) -> None:
-        """Finish the write. heard: whether the core is told."""
-        assert self.flying is not None
-        unwritten, self.kept = self.flying
-        self.flying = None
+    def finish_write(self, *, notify: bool = True) -> None:
+        """Complete the pending write and, if `notify` is set, report it to the core."""
+        assert self.pending_write is not None
+        unwritten, self.durable_state = self.pending_write
+        self.pending_write = None
         self.disk.write(unwritten)
-        if heard:
+        if notify:
             self.raft.persisted()
 
-    def turn(self) -> bool:
-        """Do all pending work once. Returns False if there was none."""
+    def run_once(self) -> bool:
+        """Process one `Ready` and at most one write. Returns False if the node was idle."""
         ready = self.raft.ready(hand_out=self.executes)
         self.messages += [(outgoing.to, outgoing.message) for outgoing in ready.messages]
         self.reads += ready.reads
         self.evidence += ready.evidence
-        self.wanted = ready.snapshot or self.wanted
+        self.snapshot_request = ready.snapshot or self.snapshot_request
         for logged in ready.committed:
             self.execute(logged)
         soft = ready.soft_state
         if soft is not None and soft.role is Role.LEADER and self.proposes:
             self.raft.propose(b"")
         busy = bool(ready.messages or ready.committed)
-        if self.disk_works and self.flying is None and self.write_begins():
-            self.write_lands()
+        if self.disk_works and self.pending_write is None and self.start_write():
+            self.finish_write()
             busy = True
         return busy
 
@@ -271,68 +282,69 @@ class Node:
             self.raft.adopt(step)
 
     def settle(self) -> list[tuple[bytes, m.AnyMessage]]:
-        """Do all work that needs no other node. Returns the sent messages."""
-        for _ in range(TURNS_MAX):
-            if not self.turn():
+        """Run until the node is idle, and return the messages it sent."""
+        for _ in range(ITERATIONS_MAX):
+            if not self.run_once():
                 break
         else:
-            raise AssertionError("a node alone finds no rest")
+            raise AssertionError("the node never becomes idle")
         sent, self.messages = self.messages, []
         return sent
 
-    def hear(self, sender: bytes, *messages: m.AnyMessage) -> list[tuple[bytes, m.AnyMessage]]:
-        """Receive messages of a sender, which first proves new terms. Returns the answers."""
+    def receive(self, sender: bytes, *messages: m.AnyMessage) -> list[tuple[bytes, m.AnyMessage]]:
+        """Deliver messages, preceded by the proof of any new term, and return the responses."""
         sent = []
         for message in messages:
             if message.term > self.raft.term and self.settings.pre_vote:
-                self.show_term(sender, message.term)
+                self.prove_term(sender, message.term)
             self.raft.step(sender, message)
             sent += self.settle()
         return sent
 
-    def show_term(self, sender: bytes, term: int) -> None:
-        """Let the sender show that every voter consented to `term`."""
+    def prove_term(self, sender: bytes, term: int) -> None:
+        """Deliver a `NewTerm` message proving that every voter consented to `term`."""
         signed = consents(term, *self.raft.configuration.voters)
         self.raft.step(sender, m.NewTerm(term, signed))
 
     def ticks(self, count: int) -> list[tuple[bytes, m.AnyMessage]]:
-        """Let time pass. Returns the sent messages."""
+        """Advance by `count` ticks, and return the messages sent."""
         sent = []
         for _ in range(count):
             self.raft.tick()
             sent += self.settle()
         return sent
 
-    def lead(self, *, prepared: bool = True) -> list[tuple[bytes, m.AnyMessage]]:
-        """Win an election with every vote. Returns the messages sent as leader.
+    def become_leader(self, *, prepared: bool = True) -> list[tuple[bytes, m.AnyMessage]]:
+        """Win an election unanimously, and return the messages sent.
 
-        prepared: the voters also consent to the next term.
+        Args:
+            prepared: Whether the voters also consent to the next term.
         """
         self.raft.campaign()
         self.settle()
         sent = []
         for voter in self.raft.configuration.voting:
             if voter != self.node_id and self.raft.role is Role.PRE_CANDIDATE:
-                sent += self.hear(voter, agreed(voter, self.raft.term))
+                sent += self.receive(voter, pre_vote_granted(voter, self.raft.term))
         for voter in self.raft.configuration.voting:
             if voter != self.node_id and self.raft.role is Role.CANDIDATE:
-                sent += self.hear(voter, m.VoteReply(self.raft.term, True))
+                sent += self.receive(voter, m.VoteReply(self.raft.term, True))
         sent += self.settle()
         assert self.raft.role is Role.LEADER
         for voter in self.raft.configuration.voting if prepared else ():
             if voter != self.node_id:
-                sent += self.hear(voter, agreed(voter, self.raft.term))
+                sent += self.receive(voter, pre_vote_granted(voter, self.raft.term))
         return sent
 
     def acknowledge(self, peer: bytes, index: int) -> list[tuple[bytes, m.AnyMessage]]:
-        """Let the peer acknowledge the log up to `index`. Returns the sent messages."""
+        """Deliver a peer's acknowledgement of the log up to `index`, and return the responses."""
         reply = m.AppendReply(self.raft.term, index, self.raft.entry(index).hash)
-        return self.hear(peer, reply)
+        return self.receive(peer, reply)
 
     def acknowledge_at(self, peer: bytes, index: int) -> list[tuple[bytes, m.AnyMessage]]:
-        """Let the peer acknowledge the log's trimmed start. Returns the sent messages."""
+        """Like `acknowledge`, for the index at which the log was compacted."""
         assert index == self.disk.start.index
-        return self.hear(peer, m.AppendReply(self.raft.term, index, self.disk.start.hash))
+        return self.receive(peer, m.AppendReply(self.raft.term, index, self.disk.start.hash))
 
     def propose(self, data: bytes, **step: bool) -> int:
         index = self.raft.propose(data, **step)
@@ -340,33 +352,44 @@ class Node:
         return index
 
     def load(self, other: "Node", index: int) -> bool:
-        """Take another node's state as of `index`, like a driver that fetched and checked it."""
+        """Install another node's state at `index` as a snapshot.
+
+        Returns False if the core declines.
+        """
         count = index - other.first
-        wanted = EntryPoint(index, *_place(other.state.entries[count - 1]))
+        snapshot_point = EntryPoint(index, *_term_and_hash(other.state.entries[count - 1]))
         configuration = other.state.configurations[count - 1]
-        if not self.raft.install(wanted, configuration):
+        if not self.raft.install(snapshot_point, configuration):
             return False
         entries, configurations = other.state.entries[:count], other.state.configurations[:count]
-        self.first, self.state = other.first, Executed(list(entries), list(configurations))
+        self.first, self.state = other.first, StateMachine(list(entries), list(configurations))
         return True
 
 
-def _place(logged: Logged) -> tuple[int, bytes]:
+def _term_and_hash(logged: Logged) -> tuple[int, bytes]:
     return logged.entry.term, logged.hash
 
 
-def of(kind: Any, sent: Sequence[tuple[bytes, m.AnyMessage]], to: bytes | None = None) -> list[Any]:
-    """Return the messages of a kind, to anyone or to one node."""
-    return [each for peer, each in sent if isinstance(each, kind) and to in (None, peer)]
+def messages_of(
+    kind: Any, sent: Sequence[tuple[bytes, m.AnyMessage]], to: bytes | None = None
+) -> list[Any]:
+    """Return the messages of one type, optionally only those addressed to `to`."""
+    return [message for peer, message in sent if isinstance(message, kind) and to in (None, peer)]
 
 
 class Cluster:
-    """Nodes with the messages between them. `queue` holds those on their way."""
+    """Nodes connected by an in-memory network.
+
+    Attributes:
+        queue: Messages in flight.
+        cut: Links that drop messages, as (sender, recipient).
+        copies: How many times each message is delivered.
+    """
 
     def __init__(self, configuration: Configuration = THREE, **options: Any) -> None:
         self.nodes = {
-            node: Node(node, configuration, draw=place, **options)
-            for place, node in enumerate(configuration.members)
+            node: Node(node, configuration, jitter_ticks=index, **options)
+            for index, node in enumerate(configuration.members)
         }
         self.queue: list[tuple[bytes, bytes, m.AnyMessage]] = []
         self.cut: set[tuple[bytes, bytes]] = set()
@@ -379,16 +402,16 @@ class Cluster:
         return self.nodes[node]
 
     def steps(self, **named: Configuration) -> None:
-        """Define entries that change the configuration when they are executed."""
+        """Register entries, by their data, that change the configuration when applied."""
         for node in self.nodes.values():
             node.steps |= {name.encode(): step for name, step in named.items()}
 
     def isolate(self, *nodes: bytes) -> None:
-        """Cut these nodes off from all others, both ways."""
-        for one in self.nodes:
-            for other in self.nodes:
-                if (one in nodes) != (other in nodes):
-                    self.cut.add((one, other))
+        """Partition these nodes from all others, in both directions."""
+        for sender in self.nodes:
+            for recipient in self.nodes:
+                if (sender in nodes) != (recipient in nodes):
+                    self.cut.add((sender, recipient))
 
     def heal(self) -> None:
         self.cut.clear()
@@ -399,27 +422,27 @@ class Cluster:
         self.settle()
 
     def settle(self) -> None:
-        """Deliver messages until none are on their way."""
-        for _ in range(TURNS_MAX):
+        """Deliver messages until none are in flight."""
+        for _ in range(ITERATIONS_MAX):
             for name, node in self.nodes.items():
                 if name not in self.down:
                     self.queue += [(name, to, message) for to, message in node.settle()]
-                    self.observe(node)
+                    self.check_invariants(node)
             if not self.queue:
                 return
-            under_way, self.queue = self.queue, []
+            in_flight, self.queue = self.queue, []
             self.round_trips += 1
-            for sender, to, message in under_way:
+            for sender, to, message in in_flight:
                 self.deliver(sender, to, message)
-        raise AssertionError("the cluster finds no rest")
+        raise AssertionError("the cluster never becomes idle")
 
     def deliver(self, sender: bytes, to: bytes, message: m.AnyMessage) -> None:
         if to in self.nodes and to not in self.down and (sender, to) not in self.cut:
             for _ in range(self.copies):
                 self.nodes[to].raft.step(sender, message)
 
-    def observe(self, node: Node) -> None:
-        """Check the invariants after a step."""
+    def check_invariants(self, node: Node) -> None:
+        """Assert the Raft invariants for a node."""
         raft = node.raft
         if raft.role is Role.LEADER:
             assert self.leaders.setdefault(raft.term, node.node_id) == node.node_id
@@ -433,38 +456,38 @@ class Cluster:
             self.settle()
 
     def elect(self, name: bytes) -> Node:
-        """Let a node campaign now. It must win."""
+        """Make a node campaign, and assert that it wins."""
         self.nodes[name].raft.campaign()
         self.settle()
         assert self.nodes[name].raft.role is Role.LEADER
         return self.nodes[name]
 
-    def until_leader(self, ticks: int = 100) -> Node:
-        """Let time pass until a node that is not cut off leads."""
+    def wait_for_leader(self, ticks: int = 100) -> Node:
+        """Tick until a running node is leader, and return that node."""
         for _ in range(ticks):
             for name, node in self.nodes.items():
                 if name not in self.down and node.raft.role is Role.LEADER:
                     return node
             self.tick()
-        raise AssertionError("nobody leads")
+        raise AssertionError("no leader was elected")
 
     def write(self, leader: Node, *data: bytes) -> None:
-        for each in data:
-            leader.propose(each)
+        for payload in data:
+            leader.propose(payload)
             self.settle()
 
     def change(self, leader: Node, name: str) -> None:
-        """Propose a step, and let every node execute it."""
+        """Propose a configuration change registered with `steps`, and run until it is applied."""
         leader.propose(name.encode(), changes_configuration=True)
         self.settle()
 
     def restart(self, name: bytes) -> None:
-        """End the process, and start it again from its disk."""
+        """Restart a node from its durable state."""
         self.down.discard(name)
         self.nodes[name].boot()
 
-    def agree(self, *names: bytes) -> None:
-        """Check that the states of these nodes, or of all, are prefixes of one."""
+    def assert_consistent(self, *names: bytes) -> None:
+        """Assert that the applied entries of these nodes (default: all) are prefixes of one log."""
         logs = [self.nodes[name].executed for name in names or self.nodes]
         longest = max(logs, key=len)
         for log in logs:

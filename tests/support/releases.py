@@ -1,4 +1,4 @@
-"""Released versions: what each has written, and its programs. See `tests/golden/make.py`."""
+"""Golden data and installations of released versions. See `tests/golden/make.py`."""
 
 import subprocess
 import sys
@@ -9,56 +9,56 @@ from typing import IO
 
 import pytest
 
-from support.requirements import needs_tool, unable
+from support.requirements import needs_tool, skip_or_fail
 
 ROOT = Path(__file__).resolve().parents[2]
 GOLDEN = ROOT / "tests" / "golden"
 
 
-def _number(version: str) -> list[int]:
+def _parse_version(version: str) -> list[int]:
     return [int(part) for part in version.split(".")]
 
 
-VERSIONS = sorted((path.parent.name for path in GOLDEN.glob("*/COMMIT")), key=_number)
+VERSIONS = sorted((path.parent.name for path in GOLDEN.glob("*/COMMIT")), key=_parse_version)
 """All versions with golden data, the newest last."""
 
 
-def unpack_golden(version: str, folder: Path) -> None:
-    """Unpack what a version has written."""
+def unpack_golden(version: str, directory: Path) -> None:
+    """Extract a version's golden data into a directory."""
     with (GOLDEN / version / "data.tar.xz").open("rb") as file:
-        _unpack(file, folder)
+        _unpack(file, directory)
 
 
-def install(version: str, folder: Path) -> str:
-    """Install a version from its commit, with the packages that it names.
+def install(version: str, directory: Path) -> str:
+    """Install a version from its commit, with its locked dependencies, into a virtual environment.
 
-    Returns the Python that runs its programs. Skips the test if the commit or a package is missing.
+    Returns the environment's Python. Skips the test if the commit or a package is unavailable.
     """
     needs_tool("git")
     commit = (GOLDEN / version / "COMMIT").read_text(encoding="ascii").strip()
     command = ["git", "archive", commit]
     archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
-        # A shallow clone is no missing tool, so this also skips under CI=true.
+        # A shallow clone is not a missing tool, so this skips even under CI=true.
         pytest.skip(f"this checkout has no commit {commit}, which made version {version}")
-    _unpack(BytesIO(archive.stdout), folder)
-    environment = folder / ".venv"
+    _unpack(BytesIO(archive.stdout), directory)
+    environment = directory / ".venv"
     python = str(environment / "bin" / "python")
     subprocess.run([sys.executable, "-m", "venv", environment], check=True)
     locked = ("--require-hashes", "--only-binary", ":all:")
-    for more in (
-        (*locked, "-r", str(folder / "docker" / "requirements.lock")),
-        (*locked, "-r", str(folder / "docker" / "build.lock")),
-        ("--no-index", "--no-build-isolation", str(folder)),
+    for arguments in (
+        (*locked, "-r", str(directory / "docker" / "requirements.lock")),
+        (*locked, "-r", str(directory / "docker" / "build.lock")),
+        ("--no-index", "--no-build-isolation", str(directory)),
     ):
-        command = [python, "-m", "pip", "install", "--no-deps", *more]
+        command = [python, "-m", "pip", "install", "--no-deps", *arguments]
         installed = subprocess.run(command, capture_output=True, text=True, check=False)
         if installed.returncode:
-            unable(f"version {version} cannot be installed: {installed.stderr}")
+            skip_or_fail(f"version {version} cannot be installed: {installed.stderr}")
     return python
 
 
-def _unpack(file: IO[bytes], folder: Path) -> None:
+def _unpack(file: IO[bytes], directory: Path) -> None:
     with tarfile.open(fileobj=file) as archive:
-        archive.extraction_filter = lambda member, _: member  # our own files, with their modes
-        archive.extractall(folder)
+        archive.extraction_filter = lambda member, _: member  # trusted archive; keep file modes
+        archive.extractall(directory)

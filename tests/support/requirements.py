@@ -1,4 +1,4 @@
-"""Checks of this machine. A test that needs more is skipped with the reason, or fails in CI."""
+"""Test prerequisites. A missing one skips the test, or fails it if `CI=true` is set."""
 
 import importlib.util
 import os
@@ -11,46 +11,46 @@ import pytest
 
 
 def needs_tool(*names: str) -> None:
-    """Skip the test if a program is missing. Under CI=true it fails."""
+    """Require these programs on the PATH."""
     missing = [name for name in names if shutil.which(name) is None]
     if missing:
-        unable(f"not installed: {', '.join(missing)}")
+        skip_or_fail(f"not installed: {', '.join(missing)}")
 
 
 def needs_package(name: str) -> None:
-    """Skip the test if a Python package is missing. Under CI=true it fails."""
+    """Require a Python package."""
     if importlib.util.find_spec(name) is None:
-        unable(f"not installed: {name}")
+        skip_or_fail(f"not installed: {name}")
 
 
 def needs_root() -> None:
-    """Skip the test if the user is not root. Under CI=true it fails."""
+    """Require the test to run as root."""
     if os.geteuid() != 0:
-        unable("this needs root: mounts, namespaces, devices, owners of files")
+        skip_or_fail("requires root for mounts, namespaces, devices or file ownership")
 
 
 def needs_device(path: str) -> None:
-    """Skip the test if the kernel lacks a device. Under CI=true it fails."""
+    """Require a device or another path provided by the kernel."""
     if not Path(path).exists():
-        unable(f"this kernel has no {path}")
+        skip_or_fail(f"this kernel has no {path}")
 
 
 def needs_address(address: str) -> None:
-    """Skip the test if this machine lacks an IPv4 address. Under CI=true it fails."""
+    """Require that an IPv4 address can be bound."""
     try:
         socket.create_server((address, 0)).close()
     except OSError:
-        unable(f"this machine has no address {address}")
+        skip_or_fail(f"this machine has no address {address}")
 
 
 def needs_file(path: str) -> None:
-    """Skip the test if a package's file is missing. Under CI=true it fails."""
+    """Require a file installed by a system package."""
     if not Path(path).exists():
-        unable(f"not installed: {path}")
+        skip_or_fail(f"not installed: {path}")
 
 
-def unable(reason: str) -> NoReturn:
-    """Skip a test that this machine cannot run. Under CI=true it fails."""
+def skip_or_fail(reason: str) -> NoReturn:
+    """Skip the test, or fail it if `CI=true` is set."""
     if os.environ.get("CI") == "true":
         pytest.fail(reason)
     pytest.skip(reason)

@@ -11,7 +11,7 @@ import shlex
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from demo.cluster import program
+from demo.cluster import build_command
 
 GUIDES = Path(__file__).resolve().parents[2] / "docs" / "guides"
 DEFAULT_GUIDE = "operating-a-node.md"
@@ -53,17 +53,17 @@ def passages(guide: str = DEFAULT_GUIDE) -> Iterator[tuple[str, list[str]]]:
 
 def page_text(beginning: str, *, guide: str = DEFAULT_GUIDE) -> str:
     """Return the only line of a guide that starts with `beginning`."""
-    [found] = [line for line, _ in passages(guide) if line.startswith(beginning)]
-    return found
+    [match] = [line for line, _ in passages(guide) if line.startswith(beginning)]
+    return match
 
 
 def page_line(beginning: str, *, guide: str = DEFAULT_GUIDE) -> str:
     """Return the command that equals `beginning`, or else the only one that starts with it."""
-    commands = {command for _, found in passages(guide) for command in found}
+    commands = {command for _, match in passages(guide) for command in match}
     if beginning in commands:
         return beginning
-    [found] = [command for command in commands if command.startswith(beginning)]
-    return found
+    [match] = [command for command in commands if command.startswith(beginning)]
+    return match
 
 
 def page_command(
@@ -74,6 +74,6 @@ def page_command(
     Args:
         instead: Replacements for arguments, such as paths. Each key must occur in the command.
     """
-    name, *words = shlex.split(page_line(beginning, guide=guide))
-    assert set(instead or ()) <= set(words), f"{name} {words} is missing some of {instead}"
-    return program(name, *(str((instead or {}).get(word, word)) for word in words))
+    name, *arguments = shlex.split(page_line(beginning, guide=guide))
+    assert set(instead or ()) <= set(arguments), f"{name} {arguments} is missing some of {instead}"
+    return build_command(name, *(str((instead or {}).get(word, word)) for word in arguments))

@@ -1,4 +1,4 @@
-"""A small ledger of sharing whose answers can be worked out by hand.
+"""A small data-sharing ledger whose query results can be worked out by hand.
 
 civil-affairs/residents (id_number, name, birth_date, address)
     g-housing, onward ──> housing ── derives ──> housing/tenants (id_number, rent)
@@ -8,10 +8,10 @@ civil-affairs/residents (id_number, name, birth_date, address)
     g-transport       ──> transport, never used
 health/vaccinations (id_number, vaccine)
     g-civil           ──> civil-affairs
-transport/lines (no persons)
+transport/lines (no personal data)
     g-lines           ──> housing, revoked
-tourism/guests (id_number, address): offered after tourism had read housing/tenants
-health/patients (id_number, name): offered after health had read residents, undeclared
+tourism/guests (id_number, address): published after tourism had read housing/tenants
+health/patients (id_number, name): published after health had read residents, lineage undeclared
 """
 
 from dataclasses import dataclass, field
@@ -25,51 +25,56 @@ from ledger.attachments import items_root
 from ledger.codec import encode
 from support.factories import START_MS, Consortium
 from support.forged_ledgers import Branch
-from support.leveldb_ledger import RIGHT, TAG_KEY
+from support.leveldb_ledger import GRANT_TERMS, TAG_KEY
 
 
 @dataclass
-class Network:
-    """The ledger so far. grants: ids by the names in tests."""
+class SampleLedger:
+    """A ledger under construction. `grants` maps the names used in tests to grant ids."""
 
     branch: Branch = field(default_factory=lambda: Branch(Consortium()))
     grants: dict[str, bytes] = field(default_factory=dict)
     exchanges: int = 0
 
-    def send(self, department: str, kind: str, body: object, **more: object) -> bytes:
-        """Add a record in its own block. Returns its id."""
+    def send(self, department: str, kind: str, body: object, **options: object) -> bytes:
+        """Append a record in its own block and return its id."""
         self.exchanges += 1
-        made = {"created_ms": START_MS + 9_000, "nonce": self.exchanges.to_bytes(16, "big")}
-        record = self.branch.consortium.record(department, kind, body, **made | more)
+        defaults = {"created_ms": START_MS + 9_000, "nonce": self.exchanges.to_bytes(16, "big")}
+        record = self.branch.consortium.record(department, kind, body, **defaults | options)
         self.branch.block(record)
         return record.record_id
 
     def publish(self, name: str, fields: str, *derived_from: str, person: bool = True) -> None:
-        """Publish a dataset, "publisher/name", with these fields."""
-        department, _, short = name.partition("/")
+        """Publish the dataset "publisher/name" with these space-separated fields."""
+        department, _, dataset_name = name.partition("/")
         names = fields.split()
-        described = Description(
-            title=short.capitalize(),
+        description = Description(
+            title=dataset_name.capitalize(),
             description="for tests",
             fields=tuple(Field(each, "text", each) for each in names),
             subject_field=names[0] if person else None,
         )
         origins = tuple(sorted(self.grants[each] for each in derived_from))
         offer = DatasetOffer(
-            short, "personal" if person else "public", "conditional", not origins, (), origins
+            dataset_name,
+            "personal" if person else "public",
+            "conditional",
+            not origins,
+            (),
+            origins,
         )
-        self.send(department, "dataset.publish", offer, document=encode(described))
+        self.send(department, "dataset.publish", offer, document=encode(description))
 
     def request(self, dataset: str, fields: str, *, onward: bool = False) -> GrantRequest:
-        """Make the body of a grant request."""
-        provider, _, short = dataset.partition("/")
+        """Build the body of a grant request."""
+        provider, _, dataset_name = dataset.partition("/")
         return GrantRequest(
             provider=provider,
-            dataset=short,
+            dataset=dataset_name,
             fields=tuple(sorted(fields.split())),
-            purpose=RIGHT[1],
+            purpose=GRANT_TERMS[1],
             description="a test",
-            legal_basis=RIGHT[2],
+            legal_basis=GRANT_TERMS[2],
             legal_reference="none",
             valid_from_ms=START_MS,
             valid_until_ms=START_MS + 86_400_000,
@@ -81,10 +86,10 @@ class Network:
         self, name: str, consumer: str, dataset: str, fields: str, *, onward: bool = False
     ) -> None:
         """Request and approve a grant, and record the key of its subject tags."""
-        asked = self.request(dataset, fields, onward=onward)
-        self.grants[name] = self.send(consumer, "grant.request", asked)
-        self.key(name, asked.provider)
-        self.send(asked.provider, "grant.approve", GrantApprove(self.grants[name]))
+        request = self.request(dataset, fields, onward=onward)
+        self.grants[name] = self.send(consumer, "grant.request", request)
+        self.key(name, request.provider)
+        self.send(request.provider, "grant.approve", GrantApprove(self.grants[name]))
 
     def key(self, name: str, provider: str) -> None:
         """Record the key of a grant's subject tags."""
@@ -94,20 +99,20 @@ class Network:
         self, name: str, consumer: str, dataset: str, fields: str, *, version: int, onward: bool
     ) -> None:
         """Request and approve another version of a grant."""
-        asked = self.request(dataset, fields, onward=onward)
-        self.send(consumer, "grant.amend", GrantAmend(self.grants[name], asked))
-        self.send(asked.provider, "grant.approve", GrantApprove(self.grants[name], version))
+        request = self.request(dataset, fields, onward=onward)
+        self.send(consumer, "grant.amend", GrantAmend(self.grants[name], request))
+        self.send(request.provider, "grant.approve", GrantApprove(self.grants[name], version))
 
     def read(self, name: str, provider: str, count: int = 1, *, version: int = 1) -> bytes:
-        """Add receipts of `count` exchanges with two rows each. Returns the record's id."""
+        """Append receipts for `count` exchanges of two rows each, and return the record id."""
         items = []
         for _ in range(count):
             self.exchanges += 1
             number = self.exchanges.to_bytes(32, "big")
             items.append(encode(Receipt(number, *[bytes(32)] * 3, 2, 20, 2, bytes(32))))
-        right = (version, *RIGHT[1:])
+        terms = (version, *GRANT_TERMS[1:])
         line = ReceiptLine(
-            self.grants[name], *right, count, 2 * count, 20 * count, items_root(items), 1
+            self.grants[name], *terms, count, 2 * count, 20 * count, items_root(items), 1
         )
         return self.send(provider, "exchange.receipts", Receipts((line,)), items=tuple(items))
 
@@ -116,31 +121,31 @@ class Network:
         self.send(provider, "grant.revoke", GrantDecision(self.grants[name], "a test"))
 
 
-def make_network() -> Network:
-    """Make the ledger of the picture above, certified by every department."""
-    made = Network()
+def make_sample_ledger() -> SampleLedger:
+    """Build the ledger shown in the module docstring, certified by every department."""
+    ledger = SampleLedger()
     residents, tenants = "civil-affairs/residents", "housing/tenants"
-    made.publish(residents, "id_number name birth_date address")
-    made.publish("health/vaccinations", "id_number vaccine")
-    made.publish("transport/lines", "line stop", person=False)
-    made.grant("housing", "housing", residents, "id_number name", onward=True)
-    made.grant("health", "health", residents, "id_number")
-    made.grant("transport", "transport", residents, "id_number address")
-    made.grant("civil", "civil-affairs", "health/vaccinations", "id_number vaccine")
-    made.grant("lines", "housing", "transport/lines", "line stop")
-    made.publish(tenants, "id_number rent", "housing")
-    made.grant("tourism", "tourism", tenants, "id_number rent")
-    made.grant("back", "civil-affairs", tenants, "rent")
-    made.read("back", "housing")
-    made.read("housing", "civil-affairs", 40)
-    made.read("tourism", "housing", 5)
-    made.read("health", "civil-affairs", 3)
-    made.amend("health", "health", residents, "id_number name", version=2, onward=False)
-    made.read("health", "civil-affairs", 2, version=2)
-    made.read("civil", "health", 7)
-    made.read("lines", "transport", 300)
-    made.revoke("lines", "transport")
-    made.publish("health/patients", "id_number name ward")
-    made.publish("tourism/guests", "id_number address")
-    made.branch.certify(made.branch.consortium.departments)
-    return made
+    ledger.publish(residents, "id_number name birth_date address")
+    ledger.publish("health/vaccinations", "id_number vaccine")
+    ledger.publish("transport/lines", "line stop", person=False)
+    ledger.grant("housing", "housing", residents, "id_number name", onward=True)
+    ledger.grant("health", "health", residents, "id_number")
+    ledger.grant("transport", "transport", residents, "id_number address")
+    ledger.grant("civil", "civil-affairs", "health/vaccinations", "id_number vaccine")
+    ledger.grant("lines", "housing", "transport/lines", "line stop")
+    ledger.publish(tenants, "id_number rent", "housing")
+    ledger.grant("tourism", "tourism", tenants, "id_number rent")
+    ledger.grant("back", "civil-affairs", tenants, "rent")
+    ledger.read("back", "housing")
+    ledger.read("housing", "civil-affairs", 40)
+    ledger.read("tourism", "housing", 5)
+    ledger.read("health", "civil-affairs", 3)
+    ledger.amend("health", "health", residents, "id_number name", version=2, onward=False)
+    ledger.read("health", "civil-affairs", 2, version=2)
+    ledger.read("civil", "health", 7)
+    ledger.read("lines", "transport", 300)
+    ledger.revoke("lines", "transport")
+    ledger.publish("health/patients", "id_number name ward")
+    ledger.publish("tourism/guests", "id_number address")
+    ledger.branch.certify(ledger.branch.consortium.departments)
+    return ledger

@@ -46,7 +46,7 @@ class MailServer:
         self, server: SMTP, session: Session, envelope: Envelope, address: str, options: list[str]
     ) -> str:
         if address in self.refused:
-            return "550 nobody has this address"
+            return "550 no such recipient"
         envelope.rcpt_tos.append(address)
         return "250 OK"
 

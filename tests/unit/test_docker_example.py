@@ -16,7 +16,7 @@ import pytest
 import yaml
 
 from node.config import SECTIONS, load_config
-from node.peers.tls import own_certificate
+from node.peers.tls import create_certificate
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 EXAMPLE = ROOT / "docker" / "node.example.toml"
@@ -78,7 +78,7 @@ def test_the_images_health_check_asks_the_node_and_no_proxy(scheme: str, tmp_pat
     settings = f'[http]\nlisten = "127.0.0.1:{server.server_port}"\n'
     if scheme == "https":
         pem = tmp_path / "apps.pem"
-        pem.write_bytes(b"".join(own_certificate(bytes(32))))
+        pem.write_bytes(b"".join(create_certificate(bytes(32))))
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(pem)
         server.socket = context.wrap_socket(server.socket, server_side=True)

@@ -11,14 +11,20 @@ from typing import Any
 
 from support.factories import START_MS, Consortium
 from support.forged_ledgers import Branch
-from support.leveldb_ledger import RIGHT, TAG_KEY, dataset, grant_request, receipts
+from support.leveldb_ledger import GRANT_TERMS, TAG_KEY, dataset, grant_request, receipts
 
 from audit.evidence.equivocation import find_equivocations
 from audit.evidence.format import build_evidence_file, check_evidence
 from audit.evidence.statements import genesis_signatories
 from audit.proofs.build import Prover
 from audit.proofs.check import VerifiedProof, check_proof
-from audit.usage_index import OpenedTags, due, extended, left_out, result
+from audit.usage_index import (
+    OpenedTags,
+    find_omitted_access,
+    get_index_summary,
+    index_batch,
+    iter_pending_batches,
+)
 from contracts.calendars import DAY_MS
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, subjects_root
 from contracts.grants import GrantApprove, GrantDecision
@@ -73,16 +79,18 @@ def left_out_proof(branch: Branch) -> bytes:
         encode(Receipt(exchange_id, *3 * [bytes(32)], 10, 10_000, 10, root))
         for exchange_id in (EXCHANGE, bytes(31) + b"\x61", bytes(31) + b"\x62")
     )
-    line = ReceiptLine(grant_id, *RIGHT, 3, 30, 30_000, items_root(items), subjects_epoch=1)
+    line = ReceiptLine(grant_id, *GRANT_TERMS, 3, 30, 30_000, items_root(items), subjects_epoch=1)
     branch.block(sign("health", "exchange.receipts", Receipts((line,)), items=items))
     until_ms = START_MS - START_MS % DAY_MS + DAY_MS
     view = branch.replay.view()
-    [whole] = due(branch.get, view, {}.get, provider="health", until_ms=until_ms)
-    theirs = extended({}.get, replace(whole, receipts=whole.receipts[1:]), [opened, None])
-    index = SubjectsIndex(until_ms, *result(theirs.get))
+    [whole] = iter_pending_batches(branch.get, view, {}.get, provider="health", until_ms=until_ms)
+    theirs = index_batch({}.get, replace(whole, receipts=whole.receipts[1:]), [opened, None])
+    index = SubjectsIndex(until_ms, *get_index_summary(theirs.get))
     branch.block(sign("health", "subjects.index", index, created_ms=until_ms), time_ms=until_ms)
     branch.certify(consortium.departments)
-    found = left_out(extended({}.get, whole, 3 * [opened]).get, theirs.get, index.root)
+    found = find_omitted_access(
+        index_batch({}.get, whole, 3 * [opened]).get, theirs.get, index.root
+    )
     assert found is not None
     return Prover(branch.genesis, branch).omission("health", until_ms, found, opened)
 

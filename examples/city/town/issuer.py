@@ -1,4 +1,4 @@
-"""Key and certificate of the city's OpenID Connect provider (`city.identity`)."""
+"""Signing key, TLS certificate and registration of the OpenID Connect provider (`city.identity`)."""
 
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -10,27 +10,27 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 from joserfc.jwk import ECKey
 
-from city.identity import CLIENT
+from city.identity import CLIENT_ID
 
 
-def new_key() -> ECKey:
-    """Make the key that signs ID tokens."""
+def generate_key() -> ECKey:
+    """Generate the key that signs ID tokens."""
     return ECKey.generate_key("P-256", {"kid": "city", "use": "sig", "alg": "ES256"})
 
 
-def named(url: str, key: ECKey, portal: str) -> dict[str, Any]:
-    """Return the ballot's action that lets people sign in there. portal: a department."""
+def build_add_issuer_action(url: str, key: ECKey, portal: str) -> dict[str, Any]:
+    """Build the governance action that registers the issuer for the department `portal`."""
     issuer = {
         "url": url,
         "keys": {"keys": [key.as_dict(private=False)]},
         "person_claim": "sub",
-        "portals": [{"department": portal, "client_id": CLIENT}],
+        "portals": [{"department": portal, "client_id": CLIENT_ID}],
     }
     return {"action": "add-issuer", "issuer": issuer}
 
 
-def make_certificate(path: Path) -> None:
-    """Write a key and a certificate for localhost into one file."""
+def write_certificate(path: Path) -> None:
+    """Write a private key and a self-signed certificate for localhost to one PEM file."""
     key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "localhost")])
     certificate = (
@@ -44,6 +44,6 @@ def make_certificate(path: Path) -> None:
         .add_extension(x509.SubjectAlternativeName([x509.DNSName("localhost")]), critical=False)
         .sign(key, hashes.SHA256())
     )
-    form = (serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8)
-    private = key.private_bytes(*form, serialization.NoEncryption())
+    key_format = (serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8)
+    private = key.private_bytes(*key_format, serialization.NoEncryption())
     path.write_bytes(private + certificate.public_bytes(serialization.Encoding.PEM))

@@ -4,16 +4,16 @@ from dataclasses import dataclass
 from typing import Any
 
 PORTAL = "city-services"
-"""The department that runs the city's app."""
+"""The department that runs the citizen portal."""
 
 NODES = {
     "civil-affairs": "Bureau of Civil Affairs",
     "health": "Health Commission",
     PORTAL: "City Services Office",
 }
-"""Departments with a node of their own."""
+"""Departments that run their own node."""
 
-GUESTS = {
+HOSTED_DEPARTMENTS = {
     "housing": "Housing Bureau",
     "tax-office": "Tax Office",
     "transport": "Transport Bureau",
@@ -24,32 +24,37 @@ GUESTS = {
     "cloud-hotel": "Cloud Valley Hotel",
     "tea-shop": "Cloud Valley Tea Shop",
 }
-"""Departments and operators that the others host. The app needs the first four."""
+"""Departments and operators that are hosted on those nodes. The portal requires the first four."""
 
-OPERATORS = tuple(GUESTS)[4:]
+OPERATORS = tuple(HOSTED_DEPARTMENTS)[4:]
 
-FEWEST = len(NODES) + 4
+DEPARTMENTS_MIN = len(NODES) + 4
 
 
-def guests(departments: int) -> dict[str, str]:
-    """Return the hosted members of a city of this size. A large city has more district offices."""
-    named = dict(list(GUESTS.items())[: departments - len(NODES)])
-    missing = departments - len(NODES) - len(named)
-    return named | {
-        f"district-{place}": f"District Office {place}" for place in range(1, missing + 1)
+def select_hosted_departments(departments: int) -> dict[str, str]:
+    """Return the hosted departments for a city of this size, adding district offices as needed."""
+    predefined = dict(list(HOSTED_DEPARTMENTS.items())[: departments - len(NODES)])
+    missing = departments - len(NODES) - len(predefined)
+    return predefined | {
+        f"district-{number}": f"District Office {number}" for number in range(1, missing + 1)
     }
 
 
 @dataclass(frozen=True)
 class Register:
-    """A dataset. fields: type and meaning by name. subject: the field with the person's number."""
+    """A dataset definition.
+
+    Attributes:
+        fields: The (type, meaning) of each field, by name.
+        subject: The field that identifies the data subject, if any.
+    """
 
     title: str
     fields: dict[str, tuple[str, str]]
     subject: str | None = "id_number"
     classification: str = "personal"
 
-    def offer(self, name: str) -> dict[str, Any]:
+    def to_offer(self, name: str) -> dict[str, Any]:
         """Return the body of `POST /v1/datasets`."""
         return {
             "name": name,
@@ -65,12 +70,12 @@ class Register:
         }
 
 
-_NUMBER = {"id_number": ("text", "number on the citizen card")}
+_ID_FIELD = {"id_number": ("text", "citizen card number")}
 
 REGISTERS = {
     "civil-affairs/residents": Register(
         "Residents",
-        _NUMBER
+        _ID_FIELD
         | {
             "name": ("text", "full name"),
             "born": ("date", "date of birth"),
@@ -80,125 +85,140 @@ REGISTERS = {
     ),
     "housing/tenancies": Register(
         "Tenancies",
-        _NUMBER | {"rent": ("integer", "monthly rent"), "since": ("date", "start of the tenancy")},
+        _ID_FIELD
+        | {"rent": ("integer", "monthly rent"), "since": ("date", "start of the tenancy")},
     ),
     "tax-office/incomes": Register(
-        "Incomes", _NUMBER | {"income": ("integer", "taxed income of last year")}
+        "Incomes", _ID_FIELD | {"income": ("integer", "last year's taxable income")}
     ),
     "education/students": Register(
         "Students",
-        _NUMBER | {"school": ("text", "where"), "until": ("date", "end of the enrolment")},
+        _ID_FIELD
+        | {"school": ("text", "name of the school"), "until": ("date", "end of the enrolment")},
     ),
     "health/tests": Register(
         "Infection tests",
-        _NUMBER
-        | {"tested_on": ("date", "day of the test"), "infected": ("boolean", "result of the test")},
+        _ID_FIELD
+        | {
+            "tested_on": ("date", "date of the test"),
+            "infected": ("boolean", "whether the test was positive"),
+        },
         classification="sensitive",
     ),
     "transport/exposures": Register(
-        "Rides with an infected person", _NUMBER | {"exposed_on": ("date", "day of the ride")}
+        "Exposures on public transport", _ID_FIELD | {"exposed_on": ("date", "date of the ride")}
     ),
     f"{PORTAL}/journeys": Register(
         "Journeys",
         {
-            "journey": ("text", "number of the journey"),
-            "traveller": ("text", "number on the citizen card"),
+            "journey": ("text", "journey number"),
+            "traveller": ("text", "citizen card number"),
             "name": ("text", "name of the traveller"),
-            "phone": ("text", "where to reach the traveller"),
-            "day": ("date", "day of arrival"),
-            "nights": ("integer", "nights of the stay"),
-            "people": ("integer", "how many travel"),
-            "children": ("integer", "how many of them are children"),
+            "phone": ("text", "the traveller's phone number"),
+            "day": ("date", "arrival date"),
+            "nights": ("integer", "number of nights"),
+            "people": ("integer", "number of travellers"),
+            "children": ("integer", "number of children among them"),
             "plate": ("text", "number plate of the car"),
         },
         subject="traveller",
     ),
 }
-"""Registers by publisher and name."""
+"""Datasets by `publisher/name`."""
 
 OFFERS = Register(
     "Offers",
     {
-        "day": ("text", "when, as 2027-05-03"),
-        "part": ("text", "which part of a journey it is, as bicycle"),
-        "price": ("integer", "price for one"),
-        "free": ("integer", "places that nobody has booked"),
+        "day": ("text", "date, such as 2027-05-03"),
+        "part": ("text", "part of a journey, such as bicycle"),
+        "price": ("integer", "unit price"),
+        "free": ("integer", "remaining capacity"),
     },
     subject=None,
     classification="public",
 )
-"""Each operator's own register, `offers`."""
+"""The `offers` dataset that each operator publishes."""
 
 
 @dataclass(frozen=True)
-class Wish:
-    """A grant to ask for. why: the app finds its grants by this description."""
+class GrantSpec:
+    """A grant to request. The portal looks up its grants by `description`."""
 
     consumer: str
     dataset: str
     fields: tuple[str, ...]
-    why: str
-    law: str
+    description: str
+    legal_reference: str
 
 
-WISHES = (
-    Wish(
+PORTAL_GRANTS = (
+    GrantSpec(
         PORTAL,
         "civil-affairs/residents",
         ("name", "born", "registered"),
         "bus pass",
         "Transport Ordinance §4",
     ),
-    Wish(
+    GrantSpec(
         PORTAL,
         "civil-affairs/residents",
         ("name", "address", "registered"),
         "rent allowance",
         "Housing Act §12",
     ),
-    Wish(PORTAL, "housing/tenancies", ("rent", "since"), "rent allowance", "Housing Act §12"),
-    Wish(PORTAL, "tax-office/incomes", ("income",), "rent allowance", "Housing Act §12"),
-    Wish(PORTAL, "civil-affairs/residents", ("name",), "student card", "Education Act §31"),
-    Wish(PORTAL, "education/students", ("school", "until"), "student card", "Education Act §31"),
-    Wish(PORTAL, "civil-affairs/residents", ("name",), "journey", "contract with the traveller"),
+    GrantSpec(PORTAL, "housing/tenancies", ("rent", "since"), "rent allowance", "Housing Act §12"),
+    GrantSpec(PORTAL, "tax-office/incomes", ("income",), "rent allowance", "Housing Act §12"),
+    GrantSpec(PORTAL, "civil-affairs/residents", ("name",), "student card", "Education Act §31"),
+    GrantSpec(
+        PORTAL, "education/students", ("school", "until"), "student card", "Education Act §31"
+    ),
+    GrantSpec(
+        PORTAL, "civil-affairs/residents", ("name",), "journey", "contract with the traveller"
+    ),
 )
 
-NEEDS = {
+OPERATOR_FIELDS = {
     "mountain-bus": ("journey", "day", "people"),
     "south-gate": ("journey", "day", "nights", "plate"),
     "scenic-park": ("journey", "day", "people", "children"),
     "cloud-hotel": ("journey", "name", "phone", "day", "nights", "people"),
     "tea-shop": ("journey", "name", "day"),
 }
-"""The fields of a journey that each operator sees."""
+"""The journey fields that each operator is granted."""
 
 
-ODD = Wish(
+QUESTIONABLE_REQUEST = GrantSpec(
     "south-gate",
     f"{PORTAL}/journeys",
     ("journey", "name", "phone"),
-    "offers by telephone",
-    "our own idea",
+    "telephone marketing",
+    "none",
 )
-"""A request that waits for a steward, in the console."""
+"""A questionable request that is left pending, for a visitor to decide in the console."""
 
-PUBLIC = '@id("public-data") permit(principal, action, resource);'
-"""The policy by which operators' nodes approve requests for their offers."""
+PUBLIC_POLICY = '@id("public-data") permit(principal, action, resource);'
+"""The policy that automatically approves requests for an operator's offers."""
 
 
-def wishes(members: set[str]) -> list[Wish]:
-    """Return every grant that a city with these members needs."""
-    travel = "contract with the traveller"
-    found = list(WISHES)
+def required_grants(members: set[str]) -> list[GrantSpec]:
+    """Return all grants that a city with these members needs."""
+    contract = "contract with the traveller"
+    specs = list(PORTAL_GRANTS)
     for name in OPERATORS:
         if name in members:
-            found.append(Wish(PORTAL, f"{name}/offers", tuple(OFFERS.fields), "journey", travel))
-            found.append(Wish(name, f"{PORTAL}/journeys", NEEDS[name], "journey", travel))
+            specs.append(
+                GrantSpec(PORTAL, f"{name}/offers", tuple(OFFERS.fields), "journey", contract)
+            )
+            specs.append(
+                GrantSpec(name, f"{PORTAL}/journeys", OPERATOR_FIELDS[name], "journey", contract)
+            )
     for name in sorted(members):
         if name.startswith("district-"):
             fields = ("name", "address", "registered")
-            counter = "removals at the counter"
-            found.append(
-                Wish(name, "civil-affairs/residents", fields, counter, "Registration Act §17")
+            description = "change of address at the counter"
+            specs.append(
+                GrantSpec(
+                    name, "civil-affairs/residents", fields, description, "Registration Act §17"
+                )
             )
-    return found
+    return specs

@@ -1,7 +1,7 @@
-"""The operators' own systems: what they offer, and bookings that they take.
+"""Simulates the operators' own booking systems.
 
-A booking names a journey's number alone. The operator gets its part from its own node, under its
-grant. One process has the systems of all operators, to spare memory.
+A booking request contains only the journey's number. The operator then reads the fields that its
+grant covers through its own node. One process serves all operators, to save memory.
 """
 
 import json
@@ -16,7 +16,7 @@ from concordat_client import AsyncClient, ConcordatError
 from fastapi import FastAPI, HTTPException
 from pydantic import BaseModel
 
-from city.journeys import PARTS, WHY
+from city.journeys import GRANT_DESCRIPTION, PARTS
 from city.sharing import NoGrant, Sharing
 from city.town.members import PORTAL
 
@@ -34,14 +34,14 @@ PRICES = {
     "parking": 8,
     "tea": 30,
 }
-"""The price of each part of a journey."""
+"""The unit price of each part of a journey."""
 
 sharing: dict[str, Sharing] = {}
 
 
 @asynccontextmanager
-async def _connected(_: FastAPI) -> AsyncIterator[None]:
-    """Connect each operator's system with the node that serves it."""
+async def _lifespan(_: FastAPI) -> AsyncIterator[None]:
+    """Create a node client for each operator."""
     nodes = json.loads(Path(os.environ["NODES"]).read_text(encoding="utf-8"))
     async with AsyncExitStack() as stack:
         for name, (url, token) in nodes.items():
@@ -50,38 +50,40 @@ async def _connected(_: FastAPI) -> AsyncIterator[None]:
         yield
 
 
-app = FastAPI(lifespan=_connected)
+app = FastAPI(lifespan=_lifespan)
 
 
-class Notice(BaseModel):
-    """The message by which the city's app books."""
+class BookingRequest(BaseModel):
+    """The body of a booking request from the portal."""
 
     journey: str
 
 
 @app.get("/{operator}/offers")
-def offers(operator: str, day: str | None = None) -> list[dict[str, Any]]:
-    """List what the operator has on a day, or in the next three."""
-    days = [day] if day else [str(date.today() + timedelta(days=each)) for each in range(3)]  # noqa: DTZ011
+def list_offers(operator: str, day: str | None = None) -> list[dict[str, Any]]:
+    """List the operator's offers for one day, or for the next three days."""
+    days = [day] if day else [str(date.today() + timedelta(days=item)) for item in range(3)]  # noqa: DTZ011
     return [
-        {"day": each, "part": name, "price": PRICES[name], "free": 40}
-        for each in days
+        {"day": item, "part": name, "price": PRICES[name], "free": 40}
+        for item in days
         for name, part in PARTS.items()
         if part.operator == operator
     ]
 
 
 @app.post("/{operator}/bookings")
-async def book(operator: str, notice: Notice) -> dict[str, str]:
-    """Take a booking: get what the operator needs, and give it a number."""
+async def book(operator: str, notice: BookingRequest) -> dict[str, str]:
+    """Fetch the journey under the operator's grant, and return a booking number."""
     journey = notice.journey
     where = {"journey": journey}
     try:
-        answer = await sharing[operator].ask(f"{PORTAL}/journeys", WHY, case=journey, where=where)
+        result = await sharing[operator].query(
+            f"{PORTAL}/journeys", GRANT_DESCRIPTION, case=journey, where=where
+        )
     except NoGrant as error:
         raise HTTPException(403, str(error)) from None
     except ConcordatError as error:
         raise HTTPException(503, error.code) from None
-    if not answer.rows:
+    if not result.rows:
         raise HTTPException(404, "There is no such journey.")
     return {"booking": f"{operator[:2].upper()}-{journey[2:]}"}

@@ -16,7 +16,12 @@ from node.admin.commands.prompts import print_admission_steps, print_recovery_ke
 from node.admin.init import enrol_without_node, init_hosted_department, init_node
 from node.admin.recovery_key import RecoveryKey
 from node.config import load_config
-from node.credentials.identity import enrolment_path, load_genesis, read_secret, signed_record_key
+from node.credentials.identity import (
+    build_record_key_fields,
+    enrolment_path,
+    load_genesis,
+    read_secret,
+)
 
 
 @click.command()
@@ -135,7 +140,7 @@ def enrol(directory: Path, department: str, title: str, genesis_path: Path, reco
     click.echo(f"enrolment:   {path}")
     click.echo(f"fingerprint: {enrolment.fingerprint}")
     if recover:
-        content = signed_record_key(
+        content = build_record_key_fields(
             Signer(read_secret(directory / "keys" / "record.key")),
             ledger_id=genesis.ledger_id,
             department=department,

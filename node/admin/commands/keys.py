@@ -13,14 +13,14 @@ from node.admin.commands.prompts import read_recovery_key
 from node.admin.init import key_fingerprints
 from node.config import Config, load_config, load_hosted_config
 from node.credentials.identity import (
-    draw_record_key,
+    activate_record_key,
+    generate_record_key,
     is_hosted,
     load_genesis,
     load_identity,
-    use_record_key,
 )
 from node.errors import ConfigInvalid, StoreInUse
-from node.system.files import write_whole
+from node.system.files import write_atomically
 
 
 @click.command()
@@ -86,7 +86,7 @@ def record_key_new(
             ),
         )
     genesis = load_genesis(key_config.path(key_config.node.genesis))
-    content = draw_record_key(
+    content = generate_record_key(
         key_config.path(key_config.node.keys),
         ledger_id=genesis.ledger_id,
         department=name,
@@ -99,7 +99,7 @@ def record_key_new(
 
 def write_record_key(path: Path, content: dict[str, str | int]) -> None:
     """Write a record key file, and print the command that submits it."""
-    write_whole(path, (json.dumps(content, indent=2) + "\n").encode())
+    write_atomically(path, (json.dumps(content, indent=2) + "\n").encode())
     command = "recover-key" if "recovery_signature" in content else "add-key"
     click.echo(f"key:         {content['key']}")
     click.echo(f"file:        {path}  (for `concordat consortium {command}`)")
@@ -120,7 +120,7 @@ def record_key_use(config_path: Path, hosted_department: str | None) -> None:
         config if hosted_department is None else load_hosted_config(config, hosted_department)
     )
     is_valid = partial(_is_valid_record_key, config, key_config.node.department)
-    old, new = use_record_key(key_config.path(key_config.node.keys), counts=is_valid)
+    old, new = activate_record_key(key_config.path(key_config.node.keys), is_accepted=is_valid)
     click.echo(f"active after restart:   {new}")
     if is_valid(bytes.fromhex(old)):  # a recovery may have revoked it already
         click.echo(f"then revoke:            {old}")

@@ -24,30 +24,30 @@ def _show_access_log(ctx: PageContext) -> PageResponse:
     previous_period = (since_ms - days * DAY_MS, since_ms - shift_ms + 1)
     own_department, stats = ctx.department.signer.department, ctx.department.usage_stats
     assert stats is not None, "a node with a console collects usage statistics"
-    all_usages = stats.uses(since_ms, now_ms + 1, provider=own_department)
+    all_usages = stats.summary(since_ms, now_ms + 1, provider=own_department)
     changes = stats.changes(previous_period, (since_ms, now_ms + 1))
-    usages = [usage for usage in all_usages if usage.tally.exchanges]
-    failing = [usage for usage in all_usages if usage.tally.stands_still and usage.line.consumer]
-    previous_counts = {change.line.grant_id: change.before.exchanges for change in changes}
+    usages = [usage for usage in all_usages if usage.counts.exchanges]
+    failing = [usage for usage in all_usages if usage.counts.is_failing and usage.grant.consumer]
+    previous_counts = {change.grant.grant_id: change.before.exchanges for change in changes}
     titles, requests = {}, {}
     with open_snapshot(ctx.department) as view:
         for usage in all_usages[:SHOWN_MAX]:
-            publisher, _, name = usage.line.dataset.partition("/")
+            publisher, _, name = usage.grant.dataset.partition("/")
             published = get_dataset(view, publisher, name) if name else None
-            titles[usage.line.dataset] = (
-                usage.line.dataset if published is None else published.title
+            titles[usage.grant.dataset] = (
+                usage.grant.dataset if published is None else published.title
             )
-            grant = get_grant(view, bytes.fromhex(usage.line.grant_id))
+            grant = get_grant(view, bytes.fromhex(usage.grant.grant_id))
             if grant is not None:
-                requests[usage.line.grant_id] = grant.request
+                requests[usage.grant.grant_id] = grant.request
     return ctx.render(
         "access_log.html",
         days=days,
         periods=PERIODS,
         usages=usages[:SHOWN_MAX],
         omitted_count=max(0, len(usages) - SHOWN_MAX),
-        exchanges=sum(usage.tally.exchanges for usage in usages),
-        consumer_count=len({usage.line.consumer for usage in usages}),
+        exchanges=sum(usage.counts.exchanges for usage in usages),
+        consumer_count=len({usage.grant.consumer for usage in usages}),
         failing=failing[:SHOWN_MAX],
         previous_counts=previous_counts,
         titles=titles,
@@ -60,6 +60,6 @@ PAGES = (
         "/console/access-log",
         _show_access_log,
         roles=("steward", "auditor"),
-        menu_label=N_("Readers"),
+        menu_label=N_("Access log"),
     ),
 )

@@ -105,16 +105,16 @@ async def _submit_request(ctx: PageContext) -> str:
     form = ctx.form
     validate_characters(form.values())
     field_errors = {
-        name: ctx._(N_("Fill this in."))
+        name: ctx._(N_("This field is required."))
         for name in ("description", "purpose", "basis")
         if not str(form.get(name, "")).strip()
     }
     field_errors |= ctx.length_errors(description=TEXT_MAX, reference=TEXT_MAX)
     if "field" not in form:
-        field_errors["field"] = ctx._(N_("Choose at least one field."))
+        field_errors["field"] = ctx._(N_("Select at least one field."))
     rows = str(form.get("rows", "")).strip() or "0"
     if not re.fullmatch("[0-9]{1,15}", rows) or 0 < int(rows) < ROWS_MIN:
-        field_errors["rows"] = ctx._(N_("Enter digits alone, at least %(least)s."), least=ROWS_MIN)
+        field_errors["rows"] = ctx._(N_("Enter a whole number, %(least)s or more."), least=ROWS_MIN)
     until_ms = parse_end_date(ctx, field_errors)
     if field_errors:
         raise invalid_form(field_errors)
@@ -150,7 +150,7 @@ def _render_dataset(ctx: PageContext, problem: Problem | None) -> PageResponse:
         if dataset is None:
             dataset_id = f"{publisher}/{name}"
             raise Problem(
-                "not-found", LocalizedText("there is no dataset %(name)s", name=dataset_id)
+                "not-found", LocalizedText("dataset %(name)s does not exist", name=dataset_id)
             )
         description = parse_description(read_document(view.reader.get, dataset.document))
         grants = [

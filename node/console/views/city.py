@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from markupsafe import Markup
 
-from audit.reports.usage_stats import Change, GrantNames, Usage, Use
+from audit.reports.usage_stats import GrantNames, GrantUsage, Usage, UsageChange
 from contracts.calendars import DAY_MS, MINUTE_MS, get_working_days
 from contracts.consortium import get_member
 from contracts.grants import get_grant, get_next_action
@@ -40,23 +40,23 @@ DAY_SHORTCUTS = {N_("Yesterday"): 1, N_("A week ago"): 7}
 """Shortcuts to past days: the number of days ago, by label."""
 
 STATE_LABELS: dict[FlowState, str] = {
-    "failing": N_("stands still"),
-    "affected": N_("would stop"),
-    "denied": N_("refused by a rule"),
+    "failing": N_("failing"),
+    "affected": N_("affected"),
+    "denied": N_("denied by a rule"),
     "new": N_("new this week"),
-    "active": N_("flows"),
-    "idle": N_("quiet"),
+    "active": N_("active"),
+    "idle": N_("idle"),
 }
 """Labels of the flow states, most urgent first."""
 
 DIAGRAM_LABELS = {
-    "served": N_("answers given: %(number)s"),
+    "served": N_("requests served: %(number)s"),
     "read-by": N_("read by %(number)s"),
     "purposes": N_("%(number)s purposes"),
     "others": N_("%(number)s others"),
     "new": N_(", new this week"),
-    "failing": N_(", stands still"),
-    "denied": N_(", refused"),
+    "failing": N_(", failing"),
+    "denied": N_(", denied"),
 }
 """Labels in the diagram."""
 
@@ -149,7 +149,7 @@ def _show_city(ctx: PageContext) -> PageResponse:
         names = CityNames(view)
         offset_ms = get_working_days(view).offset_ms
         selection = _parse_selection(ctx.query, offset_ms, now_ms)
-        week = stats.uses(selection.week_ms, selection.until_ms)
+        week = stats.summary(selection.week_ms, selection.until_ms)
         # One extra day, so that a weekly job does not appear to have ended just before it runs.
         boundary_ms = _week_start(now_ms, offset_ms) - DAY_MS
         changes = stats.changes((boundary_ms - WEEK_MS, boundary_ms), (boundary_ms, now_ms))
@@ -157,7 +157,7 @@ def _show_city(ctx: PageContext) -> PageResponse:
         started, stopped = _started_and_stopped(changes)
         new_lines = set() if is_first_week or selection.day or selection.outage else set(started)
         rows = _build_rows(
-            stats.uses(selection.since_ms, selection.until_ms), week, names, selection, new_lines
+            stats.summary(selection.since_ms, selection.until_ms), week, names, selection, new_lines
         )
         started_labels, stopped_labels = (
             [
@@ -175,10 +175,10 @@ def _show_city(ctx: PageContext) -> PageResponse:
             if selection.day or selection.outage
             else sorted(_pending_decisions(ctx.open_grants, view, now_ms))
         )
-        providers = {entry.line.provider: names.department(entry.line.provider) for entry in week}
+        providers = {entry.grant.provider: names.department(entry.grant.provider) for entry in week}
     if selection.outage and selection.outage not in providers:
         text = LocalizedText(
-            "nobody read from %(name)s in the last seven days", name=selection.outage
+            "no department accessed data of %(name)s in the last seven days", name=selection.outage
         )
         raise Problem("not-found", text)
     return ctx.render(
@@ -207,14 +207,16 @@ def _show_city(ctx: PageContext) -> PageResponse:
     )
 
 
-def _started_and_stopped(changes: Iterable[Change]) -> tuple[list[GrantNames], list[GrantNames]]:
+def _started_and_stopped(
+    changes: Iterable[UsageChange],
+) -> tuple[list[GrantNames], list[GrantNames]]:
     """Return the flows that have started and those that have stopped."""
     started, stopped = [], []
     for change in changes:
         if change.after.exchanges and not change.before.exchanges:
-            started.append(change.line)
+            started.append(change.grant)
         elif change.before.exchanges and not change.after.exchanges:
-            stopped.append(change.line)
+            stopped.append(change.grant)
     return started, stopped
 
 
@@ -255,7 +257,7 @@ def _parse_selection(query: Mapping[str, str], offset_ms: int, now_ms: int) -> S
     try:
         since_ms = (date.fromisoformat(day) - date(1970, 1, 1)).days * DAY_MS - offset_ms
     except ValueError:
-        text = LocalizedText("%(day)s is no day, as 2027-01-31", day=day)
+        text = LocalizedText("%(day)s is not a valid date; use the format 2027-01-31", day=day)
         raise Problem("invalid-request", text) from None
     if not 0 <= since_ms <= now_ms:
         raise Problem("invalid-request", LocalizedText("%(day)s is not in the past", day=day))
@@ -264,8 +266,8 @@ def _parse_selection(query: Mapping[str, str], offset_ms: int, now_ms: int) -> S
 
 
 def _build_rows(
-    usages: Iterable[Use],
-    week: Sequence[Use],
+    usages: Iterable[GrantUsage],
+    week: Sequence[GrantUsage],
     names: CityNames,
     selection: Selection,
     started: Collection[GrantNames],
@@ -275,14 +277,14 @@ def _build_rows(
     Args:
         started: The flows to mark as new.
     """
-    current = {entry.line: entry for entry in usages}
-    usual = {entry.line: entry.tally.exchanges for entry in week}
+    current = {entry.grant: entry for entry in usages}
+    usual = {entry.grant: entry.counts.exchanges for entry in week}
     period_ms = selection.until_ms - selection.since_ms
     rows = []
-    for line, entry in ({entry.line: entry for entry in week} | current).items():
+    for line, entry in ({entry.grant: entry for entry in week} | current).items():
         if not line.consumer:
             continue
-        usage = current[line].tally if line in current else Usage()
+        usage = current[line].counts if line in current else Usage()
         row = FlowRow(
             line,
             names.department(line.provider),
@@ -326,7 +328,7 @@ def _flow_state(
     if selection.outage:
         is_affected = selection.outage == line.provider and usage.exchanges
         return "affected" if is_affected else "active" if usage.exchanges else "idle"
-    if usage.stands_still:
+    if usage.is_failing:
         return "failing" if usage.failed else "denied"
     if not usage.exchanges:
         return "idle"
@@ -342,7 +344,7 @@ def _draw_diagram(ctx: PageContext, rows: Iterable[FlowRow], selection: Selectio
         Flow(row.provider, row.consumer, row.purpose, row.usage.exchanges, row.state)
         for row in rows
     ]
-    title = ctx._("Who reads from whom, as a picture. The table below has the same.")
+    title = ctx._("Diagram of data flows. The table below has the same data.")
     return draw_city(flows, label, span_ms=selection.until_ms - selection.since_ms, title=title)
 
 

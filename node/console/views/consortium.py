@@ -28,29 +28,29 @@ CLOSED_MAX = 10
 ACTIONS = {
     "admit-department": N_("Admit %(what)s"),
     "suspend-department": N_("Suspend %(what)s"),
-    "resume-department": N_("End the suspension of %(what)s"),
-    "retire-department": N_("Retire %(what)s for good"),
+    "resume-department": N_("Reinstate %(what)s"),
+    "retire-department": N_("Retire %(what)s permanently"),
     "admit-node": N_("Admit another node of %(what)s"),
-    "retire-node": N_("Retire a node for good: %(what)s"),
+    "retire-node": N_("Retire a node permanently: %(what)s"),
     "replace-node": N_("Replace a node of %(what)s"),
-    "change-voters": N_("Change who votes: %(what)s"),
+    "change-voters": N_("Change the voters: %(what)s"),
     "revoke-key": N_("Revoke a record key: %(what)s"),
-    "change-setting": N_("%(what)s: %(value)s from now on"),
+    "change-setting": N_("%(what)s: change to %(value)s"),
     "adopt-document": N_("Adopt the %(what)s"),
-    "upgrade-rules": N_("Use version %(what)s of the ledger’s rules"),
-    "add-issuer": N_("Let people sign in with %(what)s to see the uses of their data"),
-    "remove-issuer": N_("Let nobody sign in with %(what)s any more"),
+    "upgrade-rules": N_("Upgrade to rules version %(what)s"),
+    "add-issuer": N_("Allow sign-in to My data with %(what)s"),
+    "remove-issuer": N_("Disable sign-in with %(what)s"),
 }
 """Descriptions of proposal actions."""
 
 DOCUMENTS = {
-    "calendar": N_("working days of %(who)s"),
+    "calendar": N_("working-day calendar of %(who)s"),
     "vocabulary": N_("purposes and legal bases of %(who)s"),
 }
 """Descriptions of the documents that proposals can adopt."""
 
 STATUSES = {
-    "decided": N_("decided"),
+    "decided": N_("adopted"),
     "rejected": N_("rejected"),
     "withdrawn": N_("withdrawn"),
     "expired": N_("expired"),
@@ -60,10 +60,10 @@ STATUSES = {
 }
 
 ROLES = {
-    "voter": N_("votes"),
-    "joining": N_("will vote"),
-    "leaving": N_("votes until the change is done"),
-    "learner": N_("has no vote"),
+    "voter": N_("voter"),
+    "joining": N_("future voter"),
+    "leaving": N_("voter until the change completes"),
+    "learner": N_("non-voter"),
 }
 """Labels of node roles."""
 
@@ -117,9 +117,7 @@ class DepartmentTitles:
         sentence = ACTIONS[action["action"]]
         match action:
             case {"cancel": True, "number": number}:
-                return translator(
-                    N_("Call off version %(what)s of the ledger’s rules"), what=number
-                )
+                return translator(N_("Cancel the upgrade to rules version %(what)s"), what=number)
             case {"name": name, "value": value}:
                 what = translator(SETTINGS[name].meaning) if name in SETTINGS else name
                 return translator(
@@ -180,9 +178,7 @@ async def _vote(ctx: PageContext) -> PageResponse:
         proposal_id = str(ctx.form.get("proposal", ""))
         choice = ctx.form.get("approves")
         if choice not in ("yes", "no"):
-            raise Problem(
-                "invalid-request", LocalizedText("a ballot is for a proposal or against it")
-            )
+            raise Problem("invalid-request", LocalizedText("a vote must be in favour or against"))
         options = WriteOptions(wait="certified", dry_run=False, key=None)
         body = VoteBody(approves=choice == "yes")
         try:

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from itertools import islice
 
-from audit.reports.usage_stats import GrantUse, Usage
+from audit.reports.usage_stats import ServiceUsage, Usage
 from contracts.catalogue import ACCESS_LOG_DATASET, Dataset
 from contracts.grants import Grant, get_grant
 from node.console.page_context import PageContext, PageResponse, WebPage
@@ -39,7 +39,7 @@ class DatasetUsage:
 
 
 def usage_by_dataset(
-    datasets: Iterable[Dataset], usages: Iterable[GrantUse], read: Mapping[str, set[str]]
+    datasets: Iterable[Dataset], usages: Iterable[ServiceUsage], read: Mapping[str, set[str]]
 ) -> list[DatasetUsage]:
     """Aggregate usage by dataset, ordered by the number of data subjects.
 
@@ -48,17 +48,17 @@ def usage_by_dataset(
     Args:
         read: The fields that were read, by dataset.
     """
-    groups: dict[str, list[GrantUse]] = {}
+    groups: dict[str, list[ServiceUsage]] = {}
     for usage in usages:
-        if usage.tally.exchanges:
-            groups.setdefault(usage.line.dataset, []).append(usage)
+        if usage.counts.exchanges:
+            groups.setdefault(usage.grant.dataset, []).append(usage)
     rows = []
     for dataset in datasets:
         if dataset.offer.name == ACCESS_LOG_DATASET:
             continue
         name = f"{dataset.publisher}/{dataset.offer.name}"
         group = groups.get(name, [])
-        services = {(usage.line.consumer, usage.service) for usage in group}
+        services = {(usage.grant.consumer, usage.service) for usage in group}
         seen = {dataset.subject_field, *read.get(name, ())}
         unread = tuple(field for field, _ in dataset.fields if field not in seen)
         rows.append(DatasetUsage(dataset, sum_usage(group), len(services), unread))
@@ -74,7 +74,7 @@ def _show_dataset_usage(ctx: PageContext) -> PageResponse:
         datasets = islice(iter_offered_datasets(view), DATASETS_MAX)
         rows = usage_by_dataset(datasets, stats.grants(*times), stats.fields_read(*times))
         refused_grants: list[tuple[Grant, str]] = []
-        for grant_id in stats.refused(*times, limit=REFUSED_MAX):
+        for grant_id in stats.refused_grants(*times, limit=REFUSED_MAX):
             grant = get_grant(view, bytes.fromhex(grant_id))
             if grant is not None:
                 refused_grants.append((grant, grant_title(view, grant)))

@@ -135,7 +135,7 @@ async def _submit_decision(ctx: PageContext, grant_id: bytes) -> None:
     if grant is None:
         raise Problem("not-found", f"there is no grant {grant_id.hex()}")
     options = WriteOptions(wait="certified", dry_run=False, key=form.get("idempotency_key") or None)
-    previous = options.key and ctx.department.signer.first_try(ctx.token.name, options.key)
+    previous = options.key and ctx.department.signer.find_first_attempt(ctx.token.name, options.key)
     decision = form.get("decision", "")
     if not previous and decision != "revoke" and form.get("seen") != str(grant.events.count):
         raise Problem("edit-conflict", "")
@@ -177,7 +177,7 @@ def _build_renewal(ctx: PageContext, grant: Grant) -> GrantAmend:
     until_ms = parse_end_date(ctx, field_errors)
     if not field_errors and until_ms <= grant.request.valid_until_ms:
         day = ctx.translator.format_last_day(grant.request.valid_until_ms)
-        field_errors["until"] = ctx._(N_("It lasts until %(day)s already."), day=day)
+        field_errors["until"] = ctx._(N_("The grant is already valid until %(day)s."), day=day)
     if field_errors:
         raise invalid_form(field_errors)
     now_ms = ctx.department.node.ledger_clock.now_ms()
@@ -196,14 +196,14 @@ def _build_record(
             return "emergency.confirm", EmergencyConfirm(grant_id)
         case "ask" | "answer" | "refuse" | "retract" | "justified" | "unjustified" | "revoke":
             if not comment:
-                raise invalid_form({decision: translator(N_("Fill this in."))})
+                raise invalid_form({decision: translator(N_("This field is required."))})
     if decision in ("ask", "answer", "refuse", "retract"):
         return f"grant.{decision}", GrantReply(grant_id, comment, version)
     if decision in ("justified", "unjustified"):
         return "emergency.review", EmergencyReview(grant_id, decision, comment)  # type: ignore[arg-type]
     if decision == "revoke":
         return "grant.revoke", GrantDecision(grant_id, comment)
-    raise invalid_form({"decision": translator(N_("Choose one of these."))})
+    raise invalid_form({"decision": translator(N_("Select an option."))})
 
 
 def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) -> PageResponse:

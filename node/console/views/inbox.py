@@ -88,6 +88,4 @@ def _build_item(view: StateView, grant: Grant, awaited: NextAction) -> InboxItem
     return InboxItem(grant, grant_title(view, grant), awaited, recent_history(view, grant, 1)[0])
 
 
-PAGES = (
-    WebPage("/console/inbox", _show_inbox, roles=("steward",), menu_label=N_("Waiting for you")),
-)
+PAGES = (WebPage("/console/inbox", _show_inbox, roles=("steward",), menu_label=N_("Inbox")),)

@@ -207,7 +207,7 @@ def _get_client(ctx: PageContext, issuer: str) -> OpenIdClient:
     for registration in _registrations(ctx.department):
         if issuer in ("", registration.issuer):
             return _get_sessions(ctx).client(registration)
-    raise Problem("not-found", LocalizedText("nobody can sign in here to see the uses of her data"))
+    raise Problem("not-found", LocalizedText("sign-in to My data is not available on this node"))
 
 
 @contextlib.contextmanager
@@ -423,7 +423,7 @@ async def _download(ctx: PageContext) -> PageResponse:
     """Serve the access log with its proofs as a download."""
     session = await _tagged_session(ctx)
     if session is None:
-        raise Problem("not-found", LocalizedText("this list has ended; sign in again"))
+        raise Problem("not-found", LocalizedText("your session has expired; sign in again"))
     day = iso_day(ctx.department.node.clock.now_ms())
     disposition = ("Content-Disposition", f'attachment; filename="my-data-{day}.json"')
     return PageResponse(content=session.file, media_type="application/json", headers=(disposition,))
@@ -446,7 +446,7 @@ async def _handle_access(ctx: PageContext) -> PageResponse:
     accesses = (await _in_thread(ctx, lambda: session.access_log)).entries
     number = ctx.path_params["number"]
     if not number.isdecimal() or len(number) > 6 or int(number) >= len(accesses):
-        raise Problem("not-found", LocalizedText("this list has no such use"))
+        raise Problem("not-found", LocalizedText("the access log has no such entry"))
     access, problem = accesses[int(number)], None
     [row] = await _in_thread(ctx, _describe_fields, ctx.department, [access])
     if ctx.submitted:

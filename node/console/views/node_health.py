@@ -11,7 +11,7 @@ async def _show_node_health(ctx: PageContext) -> PageResponse:
     """Show what `concordat-node doctor` reports. Async, because the checks need the event loop."""
     department = ctx.department
     node_status = await get_status(department, ctx.token)
-    obstacle = department.health.obstacle()
+    obstacle = department.health.not_ready_reason()
     checks = [] if department.is_hosted else department.health.checks
     headline_check = "" if obstacle is None else "ledger"  # already shown as the headline
     return ctx.render(

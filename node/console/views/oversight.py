@@ -7,7 +7,7 @@ from typing import NamedTuple
 from anyio.to_thread import run_sync
 from pydantic import ValidationError
 
-from audit.reports.anomalies import RULES, Alert, Group, grouped, unasked
+from audit.reports.anomalies import RULES, Alert, AlertGroup, filter_open_alerts, group_alerts
 from contracts.calendars import DAY_MS, get_working_days
 from contracts.grants import get_grant
 from contracts.inquiries import InquiryState, get_inquiry
@@ -112,8 +112,11 @@ def _render_oversight(ctx: PageContext, problem: Problem | None) -> PageResponse
         inquiries = ctx.inquiries.between_departments(view)
         own_department = ctx.department.signer.department
         days = get_working_days(view)
-        groups = grouped(
-            unasked(find_alerts(ctx.department, view), inquiries, own=own_department), days
+        groups = group_alerts(
+            filter_open_alerts(
+                find_alerts(ctx.department, view), inquiries, own_department=own_department
+            ),
+            days,
         )
         unanswered = [item for item in inquiries if item.reply is None]
         answered = [item for item in inquiries if item.reply is not None]
@@ -141,7 +144,7 @@ def _select_inquiries(inquiries: list[InquiryState]) -> list[InquiryState]:
     return select_fairly(inquiries, SHOWN_MAX, owner_of=lambda inquiry: inquiry.event.department)
 
 
-def _select_groups(groups: list[Group]) -> list[Group]:
+def _select_groups(groups: list[AlertGroup]) -> list[AlertGroup]:
     """Select the alert groups to show, dividing the limit fairly among providers.
 
     A provider writes the records that trigger alerts about its data, and must not be able to crowd
@@ -149,7 +152,7 @@ def _select_groups(groups: list[Group]) -> list[Group]:
     groups.
     """
     providers = [
-        {alert.line.provider for alert in (*group.main, *group.others)} for group in groups
+        {alert.grant.provider for alert in (*group.main, *group.others)} for group in groups
     ]
     counts = Counter(name for names in providers for name in names)
     owners = (min(names, key=lambda name: (counts[name], name)) for names in providers)
@@ -157,21 +160,21 @@ def _select_groups(groups: list[Group]) -> list[Group]:
 
 
 def _build_group_row(
-    ctx: PageContext, view: StateView, group: Group, offset_ms: int
+    ctx: PageContext, view: StateView, group: AlertGroup, offset_ms: int
 ) -> AlertGroupRow:
-    others = select_fairly(group.others, OTHERS_MAX, owner_of=lambda alert: alert.line.provider)
+    others = select_fairly(group.others, OTHERS_MAX, owner_of=lambda alert: alert.grant.provider)
     is_single = len(group.main) == 1 and not others
     return AlertGroupRow(
         [_build_alert_row(ctx, view, alert, offset_ms) for alert in group.main],
         [_build_alert_row(ctx, view, alert, offset_ms) for alert in others],
         len(group.others) - len(others),
         group.days,
-        group.main[0].line.grant_id if is_single else "",
+        group.main[0].grant.grant_id if is_single else "",
     )
 
 
 def _build_alert_row(ctx: PageContext, view: StateView, alert: Alert, offset_ms: int) -> AlertRow:
-    line = alert.line
+    line = alert.grant
     if ctx.token.role == "steward" and line.grant_id:
         url = f"/console/requests/{line.grant_id}"
     elif line.provider == ctx.department.signer.department and line.grant_id:

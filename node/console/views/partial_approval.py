@@ -57,15 +57,15 @@ def limit_fields(
     fields = [
         LimitField(
             "rate",
-            translator(N_("Exchanges within %(window)s"), window=window),
+            translator(N_("Exchanges per %(window)s"), window=window),
             0 if limits.rate is None else limits.rate.exchanges,
             maximum=RATE_MAX,
         ),
-        LimitField("exchanges_max", translator(N_("Exchanges in all")), limits.exchanges_max),
-        LimitField("rows_max", translator(N_("Rows in all")), limits.rows_max, ROWS_MIN),
+        LimitField("exchanges_max", translator(N_("Total exchanges")), limits.exchanges_max),
+        LimitField("rows_max", translator(N_("Total rows")), limits.rows_max, ROWS_MIN),
         LimitField(
             "size_bytes_max",
-            translator(N_("Megabytes in all")),
+            translator(N_("Total megabytes")),
             limits.size_bytes_max,
             max(1, BYTES_MIN // MB),
             MB,
@@ -73,7 +73,7 @@ def limit_fields(
     ]
     if has_subjects:
         fields.append(
-            LimitField("subjects_max", translator(N_("Different people")), limits.subjects_max)
+            LimitField("subjects_max", translator(N_("Distinct individuals")), limits.subjects_max)
         )
     return fields
 
@@ -112,7 +112,9 @@ def parse_partial_approval(
     fields = [name for name in requested.fields if name in form.getlist("field")]
     field_errors: dict[str, str] = {}
     if not fields:
-        field_errors["field"] = translator(N_("Every field is closed. Refuse the request instead."))
+        field_errors["field"] = translator(
+            N_("No field is selected. To withhold all fields, refuse the request.")
+        )
     limits = dict(_parse_limits(form, requested, allowed, translator, field_errors))
     hours = _parse_hours(form, requested, allowed, translator, field_errors)
     if hours is not None:
@@ -156,12 +158,12 @@ def _parse_limits(
         number = int(text) if re.fullmatch("[0-9]{1,15}", text) else 0
         if number < field.minimum:
             field_errors[field.name] = translator(
-                N_("Enter digits alone, at least %(least)s."), least=field.minimum
+                N_("Enter a whole number, %(least)s or more."), least=field.minimum
             )
         elif field.requested and number * field.unit > field.requested:
             maximum = translator.format_number(field.requested / field.unit)
             field_errors[field.name] = translator(
-                N_("It asked for %(most)s. You can only lower it."), most=maximum
+                N_("The requested limit is %(most)s. You can only lower it."), most=maximum
             )
         elif number > field.maximum:
             field_errors[field.name] = translator(
@@ -188,14 +190,16 @@ def _parse_end(
     try:
         start_ms, until_ms = translator.midnight_ms(text), translator.midnight_ms(text, after=1)
     except (ValueError, OverflowError, OSError):
-        field_errors["until"] = translator(N_("Enter a day as year, month and day: 2030-12-31."))
+        field_errors["until"] = translator(
+            N_("Enter a date as year, month and day, such as 2030-12-31.")
+        )
         return None
     if until_ms <= max(now_ms, requested.valid_from_ms):
-        field_errors["until"] = translator(N_("The grant does not run on that day."))
+        field_errors["until"] = translator(N_("The grant is not valid on that date."))
     elif start_ms >= requested.valid_until_ms:
         maximum = translator.format_last_day(requested.valid_until_ms)
         field_errors["until"] = translator(
-            N_("It asked for no longer than %(most)s."), most=maximum
+            N_("The requested end date is %(most)s. You can only bring it forward."), most=maximum
         )
     return min(until_ms, requested.valid_until_ms)
 
@@ -214,14 +218,16 @@ def _parse_hours(
     matches = [re.fullmatch("([01][0-9]|2[0-3]):([0-5][0-9])(?::00)?", text) for text in texts]
     begin, end = (int(match[1]) * 60 + int(match[2]) if match else -1 for match in matches)
     if min(begin, end) < 0 or begin == end:
-        field_errors["hours"] = translator(N_("Enter two different times, as 08:00 and 17:30."))
+        field_errors["hours"] = translator(
+            N_("Enter two different times, such as 08:00 and 17:30.")
+        )
         return None
     requested_hours, allowed_hours = requested.limits.hours, allowed.limits.hours
     offset = translator.utc_offset() if allowed_hours is None else allowed_hours.utc_offset
     hours = Hours(begin, end or MINUTES_PER_DAY, offset)
     if requested_hours is not None and requested_hours.intersect(hours) != hours:
         field_errors["hours"] = translator(
-            N_("It asked for: %(most)s. Stay within that."),
+            N_("Enter hours within those requested: %(most)s."),
             most=translator.format_hours(requested_hours),
         )
     return hours

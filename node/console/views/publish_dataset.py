@@ -103,7 +103,7 @@ async def _submit_dataset(ctx: PageContext, name: str) -> list[str]:
     department, token = ctx.department, ctx.token
     dataset = get_dataset(department.node.view(), department.signer.department, name)
     version, key = (str(ctx.form.get(field, "")) for field in ("version", "idempotency_key"))
-    is_retry = key and department.signer.first_try(token.name, key) is not None
+    is_retry = key and department.signer.find_first_attempt(token.name, key) is not None
     if not is_retry and version != str(dataset.version if dataset else 0):
         raise Problem("edit-conflict", "")
     body = _parse_dataset(ctx, name, dataset)
@@ -122,19 +122,19 @@ def _parse_dataset(ctx: PageContext, name: str, dataset: Dataset | None) -> Data
     selected = [str(item) for item in form.getlist("field")]
     subject = str(form.get("subject", ""))
     field_errors = {
-        name: ctx._(N_("Choose one of these."))
+        name: ctx._(N_("Select an option."))
         for name in ("classification", "sharing")
         if name not in form
     }
     if not str(form.get("title", "")).strip():
-        field_errors["title"] = ctx._(N_("Fill this in."))
+        field_errors["title"] = ctx._(N_("This field is required."))
     if not selected:
-        field_errors["field"] = ctx._(N_("Choose at least one field."))
+        field_errors["field"] = ctx._(N_("Select at least one field."))
     elif subject and subject not in selected:
-        field_errors["subject"] = ctx._(N_("Publish this field too, or choose another one."))
+        field_errors["subject"] = ctx._(N_("Publish this field too, or select another one."))
     elif not subject and form.get("classification") in PERSONAL_CLASSIFICATIONS:
         field_errors["subject"] = ctx._(
-            N_("This data is about people. Choose the field that says who.")
+            N_("This dataset is about individuals. Select the field that identifies them.")
         )
     if field_errors:
         raise invalid_form(field_errors)

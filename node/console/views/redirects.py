@@ -18,7 +18,7 @@ def _redirect_to_landing_page(ctx: PageContext) -> PageResponse:
         return ctx.redirect(LANDING_PAGES[ctx.token.role])
     for page in ctx.menu:
         return ctx.redirect(page.path)
-    raise Problem("not-found", LocalizedText("no page is for your role"))
+    raise Problem("not-found", LocalizedText("no page is available for your role"))
 
 
 def _redirect_to_console(ctx: PageContext) -> PageResponse:

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from audit.reports.usage_stats import GrantUse, Usage, UsageAt
+from audit.reports.usage_stats import ServiceUsage, Usage, UsageAt
 from contracts.calendars import DAY_MS, get_working_days
 from contracts.consortium import parse_member
 from ledger import store_keys
@@ -16,7 +16,7 @@ from node.console.i18n import N_
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.http.pagination import open_snapshot
 from node.storage.leveldb import StateView
-from node.tasks.usage_stats import TallyReader
+from node.tasks.usage_stats import UsageStatsReader
 
 PERIODS = {7: N_("7 days"), 30: N_("30 days"), 365: N_("12 months")}
 """Labels of the selectable periods, by length in days. Each ends today."""
@@ -64,7 +64,7 @@ class DepartmentRow:
     received: int
 
 
-def get_usage_stats(ctx: PageContext) -> TallyReader:
+def get_usage_stats(ctx: PageContext) -> UsageStatsReader:
     """Return the node's usage statistics."""
     stats = ctx.department.usage_stats
     assert stats is not None, "a node with a console collects usage statistics"
@@ -76,19 +76,19 @@ def parse_period(ctx: PageContext, view: StateView) -> Period:
     days_param = ctx.query.get("days", "")
     days = int(days_param) if days_param in map(str, PERIODS) else 7
     offset_ms = get_working_days(view).offset_ms
-    until_ms = get_usage_stats(ctx).reached().time_ms + 1
+    until_ms = get_usage_stats(ctx).last_counted().time_ms + 1
     today_ms = (until_ms + offset_ms) // DAY_MS * DAY_MS - offset_ms
     return Period(days, today_ms - (days - 1) * DAY_MS, until_ms)
 
 
-def usage_by_service(usages: Iterable[GrantUse]) -> list[ServiceRow]:
+def usage_by_service(usages: Iterable[ServiceUsage]) -> list[ServiceRow]:
     """Aggregate usage by public service, busiest first."""
-    groups: dict[tuple[str, str], list[GrantUse]] = {}
+    groups: dict[tuple[str, str], list[ServiceUsage]] = {}
     for usage in usages:
-        groups.setdefault((usage.line.consumer, usage.service), []).append(usage)
+        groups.setdefault((usage.grant.consumer, usage.service), []).append(usage)
     rows = [
         ServiceRow(
-            *names, tuple(sorted({usage.line.provider for usage in group})), sum_usage(group)
+            *names, tuple(sorted({usage.grant.provider for usage in group})), sum_usage(group)
         )
         for names, group in groups.items()
     ]
@@ -96,21 +96,23 @@ def usage_by_service(usages: Iterable[GrantUse]) -> list[ServiceRow]:
     return rows
 
 
-def sum_usage(usages: Iterable[GrantUse | UsageAt]) -> Usage:
+def sum_usage(usages: Iterable[ServiceUsage | UsageAt]) -> Usage:
     """Sum the usage of several grants or time intervals."""
     total = Usage()
     for usage in usages:
-        total = total.plus(usage.tally)
+        total = total.plus(usage.counts)
     return total
 
 
-def usage_by_department(view: StateView, usages: Sequence[GrantUse]) -> list[DepartmentRow]:
+def usage_by_department(view: StateView, usages: Sequence[ServiceUsage]) -> list[DepartmentRow]:
     """Aggregate usage by member department, busiest first."""
     served: dict[str, int] = {}
     received: dict[str, int] = {}
     for usage in usages:
-        served[usage.line.provider] = served.get(usage.line.provider, 0) + usage.tally.exchanges
-        received[usage.line.consumer] = received.get(usage.line.consumer, 0) + usage.tally.exchanges
+        served[usage.grant.provider] = served.get(usage.grant.provider, 0) + usage.counts.exchanges
+        received[usage.grant.consumer] = (
+            received.get(usage.grant.consumer, 0) + usage.counts.exchanges
+        )
     rows = []
     for key, value in view.reader.scan(_DEPARTMENTS, _DEPARTMENTS[:-1] + b"0"):
         name, member = key.removeprefix(_DEPARTMENTS).decode("ascii"), parse_member(value)
@@ -138,7 +140,7 @@ def _show_service_levels(ctx: PageContext) -> PageResponse:
         used_count=sum(1 for row in services if row.usage.exchanges),
         members=len(departments),
         active_members=sum(1 for row in departments if row.served or row.received),
-        usage=sum_usage(stats.course(*times)),  # the per-grant list is truncated
+        usage=sum_usage(stats.timeseries(*times)),  # the per-grant list is truncated
         url=str(ctx.request.base_url).rstrip("/"),
     )
 

@@ -159,7 +159,7 @@ async def _ingest(
     async def entries() -> AsyncIterator[list[StreamEntry | RefusedStreamEntry]]:
         position, malformed = 1, 0
         async for frames, framing_error in split(request.stream()):
-            if not department.tokens.still_count(token, department.node.clock.now_ms()):
+            if not department.tokens.is_still_valid(token, department.node.clock.now_ms()):
                 raise Problem(
                     "unknown-token", f"token {token.name} became invalid during the stream"
                 )

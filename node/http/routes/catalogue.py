@@ -37,7 +37,7 @@ from node.http.schemas.sharing import (
 from node.http.serializers import dataset_view, to_jsonable
 from node.http.submit import Options, WriteOptions, write
 from node.sources.base import SourceMisbehaved, SourceUnavailable
-from node.sources.schema_inference import proposed
+from node.sources.schema_inference import infer_draft
 from node.tasks.department import Department
 
 router = APIRouter(tags=["catalogue"], route_class=StrictRoute)
@@ -173,7 +173,7 @@ async def draft_dataset(department: DepartmentDep, _: Steward, name: NamePath) -
     tables = department.config.sources.values()
     columns = next(table.get("columns", {}) for table in tables if table["dataset"] == name)
     try:
-        draft = await sources.in_thread(proposed, source, name, columns)
+        draft = await sources.run_in_thread(infer_draft, source, name, columns)
     except (SourceUnavailable, SourceMisbehaved) as error:
         raise Problem("source-failed", str(error)) from None
     return DatasetDraft(offer=draft.offer, columns=draft.columns, skipped_columns=draft.left_out)
@@ -234,7 +234,7 @@ async def _source_warnings(department: Department, offer: DatasetBody) -> list[s
         return []
     fields = [SourceField(field.name, field.type) for field in offer.fields]
     try:
-        errors = await sources.in_thread(source.sample, fields)
+        errors = await sources.run_in_thread(source.sample, fields)
     except SourceUnavailable:
         return []
     return [f"{name}: {error}" for name, error in errors.items()]

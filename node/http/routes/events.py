@@ -133,7 +133,7 @@ async def _stream(
     node = department.node
     clock = asyncio.get_running_loop().time
     last_sent_s = clock()
-    while department.tokens.still_count(token, node.clock.now_ms()):
+    while department.tokens.is_still_valid(token, node.clock.now_ms()):
         if position.height > node.events.certified_height:
             if not await _wait_for_block(node, position.height):
                 return

@@ -120,7 +120,7 @@ async def create_exchange(
 
 def _check_token(department: Department, token: Token, received: DataResponse) -> None:
     """Discard the rows and raise Problem if the token became invalid during the request."""
-    if not department.tokens.still_count(token, department.node.clock.now_ms()):
+    if not department.tokens.is_still_valid(token, department.node.clock.now_ms()):
         department.consumer.drop(received.exchange_id)
         detail = f"token {token.name} became invalid during exchange {received.exchange_id.hex()}"
         raise Problem("unknown-token", detail)

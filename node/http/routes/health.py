@@ -43,7 +43,7 @@ async def check_readiness(department: DepartmentDep) -> JSONResponse:
     content = Readiness(
         ready=reason is None,
         healthy=department.health.is_healthy,
-        replica_status=department.node.standing.value,
+        replica_status=department.node.status.value,
         not_ready_reason=reason,
     )
     return JSONResponse(content.model_dump(), 200 if reason is None else 503)
@@ -66,7 +66,7 @@ async def get_status(department: DepartmentDep, _: Reader) -> NodeStatus:
         fingerprint=node.genesis.fingerprint,
         healthy=is_healthy(checks),
         checks=[] if department.is_hosted else [asdict(check) for check in checks],
-        replica_status=node.standing.value,
+        replica_status=node.status.value,
         role=raft.role.value,
         term=raft.term,
         leader=None if raft.leader is None else raft.leader.hex(),
@@ -88,7 +88,7 @@ async def get_status(department: DepartmentDep, _: Reader) -> NodeStatus:
         datasets_with_source=list(department.sources.datasets),
         exchanges_in_flight=department.in_flight,
         messages_dropped=node.messages_dropped,
-        alarms=[] if department.is_hosted else node.alarms.texts,
+        alarms=[] if department.is_hosted else node.alarms.messages,
         not_ready_reason=_not_ready_reason(department),
     )
 
@@ -111,7 +111,7 @@ def _not_ready_reason(department: Department) -> str | None:
     """Return why applications should use another node, with the remedy, or None if it is ready."""
     if department.node.in_maintenance:
         return "this node is in maintenance mode. End it with `concordat-node maintenance off`"
-    obstacle = department.health.obstacle()
+    obstacle = department.health.not_ready_reason()
     return None if obstacle is None else f"{obstacle.text}. {obstacle.remedy}"
 
 

@@ -13,7 +13,7 @@ from anyio.to_thread import run_sync
 from fastapi import APIRouter
 
 from audit.proofs.build import Unprovable
-from audit.usage_index import LedgerUse, ShownUses, UnderGrant, use_at
+from audit.usage_index import GrantAccesses, RecordedAccess, VerifiableAccessLog, read_access
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset, parse_dataset
 from contracts.consortium import get_member, get_setting
@@ -60,7 +60,7 @@ from node.privacy.access_log import (
 from node.privacy.id_token import VerifiedSubject, verify_id_token
 from node.privacy.inquiries import call_department
 from node.privacy.portal_grants import latest_portal_grant
-from node.runtime.prover import CertifiedSnapshot, NotCertified, prover_of
+from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 from node.storage.leveldb import StateView
 from node.tasks.department import Department
 
@@ -159,7 +159,7 @@ class _ProviderResult:
     """
 
     provider: str
-    response: ShownUses | None = None
+    response: VerifiableAccessLog | None = None
     missing: MissingView | None = None
 
     def to_view(self, department: Department) -> ProviderView:
@@ -175,7 +175,7 @@ class _ProviderResult:
                 confirmed_by=list(index_state.confirmed),
                 disputed_by=list(index_state.differing),
                 covered=ProvenListView(
-                    **_encode_list_proof(response.covered.uses, response.covered.proof)
+                    **_encode_list_proof(response.covered.accesses, response.covered.proof)
                 ),
                 people=[
                     SubjectListView(
@@ -183,10 +183,12 @@ class _ProviderResult:
                         grant_id=each.proven.grant_id.hex(),
                         epoch=each.proven.epoch,
                         tag_proof=_base64(each.proven.tag_proof),
-                        **_encode_list_proof(each.proven.shown.uses, each.proven.shown.proof),
+                        **_encode_list_proof(
+                            each.proven.access_list.accesses, each.proven.access_list.proof
+                        ),
                     )
                     for identifier, per_grant in zip(
-                        response.identifiers, response.uses, strict=True
+                        response.identifiers, response.accesses, strict=True
                     )
                     for each in per_grant
                 ],
@@ -304,7 +306,7 @@ def _join_response(received: DataResponse) -> str:
 
 def _verify_response(
     department: Department, provider: str, person: VerifiedSubject, text: str
-) -> ShownUses:
+) -> VerifiableAccessLog:
     """Decode a department's response, and verify against the ledger that it is complete.
 
     Raises:
@@ -318,7 +320,7 @@ def _verify_response(
         if late_ms > get_setting(view, "index-interval-ms") + INDEX_GRACE_MS:
             raise ValueError(f"the response uses an index that is {late_ms // 1_000} s out of date")
     lost = response.check(person.identifiers, get_index(view, provider, response.until_ms))
-    for item in response.covered.uses:
+    for item in response.covered.accesses:
         grant_state = get_grant(view, item[:32])
         if grant_state is None or grant_state.request.provider != provider:
             raise ValueError(f"grant {item[:32].hex()} is not for data of {provider}")
@@ -353,7 +355,7 @@ def _build_entries(
             _iter_accesses(view, each, request.until_ms)
             for result in results
             if result.response is not None
-            for per_grant in result.response.uses
+            for per_grant in result.response.accesses
             for each in per_grant
         ]
         newest = heapq.merge(*lists, key=lambda each: -each[1].time_ms)
@@ -382,20 +384,20 @@ def _build_entries(
     return log
 
 
-_Access = tuple[Grant, LedgerUse, bytes, Sequence[str], bool]
+_Access = tuple[Grant, RecordedAccess, bytes, Sequence[str], bool]
 
 
 def _iter_accesses(
-    view: StateView, grant_log: UnderGrant, until_ms: int | None
+    view: StateView, grant_log: GrantAccesses, until_ms: int | None
 ) -> Iterator[_Access]:
     """Yield the accesses under one grant before `until_ms`, newest first."""
     grant_state = get_grant(view, grant_log.proven.grant_id)
     assert grant_state is not None, "the response was verified"
-    items = grant_log.proven.shown.uses
+    items = grant_log.proven.access_list.accesses
 
     def time_ms(item: bytes) -> int:
         try:
-            return use_at(view.reader.get, grant_state.grant_id, item).time_ms
+            return read_access(view.reader.get, grant_state.grant_id, item).time_ms
         except LedgerError:
             return 0
 
@@ -403,14 +405,18 @@ def _iter_accesses(
     columns = (each[:end] for each in (items, grant_log.fields, grant_log.named))
     for item, fields, named in zip(*map(reversed, columns), strict=True):
         try:
-            access = use_at(view.reader.get, grant_state.grant_id, item)
+            access = read_access(view.reader.get, grant_state.grant_id, item)
         except LedgerError:
             continue  # invented by the provider; the person's browser will detect the omission
         yield grant_state, access, item[:32], fields, named
 
 
 def _build_entry(
-    view: StateView, grant_state: Grant, access: LedgerUse, record_id: bytes, fields: Sequence[str]
+    view: StateView,
+    grant_state: Grant,
+    access: RecordedAccess,
+    record_id: bytes,
+    fields: Sequence[str],
 ) -> AccessLogEntry:
     request, line, receipt = grant_state.request, access.line, access.receipt
     offered = get_dataset(view, request.provider, request.dataset)
@@ -499,7 +505,7 @@ async def _prove_indexes(department: Department, results: Sequence[_ProviderResu
 
     def prove() -> str:
         with certified as reader:
-            prover = prover_of(department.node, reader, certified.certificate)
+            prover = create_prover(department.node, reader, certified.certificate)
             return prover.indexes(until_ms).decode()
 
     try:

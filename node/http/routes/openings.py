@@ -68,7 +68,7 @@ async def _stream_while_authorized(
             response for a complete one.
     """
     async for chunk in iterate_in_threadpool(chunks):
-        if not department.tokens.still_count(token, department.node.clock.now_ms()):
+        if not department.tokens.is_still_valid(token, department.node.clock.now_ms()):
             raise Problem("unknown-token", f"token {token.name} became invalid during the stream")
         yield chunk
 

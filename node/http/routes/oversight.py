@@ -7,7 +7,14 @@ from typing import Annotated
 from fastapi import APIRouter, Depends, Path, Query
 from pydantic import BaseModel, Field
 
-from audit.reports.anomalies import Alert, NewField, Topic, alerts, closed_hours, new_fields
+from audit.reports.anomalies import (
+    Alert,
+    NewField,
+    Topic,
+    detect_alerts,
+    find_new_fields,
+    list_off_hours,
+)
 from audit.reports.usage_stats import GrantNames
 from contracts.calendars import DAY_MS, get_working_days
 from contracts.inquiries import InquiryOpen, InquiryReply, InquiryState, ReplyState, get_inquiry
@@ -217,15 +224,17 @@ def _compute_alerts(department: Department, view: StateView) -> list[Alert]:
     fields_by_grant: dict[str, tuple[NewField, ...]] = {}
     anomalies: list[Alert] = []
     for day in range(today, today - ALERT_DAYS, -1):
-        watched = department.usage_stats.watched(day, closed=closed_hours(day, days), own=own_name)
-        for names in (each.line for each in watched if each.line.grant_id not in fields_by_grant):
+        watched = department.usage_stats.alert_candidates(
+            day, off_hours=list_off_hours(day, days), own_department=own_name
+        )
+        for names in (each.grant for each in watched if each.grant.grant_id not in fields_by_grant):
             is_own = names.provider == own_name and names.grant_id
             since_ms = now_ms - ALERT_DAYS * DAY_MS
             fields_by_grant[names.grant_id] = (
                 _new_fields(department, view, names, since_ms) if is_own else ()
             )
-        seen = (replace(each, fields=fields_by_grant[each.line.grant_id]) for each in watched)
-        anomalies += alerts(seen, day, now_ms=now_ms, days=days)
+        seen = (replace(each, fields=fields_by_grant[each.grant.grant_id]) for each in watched)
+        anomalies += detect_alerts(seen, day, now_ms=now_ms, days=days)
     return anomalies
 
 
@@ -251,19 +260,19 @@ def _new_fields(
         other_usage = None if other_id == grant_id else department.vault.get_field_usage(other_id)
         if other_usage is not None:
             others.append((other_usage.first, other_usage.exchanges))
-    return new_fields(usage.first, others)
+    return find_new_fields(usage.first, others)
 
 
 def _alert_view(alert: Alert) -> AlertView:
     return AlertView(
         topic=alert.topic,
-        responsible=alert.explains,
+        responsible=alert.responsible,
         since_ms=alert.since_ms,
         observed=alert.number,
         baseline=alert.usual,
-        total=alert.of,
+        total=alert.total,
         fields=list(alert.fields),
-        **alert.line._asdict(),
+        **alert.grant._asdict(),
     )
 
 

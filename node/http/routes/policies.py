@@ -7,7 +7,7 @@ from fastapi import APIRouter, Path
 from pydantic import BaseModel, Field
 from starlette.responses import PlainTextResponse
 
-from audit.cedar import SCHEMA, decide, faults
+from audit.cedar import SCHEMA, evaluate_policy, validate_policy
 from contracts import policies as contract
 from contracts.catalogue import get_dataset
 from contracts.grants import get_grant
@@ -96,8 +96,8 @@ def simulate_policy(
             grant_state = get_grant(view, grant_id)
             assert grant_state is not None, "a listed grant is in the state"
             request = grant_state.latest_request
-            decision = decide(
-                payload.policy, consumer=grant_state.consumer, request=request, offered=offered
+            decision = evaluate_policy(
+                payload.policy, consumer=grant_state.consumer, request=request, dataset=offered
             )
             results.append(
                 PolicySimulationResult(
@@ -126,7 +126,7 @@ async def withdraw_policy(
 
 
 def _validate(payload: PolicyBody) -> None:
-    errors = faults(payload.policy)
+    errors = validate_policy(payload.policy)
     if errors:
         raise Problem("invalid-request", "; ".join(errors)[:2_000])
 

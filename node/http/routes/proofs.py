@@ -21,7 +21,7 @@ from node.http.routes.tlog import require_certificate
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import Hex32
 from node.runtime.node import Node
-from node.runtime.prover import CertifiedSnapshot, NotCertified, prover_of
+from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 from node.tasks.department import Department
 
 router = APIRouter(tags=["proofs"], route_class=StrictRoute)
@@ -107,11 +107,11 @@ def _prove_from_tree(department: Department, build: ProofBuilder) -> bytes:
     """Build a proof that needs only leaves, against the latest certificate. Blocks."""
     certificate = require_certificate(department)
     with open_snapshot(department) as view:
-        return build(prover_of(department.node, view.reader, certificate))
+        return build(create_prover(department.node, view.reader, certificate))
 
 
 def _prove_from_state(department: Department, build: ProofBuilder) -> bytes:
     """Build a state proof. Blocks. Raises NotCertified unless the latest block is certified."""
     state = CertifiedSnapshot(department.node)
     with state as reader:
-        return build(prover_of(department.node, reader, state.certificate))
+        return build(create_prover(department.node, reader, state.certificate))

@@ -8,7 +8,7 @@ from pydantic import BaseModel
 
 from ledger.errors import Malformed
 from ledger.records import Record, parse_record
-from node.credentials.tokens import holder
+from node.credentials.tokens import principal_key
 from node.http.authorization import App, DepartmentDep
 from node.http.media import BYTES_TYPE, consumes
 from node.http.problems import Problem
@@ -68,7 +68,7 @@ async def submit_batch(
     """
     submitted = _parse_batch(department, await request.body())
     timeout_s = department.node.config.http.wait_timeout_ms / 1000
-    sender = holder(department.signer.department, token.name)
+    sender = principal_key(department.signer.department, token.name)
     outcomes = await department.node.submit_all(
         submitted, wait=wait, timeout_s=timeout_s, sender=sender
     )

@@ -32,7 +32,7 @@ from node.http.pagination import check_leaf_backfilled, open_snapshot
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import ConsistencyView, InclusionView
-from node.storage.leveldb import stored_nodes
+from node.storage.leveldb import tree_node_reader
 from node.tasks.department import Department
 
 router = APIRouter(tags=["transparency"], route_class=StrictRoute)
@@ -50,7 +50,7 @@ def get_log_checkpoint(department: DepartmentDep, _: Reader) -> Response:
 
     If witnesses are configured, this returns the latest cosigned note, unless it is too old.
     """
-    note = department.witness_client.shown(require_certificate(department))
+    note = department.witness_client.get_checkpoint_note(require_certificate(department))
     return Response(
         note.to_bytes(),
         media_type="text/plain; charset=utf-8",
@@ -80,7 +80,7 @@ def get_hash_tile(
     """Get a tile of hashes at one level. A full tile has 256."""
     first, width = _parse_tile_path(department, level, index)
     with open_snapshot(department) as view:
-        nodes = stored_nodes(
+        nodes = tree_node_reader(
             view.reader,
             TreeSize((first + width) << (TILE_HEIGHT * level)),
             department.node.tile_roots,
@@ -124,7 +124,7 @@ def get_consistency_proof(
         raise Problem("not-found", f"{size} leaves are certified, not {new}")
     with open_snapshot(department) as view:
         check_leaf_backfilled(department, view, old)
-        nodes = stored_nodes(view.reader, TreeSize(new), department.node.tile_roots)
+        nodes = tree_node_reader(view.reader, TreeSize(new), department.node.tile_roots)
         proof = consistency_proof(nodes, old_size=TreeSize(old), new_size=TreeSize(new))
     hashes = [base64.b64encode(digest).decode("ascii") for digest in proof]
     return ConsistencyView(old_size=old, new_size=new, hashes=hashes)
@@ -178,7 +178,7 @@ def get_inclusion_proof(
         if location is None or location.leaf_index >= certificate.tree_size:
             raise Problem("not-found", f"there is no certified record {record_id}")
         size = TreeSize(certificate.tree_size)
-        nodes = stored_nodes(view.reader, size, department.node.tile_roots)
+        nodes = tree_node_reader(view.reader, size, department.node.tile_roots)
         path = inclusion_proof(nodes, leaf_index=location.leaf_index, tree_size=size)
     hashes = [base64.b64encode(digest).decode("ascii") for digest in path]
     return InclusionView(leaf_index=location.leaf_index, tree_size=size, hashes=hashes)

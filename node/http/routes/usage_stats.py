@@ -5,8 +5,8 @@ from typing import Annotated
 from fastapi import APIRouter, Query
 from pydantic import BaseModel
 
-from audit.reports.queries import ALWAYS
-from audit.reports.usage_stats import Usage, UsageAt, Use
+from audit.reports.queries import ALL_TIME
+from audit.reports.usage_stats import GrantUsage, Usage, UsageAt
 from node.errors import StatsNotReady
 from node.http.authorization import DepartmentDep, Reader
 from node.http.parameters import check_departments
@@ -19,10 +19,10 @@ from node.tasks.usage_stats import UsageStats
 router = APIRouter(prefix="/usage", tags=["audit"], route_class=StrictRoute)
 
 FromQuery = Annotated[
-    int, Query(ge=ALWAYS[0], le=ALWAYS[1], description="start (inclusive), Unix time in ms")
+    int, Query(ge=ALL_TIME[0], le=ALL_TIME[1], description="start (inclusive), Unix time in ms")
 ]
 ToQuery = Annotated[
-    int, Query(ge=ALWAYS[0], le=ALWAYS[1], description="end (exclusive), Unix time in ms")
+    int, Query(ge=ALL_TIME[0], le=ALL_TIME[1], description="end (exclusive), Unix time in ms")
 ]
 
 
@@ -102,8 +102,8 @@ class UsageInterval(BaseModel):
 def get_usage_summary(
     department: DepartmentDep,
     _: Reader,
-    from_ms: FromQuery = ALWAYS[0],
-    to_ms: ToQuery = ALWAYS[1],
+    from_ms: FromQuery = ALL_TIME[0],
+    to_ms: ToQuery = ALL_TIME[1],
     provider: Annotated[Name | None, Query()] = None,
     consumer: Annotated[Name | None, Query()] = None,
 ) -> UsageSummary:
@@ -113,8 +113,8 @@ def get_usage_summary(
     day.
     """
     stats = _get_stats(department, from_ms, to_ms, provider, consumer)
-    progress = stats.reached()
-    usages = stats.uses(from_ms, to_ms, provider=provider, consumer=consumer)
+    progress = stats.last_counted()
+    usages = stats.summary(from_ms, to_ms, provider=provider, consumer=consumer)
     return UsageSummary(
         height=progress.height,
         time_ms=progress.time_ms,
@@ -126,8 +126,8 @@ def get_usage_summary(
 def get_usage_timeseries(
     department: DepartmentDep,
     _: Reader,
-    from_ms: FromQuery = ALWAYS[0],
-    to_ms: ToQuery = ALWAYS[1],
+    from_ms: FromQuery = ALL_TIME[0],
+    to_ms: ToQuery = ALL_TIME[1],
     provider: Annotated[Name | None, Query()] = None,
     consumer: Annotated[Name | None, Query()] = None,
 ) -> list[UsageInterval]:
@@ -138,7 +138,7 @@ def get_usage_timeseries(
     stats = _get_stats(department, from_ms, to_ms, provider, consumer)
     return [
         _interval_view(each)
-        for each in stats.course(from_ms, to_ms, provider=provider, consumer=consumer)
+        for each in stats.timeseries(from_ms, to_ms, provider=provider, consumer=consumer)
     ]
 
 
@@ -152,19 +152,19 @@ def _get_stats(department: Department, from_ms: int, to_ms: int, *names: str | N
     return department.usage_stats
 
 
-def _grant_usage_view(usage: Use) -> GrantUsageView:
+def _grant_usage_view(usage: GrantUsage) -> GrantUsageView:
     purposes = [
         PurposeView(version=each.version, purpose=each.purpose, legal_basis=each.legal_basis)
         for each in usage.purposes
     ]
-    names = usage.line._asdict()
+    names = usage.grant._asdict()
     return GrantUsageView(
-        **names, purposes=purposes, counts=_counts_view(usage.tally), codes=dict(usage.codes)
+        **names, purposes=purposes, counts=_counts_view(usage.counts), codes=dict(usage.codes)
     )
 
 
 def _interval_view(interval: UsageAt) -> UsageInterval:
-    return UsageInterval(start_ms=interval.start_ms, counts=_counts_view(interval.tally))
+    return UsageInterval(start_ms=interval.start_ms, counts=_counts_view(interval.counts))
 
 
 def _counts_view(usage: Usage) -> UsageCounts:
@@ -173,7 +173,7 @@ def _counts_view(usage: Usage) -> UsageCounts:
         rows=usage.rows,
         size_bytes=usage.size_bytes,
         subjects=usage.people,
-        subjects_max=usage.people_most,
+        subjects_max=usage.people_max,
         acknowledged=usage.acknowledged,
         voided=usage.voided,
         denied=usage.denied,

@@ -1,9 +1,8 @@
-"""Seeded bugs: lines broken on purpose, which the simulator's invariants must catch.
+"""Seeded bugs: deliberate mutations of the product that the simulator must catch.
 
-A patch names a function of the product, a text in its source and the replacement. It changes only
-the running interpreter, and is undone afterwards. It also switches off assertions next to the
-broken line, so that an invariant of the whole cluster has to catch the bug. Each bug names its
-pitfall in docs/internals/pitfalls.md.
+A patch replaces a string in the source of one function, in the running interpreter only. Some
+patches also disable nearby assertions, so that a cluster-wide invariant has to catch the bug. Each
+bug references its pitfall in docs/internals/pitfalls.md.
 """
 
 from collections.abc import Iterator
@@ -20,26 +19,26 @@ from sim.bugs.storage import STORAGE
 
 BUGS = (*ELECTIONS, *REPLICATION, *MEMBERSHIP, *STORAGE, *CLIENTS, *ACCOUNTABILITY, *MEMBERS)
 
-HOLES: frozenset[str] = frozenset(
+UNCAUGHT: frozenset[str] = frozenset(
     {
-        "a member without a vote is heard like a voter",
-        "a node ends that is to replace what is committed",
-        "a node stands as if its leader had told it to",
-        "a signature counts whether it fits or not",
-        "a vote that comes twice counts twice",
-        "an acknowledgement of an earlier term counts",
-        "evidence is kept without what its signatures cover",
-        "what a peer shows of others counts before it is checked",
-        "whoever asks is heard although a leader lives",
-        "whoever speaks from an older term is left in the dark",
+        "a learner's term is trusted like a voter's",
+        "a node crashes when asked to overwrite a committed entry",
+        "a node campaigns on TimeoutNow without majority consent",
+        "an invalid signature is counted",
+        "a duplicate vote is counted twice",
+        "an acknowledgement from an earlier term is counted",
+        "evidence omits data that its signatures cover",
+        "relayed signatures are counted before verification",
+        "a pre-vote is granted despite a live leader",
+        "a sender with a stale term is not told the current one",
     }
 )
-"""Names of bugs that are not caught yet: gaps in the simulator."""
+"""Names of the bugs that the simulator does not catch yet."""
 
 
 @contextmanager
 def seeded_by_name(name: str) -> Iterator[None]:
-    """Run with the named bug in the product. "" means no bug."""
+    """Apply the named bug for the duration of the context. An empty name applies none."""
     if not name:
         yield
         return
@@ -47,4 +46,4 @@ def seeded_by_name(name: str) -> Iterator[None]:
         yield
 
 
-__all__ = ["BUGS", "HOLES", "Bug", "Patch", "seeded", "seeded_by_name"]
+__all__ = ["BUGS", "UNCAUGHT", "Bug", "Patch", "seeded", "seeded_by_name"]

@@ -1,10 +1,10 @@
-"""Certificates and evidence (A1 to A12)."""
+"""Seeded bugs in certificates and evidence (A1 to A12)."""
 
 from sim.bugs.patching import bug
 
 ACCOUNTABILITY = (
     bug(
-        "a certificate is made of a minority",
+        "a certificate is built from a minority",
         "A5",
         (
             "node.replica.cosigning:Cosigner._is_quorum",
@@ -13,7 +13,7 @@ ACCOUNTABILITY = (
         ),
     ),
     bug(
-        "a signature leaves before its block is durable",
+        "a signature is sent before its block is durable",
         "A6",
         (
             "node.replica.replica:Replica._flush_batch",
@@ -22,11 +22,11 @@ ACCOUNTABILITY = (
         ),
     ),
     bug(
-        "a store that went back is not noticed",
+        "a store rollback is not detected",
         "A7",
         (
-            "sim.world:World.key_spent",
-            "self.spent[place] = ReplicaStatus.ROLLED_BACK",
+            "sim.world:World.key_disabled_status",
+            "self.disabled_keys[address] = ReplicaStatus.ROLLED_BACK",
             "return None",
         ),
         (
@@ -34,10 +34,10 @@ ACCOUNTABILITY = (
             "return ReplicaStatus.CHECKING",
             "return ReplicaStatus.ACTIVE",
         ),
-        temper="failing disks",
+        profile="failing disks",
     ),
     bug(
-        "a leader's second entry for one place is taken",
+        "a leader's second entry for one index is accepted",
         "A1",
         (
             "consensus.follower:_extend",
@@ -45,7 +45,7 @@ ACCOUNTABILITY = (
             "if False:",
         ),
         mode="byzantine",
-        temper="many elections",
+        profile="many elections",
     ),
     bug(
         "signatures on trees of different sizes are not compared",
@@ -60,10 +60,10 @@ ACCOUNTABILITY = (
             "    for path in paths:",
             "    for path in ():",
         ),
-        situation="uneven fork",
+        scenario="uneven fork",
     ),
     bug(
-        "a ledger that ends earlier counts as another branch",
+        "a shorter ledger is treated as a fork",
         "A3",
         (
             "audit.evidence.equivocation:_find_checkpoint_conflict",
@@ -83,7 +83,7 @@ ACCOUNTABILITY = (
         ),
     ),
     bug(
-        "an auditor looks at proposals alone",
+        "the auditor compares only proposals",
         "A4",
         (
             "audit.evidence.equivocation:find_equivocations",
@@ -93,13 +93,13 @@ ACCOUNTABILITY = (
         mode="byzantine",
     ),
     bug(
-        "a signature counts whether it fits or not",
+        "an invalid signature is counted",
         "A5",
         ("node.replica.cosigning:Cosigner.on_verified", "if not valid:", "if False:"),
         mode="byzantine",
     ),
     bug(
-        "that a height is signed is not kept",
+        "the signed height is not persisted",
         "A6",
         (
             "node.replica.cosigning:Cosigner._sign",
@@ -108,17 +108,17 @@ ACCOUNTABILITY = (
         ),
     ),
     bug(
-        "a key that was revoked still counts",
+        "a revoked key is still accepted",
         "A8",
         (
             "contracts.consortium:department_of_key",
             "None if key_state is None or key_state.revoked_height is not None else",
             "None if key_state is None else",
         ),
-        temper="changing keys",
+        profile="changing keys",
     ),
     bug(
-        "a key counts by the time at which its record says that it was made",
+        "key validity is decided by the record's own timestamp",
         "A8",
         (
             "contracts.state_machine:BlockExecution._check_envelope",
@@ -128,10 +128,10 @@ ACCOUNTABILITY = (
             "        early = header.created_ms < self._time_ms - 1_000\n"
             "        if known is None or (known.revoked_height is not None and not early):",
         ),
-        temper="changing keys",
+        profile="changing keys",
     ),
     bug(
-        "evidence is kept without what its signatures cover",
+        "evidence omits data that its signatures cover",
         "A9",
         (
             "node.replica.evidence:_signed_proposal",
@@ -141,7 +141,7 @@ ACCOUNTABILITY = (
         mode="byzantine",
     ),
     bug(
-        "an auditor believes a signature that it has not checked",
+        "the auditor trusts unverified signatures",
         "A10",
         (
             "audit.evidence.equivocation:find_equivocations",
@@ -151,7 +151,7 @@ ACCOUNTABILITY = (
         ("audit.evidence.equivocation:find_equivocations", "assert all(", "assert True or all("),
     ),
     bug(
-        "a node ends that is to replace what is committed",
+        "a node crashes when asked to overwrite a committed entry",
         "A12",
         (
             "consensus.follower:_extend",
@@ -159,6 +159,6 @@ ACCOUNTABILITY = (
             "    if first <= log.commit:\n        log.get(log.last + 1)\n",
         ),
         mode="byzantine",
-        temper="many elections",
+        profile="many elections",
     ),
 )

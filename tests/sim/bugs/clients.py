@@ -1,4 +1,4 @@
-"""Reads, records and their acknowledgement (R48 to R53), and clocks."""
+"""Seeded bugs in reads, record submission (R48 to R53), clocks and queue limits."""
 
 from sim.bugs.patching import bug
 
@@ -11,35 +11,35 @@ CLIENTS = (
             "if self._has_committed_in_term and",
             "if",
         ),
-        temper="stale leaders",
+        profile="stale leaders",
     ),
     bug(
-        "a read is confirmed by answers to an older round",
+        "a read is confirmed by responses to an older round",
         "R49",
         (
             "consensus.reads:ReadRounds.record_ack",
             "number >= self._round.number",
             "number >= 0",
         ),
-        temper="stale leaders",
+        profile="stale leaders",
     ),
     bug(
-        "a leader confirms reads by itself",
+        "a leader confirms reads without a quorum",
         "R50",
         (
             "consensus.reads:ReadRounds.finish",
             "not is_quorum(configuration, self._round.acks)",
             "False",
         ),
-        temper="stale leaders",
+        profile="stale leaders",
     ),
     bug(
-        "a read runs before what it must see is executed",
+        "a read runs before its read index is executed",
         "R51",
         ("node.replica.replica:ReadBarriers.release", "if index <= height", "if True"),
     ),
     bug(
-        "a record is accepted each time it comes",
+        "a duplicate record is accepted again",
         "R52",
         (
             "contracts.state_machine:BlockExecution._check_envelope",
@@ -60,7 +60,7 @@ CLIENTS = (
         ),
     ),
     bug(
-        "a client hears of success before it is durable",
+        "a record is acknowledged before it is durable",
         "R45",
         (
             "node.replica.mempool:Mempool._settle",
@@ -69,7 +69,7 @@ CLIENTS = (
         ),
     ),
     bug(
-        "a lost forward is never sent again",
+        "a lost forwarded record is never resent",
         "R52",
         ("node.replica.mempool:Mempool._resend", "if remaining:", "if False:"),
         (
@@ -79,13 +79,13 @@ CLIENTS = (
         ),
     ),
     bug(
-        "a block's time follows a fast clock without question",
+        "a block's time is accepted from a fast clock",
         "clock",
         ("node.replica.raft:NodeProposals.is_early", "return", "return False and"),
-        temper="jumping clocks",
+        profile="jumping clocks",
     ),
     bug(
-        "a record whose proposal was lost is called refused",
+        "a record whose proposal was lost is reported as refused",
         "R53",
         (
             "node.replica.mempool:Mempool.on_leader_changed",
@@ -96,20 +96,20 @@ CLIENTS = (
         ),
     ),
     bug(
-        "a node takes what clients bring without limit",
+        "the mempool accepts records without limit",
         "limit",
         (
             "node.replica.mempool:Mempool.submit",
             "if not self._capacity.reserve(raw, raw, sender):",
             "if False:",
         ),
-        temper="long divergence",
+        profile="long divergence",
     ),
     bug(
-        "a leader queues without limit what nodes forward",
+        "a leader queues forwarded records without limit",
         "limit",
         ("ledger.quotas:FairQuota.acquire", "if not self.has_capacity(owner, size):", "if False:"),
-        temper="long divergence",
+        profile="long divergence",
     ),
     bug(
         "confirmed reads wait for the disk without limit",
@@ -119,16 +119,16 @@ CLIENTS = (
             " or len(self._waiting) >= self._reads_max",
             "",
         ),
-        temper="stale leaders",
+        profile="stale leaders",
     ),
     bug(
-        "a node asks for reads without limit",
+        "a node forwards reads without limit",
         "limit",
         (
             "consensus.reads:Reads.forward",
             "leader is None or len(self._forwarded) >= self._settings.reads_max",
             "leader is None",
         ),
-        temper="many reads",
+        profile="many reads",
     ),
 )

@@ -1,10 +1,10 @@
-"""Elections and terms (R1 to R14)."""
+"""Seeded bugs in elections and terms (R1 to R14)."""
 
 from sim.bugs.patching import bug
 
 ELECTIONS = (
     bug(
-        "an entry of an earlier term is committed by counting copies",
+        "an entry of an earlier term is committed by counting replicas",
         "R1",
         (
             "consensus.leader:Replicator.maybe_commit",
@@ -13,7 +13,7 @@ ELECTIONS = (
         ),
     ),
     bug(
-        "a vote is forgotten by a restart",
+        "a vote is lost on restart",
         "R2",
         (
             "node.replica.raft:RaftLog.write",
@@ -22,7 +22,7 @@ ELECTIONS = (
         ),
     ),
     bug(
-        "a vote leaves before it is durable",
+        "a vote is sent before it is durable",
         "R2",
         (
             "consensus.core:Raft._handle_vote",
@@ -45,14 +45,14 @@ ELECTIONS = (
         ),
     ),
     bug(
-        "whoever speaks from an older term is left in the dark",
+        "a sender with a stale term is not told the current one",
         "R6",
         (
             "consensus.core:Raft._check_term",
             "self._send(sender, m.NewTerm(self._term, self._consents))",
             "pass",
         ),
-        temper="half upgraded",
+        profile="rolling upgrade",
     ),
     bug(
         "a voter elects a candidate with an older log",
@@ -79,7 +79,7 @@ ELECTIONS = (
         ),
     ),
     bug(
-        "a vote that comes twice counts twice",
+        "a duplicate vote is counted twice",
         "R5",
         (
             "consensus.core:Raft._count_vote",
@@ -90,7 +90,7 @@ ELECTIONS = (
         ),
     ),
     bug(
-        "granting a pre-vote puts off the granter's own election",
+        "granting a pre-vote resets the election timer",
         "R8",
         (
             "consensus.core:Raft._handle_pre_vote",
@@ -100,12 +100,12 @@ ELECTIONS = (
         ),
     ),
     bug(
-        "a node stands without asking first",
+        "a node campaigns without a pre-vote",
         "R9",
         ("consensus.core:Raft.campaign", "if not self._settings.pre_vote:", "if True:"),
     ),
     bug(
-        "a leader that nobody answers leads on",
+        "a leader without a quorum does not step down",
         "R10",
         (
             "consensus.leader:Leader.tick",
@@ -114,7 +114,7 @@ ELECTIONS = (
         ),
     ),
     bug(
-        "a leader of an older term goes on with its acknowledgements",
+        "a deposed leader keeps processing acknowledgements",
         "R11",
         (
             "consensus.core:Raft._become_follower",
@@ -128,7 +128,7 @@ ELECTIONS = (
         ),
     ),
     bug(
-        "whoever asks is heard although a leader lives",
+        "a pre-vote is granted despite a live leader",
         "R12",
         (
             "consensus.core:Raft._handle_pre_vote",
@@ -137,7 +137,7 @@ ELECTIONS = (
         ),
     ),
     bug(
-        "a leader proposes while it hands over",
+        "a leader proposes during a leadership transfer",
         "R13",
         (
             "consensus.leader:Leader.propose",
@@ -146,7 +146,7 @@ ELECTIONS = (
         ),
     ),
     bug(
-        "a node stands as if its leader had told it to",
+        "a node campaigns on TimeoutNow without majority consent",
         "R14",
         (
             "consensus.core:Raft._receive_timeout_now",

@@ -1,10 +1,10 @@
-"""Attacks by a hostile member that must fail (`sim.hostile`)."""
+"""Seeded bugs that only a hostile member can exploit (`sim.hostile`)."""
 
 from sim.bugs.patching import bug
 
 MEMBERS = (
     bug(
-        "a member without a vote is heard like a voter",
+        "a learner's term is trusted like a voter's",
         "member",
         (
             "consensus.core:Raft._check_term",
@@ -14,7 +14,7 @@ MEMBERS = (
         mode="hostile",
     ),
     bug(
-        "a higher term is believed by one peer's word",
+        "a higher term is adopted without majority consent",
         "member",
         (
             "consensus.core:Raft._advance_term",
@@ -24,7 +24,7 @@ MEMBERS = (
         mode="hostile",
     ),
     bug(
-        "what a peer shows of others counts before it is checked",
+        "relayed signatures are counted before verification",
         "member",
         (
             "node.replica.cosigning:Cosigner._queue_relayed",

@@ -1,10 +1,10 @@
-"""Membership: changes of voters, and nodes that join or leave (R28 to R36, A11)."""
+"""Seeded bugs in membership changes (R28 to R36, A11)."""
 
 from sim.bugs.patching import bug
 
-TEMPER = "changing members"
+PROFILE = "changing members"
 
-STEPS_WITHOUT_WAITING = (
+NO_WAIT_FOR_EXECUTION = (
     "node.replica.raft:Proposer._due_config_change",
     "if self._raft.applied_index < self._raft.last_index:",
     "if False:",
@@ -12,18 +12,18 @@ STEPS_WITHOUT_WAITING = (
 
 MEMBERSHIP = (
     bug(
-        "a step is proposed before an entry of the term is committed",
+        "a configuration change is proposed before a commit in the term",
         "R28",
         (
             "consensus.leader:Leader._may_change_configuration",
             "self._has_committed_in_term and",
             "True or",
         ),
-        STEPS_WITHOUT_WAITING,
-        temper=TEMPER,
+        NO_WAIT_FOR_EXECUTION,
+        profile=PROFILE,
     ),
     bug(
-        "a step is in force once it is proposed",
+        "a configuration change takes effect when proposed",
         "R29",
         (
             "node.replica.raft:Proposer._propose",
@@ -36,48 +36,48 @@ MEMBERSHIP = (
             "        if not records:",
         ),
         ("consensus.core:Raft.adopt", "assert self", "assert True or self"),
-        temper=TEMPER,
+        profile=PROFILE,
     ),
     bug(
-        "a step is proposed while another is pending",
+        "a configuration change is proposed while another is pending",
         "R30",
         (
             "consensus.leader:Leader._may_change_configuration",
             "and applied >= self._pending_change_index",
             "",
         ),
-        STEPS_WITHOUT_WAITING,
-        temper=TEMPER,
+        NO_WAIT_FOR_EXECUTION,
+        profile=PROFILE,
     ),
     bug(
-        "a leader that votes no more leads on",
+        "a leader that is no longer a voter does not step down",
         "R31",
         (
             "consensus.leader:Leader.adopt",
             "return self._is_voter or",
             "return True or",
         ),
-        temper=TEMPER,
+        profile=PROFILE,
     ),
     bug(
-        "who does not know that it votes does not answer",
+        "a node unaware of its promotion refuses to vote",
         "R32",
         (
             "consensus.core:Raft._handle_vote",
             "if can_vote and",
             "if can_vote and self._node_id in self._configuration.voting and",
         ),
-        situation="unaware voter",
+        scenario="unaware voter",
     ),
     bug(
-        "an installed state leaves the voters as they were",
+        "installing a snapshot does not update the configuration",
         "R33",
         ("consensus.core:Raft.install", "self._configuration = configuration", "pass"),
         ("consensus.core:Raft.adopt", "assert self", "assert True or self"),
-        temper=TEMPER,
+        profile=PROFILE,
     ),
     bug(
-        "a state is installed with voters that are decided and not in force",
+        "a snapshot is installed with the target voters",
         "R34",
         (
             "node.replica.execution:Executor._install",
@@ -88,61 +88,62 @@ MEMBERSHIP = (
             "            rest = tuple(n for n in known.members if n not in voters)\n"
             "            self._raft.install(point, type(known)(voters, (), rest))",
         ),
-        temper=TEMPER,
+        profile=PROFILE,
     ),
     bug(
-        "a node stops while it still votes",
+        "a node retires while it is still a voter",
         "R35",
         (
             "node.replica.execution:Membership._update_members",
             "node not in voting",
             "True",
         ),
-        temper=TEMPER,
+        profile=PROFILE,
     ),
     bug(
-        "a node that comes back empty under its name takes part",
+        "a wiped node rejoins under its old identity",
         "R36",
         (
-            "sim.disk:Disk.go_back",
+            "sim.disk:Disk.roll_back",
             "self.lost = self.copy()",
-            "self.lost = self.copy()\n        self.watermark = self.watermark_before = NOTHING",
+            "self.lost = self.copy()\n"
+            "        self.watermark = self.watermark_before = EMPTY_WATERMARK",
         ),
         (
             "node.replica.rollback_guard:_is_lost",
             "if raft.term ==",
             "return False\n    if raft.term ==",
         ),
-        temper="failing disks",
+        profile="failing disks",
     ),
     bug(
-        "a node stops before the block that leaves it out is certified",
+        "a node retires before its removal is certified",
         "A11",
         (
             "node.replica.execution:Membership.is_retired",
             "removal_height is not None and certified_height >= removal_height",
             "removal_height is not None",
         ),
-        situation="uncertified leave",
+        scenario="uncertified leave",
     ),
     bug(
-        "joint voters are left before the block that entered them is certified",
+        "a joint configuration ends before its start is certified",
         "A11",
         (
             "node.replica.raft:Proposer._due_config_change",
             "return step if self._cosigner.uncertified_change() is None else None",
             "return step",
         ),
-        temper=TEMPER,
+        profile=PROFILE,
     ),
     bug(
-        "a node that runs on asks no stranger for blocks",
+        "a leaderless node never uses fallback block sync",
         "R37",
         (
             "node.replica.replica:Replica.fallback_blocks_request",
             "self.status is ReplicaStatus.CHECKING or self._block_sync.is_leaderless",
             "self.status is ReplicaStatus.CHECKING",
         ),
-        situation="left alone",
+        scenario="left alone",
     ),
 )

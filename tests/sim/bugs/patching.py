@@ -1,4 +1,4 @@
-"""Temporary patches of the product in the running interpreter."""
+"""Temporary source patches of product functions in the running interpreter."""
 
 import importlib
 import inspect
@@ -12,10 +12,7 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Patch:
-    """A patch of a function "module:qualified name". old: a text in its source.
-
-    new: its replacement.
-    """
+    """Replaces the first occurrence of `old` with `new` in `function` ("module:qualified.name")."""
 
     function: str
     old: str
@@ -24,19 +21,21 @@ class Patch:
 
 @dataclass(frozen=True, slots=True)
 class Bug:
-    """A seeded bug. pitfall: its number in pitfalls.md, or a word if it has none there.
+    """A seeded bug.
 
-    mode: the kind of run that catches it (`sim.modes`). temper: the temper of seeds that meet it
-    most (`sim.options`), or "" for any. situation: the script that runs instead of ordinary seeds
-    (`sim.situations`), or "".
+    Attributes:
+        pitfall: Its number in pitfalls.md, or a keyword if it has none.
+        mode: The run mode that catches it (`sim.modes`).
+        profile: The profile that triggers it most often (`sim.options`), or "" for any.
+        scenario: The script to run instead of random seeds (`sim.scenarios`), or "".
     """
 
     name: str
     pitfall: str
     patches: tuple[Patch, ...]
     mode: str
-    temper: str
-    situation: str
+    profile: str
+    scenario: str
 
 
 def bug(
@@ -44,26 +43,26 @@ def bug(
     pitfall: str,
     *patches: tuple[str, str, str],
     mode: str = "crash",
-    temper: str = "",
-    situation: str = "",
+    profile: str = "",
+    scenario: str = "",
 ) -> Bug:
-    """Make a bug from patches, each with a function, a text in its source and the replacement."""
-    return Bug(name, pitfall, tuple(Patch(*patch) for patch in patches), mode, temper, situation)
+    """Build a bug from (function, old, new) patches."""
+    return Bug(name, pitfall, tuple(Patch(*patch) for patch in patches), mode, profile, scenario)
 
 
 @contextmanager
-def seeded(which: Bug) -> Iterator[None]:
-    """Run with the bug in the product."""
+def seeded(seeded_bug: Bug) -> Iterator[None]:
+    """Apply the bug for the duration of the context."""
     undo: list[tuple[Any, str, Any]] = []
     try:
-        for patch in which.patches:
+        for patch in seeded_bug.patches:
             undo.append(_apply(patch))
         yield
     finally:
         for owner, name, original in reversed(undo):
-            made = getattr(owner, name)
+            patched = getattr(owner, name)
             setattr(owner, name, original)
-            _rebind(made, original)
+            _rebind(patched, original)
 
 
 def _apply(patch: Patch) -> tuple[Any, str, Any]:
@@ -74,28 +73,28 @@ def _apply(patch: Patch) -> tuple[Any, str, Any]:
     for part in outer:
         owner = getattr(owner, part)
     original = owner.__dict__[name] if outer else getattr(module, name)
-    plain: FunctionType = original
-    source = _SOURCES.get((patch.function, id(plain))) or inspect.getsource(plain)
+    function: FunctionType = original
+    source = _SOURCES.get((patch.function, id(function))) or inspect.getsource(function)
     assert patch.old in source, f"{patch.old!r} is not in {patch.function}"
     changed = source.replace(patch.old, patch.new, 1)
-    space: dict[str, Any] = {}
+    namespace: dict[str, Any] = {}
     text = "if True:\n" + changed if outer else changed
-    exec(compile(text, f"<bug in {patch.function}>", "exec"), vars(module), space)
-    made = space[name]
-    _SOURCES[(patch.function, id(made))] = changed
-    setattr(owner, name, made)
+    exec(compile(text, f"<bug in {patch.function}>", "exec"), vars(module), namespace)
+    patched = namespace[name]
+    _SOURCES[(patch.function, id(patched))] = changed
+    setattr(owner, name, patched)
     if not outer:
-        _rebind(original, made)
+        _rebind(original, patched)
     return owner, name, original
 
 
-def _rebind(original: Any, made: Any) -> None:
-    """Also replace the function in modules that imported it by name."""
+def _rebind(original: Any, patched: Any) -> None:
+    """Replace the function in modules that imported it by name."""
     for module in list(sys.modules.values()):
         names = getattr(module, "__dict__", {})
         for name, value in list(names.items()):
             if value is original:
-                setattr(module, name, made)
+                setattr(module, name, patched)
 
 
 _SOURCES: dict[tuple[str, int], str] = {}

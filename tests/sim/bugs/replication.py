@@ -1,4 +1,4 @@
-"""Replication and log (R15 to R27)."""
+"""Seeded bugs in log replication (R15 to R27)."""
 
 from sim.bugs.patching import bug
 
@@ -10,7 +10,7 @@ NO_HASH_CHECK = (
 
 REPLICATION = (
     bug(
-        "an append that comes late removes what came after it",
+        "a delayed append truncates later entries",
         "R15",
         (
             "consensus.follower:receive_append",
@@ -21,7 +21,7 @@ REPLICATION = (
         ),
     ),
     bug(
-        "an acknowledgement says more than the message proved",
+        "an acknowledgement covers more than the append matched",
         "R16",
         (
             "consensus.follower:receive_append",
@@ -29,10 +29,10 @@ REPLICATION = (
             "return AppendOutcome(AppendStatus.MATCHED, log.last)",
         ),
         NO_HASH_CHECK,
-        temper="old answers",
+        profile="stale responses",
     ),
     bug(
-        "a refusal lowers what is known to be held",
+        "a rejected append lowers the match index",
         "R17",
         (
             "consensus.leader:PeerProgress.on_rejected",
@@ -47,7 +47,7 @@ REPLICATION = (
         ),
     ),
     bug(
-        "a heartbeat commits what the follower may not hold",
+        "a heartbeat commits beyond the follower's match index",
         "R19",
         (
             "consensus.leader:Replicator.heartbeat_commit",
@@ -61,7 +61,7 @@ REPLICATION = (
         ),
     ),
     bug(
-        "an append is believed without its previous entry",
+        "an append is accepted without the consistency check",
         "§5.3",
         (
             "consensus.follower:_validate",
@@ -73,10 +73,10 @@ REPLICATION = (
             "if previous_term != append.previous_term:",
             "if previous_term is None:",
         ),
-        situation="leads again",
+        scenario="leads again",
     ),
     bug(
-        "the completion of an overtaken write marks its successor durable",
+        "a superseded write marks its replacement durable",
         "R21",
         (
             "consensus.log:Log.truncate",
@@ -88,7 +88,7 @@ REPLICATION = (
             "self.stable = max(self.stable, self._in_flight_last)",
             "self.stable = min(self.last, max(self.stable, self._in_flight_last))",
         ),
-        temper="slow disks",
+        profile="slow disks",
     ),
     bug(
         "a leader counts its own copy before it is durable",
@@ -117,7 +117,7 @@ REPLICATION = (
             "self._send_appends(sender, poll=True)",
             "self._send_appends(sender)",
         ),
-        temper="many elections",
+        profile="many elections",
     ),
     bug(
         "a leader sends ahead of acknowledgements without limit",
@@ -129,45 +129,45 @@ REPLICATION = (
         ),
     ),
     bug(
-        "a new leader has no room for the first entry of its term",
+        "the uncommitted limit blocks a new leader's first entry",
         "R25",
         (
             "consensus.leader:Leader.__init__",
             "self.uncommitted_bytes = 0",
             "self.uncommitted_bytes = log.size_of(log.commit + 1, log.last)",
         ),
-        temper="left behind",
+        profile="lagging nodes",
     ),
     bug(
-        "an acknowledgement of an earlier term counts",
+        "an acknowledgement from an earlier term is counted",
         "R18",
         (
             "consensus.core:Raft._check_term",
             "if message.term < self._term:",
             "if message.term < self._term and not isinstance(message, m.AppendReply):",
         ),
-        situation="leads again",
+        scenario="leads again",
     ),
     bug(
-        "a leader goes back one entry at a time where logs differ",
+        "a leader backtracks one entry at a time",
         "R27",
         (
             "consensus.leader:Leader.handle_response",
             "agree_index=agree.index",
             "agree_index=message.previous_index - 1",
         ),
-        temper="long divergence",
+        profile="long divergence",
     ),
     bug(
-        "an append replaces what is committed",
+        "an append overwrites committed entries",
         "R20",
         ("consensus.follower:_extend", "if first <= log.commit:", "if False:"),
         ("consensus.log:Log.truncate", "assert self.commit < first <=", "assert first <="),
         mode="byzantine",
-        temper="many elections",
+        profile="many elections",
     ),
     bug(
-        "a leader accepts without limit what nobody commits",
+        "a leader accepts uncommitted entries without limit",
         "R25",
         ("consensus.leader:Leader.propose", "if self.uncommitted_bytes and (", "if False and ("),
         (
@@ -178,7 +178,7 @@ REPLICATION = (
         ("ledger.quotas:FairQuota.acquire", "if not self.has_capacity(owner, size):", "if False:"),
     ),
     bug(
-        "what comes twice is a conflict",
+        "a duplicate entry is treated as a conflict",
         "R26",
         (
             "consensus.follower:receive_append",

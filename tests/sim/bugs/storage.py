@@ -1,17 +1,17 @@
-"""Disks and restarts (R39 to R47)."""
+"""Seeded bugs in storage, restarts and block sync (R37 to R47)."""
 
 from sim.bugs.patching import bug
 
 STORAGE = (
     bug(
-        "what is being written survives its own truncation on disk",
+        "truncated entries are not deleted from the disk",
         "R40",
         (
             "node.replica.raft:RaftLog.write",
             "range(unwritten.last_index + 1, self._last + 1)",
             "range(0)",
         ),
-        temper="power fails",
+        profile="power failures",
     ),
     bug(
         "the hard state is not in the batch of its entries",
@@ -19,16 +19,16 @@ STORAGE = (
         ("node.replica.raft:RaftLog.write", "unwritten.hard_state is not None", "False"),
     ),
     bug(
-        "a failed write is believed to have landed",
+        "a failed write is treated as durable",
         "R42",
         (
             "sim.world:World._write_failed",
-            "self.crash(place)\n        self.restart_later(place)",
-            "self.give(place, process.replica.on_persisted, batch.number)",
+            "self.crash(address)\n        self.restart_later(address)",
+            "self.apply_input(address, process.replica.on_persisted, batch.number)",
         ),
     ),
     bug(
-        "a torn write counts as far as it got",
+        "a torn write is partially applied",
         "R43",
         (
             "sim.disk:Disk.recover",
@@ -38,61 +38,62 @@ STORAGE = (
             "            puts = dict(list(torn.puts.items())[: len(torn.puts) // 2 + 1])\n"
             "            self._apply(type(torn)(torn.number, puts, (), torn.watermark))",
         ),
-        temper="power fails",
+        profile="power failures",
     ),
     bug(
-        "the damaged end of a store is cut off in silence",
+        "a corrupt store is silently truncated",
         "R43",
         (
             "sim.disk:Disk.recover",
             "self.torn = None",
             "self.torn = None\n"
-            "        for key in sorted(self.rotten):\n"
+            "        for key in sorted(self.corrupt):\n"
             "            if key != store_keys.TIP_MARK:\n"
             "                self.values.pop(key, None)\n"
             "                self.keys[key[0]].pop(key, None)\n"
-            "        self.rotten = set()",
+            "        self.corrupt = set()",
         ),
         (
             "node.replica.rollback_guard:_is_lost",
             "if raft.term ==",
             "return False\n    if raft.term ==",
         ),
-        temper="failing disks",
+        profile="failing disks",
     ),
     bug(
-        "the mark beside the keys is lost with its directory entry",
+        "the watermark is lost with its directory entry",
         "R44",
         (
-            "sim.disk:Disk.go_back",
+            "sim.disk:Disk.roll_back",
             "self.lost = self.copy()",
-            "self.lost = self.copy()\n        self.watermark = self.watermark_before = NOTHING",
+            "self.lost = self.copy()\n"
+            "        self.watermark = self.watermark_before = EMPTY_WATERMARK",
         ),
         (
             "node.replica.rollback_guard:initial_status",
             "return ReplicaStatus.CHECKING",
             "return ReplicaStatus.ACTIVE",
         ),
-        temper="failing disks",
+        profile="failing disks",
     ),
     bug(
-        "an entry that is read from another place is believed",
+        "a misdirected read is not detected",
         "R46",
         (
             "consensus.log:Log.get",
             "if logged is None or logged.entry.index != index:",
             "if logged is None:",
         ),
-        temper="failing disks",
+        profile="failing disks",
     ),
     bug(
-        "a leader leads on while its disk stalls",
+        "a leader with a stalled disk does not step down",
         "R47",
         ("sim.world:disk_stalls", "return process.writing is not None and", "return False and"),
-        temper="slow disks",
+        profile="slow disks",
     ),
     bug(
-        "what was caught up with is installed by a later write than its blocks",
+        "a snapshot is installed in a later batch than its blocks",
         "R40",
         (
             "node.replica.execution:Executor.execute",
@@ -100,10 +101,10 @@ STORAGE = (
             "            if not progressed and not self._buffer.in_flight:\n"
             "                self._install()",
         ),
-        temper="left behind",
+        profile="lagging nodes",
     ),
     bug(
-        "an offer of a state that is lost is never made again",
+        "a lost snapshot offer is never resent",
         "R37",
         (
             "consensus.leader:Leader.tick",
@@ -115,20 +116,20 @@ STORAGE = (
             "if progress.flow is ProgressState.SNAPSHOT:",
             "if progress.flow is ProgressState.SNAPSHOT:\n            return\n        if False:",
         ),
-        temper="left behind",
+        profile="lagging nodes",
     ),
     bug(
-        "a question for blocks that is lost is never asked again",
+        "a lost block request is never retried",
         "R37",
         (
             "node.replica.block_sync:BlockSync.tick",
             "self._ticks_since_request >= REQUEST_TIMEOUT_TICKS:",
             "False:",
         ),
-        temper="left behind",
+        profile="lagging nodes",
     ),
     bug(
-        "an old offer of a state moves the commit index back",
+        "a stale snapshot offer lowers the commit index",
         "R38",
         (
             "consensus.follower:Follower.receive_offer",
@@ -136,10 +137,10 @@ STORAGE = (
             "self.acknowledge(sender, offer.term, self._log.commit)\n"
             "            self._log.commit = RaftIndex(offer.index)",
         ),
-        temper="left behind",
+        profile="lagging nodes",
     ),
     bug(
-        "term and vote come with the installed state",
+        "installing a snapshot overwrites the term and vote",
         "R39",
         (
             "consensus.core:Raft.install",
@@ -147,16 +148,16 @@ STORAGE = (
             "self._applied = RaftIndex(point.index)\n"
             "        self._term, self._vote = Term(point.term), None",
         ),
-        temper="left behind",
+        profile="lagging nodes",
     ),
     bug(
-        "a served certificate is believed without its signatures",
+        "a served certificate is accepted without verification",
         "R41",
         (
             "node.replica.block_sync:BlockSync._check_signatures",
             "if not self._verify_signature(",
             "if False and not self._verify_signature(",
         ),
-        situation="forged blocks",
+        scenario="forged blocks",
     ),
 )

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from audit.id_prefix import KEYS, ids_of
+from audit.id_prefix import KEY_PREFIXES, find_ids
 
 IDS = ["0a" * 32, "0a0b" + "00" * 30, "0a0b" + "ff" * 30, "ff" * 32]
 
@@ -13,7 +13,9 @@ class Source:
     """Sorted keys, as a store has them."""
 
     def __init__(self, what: str) -> None:
-        self.keys = sorted([b"", b"\xff", *(KEYS[what] + bytes.fromhex(each) for each in IDS)])
+        self.keys = sorted(
+            [b"", b"\xff", *(KEY_PREFIXES[what] + bytes.fromhex(each) for each in IDS)]
+        )
 
     def get(self, key: bytes) -> bytes | None:
         return b"" if key in self.keys else None
@@ -22,9 +24,9 @@ class Source:
         return ((key, b"") for key in self.keys if start <= key < stop)
 
 
-@pytest.mark.parametrize("what", KEYS)
+@pytest.mark.parametrize("what", KEY_PREFIXES)
 def test_a_beginning_means_each_id_that_has_it(what: str) -> None:
     source = Source(what)
     for text in ("0a0a0a0a", "0a0b00000", "0a0bfffff", "ffffffff", "0a0b0000a", *IDS):
-        assert ids_of(source, text, what=what) == [each for each in IDS if each.startswith(text)]
-    assert ids_of(source, "0a0", what=what) == IDS[:2], "two are enough to know"
+        assert find_ids(source, text, kind=what) == [each for each in IDS if each.startswith(text)]
+    assert find_ids(source, "0a0", kind=what) == IDS[:2], "two are enough to know"

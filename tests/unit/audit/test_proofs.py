@@ -10,7 +10,14 @@ import pytest
 from click.testing import CliRunner
 from support.factories import START_MS, Consortium
 from support.forged_ledgers import Branch
-from support.leveldb_ledger import RIGHT, Recorder, dataset, grant_request, receipts, record_ledger
+from support.leveldb_ledger import (
+    GRANT_TERMS,
+    LedgerBuilder,
+    build_populated_store,
+    dataset,
+    grant_request,
+    receipts,
+)
 from vectors.proof_files import shown_by
 
 from audit.evidence.format import VerifiedEvidence
@@ -66,7 +73,7 @@ class Ledger:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.consortium = record_ledger(folder)
+        self.consortium = build_populated_store(folder)
         self._more()
         self.genesis = self.consortium.genesis_file
         with leveldb.DB(str(folder)) as db:
@@ -78,7 +85,7 @@ class Ledger:
 
     def _more(self) -> None:
         """A refused grant, a revoked one, and one that was only asked for and never used."""
-        recorder = Recorder(self.folder, self.consortium)
+        recorder = LedgerBuilder(self.folder, self.consortium)
         asked = grant_request(self.consortium, "housing", "health", "table-1")
         recorder.put(asked)
         decision = grants.GrantReply(asked.record_id, "no legal basis")
@@ -522,7 +529,7 @@ def test_the_commands_prove_and_check(ledger: Ledger, tmp_path: Path) -> None:
 
 def test_a_grant_with_several_lines_in_a_record_is_found_by_its_own(tmp_path: Path) -> None:
     """One record with receipts of two grants: each list and each receipt finds its line."""
-    recorder = Recorder(tmp_path / "data")
+    recorder = LedgerBuilder(tmp_path / "data")
     consortium = recorder.consortium
     ids = []
     for name in ("one", "two"):
@@ -544,7 +551,7 @@ def test_a_grant_with_several_lines_in_a_record_is_found_by_its_own(tmp_path: Pa
     lines = tuple(
         ReceiptLine(
             grant_id,
-            *RIGHT,
+            *GRANT_TERMS,
             len(part),
             2 * len(part),
             10 * len(part),

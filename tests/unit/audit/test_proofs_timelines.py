@@ -273,7 +273,7 @@ def test_what_no_list_proves_comes_with_the_whole_ledger(target: list[str], tmp_
     )
     enclosed = str(tmp_path / "proof")
     run = CliRunner().invoke
-    done = run(main, ["audit", "verify", enclosed, *target[1:], "--forget"])
+    done = run(main, ["audit", "verify", enclosed, *target[1:], "--no-state"])
     assert done.exit_code == 0, done.output
     asked = ["activity", enclosed, *target[1:], "--department", "health", "--as", "json"]
     again = json.loads(run(main, ["audit", "ask", *asked]).output)

@@ -11,28 +11,28 @@ from pathlib import Path
 import msgspec
 import pytest
 from support.factories import START_MS, Consortium
-from support.leveldb_ledger import RIGHT, TAG_KEY, Recorder, dataset, grant_request
+from support.leveldb_ledger import GRANT_TERMS, TAG_KEY, LedgerBuilder, dataset, grant_request
 
 from audit import usage_index
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.check import check_proof
 from audit.proofs.format import IndexesStatement, InvalidProof, parse_proof
 from audit.usage_index import (
-    Due,
-    LeftOut,
+    GrantAccesses,
+    OmittedAccess,
     OpenedTags,
-    ShownUses,
-    UnderGrant,
-    completed,
-    due,
-    extended,
-    left_out,
-    persons_uses,
-    proven_uses,
-    result,
-    shown_value,
-    use_at,
-    uses_of,
+    ReceiptBatch,
+    VerifiableAccessLog,
+    finalize_index,
+    find_omitted_access,
+    get_index_entry,
+    get_index_summary,
+    index_batch,
+    iter_pending_batches,
+    prove_access_list,
+    prove_subject_accesses,
+    read_access,
+    read_for_peer,
 )
 from contracts import exchanges
 from contracts.catalogue import DatasetOffer, Description, Field
@@ -70,7 +70,7 @@ class Registry:
     """A provider on a real ledger, and what opens its receipts."""
 
     def __init__(self, folder: Path) -> None:
-        self.recorder = Recorder(folder, CITY)
+        self.recorder = LedgerBuilder(folder, CITY)
         self.opened: dict[bytes, OpenedTags] = {}
         self.write("health", dataset(CITY, "health", "patients", subject="id_number"))
 
@@ -114,7 +114,7 @@ class Registry:
             items.append(encode(exchanges.Receipt(*digests, 10, 10_000, 10, root)))
         counts = (len(items), 10 * len(items), 10_000 * len(items))
         line = exchanges.ReceiptLine(
-            grant_id, *RIGHT, *counts, items_root(tuple(items)), subjects_epoch=epoch
+            grant_id, *GRANT_TERMS, *counts, items_root(tuple(items)), subjects_epoch=epoch
         )
         record = CITY.record(
             "health", "exchange.receipts", exchanges.Receipts((line,)), items=tuple(items)
@@ -126,17 +126,19 @@ class Registry:
         self.recorder.tick(3)
         return Prover(CITY.genesis_file, self.recorder.store)
 
-    def due(self, store: Store, until_ms: int = UNTIL_MS) -> Iterator[Due]:
+    def due(self, store: Store, until_ms: int = UNTIL_MS) -> Iterator[ReceiptBatch]:
         """The lines that an index in the store lacks."""
         ledger = self.recorder.store
-        return due(ledger.get, StateView(ledger), store.get, provider="health", until_ms=until_ms)
+        return iter_pending_batches(
+            ledger.get, StateView(ledger), store.get, provider="health", until_ms=until_ms
+        )
 
     def index(self, store: Store, *, without: bytes = b"", until_ms: int = UNTIL_MS) -> Store:
         """Make the index in a store, perhaps without one exchange."""
         for line in self.due(store, until_ms):
             kept = [each for each in line.receipts if each[1].exchange_id != without]
             shown = [self.opened.get(receipt.exchange_id) for _, receipt in kept]
-            store.update(extended(store.get, replace(line, receipts=kept), shown))
+            store.update(index_batch(store.get, replace(line, receipts=kept), shown))
         return store
 
 
@@ -160,12 +162,12 @@ def test_another_department_finds_one_use_of_ten_thousand_that_is_left_out(
         registry.answer(grant_id, range(start, start + 2_000), people=700)
     hidden = (4_321).to_bytes(32, "big")
     theirs = registry.index({}, without=hidden)
-    root, unopened = result(theirs.get)
+    root, unopened = get_index_summary(theirs.get)
     registry.recorder.clock.time_ms = UNTIL_MS
     registry.write("health", ("subjects.index", SubjectsIndex(UNTIL_MS, root, unopened)))
 
     own = registry.index({})
-    counted = result(own.get)
+    counted = get_index_summary(own.get)
     assert counted != (root, unopened)
     registry.write("housing", ("subjects.recount", SubjectsRecount("health", UNTIL_MS, *counted)))
     known = get_index(StateView(registry.recorder.store), "health", UNTIL_MS)
@@ -178,23 +180,23 @@ def test_another_department_finds_one_use_of_ten_thousand_that_is_left_out(
         asked.append(key)
         return theirs.get(key)
 
-    found = left_out(own.get, answer, root)
+    found = find_omitted_access(own.get, answer, root)
     assert found is not None
     shown = found.tagged
-    assert int.from_bytes(found.use[32:], "big") == 321
+    assert int.from_bytes(found.access[32:], "big") == 321
     assert shown.key == grant_id + tag_of(grant_id, 4_321 % 700)
-    assert len(shown.uses) == uses_of(own.get, shown.key).accesses.count - 1
+    assert len(shown.accesses) == get_index_entry(own.get, shown.key).accesses.count - 1
     assert len(asked) < 50, "it asks for the pages on one way, not for the whole index"
     with pytest.raises(ProofMismatch):
         shown.check(counted[0])
     opened = registry.opened[hidden]
     file = registry.prover().omission("health", UNTIL_MS, found, opened)
     assert (
-        "health published a wrong index of uses"
+        "health published an incorrect usage index"
         in check_proof(file, CITY.genesis_file).sentences[0]
     )
     with pytest.raises(Unprovable):
-        kept = found._replace(use=shown.uses[0])
+        kept = found._replace(access=shown.accesses[0])
         registry.prover().omission("health", UNTIL_MS, kept, opened)
 
 
@@ -210,7 +212,7 @@ class Shown:
         self.asked += 1
         if self.asked > self._most:
             raise TimeoutError
-        return shown_value(self._store.get, key)
+        return read_for_peer(self._store.get, key)
 
 
 def test_uses_whose_tags_nobody_can_show_shield_none_that_is_left_out(registry: Registry) -> None:
@@ -222,8 +224,8 @@ def test_uses_whose_tags_nobody_can_show_shield_none_that_is_left_out(registry: 
     del registry.opened[(200).to_bytes(32, "big")]
     store = registry.index({}, without=(250).to_bytes(32, "big"))
     theirs = Shown(store)
-    found = left_out(own.get, theirs.get, result(store.get)[0])
-    assert found is not None and int.from_bytes(found.use[32:], "big") == 250
+    found = find_omitted_access(own.get, theirs.get, get_index_summary(store.get)[0])
+    assert found is not None and int.from_bytes(found.access[32:], "big") == 250
     assert theirs.asked < 20, "it asks for none of the others"
 
 
@@ -236,26 +238,26 @@ def test_a_provider_that_says_it_cannot_show_many_tags_is_convicted_by_a_later_l
     for number in range(200):
         del registry.opened[number.to_bytes(32, "big")]
     store = registry.index({}, without=(250).to_bytes(32, "big"))
-    root, _ = result(store.get)
+    root, _ = get_index_summary(store.get)
     found = []
     for seed in range(100):
         with suppress(TimeoutError):
-            found.append(left_out(own.get, Shown(store, most=50).get, root, seed=seed))
+            found.append(find_omitted_access(own.get, Shown(store, most=50).get, root, seed=seed))
     assert 0 < len(found) < 100, "some looks end too early"
-    assert {each and int.from_bytes(each.use[32:], "big") for each in found} == {250}
+    assert {each and int.from_bytes(each.access[32:], "big") for each in found} == {250}
 
 
 def test_a_long_list_arrives_in_a_few_answers(
     registry: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(usage_index, "ITEMS_SHOWN", 100)
+    monkeypatch.setattr(usage_index, "RESPONSE_ITEMS_MAX", 100)
     grant_id = registry.grant()
     registry.answer(grant_id, range(450), people=1)
     store = registry.index({}, without=bytes(32))
     theirs = Shown(store)
-    found = left_out(registry.index({}).get, theirs.get, result(store.get)[0])
-    assert found is not None and found.use[32:] == bytes(2)
-    assert found.tagged == proven_uses(store.get, grant_id + tag_of(grant_id, 0))
+    found = find_omitted_access(registry.index({}).get, theirs.get, get_index_summary(store.get)[0])
+    assert found is not None and found.access[32:] == bytes(2)
+    assert found.tagged == prove_access_list(store.get, grant_id + tag_of(grant_id, 0))
     assert theirs.asked < 10
 
 
@@ -266,8 +268,10 @@ def test_uses_that_a_provider_invents_hide_none_that_it_leaves_out(registry: Reg
     [line] = registry.due({})
     shown = [registry.opened[receipt.exchange_id] for _, receipt in line.receipts]
     invented = replace(line, receipts=[(bytes(34), receipt) for _, receipt in line.receipts])
-    theirs.update(extended(theirs.get, invented, shown))
-    found = left_out(registry.index({}).get, theirs.get, result(theirs.get)[0])
+    theirs.update(index_batch(theirs.get, invented, shown))
+    found = find_omitted_access(
+        registry.index({}).get, theirs.get, get_index_summary(theirs.get)[0]
+    )
     assert found is not None
     assert int.from_bytes(found[0][32:], "big") == 10
 
@@ -277,7 +281,7 @@ def test_pages_that_lead_on_for_ever_prove_nothing(registry: Registry) -> None:
     registry.answer(grant_id, range(3), people=1)
     own = registry.index({})
     page = b"\xff" * 4 + token("page") * 16
-    assert left_out(own.get, lambda _: page, bytes(32)) is None
+    assert find_omitted_access(own.get, lambda _: page, bytes(32)) is None
 
 
 def test_an_honest_index_leads_from_each_tag_to_its_uses(registry: Registry) -> None:
@@ -285,14 +289,14 @@ def test_an_honest_index_leads_from_each_tag_to_its_uses(registry: Registry) -> 
     registry.answer(grant_id, range(30), people=7)
     store = registry.index({})
     assert registry.index({}) == store
-    assert left_out(store.get, store.get, result(store.get)[0]) is None
-    root, _ = result(store.get)
+    assert find_omitted_access(store.get, store.get, get_index_summary(store.get)[0]) is None
+    root, _ = get_index_summary(store.get)
     for person, numbers in ((3, [3, 10, 17, 24]), (7, [])):
-        shown = proven_uses(store.get, grant_id + tag_of(grant_id, person))
+        shown = prove_access_list(store.get, grant_id + tag_of(grant_id, person))
         shown.check(root)
-        assert [int.from_bytes(use[32:], "big") for use in shown.uses] == numbers
+        assert [int.from_bytes(use[32:], "big") for use in shown.accesses] == numbers
         with pytest.raises(ProofMismatch):
-            msgspec.structs.replace(shown, uses=shown.uses[:-1] or (bytes(34),)).check(root)
+            msgspec.structs.replace(shown, accesses=shown.accesses[:-1] or (bytes(34),)).check(root)
 
 
 @pytest.mark.parametrize("asked_about", [True, False])
@@ -306,24 +310,28 @@ def test_a_person_gets_all_her_uses_or_that_there_are_none(
         tag = subject_tag(key, grant_id, "ada")
         registry.answer(grant_id, range(30, 32), people=7, tag=tag)
     store = registry.index({})
-    root, _ = result(store.get)
-    found = persons_uses(store.get, key, grant_id, 1, "ada")
+    root, _ = get_index_summary(store.get)
+    found = prove_subject_accesses(store.get, key, grant_id, 1, "ada")
     found.check("ada", key=TAG_KEY, root=root)
-    assert len(found.shown.uses) == (2 if asked_about else 0)
-    other = persons_uses(store.get, key, grant_id, 1, "eve")
+    assert len(found.access_list.accesses) == (2 if asked_about else 0)
+    other = prove_subject_accesses(store.get, key, grant_id, 1, "eve")
     with pytest.raises(ProofMismatch):
         other.check("ada", key=TAG_KEY, root=root)
     with pytest.raises(ProofMismatch):
-        msgspec.structs.replace(found, shown=other.shown).check("ada", key=TAG_KEY, root=root)
+        msgspec.structs.replace(found, access_list=other.access_list).check("ada", key=TAG_KEY, root=root)
 
 
 def test_an_index_grows_to_the_same_root_as_one_that_is_made_at_once(registry: Registry) -> None:
     grant_id = registry.grant()
     registry.answer(grant_id, range(20), people=7)
     grown = registry.index({})
-    first = result(grown.get)
+    first = get_index_summary(grown.get)
     registry.answer(grant_id, range(20, 60), people=9)
-    assert result(registry.index(grown).get) == result(registry.index({}).get) != first
+    assert (
+        get_index_summary(registry.index(grown).get)
+        == get_index_summary(registry.index({}).get)
+        != first
+    )
 
 
 def test_receipts_about_very_many_people_enter_in_parts(
@@ -331,41 +339,44 @@ def test_receipts_about_very_many_people_enter_in_parts(
 ) -> None:
     grant_id = registry.grant()
     registry.answer(grant_id, range(25), people=7)
-    whole = result(registry.index({}).get)
+    whole = get_index_summary(registry.index({}).get)
     monkeypatch.setattr(usage_index, "SUBJECTS_MAX", 40)
     store: Store = {}
     parts = [len(line.receipts) for line in registry.due(store)]
     assert parts == [4, 4, 4, 4, 4, 4, 1]
     line = next(registry.due(store))
     shown = [registry.opened[receipt.exchange_id] for _, receipt in line.receipts]
-    store.update(extended(store.get, line, shown))
+    store.update(index_batch(store.get, line, shown))
     assert len(list(registry.due(store))) == 6, "it goes on where it stopped"
-    assert result(registry.index(store).get) == whole
+    assert get_index_summary(registry.index(store).get) == whole
 
 
 def test_the_root_does_not_depend_on_when_which_grant_entered_the_index(
     registry: Registry,
 ) -> None:
-    first, second = registry.grant(), registry.grant(legal_basis=RIGHT[2], valid_from_ms=START_MS)
+    first, second = (
+        registry.grant(),
+        registry.grant(legal_basis=GRANT_TERMS[2], valid_from_ms=START_MS),
+    )
     same = token("a tag that no honest provider shows under two grants")
     grown: Store = {}
     for start in (0, 4):
         registry.answer(first, range(start, start + 2), people=1, tag=same)
         registry.answer(second, range(start + 2, start + 4), people=1, tag=same)
         registry.index(grown)
-    assert result(grown.get) == result(registry.index({}).get)
+    assert get_index_summary(grown.get) == get_index_summary(registry.index({}).get)
 
 
 def test_a_use_whose_tags_are_not_shown_proves_nothing(registry: Registry) -> None:
     grant_id = registry.grant()
     registry.answer(grant_id, range(2), people=2)
     opened = registry.opened.pop(bytes(32))
-    assert left_out(registry.index({}).get, lambda _: None, bytes(32)) is not None
+    assert find_omitted_access(registry.index({}).get, lambda _: None, bytes(32)) is not None
     registry.opened = {bytes(32): opened}
-    found = left_out(registry.index({}).get, lambda _: None, bytes(32))
+    found = find_omitted_access(registry.index({}).get, lambda _: None, bytes(32))
     assert found is not None and found[0][32:] == bytes(2), "only the one that is shown"
     registry.opened.clear()
-    assert left_out(registry.index({}).get, lambda _: None, bytes(32)) is None
+    assert find_omitted_access(registry.index({}).get, lambda _: None, bytes(32)) is None
 
 
 def test_nobody_can_accuse_a_provider_that_could_not_show_the_tags(registry: Registry) -> None:
@@ -375,26 +386,26 @@ def test_nobody_can_accuse_a_provider_that_could_not_show_the_tags(registry: Reg
     number = bytes(32)
     opened = registry.opened.pop(number)
     theirs = registry.index({})
-    root, unopened = result(theirs.get)
+    root, unopened = get_index_summary(theirs.get)
     assert unopened == 1
     registry.recorder.clock.time_ms = UNTIL_MS
     registry.write("health", ("subjects.index", SubjectsIndex(UNTIL_MS, root, unopened)))
 
     registry.opened[number] = opened
     own = registry.index({})
-    assert result(own.get) != (root, unopened)
-    assert left_out(own.get, theirs.get, root) is None
+    assert get_index_summary(own.get) != (root, unopened)
+    assert find_omitted_access(own.get, theirs.get, root) is None
     use, _ = next(registry.due({})).receipts[0]
     key = untagged_key(grant_id, use)
-    assert proven_uses(theirs.get, key).uses == (use,)
-    tagged = proven_uses(theirs.get, grant_id + opened.tags[0])
-    absent = proven_uses(theirs.get, grant_id + token("nobody"))
+    assert prove_access_list(theirs.get, key).accesses == (use,)
+    tagged = prove_access_list(theirs.get, grant_id + opened.tags[0])
+    absent = prove_access_list(theirs.get, grant_id + token("nobody"))
     for untagged, why in (
-        (proven_uses(theirs.get, key), "among its untagged entries"),
-        (proven_uses({}.get, key), "state proof"),
+        (prove_access_list(theirs.get, key), "among its untagged entries"),
+        (prove_access_list({}.get, key), "state proof"),
         (absent, "state proof"),
     ):
-        accusation = LeftOut(use, tagged, untagged)
+        accusation = OmittedAccess(use, tagged, untagged)
         with pytest.raises(Unprovable, match=why):
             registry.prover().omission("health", UNTIL_MS, accusation, opened)
 
@@ -408,10 +419,10 @@ def test_a_receipt_whose_tags_are_not_shown_is_counted_and_has_a_key_of_its_own(
     del registry.opened[lost]
     registry.opened[other] = OpenedTags(token("other"), (token("somebody else"),))
     store = registry.index({})
-    assert result(store.get)[1] == 2
+    assert get_index_summary(store.get)[1] == 2
     [line] = registry.due({})
     keys = [untagged_key(grant_id, use) for use, _ in line.receipts]
-    assert [uses_of(store.get, key).accesses.count for key in keys] == [0, 1, 1, 0, 0]
+    assert [get_index_entry(store.get, key).accesses.count for key in keys] == [0, 1, 1, 0, 0]
 
 
 def test_a_dataset_that_is_carried_elsewhere_hides_no_use(registry: Registry) -> None:
@@ -428,7 +439,7 @@ def test_a_dataset_that_is_carried_elsewhere_hides_no_use(registry: Registry) ->
     registry.answer(asked.record_id, range(3), people=3, epoch=0)
     registry.opened.clear()
     store = registry.index({})
-    assert result(store.get)[1] == 3
+    assert get_index_summary(store.get)[1] == 3
 
 
 def test_deferred_uses_enter_the_index_once_their_time_has_come(registry: Registry) -> None:
@@ -463,31 +474,33 @@ def test_a_persons_whole_list_is_checked_against_the_grants_of_the_index(
         registry.answer(grant_id, range(number, number + 1), people=1, tag=tag)
     store = registry.index({})
     ledger = registry.recorder.store
-    store.update(completed(ledger.get, StateView(ledger), store.get, "health"))
-    assert completed(ledger.get, StateView(ledger), store.get, "health") == {}, "nothing is new"
-    root, _ = result(store.get)
+    store.update(finalize_index(ledger.get, StateView(ledger), store.get, "health"))
+    assert finalize_index(ledger.get, StateView(ledger), store.get, "health") == {}, (
+        "nothing is new"
+    )
+    root, _ = get_index_summary(store.get)
     registry.recorder.clock.time_ms = UNTIL_MS
     registry.write("health", ("subjects.index", SubjectsIndex(UNTIL_MS, root, 0)))
     known = get_index(StateView(ledger), "health", UNTIL_MS)
     found = [
-        UnderGrant(persons_uses(store.get, key, grant_id, 1, "ada"), ((),), (True,))
+        GrantAccesses(prove_subject_accesses(store.get, key, grant_id, 1, "ada"), ((),), (True,))
         for grant_id in grants
     ]
-    whole = ShownUses(
-        UNTIL_MS, proven_uses(store.get, COVERED_GRANTS_KEY), ("ada",), (tuple(found),)
+    whole = VerifiableAccessLog(
+        UNTIL_MS, prove_access_list(store.get, COVERED_GRANTS_KEY), ("ada",), (tuple(found),)
     )
     assert whole.check(["ada"], known) == set()
-    less = msgspec.structs.replace(whole, uses=((found[0],),))
+    less = msgspec.structs.replace(whole, accesses=((found[0],),))
     assert less.check(["ada"], known) == {(grants[1], 1)}, "the ledger has to show a lost key"
-    shorter = msgspec.structs.replace(whole.covered, uses=whole.covered.uses[:1])
+    shorter = msgspec.structs.replace(whole.covered, accesses=whole.covered.accesses[:1])
     for wrong, people in (
-        (msgspec.structs.replace(whole, covered=shorter, uses=((found[0],),)), ["ada"]),
-        (msgspec.structs.replace(whole, uses=((found[0], found[0]),)), ["ada"]),
+        (msgspec.structs.replace(whole, covered=shorter, accesses=((found[0],),)), ["ada"]),
+        (msgspec.structs.replace(whole, accesses=((found[0], found[0]),)), ["ada"]),
         (
-            msgspec.structs.replace(whole, uses=((UnderGrant(found[0].proven, (), (True,)),),)),
+            msgspec.structs.replace(whole, accesses=((GrantAccesses(found[0].proven, (), (True,)),),)),
             ["ada"],
         ),
-        (msgspec.structs.replace(whole, uses=()), ["ada"]),
+        (msgspec.structs.replace(whole, accesses=()), ["ada"]),
         (msgspec.structs.replace(whole, identifiers=("eve",)), ["eve"]),
         (whole, ["eve"]),
     ):
@@ -495,15 +508,15 @@ def test_a_persons_whole_list_is_checked_against_the_grants_of_the_index(
             wrong.check(people, known)
     with pytest.raises(ProofMismatch):
         whole.check(["ada"], None)
-    first = proven_uses(store.get, grants[0] + subject_tag(key, grants[0], "ada")).uses[0]
-    assert use_at(ledger.get, grants[0], first).line.grant_id == grants[0]
+    first = prove_access_list(store.get, grants[0] + subject_tag(key, grants[0], "ada")).accesses[0]
+    assert read_access(ledger.get, grants[0], first).line.grant_id == grants[0]
     for grant_id, invented in (
         (grants[1], first),
         (grants[0], first[:32] + b"\x00\x07"),
         (grants[0], bytes(34)),
     ):
         with pytest.raises(Malformed):
-            use_at(ledger.get, grant_id, invented)
+            read_access(ledger.get, grant_id, invented)
 
 
 def test_the_indexes_of_all_departments_are_proven_together(registry: Registry) -> None:

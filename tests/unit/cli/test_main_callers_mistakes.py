@@ -85,10 +85,10 @@ def told(done: Result, words: str, remedy: str) -> None:
 @pytest.mark.parametrize(
     ("conditions", "said"),
     [
-        (("--where", "id_number=A", "--where", "id_number=B"), "--where names id_number twice"),
-        (("--where", "id_number=A", "--query", "{}"), "say which rows"),
-        (("--all", "--query", "{}"), "say which rows"),
-        ((), "say which rows"),
+        (("--where", "id_number=A", "--where", "id_number=B"), "--where specifies id_number twice"),
+        (("--where", "id_number=A", "--query", "{}"), "specify exactly one of"),
+        (("--all", "--query", "{}"), "specify exactly one of"),
+        ((), "specify exactly one of"),
     ],
 )
 def test_of_conditions_that_exclude_each_other_none_is_passed_over(
@@ -101,17 +101,17 @@ def test_of_conditions_that_exclude_each_other_none_is_passed_over(
 @pytest.mark.parametrize("words", [("show", ""), ("revoke", "", "--reason", "it is over")])
 def test_an_empty_id_is_wrong_usage(words: tuple[str, ...]) -> None:
     done = called("grant", *words)
-    assert done.exit_code == 2 and "is a variable not set?" in done.output
+    assert done.exit_code == 2 and "is a shell variable unset?" in done.output
 
 
 def test_what_is_no_token_is_said_and_never_shown(tmp_path: Path) -> None:
-    told(called("node", "status", token=""), "there is no token", "Pass --token or set")
+    told(called("node", "status", token=""), "no token was given", "Pass --token or set")
     for token in ("é", "cct_a cct_b", "cct_a\n"):
-        told(called("node", "status", token=token), "what was given is no token", "Give the one")
+        told(called("node", "status", token=token), "is not a valid token", "Pass the token")
     file = tmp_path / "token"
     file.write_text("cct_a")
     done = called("node", "status", token=str(file))
-    told(done, "what was given is a file's name", f"Write @{file}")
+    told(done, "the value is a file name", f"Write @{file}")
     for data in (b"", b"cct_a\ncct_b\n", b"cct_a\xff"):
         file.write_bytes(data)
         done = called("node", "status", token=f"@{file}")
@@ -120,16 +120,22 @@ def test_what_is_no_token_is_said_and_never_shown(tmp_path: Path) -> None:
 
 
 def test_what_no_request_can_carry_is_said() -> None:
-    told(called("node", "status", url="http://[::1"), "is no address", "Write http://HOST:PORT.")
-    correct = "Correct what was given"
-    told(called(*GETTING, "--query", '{"where": {"age": NaN}}'), "cannot be sent", correct)
-    told(called("grant", "show", os.fsdecode(b"\xff")), "cannot be sent", correct)
+    told(called("node", "status", url="http://[::1"), "is not a valid URL", "Use http://HOST:PORT.")
+    correct = "Correct the input"
+    told(
+        called(*GETTING, "--query", '{"where": {"age": NaN}}'), "cannot encode the request", correct
+    )
+    told(called("grant", "show", os.fsdecode(b"\xff")), "cannot encode the request", correct)
 
 
 def test_a_policy_that_is_no_text_is_said(tmp_path: Path) -> None:
     file = tmp_path / "births.cedar"
     file.write_bytes("permit(…);".encode("utf-16"))
-    told(called("policy", "try", "births", str(file)), f"{file} is not text", "Save the policy")
+    told(
+        called("policy", "simulate", "births", str(file)),
+        f"{file} is not valid UTF-8",
+        "Save the policy",
+    )
 
 
 def test_a_web_server_that_is_no_node_is_told_from_one(site: str) -> None:
@@ -141,7 +147,7 @@ def test_a_web_server_that_is_no_node_is_told_from_one(site: str) -> None:
 def test_a_dataset_without_its_publisher_is_told_apart_from_a_wrong_request() -> None:
     why = ("--field=name", "--purpose=dpv:ServiceProvision", "--legal-basis=dpv:Consent")
     for words in (("grant", "request", "births", *why), ("dataset", "show", "births")):
-        told(called(*words), "births names no dataset", "Write publisher/name")
+        told(called(*words), "births is not a valid dataset name", "Use publisher/name")
 
 
 def test_plain_http_to_a_node_with_a_certificate_is_told_to_use_the_other_address() -> None:
@@ -151,7 +157,7 @@ def test_plain_http_to_a_node_with_a_certificate_is_told_to_use_the_other_addres
 
     with serving(Silent) as url:
         done = called("node", "status", url=url)
-    assert done.exit_code == 3 and "Give --url with https://" in done.output
+    assert done.exit_code == 3 and "Pass --url with https://" in done.output
 
 
 def test_an_unknown_outcome_names_the_obstacle_and_the_key_of_a_retry() -> None:
@@ -159,8 +165,8 @@ def test_an_unknown_outcome_names_the_obstacle_and_the_key_of_a_retry() -> None:
     with serving(Alone) as url:
         done = called(*revoking, url=url)
         [key] = Alone.keys
-        told(done, "the node waits: registry and tax-office are not", "Give the same command again")
-        assert f"--idempotency-key {key}:" in done.output
+        told(done, "the node is not ready: registry and tax-office are not", "Repeat the command")
+        assert f"--idempotency-key {key};" in done.output
         called(*revoking, "--idempotency-key", key, url=url)
         called(*revoking, url=url)
     assert Alone.keys[1] == key != Alone.keys[2], "another command is no retry"
@@ -173,5 +179,5 @@ def test_a_proxy_without_the_nodes_answer_is_told_with_the_key_of_a_retry() -> N
 
     with serving(Proxy) as url:
         done = called("grant", "revoke", "5b88", "--reason", "it is over", url=url)
-    assert done.exit_code == 3 and "a proxy got no answer from the node" in done.output
-    assert f"--idempotency-key {Alone.keys[-1]}: it writes only once" in done.output
+    assert done.exit_code == 3 and "a proxy got no response from the node" in done.output
+    assert f"--idempotency-key {Alone.keys[-1]}; it will write at most once" in done.output

@@ -8,7 +8,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cli.xroad import REASONS, Half, Imported, Side, half_of, imported, records
+from cli.xroad import (
+    REASONS,
+    ImportResult,
+    MonitoringRecord,
+    Side,
+    convert_records,
+    iter_records,
+    parse_record,
+)
 
 SECRET = bytes(range(32))
 LEDGER = bytes(32)
@@ -46,9 +54,9 @@ def record(side: str = "Client", message: str = "m-1", **changes: Any) -> dict[s
     return made | changes
 
 
-def read(values: list[Any], side: Side = "producer", secret: bytes = SECRET) -> Imported:
+def read(values: list[Any], side: Side = "producer", secret: bytes = SECRET) -> ImportResult:
     grants = {(CLIENT, SERVICE): GRANT}
-    return imported(values, side=side, grants=grants, secret=secret, ledger_id=LEDGER)
+    return convert_records(values, side=side, grants=grants, secret=secret, ledger_id=LEDGER)
 
 
 def test_both_halves_make_the_same_commitments_and_nobody_else_can() -> None:
@@ -85,7 +93,7 @@ def test_both_halves_make_the_same_commitments_and_nobody_else_can() -> None:
 def test_a_record_that_says_nothing_of_use_is_refused_for_its_reason(
     reason: str, value: Any
 ) -> None:
-    assert half_of(value) == reason
+    assert parse_record(value) == reason
     found = read([record("Producer"), value])
     assert (found.read, found.used, dict(found.refused)) == (2, 1, {reason: 1})
 
@@ -93,7 +101,7 @@ def test_a_record_that_says_nothing_of_use_is_refused_for_its_reason(
 def test_odd_spellings_say_the_same() -> None:
     odd = {key.upper(): value for key, value in record(" PRODUCER ").items()}
     odd |= {"REQUESTINTS": "1506183487913", "SUCCEEDED": "True", "MESSAGEISSUE": "None"}
-    assert half_of(odd) == half_of(record("Producer"))
+    assert parse_record(odd) == parse_record(record("Producer"))
 
 
 def test_duplicates_contradictions_and_missing_halves_are_told_apart() -> None:
@@ -114,7 +122,7 @@ def test_duplicates_contradictions_and_missing_halves_are_told_apart() -> None:
         "duplicate": 1,
         "contradiction": 1,
         "other-side": 3,
-        "halves-differ": 1,
+        "size-mismatch": 1,
         "no-grant": 1,
     }
 
@@ -129,12 +137,12 @@ def test_a_file_is_a_list_an_answer_or_one_object_after_another() -> None:
         json.dumps(pair) + "\n",
         json.dumps({"columns": list(one[0]), "data": [list(each.values()) for each in one]}),
     ):
-        assert list(records(text)) == one
-    assert list(records('{"columns": ["a"], "data": [["x", "y"], 3]}')) == [["x", "y"], 3]
+        assert list(iter_records(text)) == one
+    assert list(iter_records('{"columns": ["a"], "data": [["x", "y"], 3]}')) == [["x", "y"], 3]
     orphan = {"client": record("Client"), "producer": None}
-    assert list(records(json.dumps(orphan))) == one[:1]
+    assert list(iter_records(json.dumps(orphan))) == one[:1]
     with pytest.raises(ValueError):
-        list(records("{"))
+        list(iter_records("{"))
 
 
 VALUES = st.recursive(
@@ -157,10 +165,10 @@ def test_real_records_of_an_x_road_instance_are_paired_and_the_rest_explained() 
     values = [
         value
         for name in ("clean_documents", "more_clean_documents", "clean_processing_documents")
-        for value in records((REAL / f"{name}.json").read_text(encoding="utf-8"))
+        for value in iter_records((REAL / f"{name}.json").read_text(encoding="utf-8"))
     ]
-    halves = [half for half in map(half_of, values) if isinstance(half, Half)]
+    halves = [half for half in map(parse_record, values) if isinstance(half, MonitoringRecord)]
     grants = {(half.client, half.service): GRANT for half in halves}
-    found = imported(values, side="producer", grants=grants, secret=SECRET, ledger_id=LEDGER)
+    found = convert_records(values, side="producer", grants=grants, secret=SECRET, ledger_id=LEDGER)
     assert (found.read, found.used, found.paired) == (23, 7, 6)
     assert dict(found.refused) == {"failed": 10, "other-side": 6}

@@ -1,7 +1,7 @@
 """The core's part of what disks and clients do: R42, R45 to R47, R52, R53."""
 
 import pytest
-from support.raft_cluster import FIVE, A, B, C, Cluster, Node, appended, made, of
+from support.raft_cluster import FIVE, A, B, C, Cluster, Node, make_append, make_log, messages_of
 
 from consensus import ProposalRefused, Role
 from consensus import messages as m
@@ -12,12 +12,12 @@ def test_r42_while_a_write_has_not_landed_nothing_that_rests_on_it_leaves() -> N
     """A write that failed never lands: the driver ends the node, and nobody was told anything."""
     node = Node(B, term=1)
     node.disk_works = False
-    log = made(1, 1)
-    node.hear(A, appended(log, term=1, previous=0))
-    assert node.write_begins()
+    log = make_log(1, 1)
+    node.receive(A, make_append(log, term=1, previous=0))
+    assert node.start_write()
     for _ in range(50):
-        sent = node.hear(A, m.Heartbeat(1, 0, 0)) + node.ticks(1)
-        assert of(m.AppendReply, sent) == []
+        sent = node.receive(A, m.Heartbeat(1, 0, 0)) + node.ticks(1)
+        assert messages_of(m.AppendReply, sent) == []
     assert node.raft.take_unwritten() is None
     node.boot()
     assert node.raft.last_index == 0
@@ -37,13 +37,13 @@ def test_r45_what_was_executed_anywhere_survives_all_nodes_losing_what_is_not_sy
     cluster.settle()
     if not lost:
         for node in cluster.nodes.values():
-            node.write_begins()
-            node.write_lands(heard=False)
+            node.start_write()
+            node.finish_write(notify=False)
     for name in cluster.nodes:
         cluster.restart(name)
     cluster.tick(40)
-    cluster.write(cluster.until_leader(), b"4")
-    cluster.agree()
+    cluster.write(cluster.wait_for_leader(), b"4")
+    cluster.assert_consistent()
     for node in cluster.nodes.values():
         done = [data for data in node.executed if data]
         assert done == ([b"1", b"2", b"4"] if lost else [b"1", b"2", b"3", b"4"])
@@ -51,7 +51,7 @@ def test_r45_what_was_executed_anywhere_survives_all_nodes_losing_what_is_not_sy
 
 def test_r46_an_entry_that_is_read_from_another_place_ends_the_node() -> None:
     """R46. A node believes an entry that its disk read from another place."""
-    node = Node(A, log=made(1, 1, 1), term=1, commit=1)
+    node = Node(A, log=make_log(1, 1, 1), term=1, commit=1)
     node.disk.entries[3] = node.disk.entries[2]
     with pytest.raises(LogBroken, match="^entry 3 is not in the store$"):
         node.raft.campaign()
@@ -67,7 +67,7 @@ def test_r47_a_leader_whose_disk_stalls_stops_leading_and_another_takes_over() -
     cluster.settle()
     assert (leader.raft.role, leader.raft.term, leader.raft.vote) == (Role.FOLLOWER, 1, A)
     cluster.tick(30)
-    other = cluster.until_leader()
+    other = cluster.wait_for_leader()
     assert other is not leader
     cluster.write(other, b"x")
     assert cluster[B].executed[-1] == cluster[C].executed[-1] == b"x"
@@ -80,7 +80,7 @@ def test_r52_a_proposal_that_is_tried_again_is_another_entry() -> None:
     cluster.write(leader, b"x")
     cluster.isolate(A)
     cluster.tick(30)
-    other = cluster.until_leader()
+    other = cluster.wait_for_leader()
     cluster.write(other, b"x")
     assert other.executed.count(b"x") == 2
 
@@ -98,7 +98,7 @@ def test_r53_a_proposal_is_refused_or_its_fate_is_open() -> None:
         leader.raft.step_down()
         cluster.heal()
         cluster.tick(40)
-        new = cluster.until_leader()
+        new = cluster.wait_for_leader()
         cluster.write(new, b"y")
         assert (b"x" in new.executed) is (committed or new is leader)
     refused = Node(B)

@@ -12,11 +12,11 @@ from support.raft_cluster import (
     D,
     E,
     Node,
-    agreed,
     consents,
     forget_leader,
-    made,
-    of,
+    make_log,
+    messages_of,
+    pre_vote_granted,
 )
 
 from consensus import Configuration, HardState, Role, Settings
@@ -37,10 +37,10 @@ def vote_for(node: bytes, term: int, *, last: int = 0, last_term: int = 0) -> m.
 def test_r2_a_vote_leaves_only_when_it_is_durable() -> None:
     node = Node(B)
     node.disk_works = False
-    assert node.hear(A, vote_for(A, 5)) == []
-    assert node.write_begins()
+    assert node.receive(A, vote_for(A, 5)) == []
+    assert node.start_write()
     assert node.settle() == []
-    node.write_lands()
+    node.finish_write()
     assert node.settle() == [(A, m.VoteReply(5, True))]
     assert (node.disk.hard.term, node.disk.hard.vote) == (5, A)
 
@@ -50,27 +50,27 @@ def test_r2_at_every_crash_point_a_vote_that_left_is_remembered(landed: bool) ->
     """R2. A node votes twice in a term, or forgets its vote when it restarts."""
     node = Node(B)
     node.disk_works = False
-    assert node.hear(A, vote_for(A, 5)) == []
+    assert node.receive(A, vote_for(A, 5)) == []
     if landed:
-        node.write_begins()
-        node.write_lands(heard=False)
+        node.start_write()
+        node.finish_write(notify=False)
     node.boot()
-    granted = node.hear(C, vote_for(C, 5))
+    granted = node.receive(C, vote_for(C, 5))
     assert granted == [(C, m.VoteReply(5, not landed))]
 
 
 def test_r2_a_second_candidate_of_the_term_gets_no_vote_and_the_first_gets_it_again() -> None:
     node = Node(B)
-    assert node.hear(A, vote_for(A, 5)) == [(A, m.VoteReply(5, True))]
-    assert node.hear(C, vote_for(C, 5)) == [(C, m.VoteReply(5, False))]
-    assert node.hear(A, vote_for(A, 5)) == [(A, m.VoteReply(5, True))]
+    assert node.receive(A, vote_for(A, 5)) == [(A, m.VoteReply(5, True))]
+    assert node.receive(C, vote_for(C, 5)) == [(C, m.VoteReply(5, False))]
+    assert node.receive(A, vote_for(A, 5)) == [(A, m.VoteReply(5, True))]
 
 
 def test_a_vote_is_not_given_in_a_term_whose_leader_is_known() -> None:
     node = Node(B, settings=BARE)
-    node.hear(A, m.Heartbeat(5, 0, 0))
+    node.receive(A, m.Heartbeat(5, 0, 0))
     assert (node.raft.leader, node.raft.vote) == (A, None)
-    assert node.hear(C, vote_for(C, 5)) == [(C, m.VoteReply(5, False))]
+    assert node.receive(C, vote_for(C, 5)) == [(C, m.VoteReply(5, False))]
 
 
 @pytest.mark.parametrize("role", [Role.CANDIDATE, Role.LEADER])
@@ -80,15 +80,15 @@ def test_r3_stepping_down_within_the_term_keeps_the_vote(role: Role) -> None:
     node.raft.campaign()
     node.settle()
     if role is Role.LEADER:
-        node.hear(B, m.VoteReply(1, True))
+        node.receive(B, m.VoteReply(1, True))
         assert node.raft.role is role
         node.raft.step_down()
     else:
-        node.hear(B, m.Heartbeat(1, 0, 0))
+        node.receive(B, m.Heartbeat(1, 0, 0))
     assert (node.raft.role, node.raft.term, node.raft.vote) == (Role.FOLLOWER, 1, A)
-    assert node.hear(C, vote_for(C, 1)) == [(C, m.VoteReply(1, False))]
+    assert node.receive(C, vote_for(C, 1)) == [(C, m.VoteReply(1, False))]
     node.boot()
-    assert node.hear(C, vote_for(C, 1)) == [(C, m.VoteReply(1, False))]
+    assert node.receive(C, vote_for(C, 1)) == [(C, m.VoteReply(1, False))]
 
 
 # R4, R5: what counts as a vote.
@@ -98,12 +98,12 @@ def test_r4_a_granted_pre_vote_is_no_vote() -> None:
     node = Node(A, FIVE)
     node.raft.campaign()
     assert node.raft.role is Role.PRE_CANDIDATE
-    node.hear(B, agreed(B, 0))
-    node.hear(C, agreed(C, 0))
+    node.receive(B, pre_vote_granted(B, 0))
+    node.receive(C, pre_vote_granted(C, 0))
     assert node.raft.role is Role.CANDIDATE
-    node.hear(B, m.VoteReply(1, True))
+    node.receive(B, m.VoteReply(1, True))
     for late in (D, E):
-        node.hear(late, agreed(late, 0), agreed(late, 1))
+        node.receive(late, pre_vote_granted(late, 0), pre_vote_granted(late, 1))
     assert (node.raft.role, node.raft.term) == (Role.CANDIDATE, 1)
 
 
@@ -111,7 +111,7 @@ def test_r4_a_vote_is_no_pre_vote() -> None:
     node = Node(A, FIVE, term=3)
     node.raft.campaign()
     for voter in (B, C, D, E):
-        node.hear(voter, m.VoteReply(3, True))
+        node.receive(voter, m.VoteReply(3, True))
     assert (node.raft.role, node.raft.term) == (Role.PRE_CANDIDATE, 3)
 
 
@@ -123,32 +123,32 @@ def test_r4_answers_to_an_older_round_count_for_nothing() -> None:
     node.raft.campaign()
     node.settle()
     assert node.raft.term == 2
-    node.hear(B, m.VoteReply(1, True))
+    node.receive(B, m.VoteReply(1, True))
     assert node.raft.role is Role.CANDIDATE
-    node.hear(B, m.VoteReply(2, True))
+    node.receive(B, m.VoteReply(2, True))
     assert node.raft.role is Role.LEADER
 
 
 def test_r4_a_pre_vote_for_another_term_counts_for_nothing() -> None:
     node = Node(A, THREE, term=4)
     node.raft.campaign()
-    node.hear(B, agreed(B, 3))
-    node.raft.step(B, agreed(B, 5))
+    node.receive(B, pre_vote_granted(B, 3))
+    node.raft.step(B, pre_vote_granted(B, 5))
     assert (node.raft.role, node.raft.term) == (Role.PRE_CANDIDATE, 4)
-    node.hear(B, agreed(B, 4))
+    node.receive(B, pre_vote_granted(B, 4))
     assert (node.raft.role, node.raft.term) == (Role.CANDIDATE, 5)
 
 
 def test_r4_becoming_pre_candidate_forgets_votes_and_the_leader() -> None:
     node = Node(A, FIVE)
-    node.hear(B, m.Heartbeat(1, 0, 0))
+    node.receive(B, m.Heartbeat(1, 0, 0))
     node.raft.campaign()
     assert (node.raft.role, node.raft.leader) == (Role.PRE_CANDIDATE, None)
-    node.hear(B, agreed(B, 1))
+    node.receive(B, pre_vote_granted(B, 1))
     node.raft.campaign()
-    node.hear(C, agreed(C, 1))
+    node.receive(C, pre_vote_granted(C, 1))
     assert node.raft.role is Role.PRE_CANDIDATE
-    node.hear(D, agreed(D, 1))
+    node.receive(D, pre_vote_granted(D, 1))
     assert node.raft.role is Role.CANDIDATE
 
 
@@ -157,9 +157,9 @@ def test_r5_a_vote_that_comes_twice_counts_once() -> None:
     node = Node(A, FIVE, settings=NO_PRE_VOTE)
     node.raft.campaign()
     node.settle()
-    node.hear(B, m.VoteReply(1, True), m.VoteReply(1, True), m.VoteReply(1, True))
+    node.receive(B, m.VoteReply(1, True), m.VoteReply(1, True), m.VoteReply(1, True))
     assert node.raft.role is Role.CANDIDATE
-    node.hear(C, m.VoteReply(1, True))
+    node.receive(C, m.VoteReply(1, True))
     assert node.raft.role is Role.LEADER
 
 
@@ -167,14 +167,14 @@ def test_votes_of_learners_and_strangers_count_for_nothing() -> None:
     node = Node(A, Configuration((A, B, C), (), (D,)), settings=NO_PRE_VOTE)
     node.raft.campaign()
     node.settle()
-    node.hear(D, m.VoteReply(1, True))
-    node.hear(E, m.VoteReply(1, True))
+    node.receive(D, m.VoteReply(1, True))
+    node.receive(E, m.VoteReply(1, True))
     assert node.raft.role is Role.CANDIDATE
 
 
 def test_who_has_no_vote_neither_stands_nor_leads_nor_moves_a_term() -> None:
     members = Configuration((A, B, C), (), (D, E))
-    own = made(1, 2, by=lambda term: A if term == 1 else D)[1].entry
+    own = make_log(1, 2, by=lambda term: A if term == 1 else D)[1].entry
     words: tuple[m.AnyMessage, ...] = (
         *(m.Append(2, 1, 1, (own,), 2), m.Heartbeat(2, 1, 0), m.SnapshotOffer(2, 9, 1, bytes(32))),
         *(m.VoteRequest(2, 9, 1, 0), m.PreVoteRequest(2, 9, 1, 0), m.PreVoteRequest(1, 9, 1, 0)),
@@ -184,12 +184,12 @@ def test_who_has_no_vote_neither_stands_nor_leads_nor_moves_a_term() -> None:
     )
     for listener in (B, E):
         for word in words:
-            node = Node(listener, members, log=made(1), term=1, vote=A, commit=1)
-            node.hear(A, m.Heartbeat(1, 1, 0))
-            assert node.hear(D, word) == [], "D shows everyone's consents beforehand"
+            node = Node(listener, members, log=make_log(1), term=1, vote=A, commit=1)
+            node.receive(A, m.Heartbeat(1, 1, 0))
+            assert node.receive(D, word) == [], "D shows everyone's consents beforehand"
             assert (node.raft.term, node.raft.leader, node.raft.last_index) == (1, A, 1), word
             forget_leader(node.raft)
-            assert node.hear(D, word) == []
+            assert node.receive(D, word) == []
             assert (node.raft.term, node.raft.leader, node.raft.last_index) == (1, None, 1), word
 
 
@@ -209,22 +209,22 @@ def test_a_candidate_that_is_outvoted_follows_again_and_keeps_its_vote() -> None
     node = Node(A, settings=NO_PRE_VOTE)
     node.raft.campaign()
     node.settle()
-    node.hear(B, m.VoteReply(1, False))
+    node.receive(B, m.VoteReply(1, False))
     assert node.raft.role is Role.CANDIDATE
-    node.hear(C, m.VoteReply(1, False))
+    node.receive(C, m.VoteReply(1, False))
     assert (node.raft.role, node.raft.term, node.raft.vote) == (Role.FOLLOWER, 1, A)
-    node.hear(B, m.VoteReply(1, True))
+    node.receive(B, m.VoteReply(1, True))
     assert node.raft.role is Role.FOLLOWER
 
 
 def test_a_pre_candidate_that_is_refused_by_a_quorum_follows_again() -> None:
     node = Node(A, term=2)
     node.raft.campaign()
-    node.hear(B, m.PreVoteReply(2, False))
+    node.receive(B, m.PreVoteReply(2, False))
     assert node.raft.role is Role.PRE_CANDIDATE
-    node.hear(C, m.PreVoteReply(2, False))
+    node.receive(C, m.PreVoteReply(2, False))
     assert (node.raft.role, node.raft.term) == (Role.FOLLOWER, 2)
-    node.hear(B, agreed(B, 2))
+    node.receive(B, pre_vote_granted(B, 2))
     assert node.raft.role is Role.FOLLOWER
 
 
@@ -234,12 +234,12 @@ def test_a_pre_candidate_that_is_refused_by_a_quorum_follows_again() -> None:
 def test_r6_a_node_with_an_old_term_and_one_with_a_new_one_find_together() -> None:
     """R6. A node leaves the sender of an older term without an answer."""
     cluster = Cluster()
-    cluster[A].disk.hard = cluster[B].disk.hard = cluster[A].hard(5)
-    cluster[C].disk.hard = cluster[C].hard(1)
+    cluster[A].disk.hard = cluster[B].disk.hard = cluster[A].hard_state(5)
+    cluster[C].disk.hard = cluster[C].hard_state(1)
     for node in (A, B, C):
         cluster.restart(node)
     cluster.down.add(B)
-    leader = cluster.until_leader(60)
+    leader = cluster.wait_for_leader(60)
     assert leader.raft.term > 5
     cluster.write(leader, b"x")
     assert cluster[A].executed == cluster[C].executed == [b"", b"x"]
@@ -259,13 +259,13 @@ def test_r6_who_waits_for_an_answer_in_an_older_term_is_shown_the_newer_one(
     node.raft.campaign()
     node.settle()
     before = (node.raft.role, node.raft.term, node.raft.last_index, node.raft.leader)
-    assert node.hear(B, message) == [(B, m.NewTerm(7, consents(7, A, B, C)))]
+    assert node.receive(B, message) == [(B, m.NewTerm(7, consents(7, A, B, C)))]
     for late in (
         *(m.VoteReply(1, True), m.PreVoteReply(1, True), m.AppendReply(1, 1, bytes(32))),
         *(m.AppendRefused(1, 1, 0, 0, False), m.ReadReply(1, 1, 1), m.TimeoutNow(1)),
         *(m.HeartbeatReply(1, 0), m.ReadRequest(1, 0)),
     ):
-        assert node.hear(B, late) == []
+        assert node.receive(B, late) == []
     assert (node.raft.role, node.raft.term, node.raft.last_index, node.raft.leader) == before
 
 
@@ -282,17 +282,17 @@ def test_r7_a_node_without_pre_vote_stands_at_once() -> None:
 
 def test_r8_the_old_leader_itself_may_ask_for_a_pre_vote() -> None:
     node = Node(B, term=3)
-    node.hear(A, m.Heartbeat(3, 0, 0))
-    assert node.hear(C, m.PreVoteRequest(3, 0, 0, 0)) == []
-    assert node.hear(A, m.PreVoteRequest(3, 0, 0, 0)) == [(A, agreed(B, 3))]
-    assert node.hear(A, m.VoteRequest(4, 0, 0, 0)) == [(A, m.VoteReply(4, True))]
+    node.receive(A, m.Heartbeat(3, 0, 0))
+    assert node.receive(C, m.PreVoteRequest(3, 0, 0, 0)) == []
+    assert node.receive(A, m.PreVoteRequest(3, 0, 0, 0)) == [(A, pre_vote_granted(B, 3))]
+    assert node.receive(A, m.VoteRequest(4, 0, 0, 0)) == [(A, m.VoteReply(4, True))]
 
 
 def test_r8_a_pre_vote_changes_nothing_at_the_voter() -> None:
     """R8. A node that grants a pre-vote puts off its own election."""
-    node = Node(B, term=3, draw=0)
+    node = Node(B, term=3, jitter_ticks=0)
     node.ticks(9)
-    assert node.hear(C, m.PreVoteRequest(3, 0, 0, 0)) == [(C, agreed(B, 3))]
+    assert node.receive(C, m.PreVoteRequest(3, 0, 0, 0)) == [(C, pre_vote_granted(B, 3))]
     assert (node.raft.term, node.raft.vote, node.raft.leader) == (3, None, None)
     node.ticks(1)
     assert node.raft.role is Role.PRE_CANDIDATE
@@ -316,7 +316,7 @@ def test_a_term_begins_by_a_majority_of_signatures_and_by_nothing_else() -> None
             assert (node.settle(), node.raft.term, node.raft.vote) == ([], 3, None)
     node = Node(C, term=3)
     node.raft.step(B, m.NewTerm(9, good))
-    assert (node.raft.term, node.disk.hard) == (9, node.hard(3)), "not durable yet"
+    assert (node.raft.term, node.disk.hard) == (9, node.hard_state(3)), "not durable yet"
     node.settle()
     assert (node.disk.hard.term, node.disk.hard.consents) == (9, good)
 
@@ -330,11 +330,11 @@ def test_a_node_keeps_and_shows_valid_consents_only() -> None:
     assert node.disk.hard.consents == good
     node.disk.hard = HardState(9, None, 0, junk)
     node.boot()
-    asked = of(m.PreVoteRequest, node.ticks(20))
+    asked = messages_of(m.PreVoteRequest, node.ticks(20))
     assert asked and all(request.consents == good for request in asked)
     node = Node(C, term=8)
-    node.hear(A, m.Heartbeat(8, 0, 0))
-    asked = of(m.VoteRequest, node.hear(A, m.TimeoutNow(8, junk)))
+    node.receive(A, m.Heartbeat(8, 0, 0))
+    asked = messages_of(m.VoteRequest, node.receive(A, m.TimeoutNow(8, junk)))
     assert asked and all(request.consents == good for request in asked)
 
 
@@ -373,11 +373,11 @@ def test_no_word_of_one_voter_moves_a_term(term: int) -> None:
 
 def test_terms_that_were_driven_apart_meet_again() -> None:
     cluster = Cluster()
-    cluster[A].disk.hard = cluster[A].hard(5_000_000)
-    cluster[B].disk.hard = cluster[B].hard(3_000_000)
+    cluster[A].disk.hard = cluster[A].hard_state(5_000_000)
+    cluster[B].disk.hard = cluster[B].hard_state(3_000_000)
     for node in (A, B, C):
         cluster.restart(node)
-    leader = cluster.until_leader(60)
+    leader = cluster.wait_for_leader(60)
     assert leader.raft.term > 5_000_000
     cluster.write(leader, b"x")
     assert [node.executed[-1] for node in cluster.nodes.values()] == [b"x"] * 3
@@ -386,9 +386,9 @@ def test_terms_that_were_driven_apart_meet_again() -> None:
 def test_a_consent_that_its_voter_did_not_sign_counts_as_a_refusal() -> None:
     node = Node(A)
     node.raft.campaign()
-    node.hear(B, m.PreVoteReply(0, True, b"anything"))
+    node.receive(B, m.PreVoteReply(0, True, b"anything"))
     assert node.raft.role is Role.PRE_CANDIDATE
-    node.hear(C, agreed(B, 0))
+    node.receive(C, pre_vote_granted(B, 0))
     assert (node.raft.role, node.raft.term) == (Role.FOLLOWER, 0)
 
 
@@ -401,57 +401,57 @@ def test_votes_and_pre_votes_go_to_logs_that_are_as_good_only(
 ) -> None:
     for reply, request in (
         (
-            agreed(B, 8) if granted else m.PreVoteReply(8, False),
+            pre_vote_granted(B, 8) if granted else m.PreVoteReply(8, False),
             m.PreVoteRequest(8, last, last_term, 0),
         ),
         (m.VoteReply(8, granted), m.VoteRequest(8, last, last_term, 0)),
     ):
-        node = Node(B, log=made(1, 2), term=4)
-        assert node.hear(C, request) == [(C, reply)]
+        node = Node(B, log=make_log(1, 2), term=4)
+        assert node.receive(C, request) == [(C, reply)]
 
 
 def test_a_candidate_whose_clock_is_ahead_gets_neither_pre_vote_nor_vote() -> None:
     node = Node(B, term=4)
-    assert node.hear(C, m.PreVoteRequest(4, 0, 0, 1)) == [(C, m.PreVoteReply(4, False))]
-    assert node.hear(C, m.VoteRequest(5, 0, 0, 1)) == [(C, m.VoteReply(5, False))]
+    assert node.receive(C, m.PreVoteRequest(4, 0, 0, 1)) == [(C, m.PreVoteReply(4, False))]
+    assert node.receive(C, m.VoteRequest(5, 0, 0, 1)) == [(C, m.VoteReply(5, False))]
     assert node.raft.vote is None
 
 
 def test_a_candidate_whose_clock_is_behind_has_to_wait_until_nobody_else_comes() -> None:
-    node = Node(B, term=4, draw=0)
+    node = Node(B, term=4, jitter_ticks=0)
     pre_vote = m.PreVoteRequest(4, 0, 0, -1)
     for _ in range(FALLBACK_TIMEOUTS):
-        assert node.hear(C, pre_vote) == [(C, m.PreVoteReply(4, False))]
+        assert node.receive(C, pre_vote) == [(C, m.PreVoteReply(4, False))]
         node.ticks(10)
-    assert node.hear(C, pre_vote) == [(C, agreed(B, 4))]
-    assert node.hear(C, m.VoteRequest(5, 0, 0, -1)) == [(C, m.VoteReply(5, True))]
+    assert node.receive(C, pre_vote) == [(C, pre_vote_granted(B, 4))]
+    assert node.receive(C, m.VoteRequest(5, 0, 0, -1)) == [(C, m.VoteReply(5, True))]
 
 
 def test_a_leader_that_is_heard_makes_a_candidate_whose_clock_is_behind_wait_anew() -> None:
-    node = Node(B, term=4, draw=0)
+    node = Node(B, term=4, jitter_ticks=0)
     node.ticks(10 * FALLBACK_TIMEOUTS)
-    node.hear(A, m.Heartbeat(5, 0, 0))
+    node.receive(A, m.Heartbeat(5, 0, 0))
     node.ticks(10)
-    assert node.hear(C, m.PreVoteRequest(5, 0, 0, -1)) == [(C, m.PreVoteReply(5, False))]
+    assert node.receive(C, m.PreVoteRequest(5, 0, 0, -1)) == [(C, m.PreVoteReply(5, False))]
 
 
 def test_who_led_makes_a_candidate_whose_clock_is_behind_wait_anew() -> None:
-    node = Node(A, draw=0)
+    node = Node(A, jitter_ticks=0)
     node.ticks(10 * FALLBACK_TIMEOUTS)
-    node.lead()
+    node.become_leader()
     node.raft.step_down()
     term = node.raft.term
     refused = [(C, m.VoteReply(term + 1, False))]
-    assert node.hear(C, m.VoteRequest(term + 1, 9, 9, -1)) == refused
+    assert node.receive(C, m.VoteRequest(term + 1, 9, 9, -1)) == refused
 
 
 def test_a_voter_shields_its_leader_for_one_election_timeout() -> None:
-    node = Node(B, draw=9)
-    node.hear(A, m.Heartbeat(3, 0, 0))
+    node = Node(B, jitter_ticks=9)
+    node.receive(A, m.Heartbeat(3, 0, 0))
     node.ticks(9)
-    assert node.hear(C, m.PreVoteRequest(3, 0, 0, 0)) == []
+    assert node.receive(C, m.PreVoteRequest(3, 0, 0, 0)) == []
     node.ticks(1)
-    assert node.hear(C, m.PreVoteRequest(3, 0, 0, 0)) == [(C, agreed(B, 3))]
+    assert node.receive(C, m.PreVoteRequest(3, 0, 0, 0)) == [(C, pre_vote_granted(B, 3))]
 
 
 def test_a_leader_is_not_deposed_by_whoever_asks_for_votes() -> None:
@@ -460,20 +460,20 @@ def test_a_leader_is_not_deposed_by_whoever_asks_for_votes() -> None:
         (NO_PRE_VOTE, m.VoteRequest(2, 9, 9, 0)),
     ):
         node = Node(A, settings=settings)
-        node.lead()
-        assert node.hear(C, request) == []
+        node.become_leader()
+        assert node.receive(C, request) == []
         assert (node.raft.role, node.raft.term) == (Role.LEADER, 1)
 
 
 def test_a_leader_gives_way_once_a_majority_has_consented_to_another_term() -> None:
     node = Node(A)
-    node.lead()
-    assert node.hear(C, m.VoteRequest(2, 9, 9, 0)) == [(C, m.VoteReply(2, True))]
+    node.become_leader()
+    assert node.receive(C, m.VoteRequest(2, 9, 9, 0)) == [(C, m.VoteReply(2, True))]
     assert (node.raft.role, node.raft.term) == (Role.FOLLOWER, 2)
 
 
 def test_without_check_quorum_nobody_is_shielded() -> None:
     settings = Settings(check_quorum=False)
     follower = Node(B, settings=settings)
-    follower.hear(A, m.Heartbeat(3, 0, 0))
-    assert follower.hear(C, m.PreVoteRequest(3, 0, 0, 0)) == [(C, agreed(B, 3))]
+    follower.receive(A, m.Heartbeat(3, 0, 0))
+    assert follower.receive(C, m.PreVoteRequest(3, 0, 0, 0)) == [(C, pre_vote_granted(B, 3))]

@@ -12,11 +12,11 @@ from support.raft_cluster import (
     E,
     Node,
     SignedProposals,
-    appended,
     consents,
-    made,
-    of,
-    point,
+    entry_point,
+    make_append,
+    make_log,
+    messages_of,
 )
 
 from consensus import Configuration, LogEntry, Logged, ProgressState, Role
@@ -34,45 +34,45 @@ def proposed(
     return LogEntry(term, index, data, by, signature)
 
 
-LOG = made(1, 1, 1)
+LOG = make_log(1, 1, 1)
 
 
 def test_a1_two_signed_proposals_for_one_place_are_evidence_and_end_obedience() -> None:
     """A1. A follower takes two entries that one leader signed for one place."""
     node = Node(B, term=1)
-    node.hear(A, appended(LOG, term=1, previous=0, last=2))
+    node.receive(A, make_append(LOG, term=1, previous=0, last=2))
     second = proposed(LOG, 2, b"other")
-    assert node.hear(A, m.Append(1, 1, 1, (second,), 0)) == []
+    assert node.receive(A, m.Append(1, 1, 1, (second,), 0)) == []
     previous = LOG[0].hash
     assert node.evidence == [Equivocation(LOG[1].entry, second, previous, previous)]
     assert node.raft.entry(2) == LOG[1]
     for message in (
-        appended(LOG, term=1, previous=2),
+        make_append(LOG, term=1, previous=2),
         m.Heartbeat(1, 2, 3),
         m.SnapshotOffer(1, 9, 1, bytes(32)),
     ):
-        assert node.hear(A, message) == []
-    assert (node.raft.last_index, node.raft.commit_index, node.wanted) == (2, 0, None)
+        assert node.receive(A, message) == []
+    assert (node.raft.last_index, node.raft.commit_index, node.snapshot_request) == (2, 0, None)
     assert len(node.evidence) == 1
 
 
 def test_a1_whoever_caught_its_leader_campaigns_and_follows_the_next_one() -> None:
     node = Node(B, term=1)
-    node.hear(A, appended(LOG, term=1, previous=0, last=2))
-    node.hear(A, m.Append(1, 1, 1, (proposed(LOG, 2, b"other"),), 0))
+    node.receive(A, make_append(LOG, term=1, previous=0, last=2))
+    node.receive(A, m.Append(1, 1, 1, (proposed(LOG, 2, b"other"),), 0))
     for _ in range(10):
-        node.hear(A, m.Heartbeat(1, 0, 0))
+        node.receive(A, m.Heartbeat(1, 0, 0))
         sent = node.ticks(1)
     assert node.raft.role is Role.PRE_CANDIDATE
-    assert len(of(m.PreVoteRequest, sent, C)) == 1
-    assert node.hear(C, m.Heartbeat(2, 0, 4)) == [(C, m.HeartbeatReply(2, 4))]
+    assert len(messages_of(m.PreVoteRequest, sent, C)) == 1
+    assert node.receive(C, m.Heartbeat(2, 0, 4)) == [(C, m.HeartbeatReply(2, 4))]
 
 
 def test_a1_a_second_proposal_in_one_append_with_good_ones_is_found_too() -> None:
     node = Node(B, term=1)
-    node.hear(A, appended(LOG, term=1, previous=0, last=3))
+    node.receive(A, make_append(LOG, term=1, previous=0, last=3))
     second = proposed(LOG, 3, b"other")
-    node.hear(A, m.Append(1, 1, 1, (LOG[1].entry, second), 3))
+    node.receive(A, m.Append(1, 1, 1, (LOG[1].entry, second), 3))
     assert [found.refused for found in node.evidence] == [second]
     assert node.raft.commit_index == 0
 
@@ -87,64 +87,64 @@ def test_a1_a_second_proposal_in_one_append_with_good_ones_is_found_too() -> Non
 )
 def test_a1_nothing_that_its_author_did_not_sign_is_evidence(second: LogEntry) -> None:
     node = Node(B, term=1)
-    node.hear(A, appended(LOG, term=1, previous=0, last=2))
-    assert node.hear(A, m.Append(1, 1, 1, (second,), 0)) == []
+    node.receive(A, make_append(LOG, term=1, previous=0, last=2))
+    assert node.receive(A, m.Append(1, 1, 1, (second,), 0)) == []
     assert node.evidence == []
-    assert node.hear(A, appended(LOG, term=1, previous=2)) == [
+    assert node.receive(A, make_append(LOG, term=1, previous=2)) == [
         (A, m.AppendReply(1, 3, LOG[2].hash))
     ]
 
 
-ONE = [LOG[0], *made(1, 1, data="one", start=point(LOG, 1))]
-TWO = [LOG[0], *made(1, 1, data="two", start=point(LOG, 1))]
-LATER = [*TWO, *made(2, start=point(TWO, 3), by=lambda term: C)]
+ONE = [LOG[0], *make_log(1, 1, data="one", start=entry_point(LOG, 1))]
+TWO = [LOG[0], *make_log(1, 1, data="two", start=entry_point(LOG, 1))]
+LATER = [*TWO, *make_log(2, start=entry_point(TWO, 3), by=lambda term: C)]
 
 
 def test_a1_what_an_earlier_leader_signed_twice_is_evidence_and_the_present_copy_counts() -> None:
     node = Node(B, log=ONE, term=1)
-    sent = node.hear(C, appended(LATER, term=2, previous=1, commit=4))
+    sent = node.receive(C, make_append(LATER, term=2, previous=1, commit=4))
     previous = LOG[0].hash
     assert node.evidence == [Equivocation(ONE[1].entry, TWO[1].entry, previous, previous)]
     assert sent == [(C, m.AppendReply(2, 4, LATER[3].hash))]
     assert [node.raft.entry(index) for index in (1, 2, 3, 4)] == LATER
-    assert node.hear(C, m.Heartbeat(2, 4, 0)) == [(C, m.HeartbeatReply(2, 0))]
+    assert node.receive(C, m.Heartbeat(2, 4, 0)) == [(C, m.HeartbeatReply(2, 0))]
 
 
 def test_a1_what_is_committed_of_two_is_not_replaced_by_any_leader() -> None:
     node = Node(B, log=ONE, term=1, commit=2)
-    assert node.hear(C, appended(LATER, term=2, previous=1, commit=4)) == []
+    assert node.receive(C, make_append(LATER, term=2, previous=1, commit=4)) == []
     assert [found.refused for found in node.evidence] == [TWO[1].entry]
     assert node.raft.entry(2) == ONE[1]
-    assert node.hear(C, m.Heartbeat(2, 4, 0)) == []
+    assert node.receive(C, m.Heartbeat(2, 4, 0)) == []
 
 
 def test_a1_a_copy_of_an_earlier_leader_that_is_forged_replaces_nothing() -> None:
     node = Node(B, log=ONE, term=1)
     forged = LogEntry(1, 2, b"x", A, b"forged")
-    sent = node.hear(C, m.Append(2, 1, 1, (forged,), 0))
+    sent = node.receive(C, m.Append(2, 1, 1, (forged,), 0))
     assert sent == [(C, m.AppendReply(2, 1, LOG[0].hash))]
     assert (node.evidence, node.raft.entry(2)) == ([], ONE[1])
 
 
 def test_a1_a_follower_that_holds_another_log_of_the_same_terms_says_so_by_its_hash() -> None:
     node = Node(B, log=ONE, term=1)
-    sent = node.hear(C, appended(LATER, term=2, previous=3))
+    sent = node.receive(C, make_append(LATER, term=2, previous=3))
     assert sent == [(C, m.AppendReply(2, 3, ONE[2].hash))]
     assert node.raft.last_index == 3
 
 
 def test_a1_a_leader_goes_back_before_the_term_whose_leader_signed_two_logs() -> None:
-    old = made(1, 2, 2, by=lambda term: C)
+    old = make_log(1, 2, 2, by=lambda term: C)
     node = Node(A, log=old, term=2)
-    node.lead()
-    other = made(1, 2, 2, data="other", by=lambda term: C)
-    (append,) = of(m.Append, node.hear(B, m.AppendReply(3, 3, other[2].hash)), B)
+    node.become_leader()
+    other = make_log(1, 2, 2, data="other", by=lambda term: C)
+    (append,) = messages_of(m.Append, node.receive(B, m.AppendReply(3, 3, other[2].hash)), B)
     assert (append.previous_index, len(append.entries)) == (1, 3)
     progress = node.raft.progress(B)
     assert progress is not None and (progress.match, progress.next) == (0, 2)
-    assert node.hear(B, m.AppendReply(3, 3, other[2].hash)) == []
+    assert node.receive(B, m.AppendReply(3, 3, other[2].hash)) == []
     node.acknowledge(B, 4)
-    assert node.hear(B, m.AppendReply(3, 3, other[2].hash)) == []
+    assert node.receive(B, m.AppendReply(3, 3, other[2].hash)) == []
     assert (progress.match, progress.next, progress.flow) == (4, 5, ProgressState.REPLICATE)
 
 
@@ -164,8 +164,8 @@ def test_a1_nodes_that_a_liar_divided_meet_again_under_the_next_leader() -> None
 
 def test_a1_an_early_second_proposal_is_evidence_as_well() -> None:
     node = Node(B, term=1)
-    node.hear(A, appended(LOG, term=1, previous=0, last=2))
-    node.hear(A, m.Append(1, 1, 1, (proposed(LOG, 2, b"soon"),), 0))
+    node.receive(A, make_append(LOG, term=1, previous=0, last=2))
+    node.receive(A, m.Append(1, 1, 1, (proposed(LOG, 2, b"soon"),), 0))
     assert len(node.evidence) == 1
 
 
@@ -174,8 +174,8 @@ def by_turns(term: int) -> bytes:
     return (A, B, C)[term - 1]
 
 
-FIRST = made(1, 1, 1, 3, by=by_turns)
-SECOND = [FIRST[0], *made(2, 2, 3, start=point(FIRST, 1), by=by_turns)]
+FIRST = make_log(1, 1, 1, 3, by=by_turns)
+SECOND = [FIRST[0], *make_log(2, 2, 3, start=entry_point(FIRST, 1), by=by_turns)]
 """C signed the fourth entry of both, with the same data, on what two others proposed before."""
 
 
@@ -191,7 +191,7 @@ def pair(index: int, other: int) -> Equivocation:
 
 def test_a1_what_was_signed_twice_behind_another_conflict_is_kept_before_it_goes() -> None:
     node = Node(B, log=FIRST, term=3)
-    sent = node.hear(A, appended(SECOND, term=4, previous=1))
+    sent = node.receive(A, make_append(SECOND, term=4, previous=1))
     assert node.evidence == [pair(4, 4)]
     assert sent == [(A, m.AppendReply(4, 4, SECOND[3].hash))]
     assert [node.raft.entry(index) for index in (1, 2, 3, 4)] == SECOND
@@ -199,27 +199,27 @@ def test_a1_what_was_signed_twice_behind_another_conflict_is_kept_before_it_goes
 
 def test_a1_a_leader_that_takes_back_what_it_signed_replaces_nothing_and_is_left() -> None:
     node = Node(B, log=FIRST, term=3)
-    assert node.hear(C, appended(SECOND, term=3, previous=1, commit=4)) == []
+    assert node.receive(C, make_append(SECOND, term=3, previous=1, commit=4)) == []
     assert node.evidence == [pair(4, 4)]
     assert (node.raft.entry(4), node.raft.commit_index) == (FIRST[3], 0)
-    assert node.hear(C, m.Heartbeat(3, 0, 0)) == []
-    assert node.hear(A, m.Heartbeat(4, 0, 0)) == [(A, m.HeartbeatReply(4, 0))]
+    assert node.receive(C, m.Heartbeat(3, 0, 0)) == []
+    assert node.receive(A, m.Heartbeat(4, 0, 0)) == [(A, m.HeartbeatReply(4, 0))]
 
 
 def test_a1_a_leader_takes_nothing_of_its_term_back_also_before_that_is_proved() -> None:
     node = Node(B, log=FIRST, term=3)
-    assert node.hear(C, appended(SECOND, term=3, previous=1, last=2)) == []
+    assert node.receive(C, make_append(SECOND, term=3, previous=1, last=2)) == []
     assert (node.evidence, node.raft.entry(2), node.raft.last_index) == ([], FIRST[1], 4)
-    assert node.hear(C, m.Heartbeat(3, 0, 0)) == [(C, m.HeartbeatReply(3, 0))]
-    node.hear(C, appended(SECOND, term=3, previous=1))
+    assert node.receive(C, m.Heartbeat(3, 0, 0)) == [(C, m.HeartbeatReply(3, 0))]
+    node.receive(C, make_append(SECOND, term=3, previous=1))
     assert node.evidence == [pair(4, 4)]
 
 
 @pytest.mark.parametrize("term", [3, 4])
 def test_a1_an_entry_on_which_the_next_does_not_build_is_evidence_by_itself(term: int) -> None:
     node = Node(B, log=FIRST, term=3)
-    early = made(3, start=point(FIRST, 2), by=by_turns)
-    node.hear(C if term == 3 else A, m.Append(term, 2, 1, (early[0].entry,), 0))
+    early = make_log(3, start=entry_point(FIRST, 2), by=by_turns)
+    node.receive(C if term == 3 else A, m.Append(term, 2, 1, (early[0].entry,), 0))
     kept, refused = FIRST[3].entry, early[0].entry
     assert node.evidence == [Equivocation(kept, refused, FIRST[2].hash, FIRST[1].hash)]
     assert node.raft.entry(3) == (FIRST[2] if term == 3 else early[0])
@@ -227,8 +227,8 @@ def test_a1_an_entry_on_which_the_next_does_not_build_is_evidence_by_itself(term
 
 def test_a1_an_entry_two_places_on_proves_nothing_by_itself() -> None:
     node = Node(B, log=FIRST, term=3)
-    early = made(3, start=point(FIRST, 1), by=by_turns)
-    node.hear(A, m.Append(4, 1, 1, (early[0].entry,), 0))
+    early = make_log(3, start=entry_point(FIRST, 1), by=by_turns)
+    node.receive(A, m.Append(4, 1, 1, (early[0].entry,), 0))
     assert (node.evidence, node.raft.last_index, node.raft.entry(2)) == ([], 2, early[0])
 
 
@@ -236,38 +236,38 @@ def test_a1_what_several_messages_prove_waits_until_it_is_taken() -> None:
     node = Node(B, log=ONE, term=1)
     second = proposed(ONE, 2, b"other")
     node.raft.step(A, m.Append(1, 1, 1, (second,), 0))
-    node.show_term(C, 2)
-    node.raft.step(C, appended(LATER, term=2, previous=1, commit=4))
+    node.prove_term(C, 2)
+    node.raft.step(C, make_append(LATER, term=2, previous=1, commit=4))
     node.settle()
     assert [found.refused for found in node.evidence] == [second, TWO[1].entry]
 
 
 def test_a1_one_piece_for_each_term_is_enough() -> None:
-    log = made(1, 2, 2, 3, 3, by=by_turns)
-    other = [log[0], *made(2, 2, 3, 3, data="x", start=point(log, 1), by=by_turns)]
+    log = make_log(1, 2, 2, 3, 3, by=by_turns)
+    other = [log[0], *make_log(2, 2, 3, 3, data="x", start=entry_point(log, 1), by=by_turns)]
     node = Node(B, log=log, term=3)
-    node.hear(A, appended(other, term=4, previous=1))
+    node.receive(A, make_append(other, term=4, previous=1))
     assert [found.refused for found in node.evidence] == [other[1].entry, other[3].entry]
 
 
 def test_a1_two_that_led_one_term_have_each_signed_once() -> None:
-    other = [FIRST[0], *made(2, 2, 3, start=point(FIRST, 1), by=lambda term: B)]
+    other = [FIRST[0], *make_log(2, 2, 3, start=entry_point(FIRST, 1), by=lambda term: B)]
     node = Node(B, log=FIRST, term=3)
-    node.hear(A, appended(other, term=4, previous=1))
+    node.receive(A, make_append(other, term=4, previous=1))
     assert (node.evidence, node.raft.entry(4)) == ([], other[3])
 
 
 def test_a1_what_is_forged_behind_another_conflict_is_no_evidence() -> None:
     forged = LogEntry(3, 4, b"x", C, b"forged")
     node = Node(B, log=FIRST, term=3)
-    sent = node.hear(A, m.Append(4, 1, 1, (SECOND[1].entry, SECOND[2].entry, forged), 4))
+    sent = node.receive(A, m.Append(4, 1, 1, (SECOND[1].entry, SECOND[2].entry, forged), 4))
     assert sent == [(A, m.AppendReply(4, 3, SECOND[2].hash))]
     assert (node.evidence, node.raft.last_index) == ([], 3)
 
 
 def test_a1_a_later_term_behind_a_committed_entry_is_evidence_beside_the_alarm() -> None:
     node = Node(B, log=FIRST, term=3, commit=2)
-    assert node.hear(A, appended(SECOND, term=4, previous=1)) == []
+    assert node.receive(A, make_append(SECOND, term=4, previous=1)) == []
     before = FIRST[0].hash
     replaced = ReplacementRefused(A, FIRST[1].entry, SECOND[1].entry, before, before)
     assert node.evidence == [pair(4, 4), replaced]
@@ -275,39 +275,41 @@ def test_a1_a_later_term_behind_a_committed_entry_is_evidence_beside_the_alarm()
 
 
 def test_a1_what_two_leaders_of_one_term_signed_replaces_nothing_committed() -> None:
-    other = made(1, data="other", start=point(LOG, 1), by=lambda term: C)
+    other = make_log(1, data="other", start=entry_point(LOG, 1), by=lambda term: C)
     node = Node(B, log=LOG, term=1, commit=2)
-    assert node.hear(C, m.Append(2, 1, 1, (other[0].entry,), 2)) == []
+    assert node.receive(C, m.Append(2, 1, 1, (other[0].entry,), 2)) == []
     before = LOG[0].hash
     assert node.evidence == [ReplacementRefused(C, LOG[1].entry, other[0].entry, before, before)]
     assert node.raft.entry(2) == LOG[1]
 
 
 def test_a1_what_is_early_and_signed_twice_is_kept_and_replaces_nothing_yet() -> None:
-    soon = made(1, data="soon", start=point(LOG, 1))
+    soon = make_log(1, data="soon", start=entry_point(LOG, 1))
     node = Node(B, log=LOG, term=1)
-    (refused,) = of(m.AppendRefused, node.hear(C, m.Append(2, 1, 1, (soon[0].entry,), 0)))
+    (refused,) = messages_of(
+        m.AppendRefused, node.receive(C, m.Append(2, 1, 1, (soon[0].entry,), 0))
+    )
     assert refused.early and node.raft.entry(2) == LOG[1]
     before = LOG[0].hash
     assert node.evidence == [Equivocation(LOG[1].entry, soon[0].entry, before, before)]
-    assert len(node.hear(C, m.Heartbeat(2, 0, 0))) == 1
+    assert len(node.receive(C, m.Heartbeat(2, 0, 0))) == 1
 
 
 def test_entries_that_are_forged_or_of_somebody_else_are_not_taken() -> None:
     node = Node(B, term=1)
     forged = LogEntry(1, 1, b"x", A, b"forged")
-    assert node.hear(A, m.Append(1, 0, 0, (forged,), 0)) == [(A, m.AppendReply(1, 0, NO_HASH))]
-    assert node.hear(A, m.Append(1, 0, 0, (proposed(LOG, 1, b"x", by=C),), 0)) == []
+    assert node.receive(A, m.Append(1, 0, 0, (forged,), 0)) == [(A, m.AppendReply(1, 0, NO_HASH))]
+    assert node.receive(A, m.Append(1, 0, 0, (proposed(LOG, 1, b"x", by=C),), 0)) == []
     assert (node.raft.last_index, node.evidence) == (0, [])
     mixed = (LOG[0].entry, LogEntry(1, 2, b"x", A, b"forged"))
-    assert node.hear(A, m.Append(1, 0, 0, mixed, 2)) == [(A, m.AppendReply(1, 1, LOG[0].hash))]
+    assert node.receive(A, m.Append(1, 0, 0, mixed, 2)) == [(A, m.AppendReply(1, 1, LOG[0].hash))]
     assert (node.raft.last_index, node.raft.commit_index) == (1, 1)
 
 
 def test_entries_of_earlier_terms_keep_their_proposers() -> None:
-    old = made(1, by=lambda term: C)
+    old = make_log(1, by=lambda term: C)
     node = Node(B, term=2)
-    node.hear(A, appended(old, term=2, previous=0))
+    node.receive(A, make_append(old, term=2, previous=0))
     assert node.raft.entry(1).entry.proposer == C
 
 
@@ -317,43 +319,45 @@ def test_entries_of_earlier_terms_keep_their_proposers() -> None:
 def test_r20_an_append_that_would_replace_a_committed_entry_is_refused_and_kept() -> None:
     """R20. A follower removes a committed entry."""
     node = Node(B, log=LOG, term=1, commit=2)
-    other = [LOG[0], *made(2, 2, data="other", start=point(LOG, 1), by=lambda term: C)]
-    assert node.hear(C, appended(other, term=2, previous=1, commit=3)) == []
+    other = [LOG[0], *make_log(2, 2, data="other", start=entry_point(LOG, 1), by=lambda term: C)]
+    assert node.receive(C, make_append(other, term=2, previous=1, commit=3)) == []
     before = LOG[0].hash
     assert node.evidence == [ReplacementRefused(C, LOG[1].entry, other[1].entry, before, before)]
     assert (node.raft.last_index, node.raft.commit_index) == (3, 2)
-    assert node.hear(C, m.Heartbeat(2, 3, 0)) == []
-    assert node.hear(A, m.Heartbeat(3, 0, 0)) == [(A, m.HeartbeatReply(3, 0))]
+    assert node.receive(C, m.Heartbeat(2, 3, 0)) == []
+    assert node.receive(A, m.Heartbeat(3, 0, 0)) == [(A, m.HeartbeatReply(3, 0))]
 
 
 def test_r20_one_forged_append_stops_nobody() -> None:
     node = Node(B, log=LOG, term=1, commit=2)
     forged = LogEntry(2, 2, b"x", C, b"forged")
-    assert node.hear(C, m.Append(2, 1, 1, (forged,), 2)) == [(C, m.AppendReply(2, 1, LOG[0].hash))]
+    assert node.receive(C, m.Append(2, 1, 1, (forged,), 2)) == [
+        (C, m.AppendReply(2, 1, LOG[0].hash))
+    ]
     assert (node.evidence, node.raft.commit_index, node.raft.last_index) == ([], 2, 3)
-    assert len(node.hear(C, m.Heartbeat(2, 0, 0))) == 1
+    assert len(node.receive(C, m.Heartbeat(2, 0, 0))) == 1
 
 
 def test_r20_a_suffix_that_is_not_committed_may_go() -> None:
     node = Node(B, log=LOG, term=1, commit=2)
-    other = [*LOG[:2], *made(2, data="other", start=point(LOG, 2), by=lambda term: C)]
-    assert len(node.hear(C, appended(other, term=2, previous=2))) == 1
+    other = [*LOG[:2], *make_log(2, data="other", start=entry_point(LOG, 2), by=lambda term: C)]
+    assert len(node.receive(C, make_append(other, term=2, previous=2))) == 1
     assert (node.raft.entry(3), node.evidence) == (other[2], [])
 
 
 def test_a12_a_false_committed_is_never_rolled_back_and_stops_nobody_for_ever() -> None:
     """A12. A leader's false "committed" ends an honest node."""
     node = Node(B, term=1)
-    node.hear(A, appended(LOG, term=1, previous=0, last=2, commit=2))
+    node.receive(A, make_append(LOG, term=1, previous=0, last=2, commit=2))
     assert node.executed == [b"1@1", b"2@1"]
-    true = [LOG[0], *made(2, data="true", start=point(LOG, 1), by=lambda term: C)]
+    true = [LOG[0], *make_log(2, data="true", start=entry_point(LOG, 1), by=lambda term: C)]
     for _ in range(2):
-        node.hear(C, appended(true, term=2, previous=1, commit=2))
+        node.receive(C, make_append(true, term=2, previous=1, commit=2))
     (found,) = node.evidence
     assert isinstance(found, ReplacementRefused) and found.kept == LOG[1].entry
     assert node.executed == [b"1@1", b"2@1"]
     assert (node.raft.commit_index, node.raft.entry(2)) == (2, LOG[1])
-    node.hear(C, appended(true, term=3, previous=1, commit=2))
+    node.receive(C, make_append(true, term=3, previous=1, commit=2))
     assert len(node.evidence) == 2
     assert node.raft.term == 3
 
@@ -391,10 +395,10 @@ def test_one_false_vote_may_stop_an_odd_number_of_voters_and_no_even_one(
     assert (cluster[D].raft.role is Role.LEADER) is (voters is FIVE)
     cluster.down.add(A)
     for _ in range(10):
-        cluster.write(cluster.until_leader(), b"y")
+        cluster.write(cluster.wait_for_leader(), b"y")
         cluster.tick(30)
     honest = [each for each in voters.voters if each != A]
-    cluster.agree(*honest)
+    cluster.assert_consistent(*honest)
     assert all(b"x" in cluster[each].executed for each in (B, C))
     assert any(b"y" in cluster[each].executed for each in honest) is (voters is not FIVE)
     accused = {each.sender for each in cluster[B].evidence if isinstance(each, ReplacementRefused)}
@@ -408,11 +412,11 @@ def test_a6_over_all_its_terms_a_node_signs_one_proposal_for_one_term_and_index(
     node = Node(A)
     signed: dict[tuple[int, int], bytes] = {}
     for number in range(6):
-        node.lead()
+        node.become_leader()
         node.propose(b"%d" % number)
         node.settle()
         if number % 2:
-            node.hear(C, m.VoteReply(node.raft.term + 3, False))
+            node.receive(C, m.VoteReply(node.raft.term + 3, False))
         else:
             node.raft.step_down()
         for term, index, data in node.proposals.signed:
@@ -428,15 +432,15 @@ def test_a6_after_a_crash_between_signing_and_writing_it_signs_nothing_in_that_t
 ) -> None:
     """A6. A node signs two blocks for one height."""
     node = Node(A)
-    node.lead()
+    node.become_leader()
     node.disk_works = False
     node.propose(b"x")
     node.settle()
     if landed:
-        node.write_begins()
-        node.write_lands(heard=False)
+        node.start_write()
+        node.finish_write(notify=False)
     node.boot()
     assert (node.raft.role, node.raft.term, node.raft.vote) == (Role.FOLLOWER, 1, A)
-    node.lead()
+    node.become_leader()
     assert node.raft.term == 2
     assert {term for term, _, _ in node.proposals.signed} == {2}

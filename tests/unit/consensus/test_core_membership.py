@@ -11,12 +11,12 @@ from support.raft_cluster import (
     D,
     E,
     Node,
-    agreed,
-    appended,
     consents,
     forget_leader,
-    made,
-    of,
+    make_append,
+    make_log,
+    messages_of,
+    pre_vote_granted,
 )
 
 from consensus import Configuration, ProgressState, ProposalRefused, Raft, Role, Settings
@@ -116,7 +116,7 @@ def test_a_change_of_voters_goes_through_both_sets_and_loses_nothing() -> None:
     cluster.write(leader, b"2")
     cluster.change(leader, "leave")
     cluster.tick(3)
-    new = cluster.until_leader()
+    new = cluster.wait_for_leader()
     assert new.node_id in (C, D, E)
     cluster.write(new, b"3")
     for node in cluster.nodes.values():
@@ -138,8 +138,8 @@ def test_while_joint_neither_old_nor_new_majority_alone_commits_or_elects() -> N
         cluster.tick(60)
         assert all(node.raft.role is not Role.LEADER for node in cluster.nodes.values())
         cluster.heal()
-        cluster.write(cluster.until_leader(), b"y")
-        cluster.agree()
+        cluster.write(cluster.wait_for_leader(), b"y")
+        cluster.assert_consistent()
 
 
 def test_r29_a_step_is_in_force_nowhere_before_it_has_executed() -> None:
@@ -153,7 +153,7 @@ def test_r29_a_step_is_in_force_nowhere_before_it_has_executed() -> None:
     assert {node.raft.configuration for node in cluster.nodes.values()} == {LEARNING}
     assert leader.raft.commit_index == 1
     cluster.tick(40)
-    other = cluster.until_leader()
+    other = cluster.wait_for_leader()
     assert other.node_id in (B, C)
     cluster.heal()
     cluster.write(other, b"x")
@@ -170,7 +170,7 @@ def test_the_entry_that_leaves_never_travels_without_the_commit_of_the_one_that_
     enter, leave = leader.raft.last_index - 1, leader.raft.last_index
     carried = [
         append.commit
-        for append in of(m.Append, leader.settle())
+        for append in messages_of(m.Append, leader.settle())
         for entry in append.entries
         if entry.index == leave
     ]
@@ -193,7 +193,7 @@ def test_who_holds_the_leaving_entry_campaigns_jointly_even_right_after_a_restar
         assert node.raft.configuration == JOINT_A_LEAVES
     cluster.cut.clear()
     cluster.tick(40)
-    assert cluster.until_leader().raft.configuration == WITHOUT_A_SERVED
+    assert cluster.wait_for_leader().raft.configuration == WITHOUT_A_SERVED
 
 
 # R12: removed nodes.
@@ -221,11 +221,11 @@ def test_r12_a_removed_node_that_campaigns_for_ever_disturbs_nobody(served: bool
 
 def test_r12_without_pre_vote_the_leader_is_shielded_too() -> None:
     node = Node(A, THREE)
-    node.lead()
+    node.become_leader()
     for term in range(2, 9):
-        assert node.hear(D, m.VoteRequest(term, 99, 99, 0)) == []
+        assert node.receive(D, m.VoteRequest(term, 99, 99, 0)) == []
         node.ticks(1)
-        node.hear(B, m.HeartbeatReply(1, 0))
+        node.receive(B, m.HeartbeatReply(1, 0))
     assert (node.raft.role, node.raft.term) == (Role.LEADER, 1)
 
 
@@ -233,8 +233,8 @@ def test_r12_without_pre_vote_the_leader_is_shielded_too() -> None:
 
 
 def test_r28_a_step_waits_for_a_committed_entry_of_the_term() -> None:
-    node = Node(A, FIVE, log=made(1), term=1, commit=1)
-    node.lead()
+    node = Node(A, FIVE, log=make_log(1), term=1, commit=1)
+    node.become_leader()
     pending = ProposalRefused("change-pending", A)
     assert node.raft.propose(b"x", changes_configuration=True) == pending
     node.acknowledge(B, 2)
@@ -262,13 +262,13 @@ def test_r28_ongaros_bug_of_changes_by_two_leaders_cannot_happen(
     leader.propose(b"one", changes_configuration=True)
     cluster.settle()
     cluster.tick(15)
-    other = cluster.until_leader()
+    other = cluster.wait_for_leader()
     assert other is not leader
     cluster.change(other, "two")
     assert other.raft.configuration.incoming == second
     cluster.heal()
     cluster.tick(30)
-    cluster.agree()
+    cluster.assert_consistent()
     assert {node.raft.configuration.incoming for node in cluster.nodes.values()} == {second}
 
 
@@ -290,8 +290,8 @@ def test_r30_a_step_waits_until_the_one_before_has_executed() -> None:
 
 
 def test_r30_a_new_leader_takes_any_inherited_entry_for_a_step() -> None:
-    node = Node(A, THREE, log=made(1, 1), term=1)
-    node.lead()
+    node = Node(A, THREE, log=make_log(1, 1), term=1)
+    node.become_leader()
     node.executes = False
     node.acknowledge(B, 3)
     assert node.raft.commit_index == 3
@@ -314,11 +314,11 @@ def test_r31_a_leader_that_leaves_commits_without_itself_and_hands_over() -> Non
     cluster.isolate(C)
     cluster.change(leader, "leave")
     assert leader.raft.role is Role.FOLLOWER
-    new = cluster.until_leader()
+    new = cluster.wait_for_leader()
     assert (new.node_id, new.raft.term) == (B, 2)
     cluster.write(new, b"x")
     assert cluster[D].executed[-1] == cluster[A].executed[-1] == b"x"
-    assert of(m.PreVoteRequest, cluster[A].ticks(100)) == []
+    assert messages_of(m.PreVoteRequest, cluster[A].ticks(100)) == []
 
 
 def test_r31_a_leader_that_leaves_and_keeps_leading_is_replaced(
@@ -336,7 +336,7 @@ def test_r31_a_leader_that_leaves_and_keeps_leading_is_replaced(
 def test_r31_nothing_is_committed_by_the_old_quorum_any_more() -> None:
     node = Node(A, JOINT_A_LEAVES)
     node.steps = {b"leave": WITHOUT_A}
-    node.lead()
+    node.become_leader()
     for peer in (B, C):
         node.acknowledge(peer, 1)
     node.propose(b"leave", changes_configuration=True)
@@ -356,7 +356,7 @@ def leaving(*, versions: dict[bytes, int] | None = None) -> tuple[Node, list]:
     """A leader that has just executed that it votes no more; what it sent then."""
     node = Node(A, JOINT_A_LEAVES)
     node.steps = {b"leave": WITHOUT_A}
-    node.lead()
+    node.become_leader()
     for peer, version in (versions or {}).items():
         node.raft.peer_version(peer, version)
     for peer in (B, C):
@@ -370,13 +370,13 @@ def leaving(*, versions: dict[bytes, int] | None = None) -> tuple[Node, list]:
 def test_r31_the_best_voter_is_told_and_told_again_until_the_leader_gives_up() -> None:
     node, sent = leaving()
     now = m.TimeoutNow(1, consents(2, A, B, C, D))
-    assert of(m.TimeoutNow, sent, B) == [now] and of(m.TimeoutNow, sent) == [now]
+    assert messages_of(m.TimeoutNow, sent, B) == [now] and messages_of(m.TimeoutNow, sent) == [now]
     assert node.raft.transferee == B
     assert node.raft.propose(b"x") == ProposalRefused("transferring", A)
-    assert of(m.TimeoutNow, node.ticks(1), B) == [now]
+    assert messages_of(m.TimeoutNow, node.ticks(1), B) == [now]
     for _ in range(8):
         for peer in (B, C):
-            node.hear(peer, m.HeartbeatReply(1, 0))
+            node.receive(peer, m.HeartbeatReply(1, 0))
         node.ticks(1)
     assert node.raft.role is Role.LEADER
     node.ticks(1)
@@ -385,18 +385,18 @@ def test_r31_the_best_voter_is_told_and_told_again_until_the_leader_gives_up() -
 
 def test_r31_only_a_voter_that_understands_is_told() -> None:
     node, sent = leaving(versions={B: 1})
-    assert (node.raft.transferee, of(m.TimeoutNow, sent, B)) == (C, [])
+    assert (node.raft.transferee, messages_of(m.TimeoutNow, sent, B)) == (C, [])
     node, sent = leaving(versions={B: 1, C: 1})
     assert node.raft.transferee == D
     node, sent = leaving(versions={B: 1, C: 1, D: 1})
-    assert (node.raft.role, of(m.TimeoutNow, sent)) == (Role.FOLLOWER, [])
-    assert of(m.Append, sent, B)[-1].commit == 2
+    assert (node.raft.role, messages_of(m.TimeoutNow, sent)) == (Role.FOLLOWER, [])
+    assert messages_of(m.Append, sent, B)[-1].commit == 2
 
 
 def test_r31_a_voter_that_is_alive_is_better_than_one_that_is_not() -> None:
     node = Node(A, Configuration((A, B, C, D), (B, C, D)))
     node.steps = {b"leave": WITHOUT_A}
-    node.lead()
+    node.become_leader()
     for peer in (B, C, D):
         node.acknowledge(peer, 1)
     index = node.propose(b"leave", changes_configuration=True)
@@ -405,7 +405,7 @@ def test_r31_a_voter_that_is_alive_is_better_than_one_that_is_not() -> None:
     for _ in range(10):
         node.ticks(1)
         for peer in (C, D):
-            node.hear(peer, m.HeartbeatReply(1, 0))
+            node.receive(peer, m.HeartbeatReply(1, 0))
     node.acknowledge(D, index)
     assert node.raft.transferee == D
 
@@ -413,7 +413,7 @@ def test_r31_a_voter_that_is_alive_is_better_than_one_that_is_not() -> None:
 def test_r31_a_transfer_that_runs_already_goes_on() -> None:
     node = Node(A, JOINT_A_LEAVES)
     node.steps = {b"leave": WITHOUT_A}
-    node.lead()
+    node.become_leader()
     for peer in (B, C):
         node.acknowledge(peer, 1)
     node.propose(b"leave", changes_configuration=True)
@@ -439,18 +439,18 @@ def test_r32_a_learner_that_does_not_know_that_it_votes_answers_when_asked() -> 
     cluster.cut.clear()
     cluster.down.add(A)
     cluster.tick(12)
-    new = cluster.until_leader()
+    new = cluster.wait_for_leader()
     assert new.raft.configuration == JOINT and new.node_id in (B, C)
 
 
 def test_r32_a_learner_that_lost_its_leader_grants_at_once() -> None:
     node = Node(D, LEARNING)
-    node.hear(A, m.Heartbeat(1, 0, 0))
+    node.receive(A, m.Heartbeat(1, 0, 0))
     node.ticks(30)
     assert (node.raft.role, node.raft.leader) == (Role.FOLLOWER, None)
     node.ticks(3)
-    assert node.hear(B, m.PreVoteRequest(1, 0, 0, 0)) == [(B, agreed(D, 1))]
-    assert node.hear(B, m.VoteRequest(2, 0, 0, 0)) == [(B, m.VoteReply(2, True))]
+    assert node.receive(B, m.PreVoteRequest(1, 0, 0, 0)) == [(B, pre_vote_granted(D, 1))]
+    assert node.receive(B, m.VoteRequest(2, 0, 0, 0)) == [(B, m.VoteReply(2, True))]
 
 
 def test_a_learner_gets_everything_counts_for_nothing_and_never_campaigns() -> None:
@@ -476,7 +476,7 @@ def test_r35_a_node_that_is_to_leave_votes_until_the_step_has_executed() -> None
     cluster[A].raft.step_down()
     cluster.down |= {C, E}
     cluster.tick(40)
-    assert cluster.until_leader().node_id in (A, B, D)
+    assert cluster.wait_for_leader().node_id in (A, B, D)
 
 
 def test_r35_a_step_that_is_rolled_back_was_never_in_force() -> None:
@@ -495,7 +495,7 @@ def test_r35_a_step_that_is_rolled_back_was_never_in_force() -> None:
 
 def test_r35_late_answers_and_a_late_nomination_of_a_retired_node_have_no_effect() -> None:
     node = Node(B, WITHOUT_A)
-    node.lead()
+    node.become_leader()
     node.propose(b"x")
     node.settle()
     for message in (
@@ -504,11 +504,11 @@ def test_r35_late_answers_and_a_late_nomination_of_a_retired_node_have_no_effect
         m.HeartbeatReply(1, 0),
         m.AppendRefused(1, 1, 0, 0, False),
     ):
-        assert node.hear(A, message) == []
+        assert node.receive(A, message) == []
     assert node.raft.commit_index == 0
     retired = Node(A, WITHOUT_A_SERVED)
-    retired.hear(B, m.Heartbeat(1, 0, 0))
-    assert retired.hear(B, m.TimeoutNow(1, consents(2, B, C, D))) == []
+    retired.receive(B, m.Heartbeat(1, 0, 0))
+    assert retired.receive(B, m.TimeoutNow(1, consents(2, B, C, D))) == []
     assert (retired.raft.role, retired.raft.term) == (Role.FOLLOWER, 1)
 
 
@@ -517,7 +517,7 @@ def test_a_node_that_left_is_served_until_the_driver_names_it_no_more() -> None:
     cluster.change(cluster[A], "enter")
     cluster.change(cluster[A], "leave")
     cluster.tick(3)
-    leader = cluster.until_leader()
+    leader = cluster.wait_for_leader()
     cluster.write(leader, b"x")
     assert cluster[A].executed[-1] == b"x"
     leader.raft.adopt(WITHOUT_A)
@@ -528,7 +528,7 @@ def test_a_node_that_left_is_served_until_the_driver_names_it_no_more() -> None:
 
 def test_adopting_keeps_what_is_known_of_peers_that_stay() -> None:
     node = Node(A, LEARNING)
-    node.lead()
+    node.become_leader()
     node.acknowledge(B, 1)
     node.raft.adopt(Configuration((A, B, C), (), (E,)))
     progress = {peer: node.raft.progress(peer) for peer in (B, D, E)}
@@ -544,7 +544,7 @@ def test_adopting_looks_again_at_commit_reads_and_refusals() -> None:
     four = Configuration((A, B, C, D), (A, B))
     node = Node(A, four)
     node.steps = {}
-    node.lead()
+    node.become_leader()
     for peer in (B, C):
         node.acknowledge(peer, 1)
     assert node.raft.commit_index == 1
@@ -552,7 +552,7 @@ def test_adopting_looks_again_at_commit_reads_and_refusals() -> None:
     node.raft.read_index(7)
     node.settle()
     node.acknowledge(B, 2)
-    node.hear(B, m.HeartbeatReply(1, 1))
+    node.receive(B, m.HeartbeatReply(1, 1))
     assert (node.raft.commit_index, node.reads) == (1, [])
     sent_before = node.settle()
     node.raft.adopt(Configuration((A, B)))
@@ -564,14 +564,14 @@ def test_adopting_looks_again_at_commit_reads_and_refusals() -> None:
 
 def test_a_refusal_for_time_by_a_node_that_left_counts_no_more() -> None:
     node = Node(A, Configuration((A, B, C, D), (A, B, C)))
-    node.lead()
+    node.become_leader()
     early = m.AppendRefused(1, 0, 0, 0, True)
-    node.hear(D, early)
+    node.receive(D, early)
     node.raft.adopt(THREE)
     node.raft.adopt(Configuration((A, B, C), (A, C, D)))
-    node.hear(C, early)
+    node.receive(C, early)
     assert node.raft.role is Role.LEADER
-    node.hear(D, early)
+    node.receive(D, early)
     assert node.raft.role is Role.FOLLOWER
 
 
@@ -590,7 +590,7 @@ def test_r54_a_new_voter_that_some_do_not_know_yet_cannot_block_elections() -> N
     cluster.down.add(A)
     cluster.heal()
     assert cluster[C].raft.configuration == LEARNING
-    assert cluster.until_leader().node_id == B
+    assert cluster.wait_for_leader().node_id == B
 
 
 def test_r54_a_new_voter_first_leaves_it_to_the_others_to_lead() -> None:
@@ -605,7 +605,7 @@ def test_r54_a_new_voter_first_leaves_it_to_the_others_to_lead() -> None:
     assert cluster[D].executed[-1] == b"x"
     cluster.change(leader, "leave")
     cluster.tick(3)
-    assert cluster.until_leader().node_id in (C, D, E)
+    assert cluster.wait_for_leader().node_id in (C, D, E)
 
 
 @pytest.mark.parametrize(
@@ -633,7 +633,7 @@ def test_r54_new_voters_lead_if_only_a_voter_that_left_heard_that_the_change_is_
     cluster.down.add(A)
     cluster.heal()
     assert cluster[C].raft.configuration == cluster[D].raft.configuration == joint
-    new = cluster.until_leader()
+    new = cluster.wait_for_leader()
     cluster.write(new, b"x")
     assert new.node_id in (D, E) and new.executed[-1] == b"x"
 
@@ -652,31 +652,33 @@ def test_r54_a_new_voter_that_has_to_lead_hands_over_to_a_voter_that_all_know() 
     assert cluster[D].raft.role is Role.LEADER
     cluster.heal()
     cluster.tick(3)
-    assert cluster.until_leader().node_id in (A, B)
+    assert cluster.wait_for_leader().node_id in (A, B)
     assert cluster[C].raft.configuration.incoming
 
 
 def test_r54_who_cannot_be_elected_gets_an_entry_once_a_majority_holds_it() -> None:
     """An entry of an earlier term may be overwritten although a majority holds it (R1)."""
-    node = Node(A, LEARNING, log=made(1), term=1)
-    sent = node.lead()
+    node = Node(A, LEARNING, log=make_log(1), term=1)
+    sent = node.become_leader()
     sent += node.acknowledge(B, 1)
-    assert [append.entries for append in of(m.Append, sent, D)] == []
+    assert [append.entries for append in messages_of(m.Append, sent, D)] == []
     sent = node.acknowledge(B, 2)
-    assert of(m.Append, sent, D)
-    node.hear(D, m.AppendRefused(2, 1, 0, 0, False))
+    assert messages_of(m.Append, sent, D)
+    node.receive(D, m.AppendRefused(2, 1, 0, 0, False))
     node.acknowledge(D, 2)
     node.propose(b"x")
     sent = node.settle()
-    assert of(m.Append, sent, B) and not of(m.Append, sent, D)
-    assert [entry.data for entry in of(m.Append, node.acknowledge(C, 3), D)[0].entries] == [b"x"]
+    assert messages_of(m.Append, sent, B) and not messages_of(m.Append, sent, D)
+    assert [
+        entry.data for entry in messages_of(m.Append, node.acknowledge(C, 3), D)[0].entries
+    ] == [b"x"]
 
 
 def test_r54_a_voter_that_leaves_does_not_alone_get_an_entry_after_that() -> None:
     """C would need its vote, because C has not heard that the change is complete."""
     node = Node(A, Configuration((A, B, C), (A, C, D)))
     node.steps = {b"leave": Configuration((A, C, D), (), (B,))}
-    node.lead()
+    node.become_leader()
     for peer in (B, C, D):
         node.acknowledge(peer, 1)
     node.propose(b"leave", changes_configuration=True)
@@ -686,8 +688,8 @@ def test_r54_a_voter_that_leaves_does_not_alone_get_an_entry_after_that() -> Non
     assert not node.raft.configuration.incoming
     node.propose(b"x")
     sent = node.settle()
-    assert of(m.Append, sent, D) and not of(m.Append, sent, B)
-    assert of(m.Append, node.acknowledge(D, 3), B)
+    assert messages_of(m.Append, sent, D) and not messages_of(m.Append, sent, B)
+    assert messages_of(m.Append, node.acknowledge(D, 3), B)
 
 
 # R36: who comes back with nothing is somebody else.
@@ -728,4 +730,4 @@ def test_appends_reach_a_new_member_from_the_beginning() -> None:
     leader.raft.adopt(Configuration((A, B, C), (), (D,)))
     cluster.tick(20)
     assert cluster[D].executed == [b"", b"1", b"2"]
-    assert appended(made(1), term=1, previous=0).previous_index == 0
+    assert make_append(make_log(1), term=1, previous=0).previous_index == 0

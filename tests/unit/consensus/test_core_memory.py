@@ -2,7 +2,7 @@
 
 from hashlib import sha256
 
-from support.raft_cluster import A, appended, made
+from support.raft_cluster import A, make_append, make_log
 
 from consensus import EntryPoint, EntryVerdict, HardState, LogEntry, Unwritten
 from consensus import messages as m
@@ -19,11 +19,11 @@ def test_a_new_store_is_empty() -> None:
 
 def test_a_write_adds_replaces_and_cuts_at_both_ends() -> None:
     storage = MemoryStorage()
-    log = made(1, 1, 2, 2)
+    log = make_log(1, 1, 2, 2)
     storage.write(Unwritten(HardState(2, A, 1), None, tuple(log), 4))
     assert [storage.entry(index) for index in range(6)] == [None, *log, None]
     assert storage.hard_state() == HardState(2, A, 1) and storage.last_index() == 4
-    other = made(1, 1, 3, data="other")
+    other = make_log(1, 1, 3, data="other")
     storage.write(Unwritten(None, None, (other[2],), 3))
     assert storage.entry(3) == other[2] and storage.entry(4) is None
     assert storage.hard_state() == HardState(2, A, 1)
@@ -55,7 +55,7 @@ def test_each_kind_of_message_goes_to_a_peer_of_a_version_that_knows_it() -> Non
         m.PreVoteReply(1, True),
         m.VoteRequest(1, 2, 1, 3),
         m.VoteReply(1, True),
-        appended(made(1), term=1, previous=0),
+        make_append(make_log(1), term=1, previous=0),
         m.AppendReply(1, 2, NO_HASH),
         m.AppendRefused(1, 2, 1, 1, False),
         m.Heartbeat(1, 2, 3),

@@ -1,6 +1,6 @@
 """What a driver from outside needs: to force what time and the network do, and to see all of it."""
 
-from support.raft_cluster import A, B, C, Cluster, Node, appended, made, of
+from support.raft_cluster import A, B, C, Cluster, Node, make_append, make_log, messages_of
 
 from consensus import ProgressState
 from consensus import messages as m
@@ -8,7 +8,7 @@ from consensus import messages as m
 
 def test_an_unreachable_peer_is_sent_one_append_a_heartbeat_until_it_answers() -> None:
     leader = Node(A)
-    leader.lead()
+    leader.become_leader()
     leader.acknowledge(B, 1)
     progress = leader.raft.progress(B)
     assert progress is not None and progress.flow is ProgressState.REPLICATE
@@ -18,10 +18,10 @@ def test_an_unreachable_peer_is_sent_one_append_a_heartbeat_until_it_answers() -
     assert progress.flow is ProgressState.PROBE and not progress.in_flight
     assert progress.next == progress.match + 1 == 2
     leader.propose(b"first")
-    assert len(of(m.Append, leader.settle(), B)) == 1
+    assert len(messages_of(m.Append, leader.settle(), B)) == 1
     leader.propose(b"second")
-    assert of(m.Append, leader.settle(), B) == []
-    assert len(of(m.Append, leader.hear(B, m.HeartbeatReply(1, 0)), B)) == 1
+    assert messages_of(m.Append, leader.settle(), B) == []
+    assert len(messages_of(m.Append, leader.receive(B, m.HeartbeatReply(1, 0)), B)) == 1
     leader.acknowledge(B, 2)
     assert progress.flow is ProgressState.REPLICATE
 
@@ -31,7 +31,7 @@ def test_nobody_is_unreachable_for_a_follower_or_for_a_leader_of_others() -> Non
     follower.raft.unreachable(A)
     assert follower.settle() == []
     leader = Node(A)
-    leader.lead()
+    leader.become_leader()
     leader.raft.unreachable(b"a stranger")
     assert leader.settle() == [] and leader.raft.progress(b"a stranger") is None
 
@@ -48,9 +48,9 @@ def test_the_progress_of_every_peer_can_be_read_of_a_leader_alone() -> None:
 
 
 def test_the_term_of_every_index_can_be_read() -> None:
-    log = made(1, 1, 2)
+    log = make_log(1, 1, 2)
     node = Node(B, log=log, term=2, commit=3)
-    node.hear(A, appended(log, term=2, previous=3, commit=3))
+    node.receive(A, make_append(log, term=2, previous=3, commit=3))
     node.raft.compact(1)
     terms = [node.raft.term_at(index) for index in range(node.raft.last_index + 2)]
     assert terms == [None, 1, 1, 2, None]

@@ -9,10 +9,10 @@ from support.raft_cluster import (
     C,
     Node,
     SignedProposals,
-    appended,
-    made,
-    of,
-    point,
+    entry_point,
+    make_append,
+    make_log,
+    messages_of,
 )
 
 from consensus import EntryPoint, EntryVerdict, Unwritten
@@ -22,11 +22,11 @@ from consensus.memory import MemoryStorage
 from consensus.ready import OutgoingMessage, SoftState
 from consensus.types import NO_HASH, HardState, LogBroken, Role
 
-FIVE_ENTRIES = made(1, 1, 2, 4, 4)
+FIVE_ENTRIES = make_log(1, 1, 2, 4, 4)
 
 
 def log_of(*terms: int, commit: int = 0, cached: int = 10**6) -> Log:
-    entries = {logged.entry.index: logged for logged in made(*terms)}
+    entries = {logged.entry.index: logged for logged in make_log(*terms)}
     storage = MemoryStorage(entries=entries, last=len(terms))
     return Log(storage, commit=commit, cached_bytes_max=cached)
 
@@ -62,7 +62,7 @@ def test_where_logs_may_agree_is_the_newest_entry_of_no_later_term(
     index: int, term: int, found: int
 ) -> None:
     log = log_of(1, 1, 2, 4, 4, commit=2)
-    expected = point(FIVE_ENTRIES, found) if found else START
+    expected = entry_point(FIVE_ENTRIES, found) if found else START
     assert log.find_conflict_by_term(index=index, term=term) == expected
     log.compact(2)
     if found >= 2:
@@ -72,9 +72,9 @@ def test_where_logs_may_agree_is_the_newest_entry_of_no_later_term(
 def test_a_log_that_was_compacted_agrees_at_its_beginning_at_the_earliest() -> None:
     log = log_of(1, 1, 2, 4, 4, commit=3)
     log.compact(3)
-    assert log.find_conflict_by_term(index=5, term=1) == point(FIVE_ENTRIES, 3)
-    assert log.find_conflict_by_term(index=1, term=9) == point(FIVE_ENTRIES, 3)
-    assert log.find_conflict_by_term(index=4, term=4) == point(FIVE_ENTRIES, 4)
+    assert log.find_conflict_by_term(index=5, term=1) == entry_point(FIVE_ENTRIES, 3)
+    assert log.find_conflict_by_term(index=1, term=9) == entry_point(FIVE_ENTRIES, 3)
+    assert log.find_conflict_by_term(index=4, term=4) == entry_point(FIVE_ENTRIES, 4)
     assert log.last_term == 4
 
 
@@ -95,7 +95,7 @@ def test_logs_are_compared_by_last_term_then_length() -> None:
 def test_what_the_log_forbids() -> None:
     log = log_of(1, 1, 1, commit=2)
     with pytest.raises(AssertionError, match="^entries are appended without gaps$"):
-        log.append(made(1, 1, 1, 1, 1)[4:])
+        log.append(make_log(1, 1, 1, 1, 1)[4:])
     for first in (2, 4):
         with pytest.raises(AssertionError, match="^a committed entry is never removed$"):
             log.truncate(first)
@@ -127,7 +127,7 @@ def test_committed_entries_come_in_portions_of_one_at_least() -> None:
 
 def test_entries_stay_in_memory_up_to_a_limit_once_they_are_stored() -> None:
     log = Log(MemoryStorage(), commit=0, cached_bytes_max=7)
-    entries = made(*[1] * 5)
+    entries = make_log(*[1] * 5)
     log.append(entries[:4])
     _, taken = log.take_unwritten()
     assert list(taken) == entries[:4]
@@ -147,7 +147,7 @@ def test_entries_stay_in_memory_up_to_a_limit_once_they_are_stored() -> None:
 
 def test_nothing_that_is_not_stored_leaves_memory() -> None:
     log = Log(MemoryStorage(), commit=0, cached_bytes_max=1)
-    entries = made(1, 1, 1)
+    entries = make_log(1, 1, 1)
     log.append(entries[:1])
     log.take_unwritten()
     log.append(entries[1:])
@@ -161,7 +161,7 @@ def test_a_truncation_is_written_again_from_where_it_cut() -> None:
     assert not log.has_unwritten
     log.truncate(2)
     assert (log.last, log.stable, log.has_unwritten) == (1, 1, False)
-    new = made(1, 2)
+    new = make_log(1, 2)
     log.append(new[1:])
     assert log.has_unwritten
     assert log.take_unwritten() == (None, (new[1],))
@@ -172,7 +172,7 @@ def test_a_truncation_is_written_again_from_where_it_cut() -> None:
 
 def test_a_truncation_keeps_what_is_nowhere_else_yet() -> None:
     log = Log(MemoryStorage(), commit=0, cached_bytes_max=10**6)
-    entries = made(1, 1, 1)
+    entries = make_log(1, 1, 1)
     log.append(entries)
     log.truncate(3)
     assert [log.get(index) for index in (1, 2)] == entries[:2]
@@ -181,7 +181,7 @@ def test_a_truncation_keeps_what_is_nowhere_else_yet() -> None:
 
 def test_compacting_frees_memory_and_keeps_what_is_nowhere_else_yet() -> None:
     log = Log(MemoryStorage(), commit=0, cached_bytes_max=10**6)
-    entries = made(1, 1, 1, 1)
+    entries = make_log(1, 1, 1, 1)
     log.append(entries[:2])
     log.take_unwritten()
     log.written()
@@ -195,7 +195,7 @@ def test_compacting_frees_memory_and_keeps_what_is_nowhere_else_yet() -> None:
 
 def test_a_log_that_begins_anew_forgets_what_it_held() -> None:
     log = Log(MemoryStorage(), commit=0, cached_bytes_max=10**6)
-    log.append(made(1, 1, 1))
+    log.append(make_log(1, 1, 1))
     start = EntryPoint(7, 3, bytes(32))
     log.restart(start)
     assert (log.last, log.commit, log.stable, log.last_term) == (7, 7, 0, 3)
@@ -239,8 +239,8 @@ def test_a_write_of_entries_alone_leaves_the_durable_hard_state() -> None:
     log = Log(MemoryStorage(), commit=0, cached_bytes_max=10**6)
     hard = HardState(3, A, 0)
     outbox = Outbox(log, hard)
-    log.append(made(1))
-    assert outbox.take_unwritten(hard) == Unwritten(None, None, tuple(made(1)), 1)
+    log.append(make_log(1))
+    assert outbox.take_unwritten(hard) == Unwritten(None, None, tuple(make_log(1)), 1)
     outbox.send_durably(B, m.HeartbeatReply(4, 0), HardState(4, None, 0))
     outbox.written()
     assert (outbox.durable, outbox.take()) == (hard, ())
@@ -274,14 +274,14 @@ def test_versions_are_learned_and_the_newest_is_assumed() -> None:
 def test_soft_state_is_told_when_it_changes() -> None:
     node = Node(B)
     assert node.raft.ready().soft_state is None
-    node.show_term(A, 2)
+    node.prove_term(A, 2)
     node.raft.step(A, m.Heartbeat(2, 0, 0))
     assert node.raft.ready().soft_state == SoftState(Role.FOLLOWER, 2, A)
     assert node.raft.ready().soft_state is None
 
 
 def test_entries_are_handed_out_once_in_order_and_only_on_demand() -> None:
-    fresh = Node(B, log=made(1, 1, 1), term=1, commit=2, applied=0)
+    fresh = Node(B, log=make_log(1, 1, 1), term=1, commit=2, applied=0)
     assert fresh.raft.ready(hand_out=False).committed == ()
     handed = fresh.raft.ready().committed
     assert [logged.entry.index for logged in handed] == [1, 2]
@@ -299,7 +299,7 @@ def test_entries_are_handed_out_once_in_order_and_only_on_demand() -> None:
 def test_one_write_is_under_way_at_a_time() -> None:
     node = Node(A, ONE)
     node.raft.campaign()
-    assert node.raft.take_unwritten() == Unwritten(node.hard(1, A), None, (), 0)
+    assert node.raft.take_unwritten() == Unwritten(node.hard_state(1, A), None, (), 0)
     assert node.raft.take_unwritten() is None
     node.raft.persisted()
     node.raft.propose(b"x")
@@ -311,18 +311,18 @@ def test_one_write_is_under_way_at_a_time() -> None:
 def test_commit_index_and_entries_are_in_one_write() -> None:
     node = Node(B, term=1)
     node.disk_works = False
-    log = made(1, 1)
-    node.hear(A, appended(log, term=1, previous=0, commit=1))
-    assert node.raft.take_unwritten() == Unwritten(node.hard(1, None, 1), None, tuple(log), 2)
+    log = make_log(1, 1)
+    node.receive(A, make_append(log, term=1, previous=0, commit=1))
+    assert node.raft.take_unwritten() == Unwritten(node.hard_state(1, None, 1), None, tuple(log), 2)
 
 
 def test_the_signature_covers_term_index_previous_hash_and_data() -> None:
-    node = Node(A, log=made(1), term=1)
-    node.lead()
+    node = Node(A, log=make_log(1), term=1)
+    node.become_leader()
     logged = node.raft.entry(2)
     assert node.proposals.signed == [(2, 2, b"")]
-    assert SignedProposals(B).check(logged.entry, made(1)[0].hash) is EntryVerdict.ACCEPT
-    assert logged.hash == node.proposals.entry_hash(logged.entry, made(1)[0].hash)
+    assert SignedProposals(B).check(logged.entry, make_log(1)[0].hash) is EntryVerdict.ACCEPT
+    assert logged.hash == node.proposals.entry_hash(logged.entry, make_log(1)[0].hash)
     assert (logged.entry.proposer, logged.entry.term, logged.entry.index) == (A, 2, 2)
 
 
@@ -330,5 +330,5 @@ def test_the_signature_covers_term_index_previous_hash_and_data() -> None:
 
 
 def test_a_leaders_first_words_are_heartbeats() -> None:
-    sent = Node(A).lead()
-    assert of(m.Heartbeat, sent) == [m.Heartbeat(1, 0, 0)] * 2
+    sent = Node(A).become_leader()
+    assert messages_of(m.Heartbeat, sent) == [m.Heartbeat(1, 0, 0)] * 2

@@ -1,7 +1,20 @@
 """Where the log begins: compaction, offers, installed states (R33, R34, R37 to R41)."""
 
 import pytest
-from support.raft_cluster import THREE, A, B, C, Cluster, D, Node, agreed, appended, made, of, point
+from support.raft_cluster import (
+    THREE,
+    A,
+    B,
+    C,
+    Cluster,
+    D,
+    Node,
+    entry_point,
+    make_append,
+    make_log,
+    messages_of,
+    pre_vote_granted,
+)
 
 from consensus import (
     Configuration,
@@ -18,7 +31,7 @@ from consensus import messages as m
 from consensus.memory import MemoryStorage, UnsignedProposals
 from consensus.types import NO_HASH, HardState, LogBroken
 
-TEN = made(*[1] * 10)
+TEN = make_log(*[1] * 10)
 JOINT = Configuration((A, B, C), (B, C, D))
 
 
@@ -27,7 +40,7 @@ def compacted_leader(*, length: int = 10, upto: int = 8) -> Node:
     node = Node(A, log=TEN[:length], term=1, commit=length)
     node.raft.compact(upto)
     node.settle()
-    node.lead()
+    node.become_leader()
     return node
 
 
@@ -46,7 +59,7 @@ def test_compacting_moves_the_beginning_with_the_next_write() -> None:
     node.raft.compact(6)
     assert (node.raft.compacted_index, node.raft.last_index) == (6, 10)
     unwritten = node.raft.take_unwritten()
-    assert unwritten == Unwritten(None, point(TEN, 6), (), 10)
+    assert unwritten == Unwritten(None, entry_point(TEN, 6), (), 10)
     node.disk.write(unwritten)
     node.raft.persisted()
     assert sorted(node.disk.entries) == [7, 8, 9, 10]
@@ -77,7 +90,7 @@ def test_only_what_is_executed_is_compacted() -> None:
 def test_what_is_not_durable_stays() -> None:
     node = Node(B, term=1)
     node.disk_works = False
-    node.hear(A, appended(TEN, term=1, previous=0, last=4, commit=4))
+    node.receive(A, make_append(TEN, term=1, previous=0, last=4, commit=4))
     assert (node.raft.applied_index, node.raft.stable_index) == (4, 0)
     node.raft.compact(4)
     assert node.raft.compacted_index == 0
@@ -89,7 +102,7 @@ def test_what_is_not_durable_stays() -> None:
 
 def test_a_compacted_entry_is_not_read_again_and_the_rest_is() -> None:
     node = Node(B, term=1)
-    node.hear(A, appended(TEN, term=1, previous=0, commit=10))
+    node.receive(A, make_append(TEN, term=1, previous=0, commit=10))
     node.raft.compact(4)
     node.settle()
     with pytest.raises(LogBroken, match="^entry 4 is not in the store$"):
@@ -103,7 +116,7 @@ def started(*, commit: int, applied: int) -> Raft:
     return Raft(
         node_id=A,
         settings=Settings(),
-        storage=MemoryStorage(HardState(1, None, commit), point(TEN, 6), entries, 10),
+        storage=MemoryStorage(HardState(1, None, commit), entry_point(TEN, 6), entries, 10),
         configuration=THREE,
         applied=applied,
         proposals=UnsignedProposals(),
@@ -131,8 +144,8 @@ def test_appends_from_before_a_followers_beginning_are_answered_with_its_commit(
     node.raft.compact(6)
     node.settle()
     held = m.AppendReply(1, 8, TEN[7].hash)
-    assert node.hear(A, appended(TEN, term=1, previous=2, last=9)) == [(A, held)]
-    assert node.hear(A, appended(TEN, term=1, previous=6, last=9)) == [
+    assert node.receive(A, make_append(TEN, term=1, previous=2, last=9)) == [(A, held)]
+    assert node.receive(A, make_append(TEN, term=1, previous=6, last=9)) == [
         (A, m.AppendReply(1, 9, TEN[8].hash))
     ]
 
@@ -142,20 +155,20 @@ def test_appends_from_before_a_followers_beginning_are_answered_with_its_commit(
 
 def test_a_peer_whose_next_entry_is_compacted_is_offered_the_beginning_once() -> None:
     node = compacted_leader()
-    sent = node.hear(B, m.AppendRefused(2, 10, 3, 1, False))
-    assert of(m.Append, sent, B)[-1].previous_index == 8
-    sent = node.hear(B, m.AppendRefused(2, 8, 3, 1, False))
+    sent = node.receive(B, m.AppendRefused(2, 10, 3, 1, False))
+    assert messages_of(m.Append, sent, B)[-1].previous_index == 8
+    sent = node.receive(B, m.AppendRefused(2, 8, 3, 1, False))
     assert sent == [(B, offered(node, 8))]
     progress = node.raft.progress(B)
     assert progress is not None and (progress.flow, progress.offered) == (ProgressState.SNAPSHOT, 8)
-    assert node.hear(B, m.HeartbeatReply(2, 0)) == []
+    assert node.receive(B, m.HeartbeatReply(2, 0)) == []
     node.propose(b"x")
-    assert of(m.Append, node.settle(), B) == []
-    assert node.hear(B, m.AppendRefused(2, 8, 3, 1, False)) == []
+    assert messages_of(m.Append, node.settle(), B) == []
+    assert node.receive(B, m.AppendRefused(2, 8, 3, 1, False)) == []
 
 
 def behind_peer(node: Node) -> None:
-    node.hear(B, m.AppendRefused(2, 10, 3, 1, False), m.AppendRefused(2, 8, 3, 1, False))
+    node.receive(B, m.AppendRefused(2, 10, 3, 1, False), m.AppendRefused(2, 8, 3, 1, False))
 
 
 def test_an_offer_is_sent_again_after_an_election_timeout_and_on_a_new_connection() -> None:
@@ -164,8 +177,8 @@ def test_an_offer_is_sent_again_after_an_election_timeout_and_on_a_new_connectio
     offers = []
     for tick in range(1, 31):
         sent = node.ticks(1)
-        node.hear(C, m.HeartbeatReply(2, 0))
-        offers += [tick] * len(of(m.SnapshotOffer, sent, B))
+        node.receive(C, m.HeartbeatReply(2, 0))
+        offers += [tick] * len(messages_of(m.SnapshotOffer, sent, B))
     assert offers == [10, 20, 30]
     node.raft.reconnected(B)
     assert node.settle() == [(B, offered(node, 8))]
@@ -174,7 +187,7 @@ def test_an_offer_is_sent_again_after_an_election_timeout_and_on_a_new_connectio
 def test_a_peer_that_arrives_at_the_beginning_is_fed_on_from_there() -> None:
     node = compacted_leader()
     behind_peer(node)
-    (append,) = of(m.Append, node.acknowledge_at(B, 8), B)
+    (append,) = messages_of(m.Append, node.acknowledge_at(B, 8), B)
     progress = node.raft.progress(B)
     assert progress is not None and (progress.flow, progress.match) == (ProgressState.REPLICATE, 8)
     assert (append.previous_index, len(append.entries)) == (8, 3)
@@ -183,7 +196,7 @@ def test_a_peer_that_arrives_at_the_beginning_is_fed_on_from_there() -> None:
 def test_a_peer_that_arrives_further_on_is_fed_from_there() -> None:
     node = compacted_leader()
     behind_peer(node)
-    (append,) = of(m.Append, node.acknowledge(B, 10), B)
+    (append,) = messages_of(m.Append, node.acknowledge(B, 10), B)
     assert append.previous_index == 10
 
 
@@ -192,11 +205,11 @@ def test_r37_the_beginning_moves_on_while_a_peer_fetches_the_old_one() -> None:
     behind_peer(node)
     node.raft.compact(9)
     node.settle()
-    assert node.hear(B, m.AppendReply(2, 5, TEN[4].hash)) == []
-    assert node.hear(B, m.AppendReply(2, 8, TEN[7].hash)) == [(B, offered(node, 9))]
+    assert node.receive(B, m.AppendReply(2, 5, TEN[4].hash)) == []
+    assert node.receive(B, m.AppendReply(2, 8, TEN[7].hash)) == [(B, offered(node, 9))]
     progress = node.raft.progress(B)
     assert progress is not None and (progress.flow, progress.offered) == (ProgressState.SNAPSHOT, 9)
-    assert node.hear(B, m.AppendReply(2, 8, TEN[7].hash)) == []
+    assert node.receive(B, m.AppendReply(2, 8, TEN[7].hash)) == []
     node.acknowledge_at(B, 9)
     assert progress.flow is ProgressState.REPLICATE
 
@@ -206,7 +219,7 @@ def test_an_ack_from_before_the_beginning_by_a_peer_that_is_fed_changes_nothing(
     node.acknowledge(B, 10)
     progress = node.raft.progress(B)
     assert progress is not None and progress.flow is ProgressState.REPLICATE
-    assert node.hear(B, m.AppendReply(2, 7, TEN[6].hash)) == []
+    assert node.receive(B, m.AppendReply(2, 7, TEN[6].hash)) == []
     assert (progress.flow, progress.match) == (ProgressState.REPLICATE, 10)
 
 
@@ -215,46 +228,46 @@ def test_an_old_peer_gets_no_offer_and_heartbeats_all_the_same() -> None:
     node.raft.peer_version(B, 1)
     behind_peer(node)
     node.ticks(5)
-    node.hear(C, m.HeartbeatReply(2, 0))
+    node.receive(C, m.HeartbeatReply(2, 0))
     sent = node.ticks(6)
-    assert (len(of(m.Heartbeat, sent, B)), of(m.SnapshotOffer, sent)) == (6, [])
+    assert (len(messages_of(m.Heartbeat, sent, B)), messages_of(m.SnapshotOffer, sent)) == (6, [])
 
 
 def test_a_follower_asks_its_driver_for_a_state_it_lacks() -> None:
     node = Node(B, log=TEN[:3], term=1)
     offer = m.SnapshotOffer(2, 8, 1, TEN[7].hash)
-    assert node.hear(A, offer) == []
-    assert node.wanted == SnapshotRequest(A, point(TEN, 8))
+    assert node.receive(A, offer) == []
+    assert node.snapshot_request == SnapshotRequest(A, entry_point(TEN, 8))
     assert (node.raft.leader, node.raft.term, node.raft.commit_index) == (A, 2, 0)
     assert node.raft.ready().snapshot is None
-    node.wanted = None
-    node.hear(A, offer)
-    assert node.wanted == SnapshotRequest(A, point(TEN, 8))
+    node.snapshot_request = None
+    node.receive(A, offer)
+    assert node.snapshot_request == SnapshotRequest(A, entry_point(TEN, 8))
 
 
 def test_r38_an_offer_of_what_is_committed_is_answered_with_where_the_node_is() -> None:
     node = Node(B, log=TEN, term=2, commit=8)
     for index in (3, 8):
         offer = m.SnapshotOffer(2, index, 1, TEN[index - 1].hash)
-        assert node.hear(A, offer) == [(A, m.AppendReply(2, 8, TEN[7].hash))]
-    assert node.hear(A, m.SnapshotOffer(2, 8, 1, NO_HASH)) == [
+        assert node.receive(A, offer) == [(A, m.AppendReply(2, 8, TEN[7].hash))]
+    assert node.receive(A, m.SnapshotOffer(2, 8, 1, NO_HASH)) == [
         (A, m.AppendReply(2, 8, TEN[7].hash))
     ]
-    assert node.wanted is None
+    assert node.snapshot_request is None
 
 
 def test_an_offer_of_what_the_log_holds_commits_it() -> None:
     node = Node(B, log=TEN, term=2, commit=3)
-    assert node.hear(A, m.SnapshotOffer(2, 8, 1, TEN[7].hash)) == [
+    assert node.receive(A, m.SnapshotOffer(2, 8, 1, TEN[7].hash)) == [
         (A, m.AppendReply(2, 8, TEN[7].hash))
     ]
-    assert (node.wanted, node.raft.commit_index, node.applied) == (None, 8, 8)
+    assert (node.snapshot_request, node.raft.commit_index, node.applied) == (None, 8, 8)
 
 
 def test_an_offer_of_another_entry_than_the_log_holds_is_wanted() -> None:
     node = Node(B, log=TEN, term=2, commit=3)
-    assert node.hear(A, m.SnapshotOffer(2, 8, 2, TEN[7].hash)) == []
-    assert node.wanted is not None and node.raft.commit_index == 3
+    assert node.receive(A, m.SnapshotOffer(2, 8, 2, TEN[7].hash)) == []
+    assert node.snapshot_request is not None and node.raft.commit_index == 3
 
 
 # Installing.
@@ -266,19 +279,21 @@ def source() -> Node:
 
 def test_a_state_replaces_a_log_that_does_not_reach_it() -> None:
     node = Node(B, log=TEN[:3], term=1, vote=C, commit=2)
-    node.hear(A, m.Heartbeat(2, 0, 0))
+    node.receive(A, m.Heartbeat(2, 0, 0))
     node.disk_works = False
     assert node.load(source(), 8)
     assert node.settle() == []
-    assert node.write_begins()
-    assert node.flying[0] == Unwritten(node.hard(2, None, 8), point(TEN, 8), (), 8)
-    node.write_lands()
+    assert node.start_write()
+    assert node.pending_write[0] == Unwritten(
+        node.hard_state(2, None, 8), entry_point(TEN, 8), (), 8
+    )
+    node.finish_write()
     assert node.settle() == [(A, m.AppendReply(2, 8, TEN[7].hash))]
     raft = node.raft
     assert (raft.commit_index, raft.applied_index, raft.last_index) == (8, 8, 8)
     assert (raft.compacted_index, raft.stable_index) == (8, 8)
     node.disk_works = True
-    assert node.hear(A, appended(TEN, term=2, previous=8, commit=10)) == [
+    assert node.receive(A, make_append(TEN, term=2, previous=8, commit=10)) == [
         (A, m.AppendReply(2, 10, TEN[9].hash))
     ]
     assert node.executed == [logged.entry.data for logged in TEN]
@@ -286,7 +301,7 @@ def test_a_state_replaces_a_log_that_does_not_reach_it() -> None:
 
 def test_a_state_whose_place_the_log_holds_keeps_what_follows() -> None:
     node = Node(B, log=TEN, term=1, commit=2)
-    node.hear(A, m.Heartbeat(1, 0, 0))
+    node.receive(A, m.Heartbeat(1, 0, 0))
     assert node.load(source(), 8)
     raft = node.raft
     assert (raft.commit_index, raft.applied_index, raft.last_index) == (8, 8, 10)
@@ -297,18 +312,20 @@ def test_a_state_whose_place_the_log_holds_keeps_what_follows() -> None:
 
 @pytest.mark.parametrize("length", [3, 8, 10])
 def test_r33_a_state_replaces_a_log_with_other_entries_whole(length: int) -> None:
-    other = made(*[1, 1, *[2] * 8], data="other")
+    other = make_log(*[1, 1, *[2] * 8], data="other")
     node = Node(B, log=other[:length], term=2)
     assert node.load(source(), 8)
     node.settle()
     assert (node.raft.last_index, node.disk.last, node.disk.entries) == (8, 8, {})
-    assert node.disk.start == point(TEN, 8)
+    assert node.disk.start == entry_point(TEN, 8)
 
 
 def test_r33_the_configuration_is_the_states_and_not_that_of_any_entry_left_behind() -> None:
     """R33. A node that installs a state keeps the voters that it had."""
     phantom = Configuration((A, B, C), (B, C, D))
-    node = Node(B, log=[*TEN[:2], *made(2, data="step", start=point(TEN, 2))], term=2, commit=1)
+    node = Node(
+        B, log=[*TEN[:2], *make_log(2, data="step", start=entry_point(TEN, 2))], term=2, commit=1
+    )
     node.steps = {b"step3@2": phantom}
     taken = source()
     taken.state.configurations[7] = Configuration((A, B, C), (), (D,))
@@ -321,24 +338,24 @@ def test_r33_the_configuration_is_the_states_and_not_that_of_any_entry_left_behi
 def test_r33_a_state_may_put_any_configuration_in_force_also_at_a_leader() -> None:
     node = Node(A, log=TEN, term=1, commit=4)
     node.executes = False
-    node.lead()
+    node.become_leader()
     for peer in (B, C):
         node.acknowledge(peer, 11)
     assert (node.raft.commit_index, node.raft.applied_index) == (11, 4)
-    assert node.raft.install(point(TEN, 8), Configuration((A, B, D)))
+    assert node.raft.install(entry_point(TEN, 8), Configuration((A, B, D)))
     assert node.raft.progress(D) is not None and node.raft.progress(C) is None
-    assert node.raft.install(point(TEN, 9), Configuration((B, C, D)))
+    assert node.raft.install(entry_point(TEN, 9), Configuration((B, C, D)))
     assert node.raft.transferee == B
 
 
 def test_r33_a_leader_that_a_state_retires_and_that_can_tell_nobody_steps_down() -> None:
     node = Node(A, log=TEN, term=1, commit=4)
     node.executes = False
-    node.lead()
+    node.become_leader()
     for peer in (B, C):
         node.raft.peer_version(peer, 1)
         node.acknowledge(peer, 11)
-    assert node.raft.install(point(TEN, 8), Configuration((B, C)))
+    assert node.raft.install(entry_point(TEN, 8), Configuration((B, C)))
     assert node.raft.role is Role.FOLLOWER
 
 
@@ -363,8 +380,8 @@ def test_r34_a_step_that_is_not_executed_is_in_no_state() -> None:
 def test_r38_a_state_that_is_not_newer_changes_nothing(index: int) -> None:
     """R38. An old offer of a state moves the commit index back."""
     node = Node(B, log=TEN[:6], term=1, commit=5)
-    node.hear(A, m.Heartbeat(1, 0, 0))
-    assert not node.raft.install(point(TEN, index), JOINT)
+    node.receive(A, m.Heartbeat(1, 0, 0))
+    assert not node.raft.install(entry_point(TEN, index), JOINT)
     raft = node.raft
     assert (raft.commit_index, raft.applied_index, raft.configuration) == (5, 5, THREE)
     assert (node.settle(), node.raft.take_unwritten()) == ([], None)
@@ -373,7 +390,7 @@ def test_r38_a_state_that_is_not_newer_changes_nothing(index: int) -> None:
 def test_r38_a_state_below_commit_counts_as_executed_and_moves_nothing_back() -> None:
     node = Node(B, log=TEN, term=1, commit=9, applied=2)
     node.executes = False
-    node.hear(A, m.Heartbeat(1, 0, 0))
+    node.receive(A, m.Heartbeat(1, 0, 0))
     assert node.load(source(), 6)
     raft = node.raft
     assert (raft.commit_index, raft.applied_index, raft.last_index) == (9, 6, 10)
@@ -387,9 +404,9 @@ def test_r38_a_state_below_commit_counts_as_executed_and_moves_nothing_back() ->
 def test_a_state_at_the_commit_index_leaves_a_leader_leading() -> None:
     node = Node(A, log=TEN, term=1, commit=4)
     node.executes = False
-    node.lead()
+    node.become_leader()
     node.acknowledge(B, 11)
-    assert node.raft.install(point(node_log(node), 11), THREE)
+    assert node.raft.install(entry_point(node_log(node), 11), THREE)
     assert (node.raft.role, node.raft.applied_index) == (Role.LEADER, 11)
 
 
@@ -401,7 +418,7 @@ def test_what_was_handed_out_before_is_not_handed_out_again() -> None:
     node = Node(B, log=TEN, term=1, commit=9, applied=2)
     handed = node.raft.ready().committed
     assert [logged.entry.index for logged in handed] == [3, 4, 5, 6, 7, 8, 9]
-    assert node.raft.install(point(TEN, 6), THREE)
+    assert node.raft.install(entry_point(TEN, 6), THREE)
     assert node.raft.ready().committed == ()
     node.raft.applied_to(9)
     assert node.raft.applied_index == 9
@@ -420,7 +437,7 @@ def test_r39_term_and_vote_are_not_the_states() -> None:
     node.settle()
     node.boot()
     assert (node.raft.term, node.raft.vote, node.raft.commit_index) == (7, C, 8)
-    assert node.hear(A, m.VoteRequest(7, 99, 7, 0)) == [(A, m.VoteReply(7, False))]
+    assert node.receive(A, m.VoteRequest(7, 99, 7, 0)) == [(A, m.VoteReply(7, False))]
 
 
 @pytest.mark.parametrize("role", [Role.PRE_CANDIDATE, Role.CANDIDATE, Role.LEADER])
@@ -429,14 +446,14 @@ def test_whoever_gets_a_state_above_its_commit_follows(role: Role) -> None:
     node.raft.campaign()
     node.settle()
     if role is not Role.PRE_CANDIDATE:
-        node.hear(A, agreed(A, 1))
+        node.receive(A, pre_vote_granted(A, 1))
     if role is Role.LEADER:
-        node.hear(A, m.VoteReply(2, True))
+        node.receive(A, m.VoteReply(2, True))
     assert node.raft.role is role
     vote = node.raft.vote
     assert node.load(source(), 8)
     assert (node.raft.role, node.raft.vote, node.raft.leader) == (Role.FOLLOWER, vote, None)
-    assert of(m.AppendReply, node.settle()) == []
+    assert messages_of(m.AppendReply, node.settle()) == []
 
 
 # R40: crashes.
@@ -448,13 +465,13 @@ def test_r40_every_crash_point_of_an_installation_can_be_started_from(crash: str
     node = Node(B, log=TEN[:3], term=2, vote=B, commit=2)
     node.disk_works = False
     node.load(source(), 6)
-    node.write_begins()
-    node.write_lands(heard=crash != "before it is heard")
+    node.start_write()
+    node.finish_write(notify=crash != "before it is heard")
     if crash != "before it is heard":
         node.load(source(), 8)
-        node.write_begins()
+        node.start_write()
         if crash == "after the write":
-            node.write_lands()
+            node.finish_write()
     node.boot()
     expected = 8 if crash == "after the write" else 6
     raft = node.raft
@@ -462,26 +479,26 @@ def test_r40_every_crash_point_of_an_installation_can_be_started_from(crash: str
     assert node.applied == expected
     assert (raft.term, raft.vote) == (2, B)
     node.disk_works = True
-    node.hear(A, appended(TEN, term=2, previous=expected, commit=10))
+    node.receive(A, make_append(TEN, term=2, previous=expected, commit=10))
     assert node.executed == [logged.entry.data for logged in TEN]
 
 
 def test_r40_a_write_that_was_under_way_does_not_make_the_new_log_durable() -> None:
     node = Node(B, term=1)
     node.disk_works = False
-    node.hear(A, appended(TEN, term=1, previous=0, last=5))
-    node.write_begins()
+    node.receive(A, make_append(TEN, term=1, previous=0, last=5))
+    node.start_write()
     node.load(source(), 8)
     assert node.raft.stable_index == 0
-    node.write_lands()
+    node.finish_write()
     assert (node.raft.stable_index, node.disk.last) == (0, 5)
-    assert [reply.index for reply in of(m.AppendReply, node.settle())] == [5]
-    assert node.hear(A, appended(TEN, term=1, previous=8, last=9)) == []
-    node.write_begins()
+    assert [reply.index for reply in messages_of(m.AppendReply, node.settle())] == [5]
+    assert node.receive(A, make_append(TEN, term=1, previous=8, last=9)) == []
+    node.start_write()
     assert node.raft.stable_index == 0
-    node.write_lands()
+    node.finish_write()
     assert (node.raft.stable_index, node.disk.last, sorted(node.disk.entries)) == (9, 9, [9])
-    assert [reply.index for reply in of(m.AppendReply, node.settle())] == [8, 9]
+    assert [reply.index for reply in messages_of(m.AppendReply, node.settle())] == [8, 9]
 
 
 # R37, R41 and whole clusters.
@@ -502,7 +519,7 @@ def slow_cluster() -> Cluster:
 
 def test_a_node_far_behind_takes_a_state_and_then_entries() -> None:
     cluster = slow_cluster()
-    wanted = cluster[C].wanted
+    wanted = cluster[C].snapshot_request
     assert wanted is not None and (wanted.leader, wanted.point.index) == (A, 10)
     assert cluster[C].load(cluster[A], 10)
     cluster.settle()
@@ -515,10 +532,10 @@ def test_a_node_far_behind_takes_a_state_and_then_entries() -> None:
 def test_r37_a_restart_in_the_middle_of_a_transfer_begins_it_again() -> None:
     cluster = slow_cluster()
     cluster.restart(C)
-    assert cluster[C].wanted is None
+    assert cluster[C].snapshot_request is None
     cluster[A].raft.reconnected(C)
     cluster.settle()
-    assert cluster[C].wanted is not None
+    assert cluster[C].snapshot_request is not None
     assert cluster[C].load(cluster[B], 10)
     cluster.settle()
     assert cluster[C].executed == cluster[A].executed
@@ -529,7 +546,7 @@ def test_r37_the_leader_compacts_on_while_states_are_fetched_and_they_still_meet
     cluster = slow_cluster()
     leader = cluster[A]
     for _ in range(3):
-        wanted = cluster[C].wanted
+        wanted = cluster[C].snapshot_request
         assert wanted is not None
         place = wanted.point.index
         cluster.write(leader, b"more")
@@ -537,8 +554,8 @@ def test_r37_the_leader_compacts_on_while_states_are_fetched_and_they_still_meet
         cluster.settle()
         assert cluster[C].load(leader, place)
         cluster.settle()
-    assert cluster[C].wanted is not None
-    cluster[C].load(leader, cluster[C].wanted.point.index)
+    assert cluster[C].snapshot_request is not None
+    cluster[C].load(leader, cluster[C].snapshot_request.point.index)
     cluster.settle()
     assert cluster[C].executed == leader.executed
 
@@ -546,7 +563,7 @@ def test_r37_the_leader_compacts_on_while_states_are_fetched_and_they_still_meet
 def test_r41_an_offer_alone_moves_nothing() -> None:
     node = Node(B, log=TEN[:3], term=1, commit=2)
     before = (node.raft.last_index, node.raft.configuration)
-    node.hear(A, m.SnapshotOffer(1, 1_000, 1, bytes(32)))
+    node.receive(A, m.SnapshotOffer(1, 1_000, 1, bytes(32)))
     node.ticks(3)
     assert (node.raft.last_index, node.raft.configuration) == before
     assert (node.raft.commit_index, node.applied, node.disk.start.index) == (2, 2, 0)
@@ -554,12 +571,12 @@ def test_r41_an_offer_alone_moves_nothing() -> None:
 
 def test_a_new_leader_offers_too() -> None:
     cluster = slow_cluster()
-    cluster[C].wanted = None
+    cluster[C].snapshot_request = None
     assert cluster[A].raft.transfer(B) is None
     cluster.settle()
     assert cluster[B].raft.role is Role.LEADER
     cluster.tick(3)
-    wanted = cluster[C].wanted
+    wanted = cluster[C].snapshot_request
     assert wanted is not None and wanted.leader == B
 
 
@@ -567,6 +584,6 @@ def test_hints_from_before_the_beginning_end_at_the_beginning() -> None:
     node = Node(A, log=TEN, term=1, commit=10)
     node.raft.compact(7)
     node.settle()
-    node.lead()
-    (probe,) = of(m.Append, node.hear(B, m.AppendRefused(2, 10, 9, 0, False)), B)
+    node.become_leader()
+    (probe,) = messages_of(m.Append, node.receive(B, m.AppendRefused(2, 10, 9, 0, False)), B)
     assert probe.previous_index == 7

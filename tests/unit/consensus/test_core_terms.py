@@ -12,12 +12,12 @@ from support.raft_cluster import (
     E,
     Node,
     SignedProposals,
-    agreed,
-    appended,
     consents,
     digest,
-    made,
-    of,
+    make_append,
+    make_log,
+    messages_of,
+    pre_vote_granted,
 )
 
 from consensus import Role, Settings
@@ -119,21 +119,21 @@ def test_r10_a_leader_that_nobody_hears_is_replaced() -> None:
 
 def test_a_leader_needs_a_quorum_and_not_everyone() -> None:
     node = Node(A, FIVE)
-    node.lead()
+    node.become_leader()
     for _ in range(5):
         node.ticks(9)
-        node.hear(B, m.HeartbeatReply(1, 0))
-        node.hear(C, m.HeartbeatReply(1, 0))
+        node.receive(B, m.HeartbeatReply(1, 0))
+        node.receive(C, m.HeartbeatReply(1, 0))
     assert node.raft.role is Role.LEADER
     node.ticks(9)
-    node.hear(B, m.HeartbeatReply(1, 0))
+    node.receive(B, m.HeartbeatReply(1, 0))
     node.ticks(1)
     assert node.raft.role is Role.FOLLOWER
 
 
 def test_without_check_quorum_a_leader_stays_alone() -> None:
     node = Node(A, settings=BARE)
-    node.lead()
+    node.become_leader()
     node.ticks(100)
     assert node.raft.role is Role.LEADER
 
@@ -144,12 +144,12 @@ def test_without_check_quorum_a_leader_stays_alone() -> None:
 def test_r11_acks_after_a_higher_term_in_one_batch_advance_nothing() -> None:
     """R11. A leader counts acknowledgements after it has learnt of a later term."""
     node = Node(A, FIVE)
-    node.lead()
+    node.become_leader()
     index = node.propose(b"x")
     node.settle()
     held = node.raft.entry(index).hash
     node.acknowledge(B, index)
-    node.show_term(C, 2)
+    node.prove_term(C, 2)
     node.raft.step(D, m.AppendReply(1, index, held))
     node.raft.step(E, m.AppendReply(1, index, held))
     assert (node.raft.role, node.raft.term, node.raft.commit_index) == (Role.FOLLOWER, 2, 0)
@@ -160,7 +160,7 @@ def test_r11_acks_after_a_higher_term_in_one_batch_advance_nothing() -> None:
 
 def test_an_election_timeout_is_drawn_between_one_and_two_times_the_setting() -> None:
     for draw in (0, 4, 9):
-        node = Node(A, draw=draw)
+        node = Node(A, jitter_ticks=draw)
         node.ticks(9 + draw)
         assert node.raft.role is Role.FOLLOWER
         node.ticks(1)
@@ -168,16 +168,16 @@ def test_an_election_timeout_is_drawn_between_one_and_two_times_the_setting() ->
 
 
 def test_every_word_of_the_leader_begins_the_wait_anew() -> None:
-    log = made(1)
+    log = make_log(1)
     for word in (
         m.Heartbeat(1, 0, 0),
-        appended(log, term=1, previous=0),
+        make_append(log, term=1, previous=0),
         m.SnapshotOffer(1, 9, 1, bytes(32)),
     ):
         node = Node(B)
-        node.hear(A, m.Heartbeat(1, 0, 0))
+        node.receive(A, m.Heartbeat(1, 0, 0))
         node.ticks(9)
-        node.hear(A, word)
+        node.receive(A, word)
         node.ticks(9)
         assert node.raft.role is Role.FOLLOWER
         node.ticks(1)
@@ -187,12 +187,12 @@ def test_every_word_of_the_leader_begins_the_wait_anew() -> None:
 def test_a_granted_vote_begins_the_wait_anew_and_a_refused_one_does_not() -> None:
     node = Node(B, term=1)
     node.ticks(9)
-    node.hear(C, vote_for(C, 1))
+    node.receive(C, vote_for(C, 1))
     node.ticks(9)
     assert node.raft.role is Role.FOLLOWER
-    other = Node(B, term=1, log=made(1))
+    other = Node(B, term=1, log=make_log(1))
     other.ticks(9)
-    other.hear(C, vote_for(C, 1))
+    other.receive(C, vote_for(C, 1))
     other.ticks(1)
     assert other.raft.role is Role.PRE_CANDIDATE
 
@@ -203,34 +203,34 @@ def test_whoever_steps_back_waits_a_whole_election_timeout(role: Role) -> None:
     node.ticks(10)
     node.ticks(5)
     if role is Role.LEADER:
-        node.hear(B, m.VoteReply(1, True))
+        node.receive(B, m.VoteReply(1, True))
         node.raft.step_down()
     else:
         refusal = m.PreVoteReply if role is Role.PRE_CANDIDATE else m.VoteReply
-        node.hear(B, refusal(node.raft.term, False))
-        node.hear(C, refusal(node.raft.term, False))
+        node.receive(B, refusal(node.raft.term, False))
+        node.receive(C, refusal(node.raft.term, False))
     assert node.raft.role is Role.FOLLOWER
     term = node.raft.term
-    assert of(m.PreVoteRequest | m.VoteRequest, node.ticks(9)) == []
-    assert len(of(m.PreVoteRequest | m.VoteRequest, node.ticks(1))) == 2
+    assert messages_of(m.PreVoteRequest | m.VoteRequest, node.ticks(9)) == []
+    assert len(messages_of(m.PreVoteRequest | m.VoteRequest, node.ticks(1))) == 2
     assert node.raft.term in (term, term + 1)
 
 
 def test_a_follower_that_only_learns_of_a_term_waits_on() -> None:
     node = Node(B)
     node.ticks(9)
-    node.hear(C, m.VoteReply(5, False))
+    node.receive(C, m.VoteReply(5, False))
     node.ticks(1)
     assert (node.raft.role, node.raft.term) == (Role.PRE_CANDIDATE, 5)
 
 
 def test_a_node_that_has_not_executed_what_it_knows_committed_does_not_campaign() -> None:
-    node = Node(A, log=made(1, 1), term=1, commit=2, applied=1)
+    node = Node(A, log=make_log(1, 1), term=1, commit=2, applied=1)
     node.executes = False
     assert node.ticks(40) == []
     assert node.raft.role is Role.FOLLOWER
     node.executes = True
-    (asked, _) = of(m.PreVoteRequest, node.ticks(10))
+    (asked, _) = messages_of(m.PreVoteRequest, node.ticks(10))
     assert (asked.term, asked.last_index, asked.last_term) == (1, 2, 1)
 
 
@@ -251,27 +251,27 @@ def test_a_candidate_leads_only_once_its_own_vote_is_durable() -> None:
     node.raft.campaign()
     assert node.settle() == []
     for voter in (B, C, D, E):
-        node.hear(voter, m.VoteReply(1, True))
+        node.receive(voter, m.VoteReply(1, True))
     assert node.raft.role is Role.CANDIDATE
-    node.write_begins()
-    node.write_lands()
+    node.start_write()
+    node.finish_write()
     assert node.raft.role is Role.LEADER
 
 
 def test_a_write_from_before_the_candidacy_does_not_make_its_vote_durable() -> None:
     node = Node(A, settings=NO_PRE_VOTE)
-    node.hear(B, m.Heartbeat(1, 0, 0))
+    node.receive(B, m.Heartbeat(1, 0, 0))
     node.disk_works = False
-    node.hear(B, appended(made(1, by=lambda term: B), term=1, previous=0))
-    node.write_begins()
+    node.receive(B, make_append(make_log(1, by=lambda term: B), term=1, previous=0))
+    node.start_write()
     node.raft.campaign()
     assert (node.raft.role, node.raft.term) == (Role.CANDIDATE, 2)
-    node.hear(B, m.VoteReply(2, True))
-    node.write_lands()
+    node.receive(B, m.VoteReply(2, True))
+    node.finish_write()
     node.settle()
     assert node.raft.role is Role.CANDIDATE
-    node.write_begins()
-    node.write_lands()
+    node.start_write()
+    node.finish_write()
     assert node.raft.role is Role.LEADER
 
 
@@ -279,7 +279,7 @@ def test_r47_a_candidate_whose_vote_is_not_durable_in_time_waits() -> None:
     node = Node(A)
     node.disk_works = False
     node.raft.campaign()
-    node.hear(B, agreed(B, 0))
+    node.receive(B, pre_vote_granted(B, 0))
     node.ticks(100)
     assert (node.raft.role, node.raft.term) == (Role.CANDIDATE, 1)
     node.disk_works = True
@@ -294,39 +294,39 @@ def test_a_candidate_steps_back_for_the_leader_of_its_term() -> None:
         node.raft.campaign()
         node.settle()
         assert node.raft.role is role
-        node.hear(B, m.Heartbeat(node.raft.term, 0, 0))
+        node.receive(B, m.Heartbeat(node.raft.term, 0, 0))
         assert (node.raft.role, node.raft.leader) == (Role.FOLLOWER, B)
 
 
 def test_a_second_leader_of_one_term_is_not_followed() -> None:
     node = Node(B)
-    node.hear(A, m.Heartbeat(1, 0, 0))
-    log = made(1, by=lambda term: C)
-    assert node.hear(C, m.Heartbeat(1, 0, 4), appended(log, term=1, previous=0)) == []
+    node.receive(A, m.Heartbeat(1, 0, 0))
+    log = make_log(1, by=lambda term: C)
+    assert node.receive(C, m.Heartbeat(1, 0, 4), make_append(log, term=1, previous=0)) == []
     assert (node.raft.leader, node.raft.last_index) == (A, 0)
     leader = Node(A)
-    leader.lead()
-    assert leader.hear(B, m.Heartbeat(1, 0, 4)) == []
+    leader.become_leader()
+    assert leader.receive(B, m.Heartbeat(1, 0, 4)) == []
     assert leader.raft.role is Role.LEADER
 
 
 def test_a_leader_that_campaigns_goes_on_leading() -> None:
     node = Node(A)
-    node.lead()
+    node.become_leader()
     node.raft.campaign()
     assert (node.raft.role, node.raft.term, node.raft.leader) == (Role.LEADER, 1, A)
 
 
 def test_abdicating_is_for_leaders_and_others_may_be_elected_at_once() -> None:
     node = Node(B)
-    node.hear(A, m.Heartbeat(1, 0, 0))
+    node.receive(A, m.Heartbeat(1, 0, 0))
     node.raft.step_down()
     assert node.raft.leader == A
     cluster = Cluster()
     cluster.elect(A).raft.step_down()
     assert (cluster[A].raft.role, cluster[A].raft.leader) == (Role.FOLLOWER, None)
     cluster.tick(30)
-    assert cluster.until_leader().raft.term == 2
+    assert cluster.wait_for_leader().raft.term == 2
 
 
 def test_without_pre_vote_a_higher_term_is_taken_over_from_everything() -> None:
@@ -335,14 +335,14 @@ def test_without_pre_vote_a_higher_term_is_taken_over_from_everything() -> None:
         *(m.AppendRefused(5, 0, 0, 0, False), m.HeartbeatReply(5, 0), m.ReadRequest(5, 0)),
     ):
         node = Node(A, settings=BARE)
-        node.hear(B, message)
+        node.receive(B, message)
         assert (node.raft.term, node.raft.leader) == (5, None), message
     for message in (
         *(m.Append(5, 0, 0, (), 0), m.Heartbeat(5, 0, 0)),
         *(m.SnapshotOffer(5, 1, 1, bytes(32)), m.TimeoutNow(4)),
     ):
         node = Node(A, settings=BARE)
-        node.hear(B, message)
+        node.receive(B, message)
         assert node.raft.term == 5, message
 
 
@@ -351,10 +351,10 @@ def test_who_promises_something_seals_it(monkeypatch: pytest.MonkeyPatch) -> Non
         SignedProposals, "mac", lambda self, *, term, index: digest(self.node_id, term, index)
     )
     node = Node(B)
-    log = made(2)
-    (vote,) = of(m.VoteReply, node.hear(A, m.VoteRequest(2, 0, 0, 0)))
-    (copy,) = of(m.AppendReply, node.hear(A, appended(log, term=2, previous=0)))
-    (own, _) = of(m.VoteRequest, node.hear(A, m.TimeoutNow(2, consents(3, A, C))))
+    log = make_log(2)
+    (vote,) = messages_of(m.VoteReply, node.receive(A, m.VoteRequest(2, 0, 0, 0)))
+    (copy,) = messages_of(m.AppendReply, node.receive(A, make_append(log, term=2, previous=0)))
+    (own, _) = messages_of(m.VoteRequest, node.receive(A, m.TimeoutNow(2, consents(3, A, C))))
     assert (vote.mac, copy.mac, own.mac) == (digest(B, 2, 0), digest(B, 2, 1), digest(B, 3, 0))
 
 

@@ -1,7 +1,20 @@
 """Handing leadership over: R13, R14, the voters' consents, and peers that do not know how."""
 
 import pytest
-from support.raft_cluster import FIVE, THREE, A, B, C, Cluster, D, Node, agreed, consents, made, of
+from support.raft_cluster import (
+    FIVE,
+    THREE,
+    A,
+    B,
+    C,
+    Cluster,
+    D,
+    Node,
+    consents,
+    make_log,
+    messages_of,
+    pre_vote_granted,
+)
 
 from consensus import Configuration, ProposalRefused, Role, Settings, TransferRefused
 from consensus import messages as m
@@ -10,7 +23,7 @@ from consensus import messages as m
 def leader_of_three() -> Node:
     """A leads in term 1, and has the consents to the next one."""
     node = Node(A)
-    node.lead()
+    node.become_leader()
     node.acknowledge(B, 1)
     node.acknowledge(C, 1)
     return node
@@ -49,9 +62,9 @@ def test_r13_a_target_that_lags_is_told_when_its_log_is_whole() -> None:
     node.settle()
     assert node.raft.transfer(B) is None
     assert node.settle() == []
-    assert of(m.TimeoutNow, node.acknowledge(B, 2)) == []
-    assert of(m.TimeoutNow, node.acknowledge(C, 3)) == []
-    assert of(m.TimeoutNow, node.acknowledge(B, 3), B) == [m.TimeoutNow(1, NEXT)]
+    assert messages_of(m.TimeoutNow, node.acknowledge(B, 2)) == []
+    assert messages_of(m.TimeoutNow, node.acknowledge(C, 3)) == []
+    assert messages_of(m.TimeoutNow, node.acknowledge(B, 3), B) == [m.TimeoutNow(1, NEXT)]
 
 
 def test_r13_a_transfer_sends_the_target_what_it_lacks() -> None:
@@ -60,12 +73,12 @@ def test_r13_a_transfer_sends_the_target_what_it_lacks() -> None:
     node.settle()
     node.propose(b"x")
     node.settle()
-    node.hear(B, m.HeartbeatReply(1, 0))
+    node.receive(B, m.HeartbeatReply(1, 0))
     progress = node.raft.progress(B)
     assert progress is not None
     progress.on_heartbeat_reply()
     assert node.raft.transfer(B) is None
-    (append,) = of(m.Append, node.settle(), B)
+    (append,) = messages_of(m.Append, node.settle(), B)
     assert [entry.data for entry in append.entries] == [b"x"]
 
 
@@ -85,24 +98,24 @@ def test_r13_a_transfer_ends_after_an_election_timeout_and_proposals_are_taken_a
     for tick in range(10):
         assert node.raft.transferee == B, tick
         node.ticks(1)
-        node.hear(C, m.HeartbeatReply(1, 0))
+        node.receive(C, m.HeartbeatReply(1, 0))
     assert (node.raft.transferee, node.raft.role) == (None, Role.LEADER)
-    assert of(m.TimeoutNow, node.ticks(1)) == []
+    assert messages_of(m.TimeoutNow, node.ticks(1)) == []
     assert node.raft.propose(b"x") == 2
     assert node.raft.transfer(C) is None
     node.ticks(5)
-    node.hear(C, m.HeartbeatReply(1, 0))
+    node.receive(C, m.HeartbeatReply(1, 0))
     node.ticks(4)
     assert node.raft.transferee == C
 
 
 def test_r13_the_target_is_told_again_with_each_heartbeat() -> None:
     node = Node(A, settings=Settings(heartbeat_ticks=3, election_ticks=12))
-    node.lead()
+    node.become_leader()
     node.acknowledge(B, 1)
     node.raft.transfer(B)
     node.settle()
-    told = [len(of(m.TimeoutNow, node.ticks(1), B)) for _ in range(7)]
+    told = [len(messages_of(m.TimeoutNow, node.ticks(1), B)) for _ in range(7)]
     assert told == [0, 0, 1, 0, 0, 1, 0]
 
 
@@ -110,7 +123,7 @@ def test_r13_asking_twice_for_one_target_does_not_start_the_wait_anew() -> None:
     node = leader_of_three()
     node.raft.transfer(B)
     node.ticks(6)
-    node.hear(C, m.HeartbeatReply(1, 0))
+    node.receive(C, m.HeartbeatReply(1, 0))
     assert node.raft.transfer(B) is None
     node.ticks(4)
     assert node.raft.transferee is None
@@ -119,7 +132,7 @@ def test_r13_asking_twice_for_one_target_does_not_start_the_wait_anew() -> None:
 def test_r13_a_higher_term_ends_a_transfer() -> None:
     node = leader_of_three()
     node.raft.transfer(B)
-    node.hear(C, m.HeartbeatReply(5, 0))
+    node.receive(C, m.HeartbeatReply(5, 0))
     assert (node.raft.role, node.raft.transferee) == (Role.FOLLOWER, None)
     assert node.raft.propose(b"x") == ProposalRefused("not-leader", None)
 
@@ -127,7 +140,7 @@ def test_r13_a_higher_term_ends_a_transfer() -> None:
 def test_r13_a_target_that_is_removed_meanwhile_is_not_waited_for() -> None:
     node = Node(A, Configuration((A, B, C, D), (A, B, C)))
     node.steps = {b"leave": THREE}
-    node.lead()
+    node.become_leader()
     for peer in (B, C):
         node.acknowledge(peer, 1)
     node.propose(b"leave", changes_configuration=True)
@@ -146,7 +159,7 @@ def test_r13_there_is_no_transfer_to_oneself_a_learner_or_a_stranger(
     target: bytes, why: str
 ) -> None:
     node = Node(A, Configuration((A, B, C), (), (D,)))
-    node.lead()
+    node.become_leader()
     assert node.raft.transfer(target) == TransferRefused(why)
     assert node.raft.transferee is None
 
@@ -172,28 +185,30 @@ def test_a_target_whose_version_knows_no_transfer_is_refused() -> None:
 
 def told(node: Node, *, term: int = 1) -> list:
     """The leader of `term`, A, hands over with its own consent and that of C."""
-    node.hear(A, m.Heartbeat(term, 0, 0))
-    return node.hear(A, m.TimeoutNow(term, consents(term + 1, A, C)))
+    node.receive(A, m.Heartbeat(term, 0, 0))
+    return node.receive(A, m.TimeoutNow(term, consents(term + 1, A, C)))
 
 
 def test_a_leader_gathers_the_consents_to_the_next_term_at_once() -> None:
     node = Node(A, FIVE)
-    asked = of(m.PreVoteRequest, node.lead(prepared=False))
+    asked = messages_of(m.PreVoteRequest, node.become_leader(prepared=False))
     assert len(asked) == 4 and {request.term for request in asked} == {1}
-    node.hear(B, agreed(B, 1))
+    node.receive(B, pre_vote_granted(B, 1))
     assert node.raft.transfer(B) is None
     node.acknowledge(B, 1)
-    assert of(m.TimeoutNow, node.settle()) == [], "two of five are no majority"
+    assert messages_of(m.TimeoutNow, node.settle()) == [], "two of five are no majority"
     assert [to for to, said in node.ticks(1) if isinstance(said, m.PreVoteRequest)] == [C, D, b"e"]
-    node.hear(C, m.PreVoteReply(1, True, agreed(C, 2).consent), m.PreVoteReply(1, False))
-    assert of(m.TimeoutNow, node.ticks(1)) == [], "C consented to another term"
-    node.hear(D, agreed(D, 1))
-    assert of(m.TimeoutNow, node.ticks(1)) == [m.TimeoutNow(1, consents(2, A, B, D))]
-    assert of(m.PreVoteRequest, node.ticks(1)) == []
+    node.receive(
+        C, m.PreVoteReply(1, True, pre_vote_granted(C, 2).consent), m.PreVoteReply(1, False)
+    )
+    assert messages_of(m.TimeoutNow, node.ticks(1)) == [], "C consented to another term"
+    node.receive(D, pre_vote_granted(D, 1))
+    assert messages_of(m.TimeoutNow, node.ticks(1)) == [m.TimeoutNow(1, consents(2, A, B, D))]
+    assert messages_of(m.PreVoteRequest, node.ticks(1)) == []
 
 
 def test_the_target_stands_at_once_and_shows_the_consents() -> None:
-    node = Node(B, log=made(1), term=1)
+    node = Node(B, log=make_log(1), term=1)
     request = m.VoteRequest(2, 1, 1, 0, consents(2, A, C))
     assert told(node) == [(A, request), (C, request)]
     assert (node.raft.role, node.raft.term, node.raft.vote) == (Role.CANDIDATE, 2, B)
@@ -203,41 +218,41 @@ def test_the_target_stands_at_once_and_shows_the_consents() -> None:
 def test_the_targets_requests_wait_until_its_vote_is_durable() -> None:
     node = Node(B)
     node.disk_works = False
-    assert of(m.VoteRequest, told(node)) == []
-    node.write_begins()
-    node.write_lands()
-    assert len(of(m.VoteRequest, node.settle())) == 2
+    assert messages_of(m.VoteRequest, told(node)) == []
+    node.start_write()
+    node.finish_write()
+    assert len(messages_of(m.VoteRequest, node.settle())) == 2
 
 
 @pytest.mark.parametrize("signed", [(), consents(2, A), consents(3, A, C), consents(2, A, D)])
 def test_r14_a_nomination_that_no_majority_signed_is_ignored(signed: tuple) -> None:
     """R14. An ordinary candidate stands as if its leader had told it to."""
     node = Node(B)
-    node.hear(A, m.Heartbeat(1, 0, 0))
-    assert node.hear(A, m.TimeoutNow(1, signed)) == []
+    node.receive(A, m.Heartbeat(1, 0, 0))
+    assert node.receive(A, m.TimeoutNow(1, signed)) == []
     assert (node.raft.role, node.raft.term) == (Role.FOLLOWER, 1)
 
 
 def test_a_nomination_by_somebody_else_than_the_leader_is_ignored() -> None:
     node = Node(B)
-    node.hear(A, m.Heartbeat(1, 0, 0))
-    assert node.hear(C, m.TimeoutNow(1, consents(2, A, C))) == []
+    node.receive(A, m.Heartbeat(1, 0, 0))
+    assert node.receive(C, m.TimeoutNow(1, consents(2, A, C))) == []
     assert node.raft.role is Role.FOLLOWER
 
 
 def test_a_target_that_has_not_executed_what_is_committed_waits_to_be_told_again() -> None:
-    node = Node(B, log=made(1, 1), term=1, commit=2, applied=1)
+    node = Node(B, log=make_log(1, 1), term=1, commit=2, applied=1)
     node.executes = False
     assert told(node) == []
     assert node.raft.role is Role.FOLLOWER
     node.executes = True
     node.settle()
-    assert len(of(m.VoteRequest, told(node))) == 2
+    assert len(messages_of(m.VoteRequest, told(node))) == 2
 
 
 def test_reads_that_wait_are_refused_when_the_target_stands() -> None:
     node = Node(B)
-    node.hear(A, m.Heartbeat(1, 0, 0))
+    node.receive(A, m.Heartbeat(1, 0, 0))
     node.raft.read_index(3)
     told(node)
     assert [(read.token, read.index) for read in node.reads] == [(3, None)]
@@ -246,17 +261,17 @@ def test_reads_that_wait_are_refused_when_the_target_stands() -> None:
 def test_r14_only_consents_pass_the_shield_of_a_leader_that_is_alive() -> None:
     for signed, granted in (((), False), (consents(2, B), False), (consents(2, A, B), True)):
         voter = Node(C)
-        voter.hear(A, m.Heartbeat(1, 0, 0))
+        voter.receive(A, m.Heartbeat(1, 0, 0))
         voter.raft.step(B, m.VoteRequest(2, 0, 0, 0, signed))
         assert voter.settle() == ([(B, m.VoteReply(2, True))] if granted else [])
         assert voter.raft.term == (2 if granted else 1)
 
 
 def test_a_target_whose_log_is_too_short_gets_no_vote() -> None:
-    voter = Node(C, log=made(1, 1), term=1)
-    voter.hear(A, m.Heartbeat(1, 0, 0))
+    voter = Node(C, log=make_log(1, 1), term=1)
+    voter.receive(A, m.Heartbeat(1, 0, 0))
     request = m.VoteRequest(2, 1, 1, 0, consents(2, A, B))
-    assert voter.hear(B, request) == [(B, m.VoteReply(2, False))]
+    assert voter.receive(B, request) == [(B, m.VoteReply(2, False))]
 
 
 # A term that nobody could prove to a newcomer.
@@ -276,7 +291,7 @@ def test_a_leader_begins_a_new_term_once_the_voters_who_opened_its_own_are_gone(
     cluster.change(leader, "leave")
     cluster.tick(2)
     assert (leader.raft.role, leader.raft.term) == (Role.LEADER, 2)
-    cluster.agree()
+    cluster.assert_consistent()
     newcomer = Node(b"f", Configuration((A, D, b"e"), (), (b"f",)))
     newcomer.raft.step(A, m.NewTerm(2, leader.disk.hard.consents))
     assert newcomer.raft.term == 2
@@ -304,7 +319,7 @@ def test_a_stranger_in_an_older_term_is_sent_nothing_but_the_newer_one() -> None
     node.propose(b"x" * 1_000)
     node.settle()
     for _ in range(3):
-        (answer,) = node.hear(D, m.NewTerm(0))
+        (answer,) = node.receive(D, m.NewTerm(0))
         assert answer == (D, m.NewTerm(1, node.disk.hard.consents))
 
 

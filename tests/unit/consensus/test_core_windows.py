@@ -3,19 +3,33 @@
 from typing import get_args
 
 import pytest
-from support.raft_cluster import FIVE, ONE, A, B, C, Cluster, D, E, Node, appended, made, of, point
+from support.raft_cluster import (
+    FIVE,
+    ONE,
+    A,
+    B,
+    C,
+    Cluster,
+    D,
+    E,
+    Node,
+    entry_point,
+    make_append,
+    make_log,
+    messages_of,
+)
 
 from consensus import Configuration, PeerProgress, ProgressState, ProposalRefused, Role, Settings
 from consensus import messages as m
 from consensus.leader import PROBE_BYTES, QUIET_BYTES, QUIET_HEARTBEATS, RESENT_BYTES_MAX
 
-LONG = made(1, 1, 1, 1, 1, 1, 1, 1, 1)
+LONG = make_log(1, 1, 1, 1, 1, 1, 1, 1, 1)
 
 
 def follower(*terms: int, term: int = 1, commit: int = 0) -> Node:
     """B with a log of its own, which has heard of A as leader of `term`."""
-    node = Node(B, log=made(*terms), term=term, commit=commit)
-    node.hear(A, m.Heartbeat(term, 0, 0))
+    node = Node(B, log=make_log(*terms), term=term, commit=commit)
+    node.receive(A, m.Heartbeat(term, 0, 0))
     return node
 
 
@@ -25,18 +39,18 @@ def follower(*terms: int, term: int = 1, commit: int = 0) -> Node:
 def test_r21_a_write_that_was_overtaken_marks_nothing_durable() -> None:
     """R21. An overtaken write marks the entry that replaced its own as durable."""
     node = Node(B, term=2)
-    old = made(1, 1, 1, 1, 2)
-    node.hear(A, appended(old, term=2, previous=0, last=4))
+    old = make_log(1, 1, 1, 1, 2)
+    node.receive(A, make_append(old, term=2, previous=0, last=4))
     node.disk_works = False
-    node.hear(A, appended(old, term=2, previous=4))
-    assert node.write_begins()
-    new = [*old[:4], *made(3, start=point(old, 4), by=lambda term: C)]
-    assert node.hear(C, appended(new, term=3, previous=4)) == []
-    node.write_lands()
+    node.receive(A, make_append(old, term=2, previous=4))
+    assert node.start_write()
+    new = [*old[:4], *make_log(3, start=entry_point(old, 4), by=lambda term: C)]
+    assert node.receive(C, make_append(new, term=3, previous=4)) == []
+    node.finish_write()
     assert node.raft.stable_index == 4
     assert node.settle() == [(A, m.AppendReply(2, 5, old[4].hash))]
-    assert node.write_begins()
-    node.write_lands()
+    assert node.start_write()
+    node.finish_write()
     assert node.raft.stable_index == 5
     assert node.settle() == [(C, m.AppendReply(3, 5, new[4].hash))]
     assert node.disk.entries[5].entry == new[4].entry
@@ -45,15 +59,15 @@ def test_r21_a_write_that_was_overtaken_marks_nothing_durable() -> None:
 def test_r22_a_leader_counts_its_own_copy_only_once_it_is_durable() -> None:
     """R22. A node counts its own vote or copy before it is durable."""
     node = Node(A, FIVE)
-    node.lead()
+    node.become_leader()
     node.acknowledge(B, 1)
     node.acknowledge(C, 1)
     assert node.raft.commit_index == 1
     node.disk_works = False
     index = node.propose(b"x")
-    assert [entry.data for each in of(m.Append, node.settle(), B) for entry in each.entries] == [
-        b"x"
-    ]
+    assert [
+        entry.data for each in messages_of(m.Append, node.settle(), B) for entry in each.entries
+    ] == [b"x"]
     node.acknowledge(B, index)
     node.acknowledge(C, index)
     assert node.raft.commit_index == 1
@@ -64,8 +78,8 @@ def test_r22_a_leader_counts_its_own_copy_only_once_it_is_durable() -> None:
     node.acknowledge(B, second)
     node.acknowledge(C, second)
     assert node.raft.commit_index == index
-    node.write_begins()
-    node.write_lands()
+    node.start_write()
+    node.finish_write()
     assert node.raft.commit_index == second
 
 
@@ -77,10 +91,10 @@ def test_r22_a_node_alone_answers_nothing_before_its_disk_has() -> None:
     node.propose(b"x")
     node.settle()
     assert node.executed == [b""]
-    node.write_begins()
+    node.start_write()
     node.settle()
     assert node.executed == [b""]
-    node.write_lands()
+    node.finish_write()
     node.settle()
     assert node.executed == [b"", b"x"]
 
@@ -88,15 +102,15 @@ def test_r22_a_node_alone_answers_nothing_before_its_disk_has() -> None:
 def test_an_ack_waits_until_its_entries_are_durable() -> None:
     node = follower()
     node.disk_works = False
-    assert node.hear(A, appended(LONG, term=1, previous=0, last=2)) == []
-    assert node.write_begins()
-    assert node.hear(A, appended(LONG, term=1, previous=2, last=3)) == []
-    assert node.hear(A, m.Heartbeat(1, 0, 7)) == [(A, m.HeartbeatReply(1, 7))]
-    node.write_lands()
+    assert node.receive(A, make_append(LONG, term=1, previous=0, last=2)) == []
+    assert node.start_write()
+    assert node.receive(A, make_append(LONG, term=1, previous=2, last=3)) == []
+    assert node.receive(A, m.Heartbeat(1, 0, 7)) == [(A, m.HeartbeatReply(1, 7))]
+    node.finish_write()
     assert node.settle() == [(A, m.AppendReply(1, 2, LONG[1].hash))]
-    assert node.write_begins()
-    assert node.hear(A, m.Append(1, 3, 1, (), 0)) == []
-    node.write_lands()
+    assert node.start_write()
+    assert node.receive(A, m.Append(1, 3, 1, (), 0)) == []
+    node.finish_write()
     assert node.settle() == [(A, m.AppendReply(1, 3, LONG[2].hash))]
 
 
@@ -104,15 +118,15 @@ def test_a_disk_that_stalls_gathers_each_answer_once() -> None:
     node = follower()
     node.disk_works = False
     for _ in range(100):
-        assert node.hear(A, appended(LONG, term=1, previous=0, last=2)) == []
-    assert node.write_begins()
+        assert node.receive(A, make_append(LONG, term=1, previous=0, last=2)) == []
+    assert node.start_write()
     for _ in range(100):
-        assert node.hear(A, m.Append(1, 1, 1, (), 0)) == []
-    node.write_lands()
+        assert node.receive(A, m.Append(1, 1, 1, (), 0)) == []
+    node.finish_write()
     first, second = m.AppendReply(1, 2, LONG[1].hash), m.AppendReply(1, 1, LONG[0].hash)
     assert node.settle() == [(A, first), (A, second)]
     append = m.Append(1, 1, 1, (), 0)
-    assert node.hear(A, append, append) == [(A, second)] * 2
+    assert node.receive(A, append, append) == [(A, second)] * 2
 
 
 # R23: probing ends.
@@ -121,17 +135,17 @@ def test_a_disk_that_stalls_gathers_each_answer_once() -> None:
 def test_r23_a_caught_up_peer_in_probe_returns_to_replicate_with_the_next_heartbeat() -> None:
     """R23. A leader never returns from probing a peer, or stops probing it."""
     node = Node(A)
-    node.lead()
+    node.become_leader()
     node.acknowledge(B, 1)
     progress = node.raft.progress(B)
     assert progress is not None and progress.flow is ProgressState.REPLICATE
     node.raft.reconnected(B)
     assert node.settle() == [(B, m.Append(1, 1, 1, (), 0))]
     assert progress.flow is ProgressState.PROBE
-    assert node.hear(B, m.HeartbeatReply(1, 0)) == [(B, m.Append(1, 1, 1, (), 0))]
+    assert node.receive(B, m.HeartbeatReply(1, 0)) == [(B, m.Append(1, 1, 1, (), 0))]
     node.acknowledge(B, 1)
     assert progress.flow is ProgressState.REPLICATE
-    assert node.hear(B, m.HeartbeatReply(1, 0)) == []
+    assert node.receive(B, m.HeartbeatReply(1, 0)) == []
 
 
 @pytest.mark.parametrize("answer", [m.HeartbeatReply(1, 0), None], ids=["dropped", "answered"])
@@ -140,20 +154,22 @@ def test_r23_a_peer_that_drops_its_first_probe_gets_a_large_entry_at_once(
     size: int, answer: m.HeartbeatReply | None
 ) -> None:
     node = Node(A)
-    node.lead()
+    node.become_leader()
     node.acknowledge(B, 1)
     node.propose(bytes(size))
     node.settle()
     node.raft.reconnected(B)
-    [probe] = of(m.Append, node.settle(), B)
+    [probe] = messages_of(m.Append, node.settle(), B)
     assert bool(probe.entries) == (size == PROBE_BYTES)
-    [again] = of(m.Append, node.hear(B, answer) if answer else node.acknowledge(B, 1), B)
+    [again] = messages_of(
+        m.Append, node.receive(B, answer) if answer else node.acknowledge(B, 1), B
+    )
     assert [entry.index for entry in again.entries] == [2]
 
 
 def test_r23_entries_that_are_sent_again_go_on_with_the_next_tick() -> None:
     node = Node(A)
-    node.lead()
+    node.become_leader()
     node.acknowledge(B, 1)
     for _ in range(2):
         node.propose(bytes(RESENT_BYTES_MAX))
@@ -161,26 +177,28 @@ def test_r23_entries_that_are_sent_again_go_on_with_the_next_tick() -> None:
     node.raft.reconnected(B)
     node.settle()
     for index, sent in ((2, node.acknowledge(B, 1)), (3, node.ticks(1))):
-        assert [entry.index for each in of(m.Append, sent, B) for entry in each.entries] == [index]
+        assert [
+            entry.index for each in messages_of(m.Append, sent, B) for entry in each.entries
+        ] == [index]
 
 
 def test_r23_a_tick_sends_no_large_entry_again_to_a_peer_that_does_not_answer() -> None:
     node = Node(A)
-    node.lead()
+    node.become_leader()
     node.acknowledge(B, 1)
     node.propose(bytes(RESENT_BYTES_MAX))
     node.settle()
     node.raft.reconnected(B)
     node.settle()
-    assert any(each.entries for each in of(m.Append, node.acknowledge(B, 1), B))
+    assert any(each.entries for each in messages_of(m.Append, node.acknowledge(B, 1), B))
     for _ in range(3):
         node.raft.unreachable(B)
-        assert not of(m.Append, node.ticks(1), B)
+        assert not messages_of(m.Append, node.ticks(1), B)
 
 
 def test_r23_old_entries_count_as_sent_again_if_a_new_one_follows_them() -> None:
     node = Node(A, Configuration((A, B, C), (), (D,)))
-    node.lead()
+    node.become_leader()
     node.acknowledge(D, 1)
     for _ in range(90):
         last = node.propose(bytes(10_000))
@@ -191,56 +209,58 @@ def test_r23_old_entries_count_as_sent_again_if_a_new_one_follows_them() -> None
     for _ in range(20):  # within one tick, a liar asks for all again after each commit
         last = node.propose(b"new")
         sent = node.settle() + node.acknowledge(B, last) + node.acknowledge(D, 1)
-        sent += node.hear(D, m.AppendRefused(node.raft.term, last, 1, node.raft.term, True))
-        appends = of(m.Append, sent, D)
+        sent += node.receive(D, m.AppendRefused(node.raft.term, last, 1, node.raft.term, True))
+        appends = messages_of(m.Append, sent, D)
         size_bytes += sum(len(entry.data) for each in appends for entry in each.entries)
     assert RESENT_BYTES_MAX <= size_bytes < 2 * RESENT_BYTES_MAX
 
 
 def test_r23_a_learner_gets_every_heartbeat_only_while_it_is_probed() -> None:
     node = Node(A, Configuration((A, B, C), (), (D,)))
-    node.lead()
-    assert len(of(m.Heartbeat, node.ticks(3), D)) == 3
+    node.become_leader()
+    assert len(messages_of(m.Heartbeat, node.ticks(3), D)) == 3
     node.acknowledge(D, 1)
-    assert of(m.Heartbeat, node.ticks(3), D) == []
+    assert messages_of(m.Heartbeat, node.ticks(3), D) == []
 
 
 def test_r23_a_probe_goes_once_a_heartbeat() -> None:
     node = Node(A)
-    first = of(m.Append, node.lead(), B)
+    first = messages_of(m.Append, node.become_leader(), B)
     assert [len(append.entries) for append in first] == [1]
     node.propose(b"x")
-    assert of(m.Append, node.settle(), B) == []
-    again = of(m.Append, node.hear(B, m.HeartbeatReply(1, 0)), B)
+    assert messages_of(m.Append, node.settle(), B) == []
+    again = messages_of(m.Append, node.receive(B, m.HeartbeatReply(1, 0)), B)
     assert [len(append.entries) for append in again] == [2]
     node.propose(b"y")
-    assert of(m.Append, node.settle(), B) == []
+    assert messages_of(m.Append, node.settle(), B) == []
 
 
 def quiet(node: Node, heartbeats: int) -> list[m.Append]:
     """The appends that B, silent but for its answers to so many heartbeats, is sent meanwhile."""
     replies = [m.HeartbeatReply(1, 0)] * heartbeats
-    return [append for reply in replies for append in of(m.Append, node.hear(B, reply), B)]
+    return [
+        append for reply in replies for append in messages_of(m.Append, node.receive(B, reply), B)
+    ]
 
 
 def test_r23_a_peer_that_is_silent_about_its_appends_is_asked_and_gets_what_it_lacks() -> None:
     node = Node(A)
-    node.lead()
+    node.become_leader()
     node.acknowledge(B, 1)
     node.propose(b"x")
-    assert len(of(m.Append, node.settle(), B)) == 1
+    assert len(messages_of(m.Append, node.settle(), B)) == 1
     assert quiet(node, QUIET_HEARTBEATS - 1) == []
     question = m.Append(1, 2, 1, (), 0)
     assert quiet(node, 1) == [question]
     lost = follower(1)
-    ((_, refusal),) = lost.hear(A, question)
-    (again,) = of(m.Append, node.hear(B, refusal), B)
+    ((_, refusal),) = lost.receive(A, question)
+    (again,) = messages_of(m.Append, node.receive(B, refusal), B)
     assert (again.previous_index, [entry.data for entry in again.entries]) == (1, [b"x"])
 
 
 def test_a_peer_that_is_slow_is_sent_nothing_twice() -> None:
     node = Node(A)
-    node.lead()
+    node.become_leader()
     node.acknowledge(B, 1)
     node.propose(bytes(3 * QUIET_BYTES))
     node.settle()
@@ -248,16 +268,16 @@ def test_a_peer_that_is_slow_is_sent_nothing_twice() -> None:
     asked = quiet(node, 10 * QUIET_HEARTBEATS)
     assert len(asked) > 1
     assert not any(append.entries for append in asked)
-    assert of(m.Append, node.acknowledge(B, 2), B) == [m.Append(1, 2, 1, (), 2)]
+    assert messages_of(m.Append, node.acknowledge(B, 2), B) == [m.Append(1, 2, 1, (), 2)]
 
 
 def test_a_large_probe_is_given_time() -> None:
     node = Node(A)
-    node.lead()
+    node.become_leader()
     node.acknowledge(B, 1)
     node.raft.unreachable(B)
     node.propose(bytes(2 * QUIET_BYTES))
-    assert len(of(m.Append, node.settle(), B)) == 1
+    assert len(messages_of(m.Append, node.settle(), B)) == 1
     assert [len(quiet(node, 1)) for _ in range(6)] == [0, 0, 1, 0, 0, 1]
 
 
@@ -267,19 +287,19 @@ def test_a_large_probe_is_given_time() -> None:
 def test_r24_what_is_in_flight_to_one_peer_has_a_limit_and_heartbeats_go_on() -> None:
     """R24. A leader sends without limit to a peer that acknowledges nothing."""
     node = Node(A, settings=Settings(in_flight_messages_max=3))
-    node.lead()
+    node.become_leader()
     node.acknowledge(B, 1)
     node.acknowledge(C, 1)
     for number in range(10):
         node.propose(b"%d" % number)
-    appends = of(m.Append, node.settle(), B)
+    appends = messages_of(m.Append, node.settle(), B)
     assert [entry.data for append in appends for entry in append.entries] == [b"0", b"1", b"2"]
     progress = node.raft.progress(B)
     assert progress is not None
     assert list(progress.in_flight) == [(2, 65), (3, 65), (4, 65)]
     assert progress.in_flight_bytes == 195
-    assert len(of(m.Heartbeat, node.ticks(1), B)) == 1
-    resumed = of(m.Append, node.acknowledge(B, 3), B)
+    assert len(messages_of(m.Heartbeat, node.ticks(1), B)) == 1
+    resumed = messages_of(m.Append, node.acknowledge(B, 3), B)
     sent = [entry.data for append in resumed for entry in append.entries]
     assert sent == [b"3", b"4", b"5", b"6", b"7", b"8", b"9"]
     assert len(progress.in_flight) == 2
@@ -287,23 +307,23 @@ def test_r24_what_is_in_flight_to_one_peer_has_a_limit_and_heartbeats_go_on() ->
 
 def test_r24_bytes_in_flight_have_a_limit_too() -> None:
     node = Node(A, settings=Settings(in_flight_bytes_max=200, append_bytes_max=50))
-    node.lead()
+    node.become_leader()
     node.acknowledge(B, 1)
     for _ in range(6):
         node.propose(bytes(50))
-    assert len(of(m.Append, node.settle(), B)) == 2
-    assert len(of(m.Append, node.acknowledge(B, 2), B)) == 1
+    assert len(messages_of(m.Append, node.settle(), B)) == 2
+    assert len(messages_of(m.Append, node.acknowledge(B, 2), B)) == 1
 
 
 def test_an_append_is_cut_by_bytes_and_holds_one_entry_at_least() -> None:
     node = Node(A, settings=Settings(append_bytes_max=100))
-    node.lead()
+    node.become_leader()
     for size in (60, 40, 1, 500, 100):
         node.propose(bytes(size))
     node.settle()
     sizes = [
         [len(entry.data) for entry in append.entries]
-        for append in of(m.Append, node.acknowledge(B, 1), B)
+        for append in messages_of(m.Append, node.acknowledge(B, 1), B)
     ]
     assert sizes == [[60, 40], [1], [500], [100]]
 
@@ -311,11 +331,15 @@ def test_an_append_is_cut_by_bytes_and_holds_one_entry_at_least() -> None:
 def test_an_append_is_cut_by_count(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("consensus.leader.ENTRIES_MAX", 2)
     node = Node(A)
-    node.lead()
+    node.become_leader()
     for _ in range(5):
         node.propose(b"x")
     node.settle()
-    assert [len(each.entries) for each in of(m.Append, node.acknowledge(B, 1), B)] == [2, 2, 1]
+    assert [len(each.entries) for each in messages_of(m.Append, node.acknowledge(B, 1), B)] == [
+        2,
+        2,
+        1,
+    ]
 
 
 # R25: what is not committed.
@@ -340,7 +364,7 @@ def test_r25_proposals_beyond_the_cap_are_refused_and_taken_again_after_recovery
 
 def test_r25_one_proposal_of_any_size_is_taken() -> None:
     node = Node(A, settings=Settings(uncommitted_bytes_max=10))
-    node.lead()
+    node.become_leader()
     node.acknowledge(B, 1)
     assert node.raft.propose(bytes(1000)) == 2
     assert node.raft.propose(b"") == ProposalRefused("too-much-uncommitted", A)
@@ -348,8 +372,8 @@ def test_r25_one_proposal_of_any_size_is_taken() -> None:
 
 
 def test_r25_what_a_new_leader_inherits_does_not_keep_it_from_its_first_entry() -> None:
-    node = Node(A, log=made(1, 1, 1), term=1, settings=Settings(uncommitted_bytes_max=100))
-    node.lead()
+    node = Node(A, log=make_log(1, 1, 1), term=1, settings=Settings(uncommitted_bytes_max=100))
+    node.become_leader()
     assert (node.raft.last_index, node.raft.uncommitted_bytes) == (4, 64)
     node.acknowledge(B, 4)
     assert (node.raft.commit_index, node.raft.uncommitted_bytes) == (4, 0)
@@ -358,7 +382,7 @@ def test_r25_what_a_new_leader_inherits_does_not_keep_it_from_its_first_entry() 
 def test_whoever_does_not_lead_refuses_proposals_and_says_who_does() -> None:
     node = Node(B)
     assert node.raft.propose(b"x") == ProposalRefused("not-leader", None)
-    node.hear(A, m.Heartbeat(1, 0, 0))
+    node.receive(A, m.Heartbeat(1, 0, 0))
     assert node.raft.propose(b"x") == ProposalRefused("not-leader", A)
     assert node.raft.uncommitted_bytes == 0
 
@@ -387,7 +411,7 @@ def lived_through(copies: int) -> tuple[object, set[type[m.Message]]]:
     cluster.isolate(A)
     leader.propose(b"lost")
     cluster.tick(25)
-    other = cluster.until_leader()
+    other = cluster.wait_for_leader()
     assert other is not leader and leader.raft.role is not Role.LEADER
     cluster.heal()
     cluster.tick(5)
@@ -398,12 +422,12 @@ def lived_through(copies: int) -> tuple[object, set[type[m.Message]]]:
     leader.raft.compact(leader.raft.applied_index - 1)
     cluster.heal()
     cluster.tick(2)
-    assert cluster[E].wanted is not None and cluster[E].load(leader, leader.applied)
+    assert cluster[E].snapshot_request is not None and cluster[E].load(leader, leader.applied)
     cluster.settle()
     cluster[B].raft.read_index(7)
     cluster.write(leader, b"5")
     cluster.tick(2)
-    cluster.agree()
+    cluster.assert_consistent()
     nodes = cluster.nodes.values()
     return [
         (n.executed, n.raft.term, n.raft.vote, n.reads, n.evidence) for n in nodes
@@ -423,16 +447,21 @@ def test_r26_every_message_of_every_kind_doubled_changes_nothing(copies: int) ->
 
 def test_r27_ten_thousand_conflicting_entries_of_fifty_terms_meet_in_as_many_round_trips() -> None:
     """R27. A leader goes back one entry at a time where logs differ."""
-    common = made(1, 1, 1)
-    mine = [*common, *made(*(2 + 2 * (i // 200) for i in range(10_000)), start=point(common, 3))]
+    common = make_log(1, 1, 1)
+    mine = [
+        *common,
+        *make_log(*(2 + 2 * (i // 200) for i in range(10_000)), start=entry_point(common, 3)),
+    ]
     theirs = [
         *common,
-        *made(*(3 + 2 * (i // 200) for i in range(9_800)), data="x", start=point(common, 3)),
+        *make_log(
+            *(3 + 2 * (i // 200) for i in range(9_800)), data="x", start=entry_point(common, 3)
+        ),
     ]
     pair = Configuration((A, B))
     cluster = Cluster(pair)
     cluster.nodes[A] = Node(A, pair, log=mine, term=101)
-    cluster.nodes[B] = Node(B, pair, log=theirs, term=101, draw=5)
+    cluster.nodes[B] = Node(B, pair, log=theirs, term=101, jitter_ticks=5)
     cluster.elect(A)
     cluster.settle()
     assert cluster[B].raft.last_index == cluster[A].raft.commit_index == 10_004
@@ -559,8 +588,8 @@ def test_whoever_was_sent_or_said_something_just_now_is_not_asked() -> None:
 
 
 def test_a_leader_asks_a_peer_where_its_log_stands_from_its_own_end() -> None:
-    node = Node(A, log=made(1, 1, 1), term=1)
-    first = of(m.Append, node.lead(), B)
+    node = Node(A, log=make_log(1, 1, 1), term=1)
+    first = messages_of(m.Append, node.become_leader(), B)
     assert [(each.previous_index, len(each.entries)) for each in first] == [(3, 1)]
-    second = of(m.Append, node.hear(B, m.AppendRefused(2, 3, 1, 1, False)), B)
+    second = messages_of(m.Append, node.receive(B, m.AppendRefused(2, 3, 1, 1, False)), B)
     assert [(each.previous_index, len(each.entries)) for each in second] == [(1, 3)]

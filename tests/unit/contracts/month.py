@@ -16,7 +16,7 @@ from support.factories import Consortium
 
 import contracts.emergencies as emergencies
 import contracts.policies as policies
-from audit.cedar import ENGINE, decide
+from audit.cedar import ENGINE, evaluate_policy
 from contracts.catalogue import DatasetOffer, DatasetWithdraw, get_dataset
 from contracts.exchanges import (
     Acknowledgement,
@@ -201,7 +201,7 @@ class City:
         offered = get_dataset(state, asked.provider, asked.dataset)
         assert offered is not None
         written = self.documents[in_force.document].decode()
-        found = decide(written, consumer=right.consumer, request=asked, offered=offered)
+        found = evaluate_policy(written, consumer=right.consumer, request=asked, dataset=offered)
         expected = self.oracle.by_policy(grant_id)
         if (found.verdict, found.policies) != expected:
             self.differences.append(f"{written}: {found}, the oracle says {expected}")

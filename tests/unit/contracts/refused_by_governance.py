@@ -2,9 +2,9 @@
 
 import msgspec
 from support.factories import (
-    enrolment_of,
     joining_enrolment,
     node_description,
+    sign_enrolment,
     sign_in_issuer,
     signer,
 )
@@ -77,7 +77,7 @@ def of_nodes(council: Council, name: str, count: int) -> SignedEnrolment:
     signers = [key]
     for place in range(count):
         signers += [signer(f"{name}/{10 + place}/{purpose}") for purpose in PURPOSES]
-    made = enrolment_of(department, council.city.ledger_id, signers)
+    made = sign_enrolment(department, council.city.ledger_id, signers)
     return SignedEnrolment(made.enrolment_bytes, made.signatures)
 
 

@@ -2,7 +2,7 @@
 
 import msgspec
 import pytest
-from support.factories import START_MS, Consortium, enrolment_of, node_description, signer
+from support.factories import START_MS, Consortium, node_description, sign_enrolment, signer
 
 from contracts.consortium import (
     DEPARTMENT_KEYS_MAX,
@@ -608,7 +608,7 @@ def test_the_recovery_key_and_the_title_that_are_enrolled_last_count(council: Co
     )
     purposes = ("records", "checkpoint", "proposal", "tls", "publication", "recovery")
     signers = [signer(f"health/7/{purpose}") for purpose in purposes]
-    enrolment = enrolment_of(described, council.city.ledger_id, signers).signed()
+    enrolment = sign_enrolment(described, council.city.ledger_id, signers).signed()
     council.decide_to(AdmitNode(enrolment))
     known = get_member(council.state, "health")
     assert known is not None and known.title == "Health"

@@ -45,7 +45,7 @@ def test_as_many_issuers_count_as_are_allowed() -> None:
 @pytest.mark.parametrize("algorithm", id_tokens.KEYS)
 def test_a_published_key_comes_back_as_it_was(algorithm: str) -> None:
     key = id_tokens.KEYS[algorithm]
-    named = id_tokens.described(key, portals=[{"department": "health", "client_id": "my-data"}])
+    named = id_tokens.issuer_json(key, portals=[{"department": "health", "client_id": "my-data"}])
     issuer = read(named)
     assert [each.algorithm for each in issuer.keys] == [algorithm]
     assert read(issuer_to_json(issuer)) == issuer
@@ -89,4 +89,4 @@ def test_a_faulty_issuer_is_refused(issuer: Issuer, code: str) -> None:
 )
 def test_a_key_of_another_kind_is_named(jwk: dict[str, object]) -> None:
     with pytest.raises(Malformed, match="issuer's key"):
-        read(id_tokens.described() | {"keys": {"keys": [jwk]}})
+        read(id_tokens.issuer_json() | {"keys": {"keys": [jwk]}})

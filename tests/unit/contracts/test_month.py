@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from audit.reports.policy_replay import automatic_decisions
+from audit.reports.policy_replay import replay_decisions
 from ledger import store_keys
 from ledger.blocks import BlockHeader, parse_any_leaf
 from ledger.records import parse_leaf
@@ -58,7 +58,7 @@ def check(city: City) -> None:
     """The oracle and the auditor of policies agree with the ledger, which is whole."""
     assert city.differences == []
     city.ledger.verify()
-    decisions = automatic_decisions(Kept(city), city.ledger.city.genesis_file)
+    decisions = replay_decisions(Kept(city), city.ledger.city.genesis_file)
     assert {each.record_id for each in decisions if not each.supported} == city.unsupported
     assert len(decisions) > len(city.unsupported) > 0
 

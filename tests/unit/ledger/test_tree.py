@@ -136,12 +136,12 @@ def test_consistency_proofs_are_those_of_the_definition_and_check(new: int) -> N
 @given(st.integers(1, 300), st.data())
 def test_a_proof_with_any_hash_changed_dropped_or_added_is_refused(size: int, draw) -> None:
     leaves = data(size)
-    index = draw.draw(st.integers(0, size - 1))
+    index = draw.jitter_ticks(st.integers(0, size - 1))
     proof = list(
         inclusion_proof(reader(leaves), leaf_index=LeafIndex(index), tree_size=TreeSize(size))
     )
-    kind = draw.draw(st.sampled_from(["change", "drop", "add"]))
-    place = draw.draw(st.integers(0, max(0, len(proof) - 1)))
+    kind = draw.jitter_ticks(st.sampled_from(["change", "drop", "add"]))
+    place = draw.jitter_ticks(st.integers(0, max(0, len(proof) - 1)))
     if kind == "add" or not proof:
         proof.insert(place, bytes(32))
     elif kind == "drop":

@@ -18,7 +18,7 @@ def test_a_head_commits_to_every_item_and_their_order(items: list[bytes], draw) 
     assert head.root() == root_of([leaf_hash(item) for item in items])
     assert matches_head(head, items)
     if items:
-        place = draw.draw(st.integers(0, len(items) - 1))
+        place = draw.jitter_ticks(st.integers(0, len(items) - 1))
         assert not matches_head(head, items[:place] + items[place + 1 :])
         assert not matches_head(head, [*items[:place], items[place] + b"!", *items[place + 1 :]])
     assert not matches_head(head, [*items, b"more"])

@@ -69,8 +69,8 @@ def test_the_edge_is_rebuilt_from_what_is_stored(stored: Stored) -> None:
 
 @given(st.integers(1, 66_000), st.data())
 def test_proofs_read_from_tiles_check_at_every_size(stored: Stored, size: int, draw) -> None:
-    index = LeafIndex(draw.draw(st.integers(0, size - 1)))
-    old = TreeSize(draw.draw(st.integers(1, size)))
+    index = LeafIndex(draw.jitter_ticks(st.integers(0, size - 1)))
+    old = TreeSize(draw.jitter_ticks(st.integers(1, size)))
     read = node_reader(TreeSize(size), leaf=stored.leaf, tile=stored.tile)
     root = CompactRange().extend(stored.hashes[:size]).root()
     check_inclusion(

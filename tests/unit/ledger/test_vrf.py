@@ -107,13 +107,13 @@ def test_points_of_low_or_mixed_order_are_neither_keys_nor_proofs(point: str) ->
 
 def test_a_second_proof_with_a_point_of_mixed_order_is_refused() -> None:
     """A holder of the key can make one that the RFC's own rule accepts: its challenge is even."""
-    low = reference_vrf.point_of(bytes.fromhex(ORDER_TWO))
-    gamma = reference_vrf.point_of(PROOF[:32])
+    low = reference_vrf.decode_point(bytes.fromhex(ORDER_TWO))
+    gamma = reference_vrf.decode_point(PROOF[:32])
     assert low is not None and gamma is not None and reference_vrf.BASE is not None
     point = reference_vrf.add(gamma, low)
     seed = bytes(range(32))
-    secret = reference_vrf.secret_of(seed)
-    proof = reference_vrf.prove_with(secret, b"somebody", point)
+    secret = reference_vrf.secret_scalar(seed)
+    proof = reference_vrf.prove_with_gamma(secret, b"somebody", point)
     assert reference_vrf.verify(KEY.public_key, b"somebody", proof) == output_of(PROOF)
     assert verify_proof(KEY.public_key, b"somebody", proof) is None
 

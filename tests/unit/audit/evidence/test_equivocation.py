@@ -180,9 +180,9 @@ def test_signers_at_different_sizes_are_named(trunk: Branch) -> None:
     other.block(dataset(trunk.consortium, "health", "yours"), log=False)
     other.certify(("health", "transport", "civil-affairs"))
     one.block(log=False)
-    one.sign_own("health")
+    one.add_own_signature("health")
     other.block(log=False)
-    other.sign_own("transport")
+    other.add_own_signature("transport")
     assert accused(one, other) == ("civil-affairs", "health")
 
 
@@ -254,9 +254,9 @@ def test_a_certificate_that_a_node_met_is_enough_with_its_path(trunk: Branch) ->
 def test_uncertified_heads_that_differ_name_nobody(trunk: Branch) -> None:
     one, other = trunk.copy(), trunk.copy()
     one.block(dataset(trunk.consortium, "health", "mine"), log=False)
-    one.sign_own("housing")
+    one.add_own_signature("housing")
     other.block(dataset(trunk.consortium, "health", "yours"), log=False)
-    other.sign_own("tourism")
+    other.add_own_signature("tourism")
     assert accused(one, other) == ()
 
 
@@ -338,7 +338,7 @@ def test_random_bytes_in_every_place_of_a_store_name_nobody(trunk: Branch) -> No
     pick = random.Random(4)
     one, other = trunk.copy(), trunk.copy()
     other.block(log=False)
-    other.sign_own("health")
+    other.add_own_signature("health")
     keys = [key for key in other.values if key[:1] in (b"c", b"e", b"o", b"l")]
     for _ in range(200):
         spoilt = other.copy()

@@ -13,7 +13,7 @@ from audit.evidence.forks import (
     iter_contiguous_leaves,
     read_ledger_id,
 )
-from audit.export import exported
+from audit.export import export_ledger
 from audit.verify.verifier import Verifier
 from ledger import store_keys
 from ledger.checkpoints import Checkpoint, are_conflicting
@@ -82,7 +82,7 @@ def test_a_ledger_that_lacks_leaves_is_no_shorter_one(trunk: Branch) -> None:
         with pytest.raises(Malformed, match=why):
             compare_ledgers(lacking, trunk)
         with pytest.raises(Malformed, match=why):
-            list(exported(lacking, trunk.genesis))
+            list(export_ledger(lacking, trunk.genesis))
     with pytest.raises(Malformed, match="older blocks"):
         compare_checkpoint(trunk.checkpoint, joined)
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 from support.factories import Consortium
-from support.forged_ledgers import Branch, continuation, cosign, write_store
+from support.forged_ledgers import Branch, cosign, make_successor_genesis, write_store
 from support.leveldb_ledger import dataset
 
 from audit.verify.trusted_checkpoint import TrustedCheckpointStore
@@ -23,7 +23,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     trunk = Branch(consortium)
     for number in range(5):
         trunk.block(dataset(consortium, "health", f"table-{number}"))
-    continued = continuation(trunk, trunk.certify(consortium.departments))
+    continued = make_successor_genesis(trunk, trunk.certify(consortium.departments))
     (folder / "continued.json").write_bytes(continued.to_json())
     write_store(trunk, folder / "trunk")
     (folder / "genesis.json").write_bytes(consortium.genesis_file.to_json())

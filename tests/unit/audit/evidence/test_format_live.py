@@ -60,7 +60,7 @@ def node_with(branch: Branch, folder: Path) -> Iterator[tuple[str, str]]:
         clock=SimpleNamespace(now_ms=lambda: 0),
         events=SimpleNamespace(height=0, certified_height=0),
         config=SimpleNamespace(http=HttpSection()),
-        measures=Metrics(),
+        metrics=Metrics(),
         replica=SimpleNamespace(blocks_missing=0),
     )
     author = SimpleNamespace(department="health")
@@ -144,8 +144,8 @@ def test_signatures_above_the_newest_certificate_count(tmp_path: Path, genesis: 
     one, other = trunk(), trunk()
     one.block(dataset(CITY, "health", "one"), log=False)
     other.block(dataset(CITY, "health", "other"), log=False)
-    one.sign_own("housing")
-    other.sign_own("housing")
+    one.add_own_signature("housing")
+    other.add_own_signature("housing")
     assert blamed([one, other], tmp_path, genesis) == ["housing"]
 
 
@@ -168,7 +168,7 @@ def test_one_node_with_evidence_is_enough(tmp_path: Path, genesis: str) -> None:
 def test_nodes_of_one_ledger_name_nobody(tmp_path: Path, genesis: str) -> None:
     behind, ahead = trunk(), trunk()
     ahead.block(dataset(CITY, "health", "more"))
-    ahead.sign_own("housing")
+    ahead.add_own_signature("housing")
     with ExitStack() as stack:
         nodes = [
             stack.enter_context(node_with(branch, tmp_path / str(number)))

@@ -107,7 +107,7 @@ def test_what_cannot_be_read_hides_nothing_that_comes_after_it() -> None:
     for branch, name in ((one, "mine"), (other, "yours")):
         branch.block(dataset(CITY, "health", name), leader="transport")
         branch.certify(LIARS)
-        branch.sign_own("housing")
+        branch.add_own_signature("housing")
         branch.values[store_keys.certificate_key(Height(0))] = b"\xc1"
         branch.values[store_keys.own_signature_key(Height(0))] = b"\xc1"
         branch.values[store_keys.entry_key(0)] = b"\xc1" + name.encode()

@@ -7,23 +7,23 @@ import pytest
 from msgspec.structs import replace as replace_struct
 
 from audit.reports.anomalies import (
+    BASELINE_EXCHANGES_MIN,
+    BASELINE_WEEKS,
     DENIED_MIN,
-    EARLIER_MIN,
     HOUR_MS,
     MISSING_MIN,
     PEOPLE_MIN,
     RATE_MIN,
     RULES,
     WEEK_HOURS,
-    WEEKS,
     Alert,
-    Group,
+    AlertGroup,
+    GrantActivity,
     NewField,
-    Watched,
-    alerts,
-    grouped,
-    new_fields,
-    unasked,
+    detect_alerts,
+    filter_open_alerts,
+    find_new_fields,
+    group_alerts,
 )
 from audit.reports.usage_stats import GrantNames, Usage
 from contracts.calendars import DAY_MS, DEFAULT_CALENDAR, Calendar, WorkingDays
@@ -49,15 +49,15 @@ def weekly(hour: int, *counts: int) -> dict[int, Usage]:
     return {hour - week * WEEK_HOURS: used(count) for week, count in enumerate(counts)}
 
 
-def found(watched: Watched, days: WorkingDays = DAYS) -> list[Alert]:
-    return list(alerts([watched], NOW // 24, now_ms=NOW_MS, days=days))
+def found(watched: GrantActivity, days: WorkingDays = DAYS) -> list[Alert]:
+    return list(detect_alerts([watched], NOW // 24, now_ms=NOW_MS, days=days))
 
 
-def grant(hours: dict[int, Usage], **more: Any) -> Watched:
+def grant(hours: dict[int, Usage], **more: Any) -> GrantActivity:
     """A grant that has been in use for long, with the hours of today and of past weeks."""
     day = {hour: counts for hour, counts in hours.items() if hour // 24 == NOW // 24}
     past = {hour: counts.exchanges for hour, counts in hours.items() if hour not in day}
-    return Watched(LINE, day, past, **{"first_ms": PAST_MS, **more})
+    return GrantActivity(LINE, day, past, **{"first_ms": PAST_MS, **more})
 
 
 def topics(hours: dict[int, Usage], **more: Any) -> list[str]:
@@ -68,7 +68,7 @@ def test_an_hour_far_above_the_same_hour_of_past_weeks_stands_out() -> None:
     (alert,) = found(grant(weekly(NOW - 2, 600, 40, 80, 120, 7)))
     since_ms = (NOW - 2) * HOUR_MS
     assert alert == Alert("rate", LINE, since_ms, 600, usual=120)
-    assert alert.explains == "housing"
+    assert alert.responsible == "housing"
 
 
 @pytest.mark.parametrize(
@@ -116,38 +116,38 @@ def test_local_hours_count() -> None:
 
 
 def test_a_field_that_many_exchanges_did_without_stands_out() -> None:
-    new = NewField("income", NOW_MS - 5, EARLIER_MIN)
-    also = NewField("children", NOW_MS - 3, EARLIER_MIN + 9)
+    new = NewField("income", NOW_MS - 5, BASELINE_EXCHANGES_MIN)
+    also = NewField("children", NOW_MS - 3, BASELINE_EXCHANGES_MIN + 9)
     hours = weekly(NOW, 1)
     (alert,) = found(grant(hours, fields=(new, also)))
     assert alert == Alert(
-        "new-field", LINE, NOW_MS - 3, 2, EARLIER_MIN, fields=("income", "children")
+        "new-field", LINE, NOW_MS - 3, 2, BASELINE_EXCHANGES_MIN, fields=("income", "children")
     )
-    assert topics(hours, fields=(new._replace(earlier=EARLIER_MIN - 1),)) == []
+    assert topics(hours, fields=(new._replace(earlier=BASELINE_EXCHANGES_MIN - 1),)) == []
     assert topics(hours, fields=(new._replace(time_ms=NOW_MS - DAY_MS),)) == [], "yesterday"
 
 
 def test_exchanges_under_other_grants_show_what_a_department_asks_for() -> None:
     first = {"name": (5, 0), "income": (9, 3)}
-    assert new_fields(first, []) == (NewField("name", 5, 0), NewField("income", 9, 3))
+    assert find_new_fields(first, []) == (NewField("name", 5, 0), NewField("income", 9, 3))
     others = [({"name"}, 40), ({"name", "born"}, 2)]
-    assert new_fields(first, others) == (NewField("name", 5, 0), NewField("income", 9, 45))
+    assert find_new_fields(first, others) == (NewField("name", 5, 0), NewField("income", 9, 45))
 
 
 def test_a_case_about_far_more_people_than_before_stands_out() -> None:
-    hours = {NOW: used(3, people=504, people_most=500)}
-    before = Usage(exchanges=900, people=1_000, people_most=20)
+    hours = {NOW: used(3, people=504, people_max=500)}
+    before = Usage(exchanges=900, people=1_000, people_max=20)
     (alert,) = found(grant(hours, before=before))
     assert alert == Alert("people", LINE, NOW * HOUR_MS, 500, usual=20)
-    assert topics(hours, before=replace(before, people_most=200)) == [], "registers are compared"
-    assert topics(hours, before=replace(before, exchanges=EARLIER_MIN - 1)) == []
-    few = {NOW: used(3, people=12, people_most=PEOPLE_MIN - 1)}
-    assert topics(few, before=replace(before, people_most=1)) == []
+    assert topics(hours, before=replace(before, people_max=200)) == [], "registers are compared"
+    assert topics(hours, before=replace(before, exchanges=BASELINE_EXCHANGES_MIN - 1)) == []
+    few = {NOW: used(3, people=12, people_max=PEOPLE_MIN - 1)}
+    assert topics(few, before=replace(before, people_max=1)) == []
 
 
 def test_many_refused_requests_stand_out_and_failures_of_a_source_do_not() -> None:
     (alert,) = found(grant({NOW - 1: used(40, denied=DENIED_MIN)}))
-    assert alert == Alert("denials", LINE, (NOW - 1) * HOUR_MS, DENIED_MIN, usual=5, of=50)
+    assert alert == Alert("denials", LINE, (NOW - 1) * HOUR_MS, DENIED_MIN, usual=5, total=50)
     assert topics({NOW: used(41, denied=DENIED_MIN)}) == []
     assert topics({NOW: used(0, denied=DENIED_MIN - 1)}) == []
     assert topics({NOW: used(0, failed=500)}) == []
@@ -155,8 +155,8 @@ def test_many_refused_requests_stand_out_and_failures_of_a_source_do_not() -> No
 
 def test_the_provider_explains_requests_without_a_grant() -> None:
     nobody = GrantNames("", "", "registry", "")
-    (alert,) = found(Watched(nobody, {NOW: Usage(denied=DENIED_MIN)}))
-    assert alert.explains == "registry"
+    (alert,) = found(GrantActivity(nobody, {NOW: Usage(denied=DENIED_MIN)}))
+    assert alert.responsible == "registry"
 
 
 def test_answers_that_nobody_confirmed_stand_out_after_an_hour() -> None:
@@ -170,7 +170,7 @@ def test_answers_that_nobody_confirmed_stand_out_after_an_hour() -> None:
     for hours in ({NOW: given}, {NOW - 1: given}, {NOW - 2: one_less}, {NOW - 2: more}):
         assert topics(hours, first_ms=None) == []
     young = grant({NOW: given}, first_ms=None)
-    (late,) = alerts([young], NOW // 24, now_ms=NOW_MS + DAY_MS, days=DAYS)
+    (late,) = detect_alerts([young], NOW // 24, now_ms=NOW_MS + DAY_MS, days=DAYS)
     assert late.topic == "unconfirmed"
 
 
@@ -182,7 +182,7 @@ def test_a_question_is_about_what_began_before_it() -> None:
         alert._replace(since_ms=NOW_MS + 6),  # it happened again
         alert._replace(last_ms=NOW_MS + 6),  # it went on
         alert._replace(topic="people"),
-        alert._replace(line=LINE._replace(grant_id="cd" * 32)),
+        alert._replace(grant=LINE._replace(grant_id="cd" * 32)),
     ):
         assert not settles(other, question)
 
@@ -191,23 +191,23 @@ def test_one_question_without_a_grant_is_about_all_that_a_department_can_explain
     alert = Alert("rate", LINE, NOW_MS, 600)
     known = asked_by("audit")
     general = replace_struct(known, body=replace_struct(known.body, grant_id=None))
-    other = alert._replace(line=LINE._replace(grant_id="cd" * 32))
+    other = alert._replace(grant=LINE._replace(grant_id="cd" * 32))
     assert settles(alert, general)
     assert settles(other._replace(topic="people"), general)
-    health = alert._replace(line=LINE._replace(consumer="health"))
+    health = alert._replace(grant=LINE._replace(consumer="health"))
     for unsettled in (health, alert._replace(since_ms=NOW_MS + 6)):
         assert not settles(unsettled, general)
 
 
 def test_what_one_question_can_settle_is_together_and_the_largest_is_first() -> None:
     small = Alert("rate", LINE, NOW_MS, 60)
-    large = small._replace(number=900, line=LINE._replace(grant_id="cd" * 32))
+    large = small._replace(number=900, grant=LINE._replace(grant_id="cd" * 32))
     before = small._replace(number=5_000, since_ms=NOW_MS - DAY_MS)
     people = small._replace(topic="people", number=30)
-    other = small._replace(line=LINE._replace(consumer="health"), number=100)
-    assert grouped([small, before, other, people, large], DAYS) == [
-        Group((large, people), (small,), 2),
-        Group((other,), (), 1),
+    other = small._replace(grant=LINE._replace(consumer="health"), number=100)
+    assert group_alerts([small, before, other, people, large], DAYS) == [
+        AlertGroup((large, people), (small,), 2),
+        AlertGroup((other,), (), 1),
     ]
 
 
@@ -223,15 +223,15 @@ def test_nobody_takes_an_alert_from_others_by_asking_itself_or_a_friend() -> Non
         by for by in ("housing", "friend", "registry", "audit") if settles(alert, asked_by(by))
     }
     assert settled == {"registry", "audit"}
-    nobody = alert._replace(line=LINE._replace(consumer=""))  # the registry has to explain it
+    nobody = alert._replace(grant=LINE._replace(consumer=""))  # the registry has to explain it
     assert not settles(nobody, asked_by("registry", "registry"))
 
 
 def settles(alert: Alert, question: InquiryState) -> bool:
-    return not unasked([alert], [question], own="audit")
+    return not filter_open_alerts([alert], [question], own_department="audit")
 
 
 def test_every_rule_says_when_and_why() -> None:
-    assert WEEKS == 4
+    assert BASELINE_WEEKS == 4
     for rule in RULES.values():
-        assert rule.says.endswith(".") and rule.why.endswith(".")
+        assert rule.condition.endswith(".") and rule.rationale.endswith(".")

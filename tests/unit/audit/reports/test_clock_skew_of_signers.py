@@ -9,7 +9,7 @@ from support.factories import START_MS, Consortium
 from support.forged_ledgers import Branch, write_store
 
 from audit.evidence.statements import genesis_signatories
-from audit.reports.clock_skew import readings
+from audit.reports.clock_skew import iter_clock_samples
 from cli.main import main
 from ledger import store_keys
 from ledger.checkpoints import Certificate, Cosignature, cosignature_message
@@ -40,10 +40,10 @@ def branch() -> Branch:
 
 
 def test_each_certified_block_is_read_beside_its_signers_clocks(branch: Branch) -> None:
-    found = list(readings(branch, genesis_signatories(branch.genesis.genesis)))
-    assert [each.apart_ms for each in found] == [-1_000, -3_600_000, -1_000]
+    found = list(iter_clock_samples(branch, genesis_signatories(branch.genesis.genesis)))
+    assert [each.skew_ms for each in found] == [-1_000, -3_600_000, -1_000]
     assert [each.furthest for each in found] == [("health", -1), ("housing", 1), ("tourism", 299)]
-    assert list(readings(branch, {})) == [], "nobody answers for the signers"
+    assert list(iter_clock_samples(branch, {})) == [], "nobody answers for the signers"
 
 
 def test_a_backdated_block_makes_the_exit_code(branch: Branch, tmp_path: Path) -> None:

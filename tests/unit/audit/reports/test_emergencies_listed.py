@@ -11,7 +11,7 @@ from support.forged_ledgers import Branch, write_store
 from support.leveldb_ledger import dataset, grant_request
 
 import contracts.emergencies as forms
-from audit.reports.emergencies import emergencies
+from audit.reports.emergencies import find_emergencies
 from cli.main import main
 from contracts.grants import GrantRequest
 from contracts.limits import Limits
@@ -63,7 +63,7 @@ def flood() -> Flood:
 
 
 def test_every_emergency_is_listed_with_its_outcome_and_no_other_grant(flood: Flood) -> None:
-    found = emergencies(flood.branch, flood.consortium.genesis_file)
+    found = find_emergencies(flood.branch, flood.consortium.genesis_file)
     outcomes = {value.grant_id: found.outcome(value) for value in found.grants}
     assert outcomes == {grant_id: name for name, grant_id in flood.ids.items()}
     assert [value.grant_id for value in found.grants] == list(flood.ids.values())

@@ -10,13 +10,13 @@ import networkx as nx
 import pytest
 from click.testing import CliRunner
 from support.forged_ledgers import write_store
-from support.sample_ledger import Network, make_network
+from support.sample_ledger import SampleLedger, make_sample_ledger
 
 from audit.evidence.forks import iter_contiguous_leaves
-from audit.reports.graph import Cycle, as_graphml, cycles, providers, sharing_graph
-from audit.reports.heatmap_svg import _short, draw
-from audit.reports.lineage import Sharing
-from audit.reports.tables import Tables, make_tables
+from audit.reports.graph import Cycle, build_sharing_graph, find_cycles, rank_providers, to_graphml
+from audit.reports.heatmap_svg import _format_count, render_heatmap
+from audit.reports.lineage import Lineage
+from audit.reports.tables import Tables, build_tables
 from cli.main import main
 from contracts.registry import CONTRACTS
 from ledger.blocks import BlockHeader, parse_any_leaf
@@ -26,28 +26,28 @@ RESIDENTS, TENANTS = "civil-affairs/residents", "housing/tenants"
 
 
 @pytest.fixture(scope="module")
-def network() -> Network:
-    return make_network()
+def network() -> SampleLedger:
+    return make_sample_ledger()
 
 
 @pytest.fixture(scope="module")
-def tables(network: Network) -> Tables:
-    return make_tables(network.branch, network.branch.genesis)
+def tables(network: SampleLedger) -> Tables:
+    return build_tables(network.branch, network.branch.genesis)
 
 
 @pytest.fixture(scope="module")
-def sharing(tables: Tables) -> Sharing:
-    return Sharing(tables)
+def sharing(tables: Tables) -> Lineage:
+    return Lineage(tables)
 
 
-def seen(sharing: Sharing, dataset: str, field: str | None = None) -> set[tuple[str, str]]:
-    return {(sight.department, sight.how) for sight in sharing.reach(dataset, field)}
+def seen(sharing: Lineage, dataset: str, field: str | None = None) -> set[tuple[str, str]]:
+    return {(sight.department, sight.how) for sight in sharing.find_exposures(dataset, field)}
 
 
 # Known answers.
 
 
-def test_reach_follows_derived_data_in_the_order_of_the_ledger(sharing: Sharing) -> None:
+def test_reach_follows_derived_data_in_the_order_of_the_ledger(sharing: Lineage) -> None:
     assert seen(sharing, RESIDENTS, "name") == {
         ("civil-affairs", "publishes"),
         ("civil-affairs", "may derive"),  # it read tenants before housing had read residents
@@ -55,13 +55,17 @@ def test_reach_follows_derived_data_in_the_order_of_the_ledger(sharing: Sharing)
         ("housing", "read"),
         ("tourism", "derived"),
     }
-    (health,) = [each for each in sharing.reach(RESIDENTS, "name") if each.department == "health"]
+    (health,) = [
+        each for each in sharing.find_exposures(RESIDENTS, "name") if each.department == "health"
+    ]
     assert (health.exchanges, health.rows) == (2, 4), "only version 2 names the field"
-    (tourism,) = [each for each in sharing.reach(RESIDENTS) if each.department == "tourism"]
+    (tourism,) = [
+        each for each in sharing.find_exposures(RESIDENTS) if each.department == "tourism"
+    ]
     assert tourism.path == (RESIDENTS, TENANTS)
 
 
-def test_a_field_that_nobody_was_granted_is_seen_by_its_publisher_alone(sharing: Sharing) -> None:
+def test_a_field_that_nobody_was_granted_is_seen_by_its_publisher_alone(sharing: Lineage) -> None:
     assert seen(sharing, RESIDENTS, "birth_date") == {("civil-affairs", "publishes")}
     assert seen(sharing, RESIDENTS, "address") == {
         ("civil-affairs", "publishes"),
@@ -70,29 +74,35 @@ def test_a_field_that_nobody_was_granted_is_seen_by_its_publisher_alone(sharing:
 
 
 @pytest.mark.parametrize(("dataset", "field"), [("health/none", None), (RESIDENTS, "rent")])
-def test_what_there_is_not_has_no_reach(sharing: Sharing, dataset: str, field: str | None) -> None:
+def test_what_there_is_not_has_no_reach(sharing: Lineage, dataset: str, field: str | None) -> None:
     with pytest.raises(KeyError):
-        sharing.reach(dataset, field)
+        sharing.find_exposures(dataset, field)
 
 
-def test_a_revocation_stops_what_rests_on_the_grant(network: Network, sharing: Sharing) -> None:
+def test_a_revocation_stops_what_rests_on_the_grant(
+    network: SampleLedger, sharing: Lineage
+) -> None:
     names = {grant_id.hex(): name for name, grant_id in network.grants.items()}
-    stopped = sharing.stopped_by(network.grants["housing"].hex())
+    stopped = sharing.find_revocation_impact(network.grants["housing"].hex())
     assert {names[each.grant_id] for each in stopped} == {"housing", "tourism", "back"}
-    assert sharing.stopped_by(network.grants["lines"].hex()) == [], "it is revoked already"
-    ended = make_network()
+    assert sharing.find_revocation_impact(network.grants["lines"].hex()) == [], (
+        "it is revoked already"
+    )
+    ended = make_sample_ledger()
     ended.revoke("housing", "civil-affairs")
-    after = Sharing(make_tables(ended.branch, ended.branch.genesis))
-    still = {grant_id for grant_id in sharing.grants if sharing.stands(grant_id)}
-    assert still - {grant_id for grant_id in after.grants if after.stands(grant_id)} == {
+    after = Lineage(build_tables(ended.branch, ended.branch.genesis))
+    still = {grant_id for grant_id in sharing.grants if sharing.is_active(grant_id)}
+    assert still - {grant_id for grant_id in after.grants if after.is_active(grant_id)} == {
         each.grant_id for each in stopped
     }
-    codes = {(each.code, each.dataset, each.grant_id) for each in after.onward()}
+    codes = {
+        (each.code, each.dataset, each.grant_id) for each in after.find_onward_sharing_issues()
+    }
     assert ("origin-grant-invalid", TENANTS, ended.grants["housing"].hex()) in codes
 
 
-def test_a_leak_brings_out_what_was_published_and_received(sharing: Sharing) -> None:
-    held = {(each.dataset, each.how): each for each in sharing.holdings("tourism")}
+def test_a_leak_brings_out_what_was_published_and_received(sharing: Lineage) -> None:
+    held = {(each.dataset, each.how): each for each in sharing.list_held_data("tourism")}
     assert set(held) == {
         ("tourism/guests", "publishes"),
         (TENANTS, "read"),
@@ -103,20 +113,20 @@ def test_a_leak_brings_out_what_was_published_and_received(sharing: Sharing) -> 
 
 
 def test_what_looks_shared_onward_is_named_with_its_fields(
-    network: Network, sharing: Sharing
+    network: SampleLedger, sharing: Lineage
 ) -> None:
-    (found,) = sharing.onward()
+    (found,) = sharing.find_onward_sharing_issues()
     assert (found.code, found.dataset, found.origin) == ("undeclared", "health/patients", RESIDENTS)
     assert (found.fields, found.allowed) == (("name",), False)
     assert found.grant_id == network.grants["health"].hex()
 
 
-def test_cycles_and_providers_are_those_of_the_picture(sharing: Sharing) -> None:
-    assert cycles(sharing) == [
+def test_cycles_and_providers_are_those_of_the_picture(sharing: Lineage) -> None:
+    assert find_cycles(sharing) == [
         Cycle(("civil-affairs", "health"), 5 + 7, data_returns=False),
         Cycle(("civil-affairs", "housing"), 40 + 1, data_returns=False),
     ]
-    found = {each.department: each for each in providers(sharing)}
+    found = {each.department: each for each in rank_providers(sharing)}
     assert set(found) == {"civil-affairs", "health", "housing", "transport"}
     assert found["civil-affairs"].only_source_of == ("health",)
     assert found["housing"].only_source_of == ("tourism",)
@@ -125,10 +135,10 @@ def test_cycles_and_providers_are_those_of_the_picture(sharing: Sharing) -> None
 
 
 def test_data_that_comes_back_is_said() -> None:
-    made = make_network()
+    made = make_sample_ledger()
     made.read("back", "housing")
-    sharing = Sharing(make_tables(made.branch, made.branch.genesis))
-    returning = {each.departments: each.data_returns for each in cycles(sharing)}
+    sharing = Lineage(build_tables(made.branch, made.branch.genesis))
+    returning = {each.departments: each.data_returns for each in find_cycles(sharing)}
     assert returning == {("civil-affairs", "health"): False, ("civil-affairs", "housing"): True}
     assert ("civil-affairs", "derived") in seen(sharing, RESIDENTS, "name")
 
@@ -136,10 +146,10 @@ def test_data_that_comes_back_is_said() -> None:
 # A second computation, from the leaves, by trying every chain of receipts.
 
 
-def random_network(seed: int) -> Network:
+def random_network(seed: int) -> SampleLedger:
     """Datasets, grants and reads at random; what is derived may be derived from again."""
     chance = random.Random(seed)
-    made = Network()
+    made = SampleLedger()
     departments = made.branch.consortium.departments
     held: list[tuple[str, str, str]] = []
     names = [f"{department}/source" for department in departments]
@@ -167,7 +177,7 @@ Line = tuple[str, str, str, frozenset[str]]
 """Grant, consumer, dataset and fields of a line of receipts."""
 
 
-def lines_of(network: Network) -> tuple[list[Line], dict[str, list[str]]]:
+def lines_of(network: SampleLedger) -> tuple[list[Line], dict[str, list[str]]]:
     """Every line of receipts in order, and the grants that each dataset is derived from."""
     asked: dict[str, tuple[str, str, frozenset[str]]] = {}
     origins: dict[str, list[str]] = {}
@@ -190,7 +200,7 @@ class _Header:
         self.record_id = record.record_id.hex()
 
 
-def bodies(network: Network) -> Iterator[tuple[_Header, object]]:
+def bodies(network: SampleLedger) -> Iterator[tuple[_Header, object]]:
     for data in iter_contiguous_leaves(network.branch):
         if not isinstance(parse_any_leaf(data), BlockHeader):
             record = parse_leaf(data)
@@ -209,7 +219,7 @@ def chains(lines: list[Line], origins: dict[str, list[str]], start: int) -> Iter
 @pytest.mark.parametrize("seed", range(3))
 def test_every_chain_of_receipts_leads_to_the_same_departments(seed: int) -> None:
     network = random_network(seed)
-    sharing = Sharing(make_tables(network.branch, network.branch.genesis))
+    sharing = Lineage(build_tables(network.branch, network.branch.genesis))
     lines, origins = lines_of(network)
     assert any(origins.values()), "nothing is derived"
     through_derived = 0
@@ -221,13 +231,13 @@ def test_every_chain_of_receipts_leads_to_the_same_departments(seed: int) -> Non
                 if line[2] == dataset and field in line[3]
                 for consumer in chains(lines, origins, start)
             }
-            found = sharing.reach(dataset, field)
+            found = sharing.find_exposures(dataset, field)
             assert {each.department for each in found if each.exchanges} == expected
             through_derived += sum(each.how == "derived" for each in found)
             for department in sharing.departments:
                 holds = any(
                     each.dataset == dataset and field in each.fields and each.exchanges
-                    for each in sharing.holdings(department)
+                    for each in sharing.list_held_data(department)
                 )
                 assert holds == (department in expected)
     assert through_derived
@@ -236,12 +246,12 @@ def test_every_chain_of_receipts_leads_to_the_same_departments(seed: int) -> Non
 # Files and commands.
 
 
-def test_the_graph_has_each_grant_once_in_every_format(sharing: Sharing, tmp_path: Path) -> None:
-    graph = sharing_graph(sharing)
+def test_the_graph_has_each_grant_once_in_every_format(sharing: Lineage, tmp_path: Path) -> None:
+    graph = build_sharing_graph(sharing)
     kinds = [kind for _, _, kind in graph.edges(data="kind")]
     assert (kinds.count("grant"), kinds.count("derived")) == (len(sharing.grants), 1)
     path = tmp_path / "graph.graphml"
-    path.write_bytes(as_graphml(sharing))
+    path.write_bytes(to_graphml(sharing))
     read = nx.read_graphml(path)
     assert set(read.nodes) == set(graph.nodes)
     assert read.number_of_edges() == graph.number_of_edges()
@@ -249,18 +259,18 @@ def test_the_graph_has_each_grant_once_in_every_format(sharing: Sharing, tmp_pat
 
 @pytest.mark.parametrize(("rows_max", "row"), [(60, "dataset"), (1, "provider")])
 def test_the_picture_counts_what_went_from_whom_to_whom(
-    sharing: Sharing, rows_max: int, row: str, monkeypatch: pytest.MonkeyPatch
+    sharing: Lineage, rows_max: int, row: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("audit.reports.heatmap_svg.DATASETS_MAX", rows_max)
-    picture = draw(sharing, title="<Sharing> & more", note="of a test")
-    assert picture == draw(sharing, title="<Sharing> & more", note="of a test")
+    picture = render_heatmap(sharing, title="<Sharing> & more", note="of a test")
+    assert picture == render_heatmap(sharing, title="<Sharing> & more", note="of a test")
     root = ElementTree.fromstring(picture)
     told = [element.text or "" for element in root.iter("{http://www.w3.org/2000/svg}title")]
     pairs: dict[tuple[str, str], list[str]] = {}
     for grant_id, grant in sharing.grants.items():
         pairs.setdefault((grant[row], grant["consumer"]), []).append(grant_id)
     for (provider, consumer), ids in pairs.items():
-        standing = sum(sharing.stands(each) for each in ids)
+        standing = sum(sharing.is_active(each) for each in ids)
         exchanges = sum(sharing.grants[each]["exchanges"] for each in ids)
         said = f"{len(ids)} grants, {standing} in force, {exchanges} exchanges"
         purposes = ", ".join(sorted({sharing.grants[each]["purpose"] for each in ids}))
@@ -269,10 +279,10 @@ def test_the_picture_counts_what_went_from_whom_to_whom(
     words = [element.text or "" for element in root.iter("{http://www.w3.org/2000/svg}text")]
     assert {"<Sharing> & more", "45", *(name for pair in pairs for name in pair)} <= set(words)
     counts = {0: "0", 999: "999", 1_240: "1.2k", 48_900: "48k", 3_100_000: "3.1M"}
-    assert {count: _short(count) for count in counts} == counts
+    assert {count: _format_count(count) for count in counts} == counts
 
 
-def test_the_commands_answer_from_a_directory(network: Network, tmp_path: Path) -> None:
+def test_the_commands_answer_from_a_directory(network: SampleLedger, tmp_path: Path) -> None:
     folder, genesis = write_store(network.branch, tmp_path / "data"), tmp_path / "genesis.json"
     genesis.write_bytes(network.branch.genesis.to_json())
     of = [str(folder), "--genesis", str(genesis)]

@@ -10,8 +10,8 @@ from support.forged_ledgers import Branch
 from support.leveldb_ledger import dataset, grant_request
 
 import contracts.policies as forms
-from audit.cedar import ENGINE, PolicyResult, decide, faults
-from audit.reports.policy_replay import automatic_decisions
+from audit.cedar import ENGINE, PolicyResult, evaluate_policy, validate_policy
+from audit.reports.policy_replay import replay_decisions
 from contracts.catalogue import Dataset, DatasetOffer
 from contracts.grants import GrantRequest
 from contracts.limits import Limits
@@ -99,81 +99,85 @@ def test_a_policy_permits_forbids_or_leaves_it_to_a_steward(
     changes: dict, consumer: str, offered: Dataset, said: PolicyResult
 ) -> None:
     request = msgspec.structs.replace(REQUEST, **changes)
-    assert decide(POLICY, consumer=consumer, request=request, offered=offered) == said
+    assert evaluate_policy(POLICY, consumer=consumer, request=request, dataset=offered) == said
 
 
 def test_threads_share_a_policy_that_was_parsed_once() -> None:
     with ThreadPoolExecutor(4) as threads:
         said = threads.map(
-            lambda _: decide(POLICY, consumer="housing", request=REQUEST, offered=OFFERED),
+            lambda _: evaluate_policy(POLICY, consumer="housing", request=REQUEST, dataset=OFFERED),
             range(200),
         )
     assert set(said) == {PolicyResult("permit", ("small",))}
 
 
 def test_a_policy_is_checked_against_the_schema_and_the_fault_has_its_place() -> None:
-    assert faults(POLICY) == []
-    assert faults(POLICY + "// and nothing else; yet") == []
-    [fault] = faults(POLICY.replace("context.purpose", "context.purpos"))
+    assert validate_policy(POLICY) == []
+    assert validate_policy(POLICY + "// and nothing else; yet") == []
+    [fault] = validate_policy(POLICY.replace("context.purpose", "context.purpos"))
     assert "purpos" in fault and fault.startswith("line 5: for policy `policy0`")
-    [fault] = faults(POLICY.replace("context.onward", "context.onwards"))
+    [fault] = validate_policy(POLICY.replace("context.onward", "context.onwards"))
     assert fault.startswith("line 9: ")
-    [fault] = faults(POLICY + "\npermit(principal,\n  action")
+    [fault] = validate_policy(POLICY + "\npermit(principal,\n  action")
     assert fault == "line 16: unexpected end of input"
-    [fault] = faults(POLICY.replace("forbid(principal", "forbidd(principal", 1))
-    assert fault == "the policy from line 8 on: invalid policy effect: forbidd"
-    [fault] = faults('@id("; // no end") permit(principal, action, resource)\nwhen { true ] };')
+    [fault] = validate_policy(POLICY.replace("forbid(principal", "forbidd(principal", 1))
+    assert fault == "policy starting at line 8: invalid policy effect: forbidd"
+    [fault] = validate_policy(
+        '@id("; // no end") permit(principal, action, resource)\nwhen { true ] };'
+    )
     assert fault == "line 2: unexpected token `]`"
-    assert faults('permit(principal == City::"x", action, resource);')
-    assert faults(" " * 70_000)
+    assert validate_policy('permit(principal == City::"x", action, resource);')
+    assert validate_policy(" " * 70_000)
 
 
 @pytest.mark.parametrize(
     ("condition", "fault"),
     [
-        ("(" * 5_000 + "true" + ")" * 5_000, "line 2: more than 64 brackets"),
-        ("// \r" + "(" * 5_000 + "true" + ")" * 5_000, "line 2: more than 64 brackets"),
-        (")" * 5_000 + "(" * 5_000, "line 2: more than 64 brackets"),
+        ("(" * 5_000 + "true" + ")" * 5_000, "line 2: brackets are nested more than 64"),
+        ("// \r" + "(" * 5_000 + "true" + ")" * 5_000, "line 2: brackets are nested more than 64"),
+        (")" * 5_000 + "(" * 5_000, "line 2: brackets are nested more than 64"),
         (
             "(if " * 30 + "principal" + " is Department in principal then principal else 1)" * 30,
             "line 2: the operand before `is` must not use",
         ),
         ("(context has a).then has b", "line 2: the operand before `has` must not use"),
         ("{a: context has a}.a has b", "line 2: the operand before `has` must not use"),
-        ("[" + "context.a," * 2_000 + "1].isEmpty()", "a policy has at most 8000 words and signs"),
-        ("[" * 65 + "1" + "]" * 65 + " == 1", "line 2: more than 64 brackets"),
-        ("context has a" + ".a" * 20_000, "more than 8 names in a row: .a.a"),
+        ("[" + "context.a," * 2_000 + "1].isEmpty()", "a policy must not exceed 8000 tokens"),
+        ("[" * 65 + "1" + "]" * 65 + " == 1", "line 2: brackets are nested more than 64"),
+        ("context has a" + ".a" * 20_000, "more than 8 names in an attribute path: .a.a"),
         ('"\\"' * 1_500, "invalid token"),
-        ('"\\"' * 15_000, "a policy has at most 8000 words and signs"),
+        ('"\\"' * 15_000, "a policy must not exceed 8000 tokens"),
     ],
 )
 def test_a_policy_that_would_end_the_engine_is_refused_and_decides_nothing(
     condition: str, fault: str
 ) -> None:
     text = "permit(principal, action, resource)\nwhen {" + condition + "};"
-    assert fault in faults(text)[0]
-    assert decide(text, consumer="housing", request=REQUEST, offered=OFFERED) == PolicyResult(
-        "steward"
-    )
+    assert fault in validate_policy(text)[0]
+    assert evaluate_policy(
+        text, consumer="housing", request=REQUEST, dataset=OFFERED
+    ) == PolicyResult("steward")
 
 
 def test_is_and_has_may_stand_side_by_side() -> None:
     both = "(context has days) && (principal is Department || resource has sharing)"
     one = f"permit(principal is Department, action, resource is Dataset) when {{ {both} }};"
-    assert faults(one + one) == []
+    assert validate_policy(one + one) == []
 
 
 def test_brackets_and_dots_in_strings_and_comments_count_for_nothing() -> None:
     text = f'permit(principal, action, resource) when {{ context.purpose != "{"(.a" * 999}" }};'
-    assert faults(text + " // " + "{.a" * 999) == []
+    assert validate_policy(text + " // " + "{.a" * 999) == []
     assert (
-        faults("permit(principal, action, resource) when {" + "(" * 62 + "true" + ")" * 62 + "};")
+        validate_policy(
+            "permit(principal, action, resource) when {" + "(" * 62 + "true" + ")" * 62 + "};"
+        )
         == []
     )
 
 
 def test_a_damaged_policy_decides_nothing() -> None:
-    said = decide("permit(", consumer="housing", request=REQUEST, offered=OFFERED)
+    said = evaluate_policy("permit(", consumer="housing", request=REQUEST, dataset=OFFERED)
     assert said == PolicyResult("steward")
 
 
@@ -217,8 +221,8 @@ def test_an_approval_that_its_policy_does_not_support_is_found() -> None:
     ledger.permit(elsewhere, "another")
     for key in [key for key in ledger.branch.values if key[:1] == store_keys.DOCUMENT]:
         del ledger.branch.values[key]  # a running node shows leaves and what is attached, no index
-    found = automatic_decisions(ledger.branch, ledger.consortium.genesis_file)
+    found = replay_decisions(ledger.branch, ledger.consortium.genesis_file)
     assert [each.supported for each in found] == [True, False, False]
-    assert found[1].found == PolicyResult("forbid", ("never-onward",))
+    assert found[1].evaluated == PolicyResult("forbid", ("never-onward",))
     assert {each.engine for each in found} == {ENGINE}
     assert [each.grant_id for each in found] == [right, wrong, elsewhere]

@@ -13,14 +13,14 @@ from attacks.world import World, make_world
 from click.testing import CliRunner
 from support.forged_ledgers import write_store
 from support.leveldb_ledger import grant_request
-from support.sample_ledger import Network, make_network
+from support.sample_ledger import SampleLedger, make_sample_ledger
 from vectors.proof_files import golden_branch, left_out_proof
 
-from audit.ledger_reader import blocks
+from audit.ledger_reader import iter_blocks
 from audit.proofs.check import check_proof
 from audit.reports import tables as making
-from audit.reports.queries import ALWAYS, QUESTIONS, Database, QueryError
-from audit.reports.tables import SCHEMA, Tables, make_tables
+from audit.reports.queries import ALL_TIME, NAMED_QUERIES, Database, QueryError
+from audit.reports.tables import SCHEMA, Tables, build_tables
 from audit.sources.directory import DirectorySource
 from audit.verify.verifier import Verifier
 from cli.main import main
@@ -43,16 +43,16 @@ def world() -> World:
 
 @pytest.fixture(scope="module")
 def tables(world: World) -> Tables:
-    return make_tables(world.branch, world.branch.genesis)
+    return build_tables(world.branch, world.branch.genesis)
 
 
-PERIOD = {"from_ms": ALWAYS[0], "to_ms": ALWAYS[1]}
+PERIOD = {"from_ms": ALL_TIME[0], "to_ms": ALL_TIME[1]}
 
 
 def answers(tables: Tables, name: str, **parameters: str | int) -> list[dict[str, object]]:
-    asked = QUESTIONS[name]
+    asked = NAMED_QUERIES[name]
     with Database(tables) as database:
-        answer = database.ask(asked.sql, (PERIOD if asked.period else {}) | parameters)
+        answer = database.query(asked.sql, (PERIOD if asked.has_period else {}) | parameters)
     return [dict(zip(answer.columns, row, strict=True)) for row in answer.rows]
 
 
@@ -81,7 +81,7 @@ def test_each_question_is_answered(world: World, tables: Tables) -> None:
         "exchange.acknowledgements",
     ]
     exchanges = answers(tables, "exchanges", grant=world.used.hex())
-    assert [row["ended"] for row in exchanges] == ["complete"] * 10
+    assert [row["outcome"] for row in exchanges] == ["complete"] * 10
     done = answers(tables, "activity", department="housing")
     assert [row["kind"] for row in done] == [
         "dataset.publish",
@@ -97,7 +97,7 @@ def test_each_question_is_answered(world: World, tables: Tables) -> None:
 
 
 def test_a_grants_use_is_compared_with_the_limits_of_the_version_in_force() -> None:
-    network = Network()
+    network = SampleLedger()
     network.publish("health/patients", "id_number ward")
     asked = network.request("health/patients", "ward")
 
@@ -105,7 +105,7 @@ def test_a_grants_use_is_compared_with_the_limits_of_the_version_in_force() -> N
         return msgspec.structs.replace(asked, limits=Limits(**limits))
 
     def over_used() -> list[tuple[object, ...]]:
-        found = answers(make_tables(network.branch, network.branch.genesis), "over-used")
+        found = answers(build_tables(network.branch, network.branch.genesis), "over-used")
         return [tuple(row.values())[3:] for row in found]
 
     grant_id = network.grants["it"] = network.send(
@@ -129,7 +129,7 @@ def test_a_grants_use_is_compared_with_the_limits_of_the_version_in_force() -> N
 def test_deferred_grants_and_indexes_of_uses_are_listed() -> None:
     branch, *_ = golden_branch()
     left_out_proof(branch)
-    [index] = answers(make_tables(branch, branch.genesis), "indexes")
+    [index] = answers(build_tables(branch, branch.genesis), "indexes")
     assert (index["provider"], index["unopened"], index["confirmed"]) == ("health", 1, "")
     asked = grant_request(branch.consortium, "housing", "health", "patients")
     body = CONTRACTS["grant.request"].body.decode(bytes(asked.header.body))
@@ -138,7 +138,7 @@ def test_deferred_grants_and_indexes_of_uses_are_listed() -> None:
     body = msgspec.structs.replace(body, **deferred)
     request = branch.consortium.record("housing", "grant.request", body, created_ms=now_ms)
     branch.block(request, time_ms=now_ms)
-    [grant] = answers(make_tables(branch, branch.genesis), "deferred")
+    [grant] = answers(build_tables(branch, branch.genesis), "deferred")
     assert (grant["grant_id"], grant["is_deferred"]) == (request.record_id.hex(), True)
     assert grant["disclosed_from_ms"] == now_ms + 1_000
 
@@ -146,25 +146,25 @@ def test_deferred_grants_and_indexes_of_uses_are_listed() -> None:
 def test_rows_that_are_kept_elsewhere_are_the_same(
     world: World, tables: Tables, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(making, "ROWS_HELD_MAX", 2)
+    monkeypatch.setattr(making, "BUFFERED_ROWS_MAX", 2)
     with Database(path=tmp_path / "tables.duckdb") as stored, Database(tables) as held:
-        left = make_tables(world.branch, world.branch.genesis, keep=stored.add)
-        assert left.held() == 0 and left.root == tables.root
+        left = build_tables(world.branch, world.branch.genesis, sink=stored.insert)
+        assert left.row_count() == 0 and left.root == tables.root
         for name in SCHEMA:
             everything = f"SELECT * FROM {name} ORDER BY ALL"
-            assert stored.ask(everything) == held.ask(everything)
-    few = make_tables(world.branch, world.branch.genesis, exchanges=False)
+            assert stored.query(everything) == held.query(everything)
+    few = build_tables(world.branch, world.branch.genesis, exchanges=False)
     assert few.rows["receipts"] == [] and few.rows["receipt_lines"] == tables.rows["receipt_lines"]
 
 
 def test_what_no_table_has_is_said_in_words(tables: Tables) -> None:
     with Database(tables) as database, pytest.raises(QueryError, match="nothing"):
-        database.ask("SELECT nothing FROM records")
+        database.query("SELECT nothing FROM records")
 
 
 def test_a_query_may_speak_of_times_which_are_in_utc(tables: Tables) -> None:
     with Database(tables) as database:
-        [[at, zone]] = database.ask("SELECT to_timestamp(1700000000), now()").rows
+        [[at, zone]] = database.query("SELECT to_timestamp(1700000000), now()").rows
     assert at == datetime(2023, 11, 14, 22, 13, 20, tzinfo=UTC)
     assert zone.utcoffset() == timedelta(0)
 
@@ -174,7 +174,7 @@ def test_a_ledger_that_does_not_follow_makes_no_tables(world: World) -> None:
     key = max(key for key in broken.values if key[:1] == b"l")
     broken.values[key] = b"\xc1"
     with pytest.raises(Malformed, match="cannot be read"):
-        make_tables(broken, broken.genesis)
+        build_tables(broken, broken.genesis)
 
 
 def test_a_period_holds_what_happened_in_it_and_nothing_else(tables: Tables) -> None:
@@ -189,7 +189,7 @@ def test_a_period_holds_what_happened_in_it_and_nothing_else(tables: Tables) -> 
     at = int(str(reader["first_ms"]))
     assert answers(tables, "readers", **reading, to_ms=at) == []
     assert answers(tables, "readers", **reading, from_ms=at, to_ms=at + 1) == [reader]
-    assert [name for name, asked in QUESTIONS.items() if not asked.period] == [
+    assert [name for name, asked in NAMED_QUERIES.items() if not asked.has_period] == [
         "unused",
         "over-used",
         "expiring",
@@ -199,8 +199,8 @@ def test_a_period_holds_what_happened_in_it_and_nothing_else(tables: Tables) -> 
 
 
 def test_readers_of_a_field_are_those_of_the_version_that_was_in_force() -> None:
-    network = make_network()
-    tables = make_tables(network.branch, network.branch.genesis)
+    network = make_sample_ledger()
+    tables = build_tables(network.branch, network.branch.genesis)
     found = answers(tables, "field-readers", dataset="civil-affairs/residents", field="name")
     read = {(row["consumer"], row["version"]): row["exchanges"] for row in found}
     assert read == {("housing", 1): 40, ("health", 2): 2}
@@ -215,7 +215,7 @@ def stripped(tmp_path_factory: pytest.TempPathFactory) -> tuple[World, Path]:
     branch.block(time_ms=branch.replay.tip.time_ms + 367 * DAY_MS)
     branch.certify(branch.consortium.departments)
     left = branch.copy()
-    for _, records in blocks(branch):
+    for _, records in iter_blocks(branch):
         for index, record in records:
             if record.header.attached is not None and record.header.attached.form == "items":
                 del left.values[attached_key(LeafIndex(index))]
@@ -236,7 +236,7 @@ def test_no_answer_without_items_is_called_complete(stripped: tuple[World, Path]
         done = CliRunner().invoke(main, ["audit", *words, "--as", "json"])
         assert done.exit_code == 0, done.output
         answer = json.loads(done.output)
-        assert (len(answer["rows"]), answer["unheld_records"]) == (count, unheld)
+        assert (len(answer["rows"]), answer["incomplete_records"]) == (count, unheld)
         assert (lacks in answer["complete"]) == (unheld > 0)
     proved = ["audit", "ask", "refused", *of, "--proof", str(data.parent / "proof")]
     refused = CliRunner().invoke(main, proved)
@@ -306,7 +306,7 @@ def test_the_commands_answer_as_table_json_csv_and_parquet(world: World, tmp_pat
 
 
 def test_a_proof_shows_that_the_answer_is_complete(tmp_path: Path) -> None:
-    network = make_network()
+    network = make_sample_ledger()
     branch = network.branch
     branch.block()  # is executed, and not certified
     folder, genesis = write_store(branch, tmp_path / "data"), tmp_path / "genesis.json"

@@ -14,9 +14,9 @@ from attacks.world import World, force
 from click.testing import CliRunner, Result
 from support.factories import START_MS, Consortium
 from support.forged_ledgers import Branch, write_store
-from support.leveldb_ledger import RIGHT, dataset, grant_request
+from support.leveldb_ledger import GRANT_TERMS, dataset, grant_request
 
-from audit.ledger_reader import Grants
+from audit.ledger_reader import GrantTracker
 from audit.reports.reconciliation import Reconciliation, reconcile
 from audit.verify.segment_reader import read_leaves
 from audit.verify.verifier import Verifier
@@ -92,7 +92,7 @@ class Book:
         items = items or tuple(encode(self.receipt(value)) for value in values)
         said = 2 * len(items) if rows is None else rows
         counts = (len(items), said, 30 * len(items))
-        line = forms.ReceiptLine(self.grant, *RIGHT, *counts, items_root(items), 1)
+        line = forms.ReceiptLine(self.grant, *GRANT_TERMS, *counts, items_root(items), 1)
         record = self.record("health", "exchange.receipts", forms.Receipts((line,)), items)
         self.branch.block(record)
         self.receipts = dict.fromkeys(values, record) | self.receipts
@@ -136,7 +136,7 @@ class Book:
 
 
 def named(found: Reconciliation) -> list[tuple[str, bytes]]:
-    return [(gap.code, gap.exchange_id) for gap in found.gaps]
+    return [(gap.code, gap.exchange_id) for gap in found.discrepancies]
 
 
 def test_of_a_thousand_exchanges_exactly_the_five_that_do_not_fit_are_named() -> None:
@@ -159,12 +159,12 @@ def test_of_a_thousand_exchanges_exactly_the_five_that_do_not_fit_are_named() ->
             ("unacknowledged", number(137)),
             ("unacknowledged", number(803)),
             ("without-receipt", number(1_000)),
-            ("other-request", number(411)),
-            ("other-response", number(907)),
+            ("request-mismatch", number(411)),
+            ("response-mismatch", number(907)),
         ]
     )
     assert (found.receipts, found.acknowledgements, found.open) == (1_000, 999, 0)
-    assert {(gap.provider, gap.consumer) for gap in found.gaps} == {("health", "housing")}
+    assert {(gap.provider, gap.consumer) for gap in found.discrepancies} == {("health", "housing")}
 
 
 def test_complete_and_voided_exchanges_leave_no_gap() -> None:
@@ -209,14 +209,14 @@ def test_each_other_gap_is_found_by_its_code() -> None:
     assert sorted(named(found)) == sorted(
         [
             ("receipted-twice", number(1)),
-            ("other-receipt", number(2)),
+            ("receipt-mismatch", number(2)),
             ("acknowledged-twice", number(3)),
             ("voided-and-acknowledged", number(4)),
             ("void-without-receipt", number(7)),
             ("voided-twice", number(6)),
-            ("other-counts", b""),
-            ("wrong-item", number(9)),
-            ("other-counts", b""),
+            ("counts-mismatch", b""),
+            ("invalid-item", number(9)),
+            ("counts-mismatch", b""),
         ]
     )
 
@@ -228,7 +228,7 @@ def test_what_is_not_held_is_counted_and_accuses_nobody() -> None:
     book.acknowledge([1])
     del book.branch.values[store_keys.attached_key(LeafIndex(place))]
     found = book.later()
-    assert (named(found), found.unheld) == ([], 1)
+    assert (named(found), found.incomplete_records) == ([], 1)
 
 
 def test_the_command_rejects_a_ledger_with_missing_items(tmp_path: Path) -> None:
@@ -252,7 +252,7 @@ def test_an_older_record_that_is_not_held_accuses_nobody_of_a_later_one() -> Non
     for place in (older, newer):
         del book.branch.values[store_keys.attached_key(LeafIndex(place))]
     found = book.later()
-    assert (named(found), found.unheld) == ([], 2)
+    assert (named(found), found.incomplete_records) == ([], 2)
 
 
 def lose_first_leaves(branch: Branch) -> None:
@@ -280,7 +280,7 @@ def test_commands_refuse_a_ledger_that_lacks_blocks(
     shown.write_bytes(b"")
     trusted = ["--genesis", str(genesis)]
     for command in (
-        ["gaps", folder],
+        ["reconcile", folder],
         ["subjects", folder, str(shown)],
         ["emergencies", folder],
         ["clocks", folder],
@@ -298,11 +298,13 @@ def test_tables_are_not_made_of_a_new_nodes_ledger() -> None:
 
 
 def command(book: Book, folder: Path, *words: str) -> Result:
-    """The answer of `audit gaps` about a ledger."""
+    """The answer of `audit reconcile` about a ledger."""
     genesis, data = folder / "genesis.json", folder / "data"
     genesis.write_bytes(book.branch.genesis.to_json())
     write_store(book.branch, data)
-    return CliRunner().invoke(main, ["audit", "gaps", str(data), "--genesis", str(genesis), *words])
+    return CliRunner().invoke(
+        main, ["audit", "reconcile", str(data), "--genesis", str(genesis), *words]
+    )
 
 
 def test_a_lying_node_invents_no_gap(tmp_path: Path) -> None:
@@ -351,8 +353,8 @@ def asked_for(hours: Hours | None = None, **limits: Any) -> GrantRequest:
 @pytest.mark.parametrize(
     ("limits", "codes"),
     [
-        ({"subjects_max": 3}, ["subjects-unsaid", "too-many-subjects"]),
-        ({"subjects_named": True}, ["subjects-unsaid"]),
+        ({"subjects_max": 3}, ["subjects-unreported", "too-many-subjects"]),
+        ({"subjects_named": True}, ["subjects-unreported"]),
         ({"rows_max": 100}, []),
     ],
 )
@@ -371,8 +373,8 @@ def test_receipts_beyond_what_a_grant_allows_of_data_subjects_are_named(
     )
     book.provide([], rows=8, items=items)
     found = reconcile(book.branch, grace_ms=HOUR_MS)
-    assert [gap.code for gap in found.gaps] == codes
-    assert [gap.exchange_id for gap in found.gaps] == [number(1), number(3)][: len(codes)]
+    assert [gap.code for gap in found.discrepancies] == codes
+    assert [gap.exchange_id for gap in found.discrepancies] == [number(1), number(3)][: len(codes)]
 
 
 def test_receipts_outside_the_hours_of_their_version_are_named() -> None:
@@ -392,25 +394,25 @@ def test_receipts_outside_the_hours_of_their_version_are_named() -> None:
     night_ms = START_MS + 3 * HOUR_MS
     for version, value in ((2, 2), (1, 3)):
         items = (encode(book.receipt(value)),)
-        right = (version, *RIGHT[1:])
+        right = (version, *GRANT_TERMS[1:])
         line = forms.ReceiptLine(book.grant, *right, 1, 2, 30, items_root(items), 1)
         record = book.record("health", "exchange.receipts", forms.Receipts((line,)), items)
         force(world, record, time_ms=night_ms)
     found = reconcile(book.branch, grace_ms=10 * HOUR_MS)
-    assert [(gap.code, gap.record_id) for gap in found.gaps] == [
+    assert [(gap.code, gap.record_id) for gap in found.discrepancies] == [
         ("outside-hours", record.record_id)
     ]
-    assert (found.receipts, found.gaps[0].provider) == (3, "health")
+    assert (found.receipts, found.discrepancies[0].provider) == (3, "health")
 
 
 def test_no_hours_bind_the_receipts_of_data_that_is_carried_elsewhere() -> None:
-    book, grants = Book(), Grants()
+    book, grants = Book(), GrantTracker()
     offer = DatasetOffer("table", "personal", "conditional", True, delivery="external")
     asked = book.record(
         "housing", "grant.request", asked_for(Hours(0, 1, "+00:00"), rows_max=9), ()
     )
-    line = forms.ReceiptLine(asked.record_id, *RIGHT, 1, 2, 30, bytes(32), 0)
-    grants.learn(asked)
-    assert grants.limits(line).hours is not None
-    grants.learn(book.record("health", "dataset.publish", offer, ()))
-    assert grants.limits(line) == Limits(rows_max=9)
+    line = forms.ReceiptLine(asked.record_id, *GRANT_TERMS, 1, 2, 30, bytes(32), 0)
+    grants.apply(asked)
+    assert grants.get_limits(line).hours is not None
+    grants.apply(book.record("health", "dataset.publish", offer, ()))
+    assert grants.get_limits(line) == Limits(rows_max=9)

@@ -11,9 +11,9 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 from support.forged_ledgers import write_store
-from support.leveldb_ledger import RIGHT
+from support.leveldb_ledger import GRANT_TERMS
 
-from audit.openings import OPENING_BYTES_MAX, Asked, Opening, parse_opening, parse_openings
+from audit.openings import OPENING_BYTES_MAX, Opening, RequestOpening, parse_opening, parse_openings
 from audit.reports.subject_counts import Recount, recount
 from cli.main import main
 from contracts import exchanges as forms
@@ -81,7 +81,7 @@ class Provider:
         receipt = msgspec.structs.replace(receipt, **changes)
         items = (encode(receipt),)
         counts = (1, receipt.rows, receipt.size_bytes)
-        right = (version, *RIGHT[1:])
+        right = (version, *GRANT_TERMS[1:])
         line = forms.ReceiptLine(self.book.grant, *right, *counts, items_root(items), epoch)
         record = self.book.record("health", "exchange.receipts", forms.Receipts((line,)), items)
         self.book.branch.block(record)
@@ -90,7 +90,7 @@ class Provider:
             grant_id=self.book.grant.hex(),
             tags=[tag.hex() for tag in tags],
             blinding=subjects_blinding.hex(),
-            asked=Asked(
+            request=RequestOpening(
                 fields=["id_number", "name"],
                 query=query,
                 request_blinding=blinding.hex(),
@@ -104,7 +104,7 @@ class Provider:
 
 
 def named(found: Recount) -> list[tuple[str, bytes]]:
-    return [(fault.code, fault.exchange_id) for fault in found.faults]
+    return [(fault.code, fault.exchange_id) for fault in found.violations]
 
 
 def people(*places: int) -> list[str]:
@@ -130,7 +130,7 @@ def test_the_first_exchange_beyond_the_limit_is_named_whatever_the_order_shown()
     for order in (list(provider.shown), list(reversed(provider.shown))):
         found = recount(provider.book.branch, [provider.shown[value] for value in order])
         assert named(found) == [("subjects-over-limit", number(5))]
-        assert found.faults[0].detail == "6 by this exchange, 5 allowed by version 1"
+        assert found.violations[0].detail == "6 by this exchange, 5 allowed by version 1"
         assert found.grants[0].subjects == 7
 
 
@@ -165,7 +165,7 @@ def test_tags_count_only_if_the_receipt_commits_to_them() -> None:
         tags = provider.shown[0].tags
         provider.shown[value] = msgspec.structs.replace(provider.shown[value], tags=tags)
     found = provider.counted()
-    assert named(found) == [("other-subjects", number(2)), ("other-subjects", number(3))]
+    assert named(found) == [("subjects-mismatch", number(2)), ("subjects-mismatch", number(3))]
     assert (found.grants[0].subjects, found.grants[0].opened) == (2, 2)
 
 
@@ -178,7 +178,7 @@ def test_what_is_not_shown_is_named_once_for_a_grant() -> None:
         del provider.shown[value]
     found = provider.counted()
     assert named(found) == [("subjects-unopened", number(2))]
-    assert found.faults[0].detail == "2 of 7 receipts"
+    assert found.violations[0].detail == "2 of 7 receipts"
 
 
 @pytest.mark.parametrize("changes", [{"subjects": 1}, {"subjects": 3}])
@@ -193,19 +193,19 @@ def test_a_person_tagged_twice_in_one_receipt_is_a_miscount() -> None:
     provider.answer(1, people(1, 1))
     found = provider.counted()
     assert named(found) == [("subjects-miscounted", number(1))]
-    assert found.faults[0].detail == "10 said, 1 distinct tags of 2"
+    assert found.violations[0].detail == "10 reported, 1 distinct tags of 2"
 
 
 @pytest.mark.parametrize(
     ("query", "code"),
     [
-        ('{"where": {"id_number": "S1"}}', "beyond-query"),
-        ('{"where": {"id_number": {"in": ["S1", "S3"]}}}', "beyond-query"),
+        ('{"where": {"id_number": "S1"}}', "subjects-outside-query"),
+        ('{"where": {"id_number": {"in": ["S1", "S3"]}}}', "subjects-outside-query"),
         ('{"where": {"id_number": {">": "S0"}}}', "subjects-unnamed"),
         ('{"where": {"name": "Ada"}}', "subjects-unnamed"),
         ("{}", "subjects-unnamed"),
         ("no JSON", "subjects-unnamed"),
-        ('{"where": {"id_number": {"in": ["S2", "S1", "S3"]}}}', "subjects-left-out"),
+        ('{"where": {"id_number": {"in": ["S2", "S1", "S3"]}}}', "subjects-omitted"),
         ('{"where": {"id_number": {"in": ["S2", "S1"]}}}', None),
     ],
 )
@@ -220,7 +220,7 @@ def test_a_query_that_names_its_subjects_binds_also_where_it_need_not() -> None:
     provider.answer(1, people(1, 2), query='{"where": {"id_number": "S1"}}')
     provider.answer(2, people(1, 2), query="{}")
     provider.answer(3, [], query='{"where": {"id_number": "S1"}}')
-    found = [("beyond-query", number(1)), ("subjects-left-out", number(3))]
+    found = [("subjects-outside-query", number(1)), ("subjects-omitted", number(3))]
     assert named(provider.counted()) == found
 
 
@@ -228,33 +228,33 @@ def test_tags_without_a_valid_proof_are_those_of_others() -> None:
     provider = Provider(subjects_named=True)
     provider.answer(1, people(1, 2))
     shown = provider.shown[1]
-    assert shown.asked is not None
-    first, second = (shown.asked.proofs[each] for each in people(1, 2))
+    assert shown.request is not None
+    first, second = (shown.request.proofs[each] for each in people(1, 2))
     for proofs in ({"S1": second, "S2": first}, {"S1": first}, {}):
-        asked = msgspec.structs.replace(shown.asked, proofs=proofs)
-        provider.shown[1] = msgspec.structs.replace(shown, asked=asked)
-        assert named(provider.counted()) == [("beyond-query", number(1))]
+        asked = msgspec.structs.replace(shown.request, proofs=proofs)
+        provider.shown[1] = msgspec.structs.replace(shown, request=asked)
+        assert named(provider.counted()) == [("subjects-outside-query", number(1))]
 
 
 def test_a_query_counts_only_if_the_receipt_commits_to_it() -> None:
     provider = Provider(subjects_named=True)
     provider.answer(1, people(1), query="{}")
     shown = provider.shown[1]
-    assert shown.asked is not None
+    assert shown.request is not None
     for changes in (
         {"query": '{"where": {"id_number": "S1"}}'},
         {"fields": ["id_number"]},
         {"request_blinding": "00" * 32},
     ):
-        asked = msgspec.structs.replace(shown.asked, **changes)
-        provider.shown[1] = msgspec.structs.replace(shown, asked=asked)
-        assert named(provider.counted()) == [("other-query", number(1))]
+        asked = msgspec.structs.replace(shown.request, **changes)
+        provider.shown[1] = msgspec.structs.replace(shown, request=asked)
+        assert named(provider.counted()) == [("query-mismatch", number(1))]
 
 
 def test_tags_alone_are_counted_and_their_queries_are_not() -> None:
     provider = Provider(subjects_named=True)
     provider.answer(1, people(1), query="{}")
-    provider.shown[1] = msgspec.structs.replace(provider.shown[1], asked=None)
+    provider.shown[1] = msgspec.structs.replace(provider.shown[1], request=None)
     found = provider.counted()
     assert named(found) == [] and (found.grants[0].opened, found.grants[0].queries) == (1, 0)
 
@@ -263,12 +263,12 @@ def test_grants_without_such_limits_and_openings_of_others_are_left_alone() -> N
     provider = Provider(rows_max=100)
     provider.answer(1, people(1, 2))
     found = provider.counted()
-    assert (found.grants, found.faults, found.aside) == ([], [], 1)
+    assert (found.grants, found.violations, found.ignored) == ([], [], 1)
     limited = Provider(subjects_max=3)
     limited.answer(1, people(1))
     twice = [limited.shown[1], limited.shown[1]]
     found = recount(limited.book.branch, twice)
-    assert (named(found), found.aside, found.grants[0].opened) == ([], 1, 1)
+    assert (named(found), found.ignored, found.grants[0].opened) == ([], 1, 1)
 
 
 def test_what_the_ledger_does_not_hold_accuses_nobody() -> None:
@@ -277,7 +277,7 @@ def test_what_the_ledger_does_not_hold_accuses_nobody() -> None:
     provider.answer(1, people(1, 2, 3))
     del provider.book.branch.values[store_keys.attached_key(LeafIndex(place))]
     found = provider.counted()
-    assert (named(found), found.unheld, found.grants) == ([], 1, [])
+    assert (named(found), found.incomplete_records, found.grants) == ([], 1, [])
 
 
 def test_a_query_without_its_datasets_description_is_counted_apart() -> None:

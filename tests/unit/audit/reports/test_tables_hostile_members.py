@@ -5,13 +5,13 @@ from pathlib import Path
 import duckdb
 import msgspec
 import pytest
-from support.leveldb_ledger import RIGHT
-from support.sample_ledger import Network
+from support.leveldb_ledger import GRANT_TERMS
+from support.sample_ledger import SampleLedger
 
-from audit.reports.queries import ALWAYS, QUESTIONS, Database
+from audit.reports.queries import ALL_TIME, NAMED_QUERIES, Database
 from audit.reports.reconciliation import reconcile
 from audit.reports.subject_counts import recount
-from audit.reports.tables import make_tables
+from audit.reports.tables import build_tables
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.exchanges import (
     Acknowledgement,
@@ -31,7 +31,7 @@ from contracts.limits import Limits
 from ledger.attachments import items_root
 from ledger.codec import encode
 
-PERIOD = {"from_ms": ALWAYS[0], "to_ms": ALWAYS[1]}
+PERIOD = {"from_ms": ALL_TIME[0], "to_ms": ALL_TIME[1]}
 BODIES = {
     "exchange.acknowledgements": Acknowledgements,
     "exchange.denials": Denials,
@@ -41,9 +41,9 @@ NOTHING = bytes(32)
 
 
 @pytest.fixture
-def network() -> Network:
+def network() -> SampleLedger:
     """Housing reads of civil-affairs, health of tourism; each has acknowledged one exchange."""
-    made = Network()
+    made = SampleLedger()
     made.publish("civil-affairs/residents", "id_number name")
     made.publish("tourism/guests", "id_number")
     made.grant("housing", "housing", "civil-affairs/residents", "id_number name")
@@ -55,40 +55,42 @@ def network() -> Network:
     return made
 
 
-def read(network: Network, name: str, provider: str) -> tuple[bytes, bytes]:
+def read(network: SampleLedger, name: str, provider: str) -> tuple[bytes, bytes]:
     """An exchange with its receipt: its id, and the record's."""
     exchange_id = (network.exchanges + 1).to_bytes(32, "big")
     return exchange_id, network.read(name, provider)
 
 
-def write(network: Network, department: str, kind: str, name: str, *items: Item) -> None:
+def write(network: SampleLedger, department: str, kind: str, name: str, *items: Item) -> None:
     """A record of exchanges under a named grant, with any items."""
     encoded = tuple(map(encode, items))
     line = Line(network.grants[name], len(encoded), items_root(encoded))
     network.send(department, kind, BODIES[kind]((line,)), items=encoded)
 
 
-def answers(network: Network, name: str, **given: str) -> list[dict[str, object]]:
-    asked = QUESTIONS[name]
-    with Database(make_tables(network.branch, network.branch.genesis)) as database:
-        answer = database.ask(asked.sql, (PERIOD if asked.period else {}) | given)
+def answers(network: SampleLedger, name: str, **given: str) -> list[dict[str, object]]:
+    asked = NAMED_QUERIES[name]
+    with Database(build_tables(network.branch, network.branch.genesis)) as database:
+        answer = database.query(asked.sql, (PERIOD if asked.has_period else {}) | given)
     return [dict(zip(answer.columns, row, strict=True)) for row in answer.rows]
 
 
 @pytest.mark.parametrize("text", ["Lines\nand stops", "\\N", 'a\n"b",\t', "NULL"])
 def test_any_text_comes_into_the_tables_as_it_is(text: str) -> None:
-    network = Network()
+    network = SampleLedger()
     described = Description(text, "for tests", (Field("line", "text", "line"),), None)
     offer = DatasetOffer("aaa", "public", "conditional", True)
     document = encode(described)
     network.send("civil-affairs", "dataset.publish", offer, document=document, actor=text)
     network.publish("transport/lines", "line stop", person=False)
-    with Database(make_tables(network.branch, network.branch.genesis)) as database:
-        assert database.ask("SELECT title FROM datasets").rows == [(text,), ("Lines",)]
-        assert database.ask("SELECT actor FROM records").rows == [(text,), ("tester",)]
+    with Database(build_tables(network.branch, network.branch.genesis)) as database:
+        assert database.query("SELECT title FROM datasets").rows == [(text,), ("Lines",)]
+        assert database.query("SELECT actor FROM records").rows == [(text,), ("tester",)]
 
 
-def test_a_limit_as_large_as_can_be_leaves_over_used_grants_to_be_found(network: Network) -> None:
+def test_a_limit_as_large_as_can_be_leaves_over_used_grants_to_be_found(
+    network: SampleLedger,
+) -> None:
     asked = network.request("civil-affairs/residents", "name")
     for limit in (1, 2**63 - 1):
         limits = Limits(exchanges_max=limit, rows_max=limit)
@@ -96,43 +98,45 @@ def test_a_limit_as_large_as_can_be_leaves_over_used_grants_to_be_found(network:
     assert answers(network, "over-used") == []
 
 
-def test_denials_without_measure_are_still_counted(network: Network, tmp_path: Path) -> None:
+def test_denials_without_measure_are_still_counted(network: SampleLedger, tmp_path: Path) -> None:
     items = [Denial(bytes([each]) * 32, "housing", NOTHING, "x", 2**63 - 1) for each in range(2)]
     write(network, "tourism", "exchange.denials", "housing", *items)
     assert [row["attempts"] for row in answers(network, "refused")] == [2**63 - 1]
     path = tmp_path / "refused.parquet"
-    with Database(make_tables(network.branch, network.branch.genesis)) as database:
-        database.save_answer(QUESTIONS["refused"].sql, path, parameters=PERIOD, stated={})
+    with Database(build_tables(network.branch, network.branch.genesis)) as database:
+        database.save_result(NAMED_QUERIES["refused"].sql, path, parameters=PERIOD, metadata={})
     assert duckdb.sql(f"SELECT attempts FROM '{path}'").fetchall() == [(2**63 - 1,)]
 
 
-def test_receipts_and_voids_among_denials_are_no_receipts_and_voids(network: Network) -> None:
+def test_receipts_and_voids_among_denials_are_no_receipts_and_voids(network: SampleLedger) -> None:
     exchange_id, record_id = read(network, "housing", "civil-affairs")
     grant = network.grants["housing"].hex()
     before = answers(network, "exchanges", grant=grant)
-    assert [row["ended"] for row in before] == ["complete", "not acknowledged"]
+    assert [row["outcome"] for row in before] == ["complete", "not acknowledged"]
     forged = Receipt(b"Y" * 32, NOTHING, NOTHING, NOTHING, 9_999, 99, 5_000, NOTHING)
     void = Void(exchange_id, record_id, 0, "never sent")
     write(network, "tourism", "exchange.denials", "housing", forged, void)
     assert answers(network, "exchanges", grant=grant) == before
 
 
-def test_a_void_under_another_grant_ends_no_exchange_and_hides_no_gap(network: Network) -> None:
+def test_a_void_under_another_grant_ends_no_exchange_and_hides_no_gap(
+    network: SampleLedger,
+) -> None:
     exchange_id, record_id = read(network, "housing", "civil-affairs")
     grant = network.grants["housing"].hex()
     before = answers(network, "exchanges", grant=grant)
-    [gap] = reconcile(network.branch, grace_ms=-1).gaps
+    [gap] = reconcile(network.branch, grace_ms=-1).discrepancies
     assert (gap.code, gap.exchange_id) == ("unacknowledged", exchange_id)
     void = Void(exchange_id, record_id, 0, "never sent")
     write(network, "tourism", "exchange.voids", "health", void)
     assert answers(network, "exchanges", grant=grant) == before
-    known, own = reconcile(network.branch, grace_ms=-1).gaps
+    known, own = reconcile(network.branch, grace_ms=-1).discrepancies
     assert (known.code, known.exchange_id, known.provider) == (gap.code, exchange_id, gap.provider)
     assert (own.code, own.provider, own.consumer) == ("void-without-receipt", "tourism", "health")
 
 
-def test_halves_under_another_grant_accuse_only_who_wrote_them(network: Network) -> None:
-    assert reconcile(network.branch).gaps == []
+def test_halves_under_another_grant_accuse_only_who_wrote_them(network: SampleLedger) -> None:
+    assert reconcile(network.branch).discrepancies == []
     exchange_id, record_id = read(network, "housing", "civil-affairs")
     read(network, "health", "tourism")
     said = Acknowledgement(exchange_id, record_id, b"x" * 32, NOTHING)
@@ -140,13 +144,13 @@ def test_halves_under_another_grant_accuse_only_who_wrote_them(network: Network)
     said = Acknowledgement(exchange_id, record_id, NOTHING, NOTHING)
     write(network, "housing", "exchange.acknowledgements", "housing", said)
     write(network, "tourism", "exchange.voids", "health", Void(exchange_id, record_id, 0, "x"))
-    gaps = reconcile(network.branch).gaps
+    gaps = reconcile(network.branch).discrepancies
     assert [gap.code for gap in gaps] == ["without-receipt", "void-without-receipt"]
     assert {(gap.provider, gap.consumer) for gap in gaps} == {("tourism", "health")}
 
 
 def test_a_receipt_of_anothers_exchange_hides_no_data_subject() -> None:
-    network = Network()
+    network = SampleLedger()
     network.publish("civil-affairs/residents", "id_number")
     network.publish("tourism/guests", "id_number")
     for name, consumer, dataset in (
@@ -161,7 +165,7 @@ def test_a_receipt_of_anothers_exchange_hides_no_data_subject() -> None:
     item = encode(Receipt(b"X" * 32, NOTHING, NOTHING, NOTHING, 2, 20, 2, NOTHING))
     for name, provider in (("housing", "civil-affairs"), ("health", "tourism")):
         amounts = (1, 2, 20, items_root([item]))
-        line = ReceiptLine(network.grants[name], *RIGHT, *amounts, subjects_epoch=1)
+        line = ReceiptLine(network.grants[name], *GRANT_TERMS, *amounts, subjects_epoch=1)
         network.send(provider, "exchange.receipts", Receipts((line,)), items=(item,))
     counted = {each.provider: each.receipts for each in recount(network.branch, ()).grants}
     assert counted == {"civil-affairs": 1, "tourism": 1}

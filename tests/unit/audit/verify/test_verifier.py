@@ -6,7 +6,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from support.factories import Consortium
-from support.leveldb_ledger import record_ledger
+from support.leveldb_ledger import build_populated_store
 
 from audit.sources import leveldb
 from audit.verify.findings import FINDINGS
@@ -44,7 +44,7 @@ class Memory:
 @pytest.fixture(scope="module")
 def recorded(tmp_path_factory: pytest.TempPathFactory) -> tuple[dict[bytes, bytes], Consortium]:
     folder = tmp_path_factory.mktemp("recorded") / "data"
-    consortium = record_ledger(folder)
+    consortium = build_populated_store(folder)
     with leveldb.DB(str(folder)) as db:
         return dict(db), consortium
 

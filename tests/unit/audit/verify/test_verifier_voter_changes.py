@@ -9,7 +9,7 @@ from collections.abc import Callable
 import msgspec
 import pytest
 from support.factories import START_MS, Consortium, signer
-from support.forged_ledgers import Branch, continuation, write_store
+from support.forged_ledgers import Branch, make_successor_genesis, write_store
 
 from audit.sources.directory import DirectorySource
 from audit.verify.findings import FINDINGS
@@ -169,7 +169,7 @@ def test_a_ledger_that_was_continued_needs_a_certificate_for_each_change(
     branch = certified(**{f"h{each}": None for each in range(height, END)})
     branch.is_full_store = False
     last = parse_certificate(branch.values.pop(store_keys.certificate_key(Height(END))))
-    report = Verifier(continuation(branch, last), branch).run()
+    report = Verifier(make_successor_genesis(branch, last), branch).run()
     places = [each.location for each in report.findings if each.code == "voter-change-uncertified"]
     assert places == ([f"block {height}"] if found else [])
 

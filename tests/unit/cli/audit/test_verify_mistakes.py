@@ -134,7 +134,7 @@ def test_a_missing_permission_is_told_from_a_missing_file(
 READERS = ("--dataset", "health/vaccinations")
 
 COMMANDS = (
-    ["verify", "TARGET", "--forget"],
+    ["verify", "TARGET", "--no-state"],
     ["prove", "datasets", "health", "TARGET", "-o", "never"],
     ["export", "TARGET", "-o", "never"],
     ["blame", "TARGET"],
@@ -145,7 +145,7 @@ COMMANDS = (
     ["sql", "SELECT 1", "TARGET"],
     ["tables", "TARGET", "-o", "never"],
     ["graph", "cycles", "TARGET"],
-    ["gaps", "TARGET"],
+    ["reconcile", "TARGET"],
     ["compare", "TARGET", "TARGET"],
     ["consistency", "1", "2", "TARGET"],
 )
@@ -200,7 +200,11 @@ def test_what_a_node_refuses_is_said_with_the_reason(
         exit_code=3,
     )
     told(reading(words, f"{node}/401", case), "status 401", "Pass a token that this node issued")
-    told(reading(words, f"{node}/403", case), "may not read the whole", "Ask the operator for an auditor token")
+    told(
+        reading(words, f"{node}/403", case),
+        "may not read the whole",
+        "Ask the operator for an auditor token",
+    )
     told(reading(words, f"{node}/404", case), "status 404", "Check that the URL is that of a node")
     told(reading(words, f"{node}/503", case), "status 503", "Check the node's `/readyz`")
     told(reading(words, "http://[::", case), "Invalid port", "Use http://HOST:PORT")
@@ -220,7 +224,7 @@ def test_another_ledgers_genesis_is_refused_by_every_command_that_trusts_one(cas
     public = case.path("public")
     assert case.audit("export", case.data, "-o", public).exit_code == 0
     for target in (case.data, public):
-        done = case.audit("verify", target, "--forget", genesis=case.other_genesis)
+        done = case.audit("verify", target, "--no-state", genesis=case.other_genesis)
         assert done.exit_code == 1 and done.output.count("FOUND") == 1
         assert "FOUND ledger-mismatch" in done.output and "evidence" not in done.output
         for words in (
@@ -236,7 +240,11 @@ def test_another_ledgers_genesis_is_refused_by_every_command_that_trusts_one(cas
             ["tables", target, "-o", "never"],
         ):
             done = case.audit(*words, genesis=case.other_genesis)
-            told(done, "contains a ledger that does not belong to this genesis file", "Use that ledger's genesis file")
+            told(
+                done,
+                "contains a ledger that does not belong to this genesis file",
+                "Use that ledger's genesis file",
+            )
 
 
 def test_a_folder_that_nobody_may_read_is_said_to_be_so(case: Case, tmp_path: Path) -> None:
@@ -293,8 +301,8 @@ def test_what_cannot_be_written_is_said_and_what_is_there_is_kept(case: Case) ->
         ["graph", "draw", case.data, "-o", f"{below_a_file}.svg"],
         ["ask", "readers", case.data, *READERS, "--proof", below_a_file],
         ["ask", "unused", case.data, "--as", "parquet", "-o", below_a_file],
-        ["verify", case.data, "--memory", below_a_file],
-        ["verify", case.data, "--forget", "--resume", below_a_file],
+        ["verify", case.data, "--state-dir", below_a_file],
+        ["verify", case.data, "--no-state", "--resume", below_a_file],
     ):
         done = case.audit(*words)
         assert done.exit_code == 1 and isinstance(done.exception, SystemExit), done.output
@@ -330,7 +338,7 @@ def test_a_question_about_something_misspelled_is_not_answered_with_nothing(
     ("words", "said"),
     [
         (["expiring", "--days", "soon"], "'soon' is not a valid integer"),
-        (["membership", "--from", "²" * 9], "is no day or moment"),
+        (["membership", "--from", "²" * 9], "is not a valid date or time"),
         (
             ["membership", "--from", "2026-12-01", "--to", "2026-11-01"],
             "--from has to be before --to",

@@ -14,7 +14,7 @@ from urllib.parse import parse_qs, urlparse
 import pytest
 from click.testing import CliRunner, Result
 from support.factories import Consortium
-from support.forged_ledgers import Branch, continuation, write_store
+from support.forged_ledgers import Branch, make_successor_genesis, write_store
 from support.leveldb_ledger import dataset
 
 from audit.sources import live
@@ -48,7 +48,7 @@ def branch(monkeypatch: pytest.MonkeyPatch) -> Branch:
 def run(branch: Branch, target: str, folder: Path, memory: str, *more: str) -> Result:
     genesis = folder / "genesis.json"
     genesis.write_bytes(branch.genesis.to_json())
-    trusted = ["--genesis", str(genesis), "--memory", str(folder / memory)]
+    trusted = ["--genesis", str(genesis), "--state-dir", str(folder / memory)]
     resumed = ["--resume", str(folder / "kept")]
     return CliRunner().invoke(main, ["audit", "verify", target, *trusted, *resumed, *more])
 
@@ -97,7 +97,7 @@ def test_an_audit_that_was_killed_goes_on_where_it_was(branch: Branch, tmp_path:
     data = str(write_store(branch, tmp_path / "data"))
     genesis = tmp_path / "genesis.json"
     genesis.write_bytes(branch.genesis.to_json())
-    options = ["--memory", str(tmp_path / "mine"), "--resume", str(tmp_path / "kept")]
+    options = ["--state-dir", str(tmp_path / "mine"), "--resume", str(tmp_path / "kept")]
     words = ["audit", "verify", data, "--genesis", str(genesis), *options]
     own = os.environ | {"TMPDIR": str(tmp_path)}  # it cannot tidy up
     ended = subprocess.run([sys.executable, "-c", KILLED, *words], check=False, env=own)
@@ -125,7 +125,7 @@ def test_a_command_that_is_asked_to_end_removes_its_copies(branch: Branch, tmp_p
     (tmp_path / "genesis.json").write_bytes(branch.genesis.to_json())
     copies = tmp_path / "copies"
     copies.mkdir()
-    words = ["audit", "verify", data, "--genesis", str(tmp_path / "genesis.json"), "--forget"]
+    words = ["audit", "verify", data, "--genesis", str(tmp_path / "genesis.json"), "--no-state"]
     settings = os.environ | {"TMPDIR": str(copies), "CONCORDAT_AUDIT_STATE_DIR": str(tmp_path)}
     ended = subprocess.run([sys.executable, "-c", ENDED, *words], env=settings, check=False)
     assert ended.returncode == 128 + signal.SIGTERM
@@ -136,7 +136,7 @@ def test_a_copy_from_before_a_continuation_is_not_taken_for_the_present_ledger(
     branch: Branch, tmp_path: Path
 ) -> None:
     data, genesis = str(write_store(branch, tmp_path / "data")), tmp_path / "genesis.json"
-    newest = continuation(branch, branch.certify(("health",)))
+    newest = make_successor_genesis(branch, branch.certify(("health",)))
     genesis.write_bytes(newest.to_json())
     seen = Checkpoint(newest.ledger_id, 9, 20, bytes(32))
     TrustedCheckpointStore(tmp_path / "other").save(seen)
@@ -173,7 +173,7 @@ def test_steps_that_a_level_leaves_out_are_not_said_to_be_missing(
     genesis = tmp_path / "genesis.json"
     genesis.write_bytes(branch.genesis.to_json())
     words = ["audit", "verify", data, "--genesis", str(genesis), "--level", "structure"]
-    said = CliRunner().invoke(main, [*words, "--memory", str(tmp_path / "mine")]).output
+    said = CliRunner().invoke(main, [*words, "--state-dir", str(tmp_path / "mine")]).output
     assert "not checked at this level" in said and "not in this source" not in said
 
 

@@ -49,7 +49,7 @@ def test_founders_see_what_the_signatures_cost_before_they_sign(
 ) -> None:
     said = founded(tmp_path, voters, "--set", f"byzantine-voters={byzantine_voters}")
     assert row in said
-    assert ("Every voter has to sign." in said) is warned
+    assert ("Every voter must sign." in said) is warned
     assert ("With 4 voters, one may be lost." in said) is warned
     shown = CliRunner().invoke(main, ["consortium", "show", str(tmp_path / "g.json")]).output
     assert row in " ".join(shown.replace("│", " ").split())
@@ -84,13 +84,13 @@ def test_each_founder_signs_a_file_of_its_own_and_merge_adds_what_is_new(tmp_pat
     told = founding("assemble", *enrolled, enrolled[0], "--title", "x", "-o", str(tmp_path / "x"))
     assert "health was given twice" in told
     told = founding("assemble", *enrolled, "--title", "Two", "-o", str(genesis))
-    assert "give another name with -o" in told
+    assert "choose another name with -o" in told
     told = founding("assemble", str(genesis), "--title", "x", "-o", str(tmp_path / "x"))
     assert "of the kind `genesis`" in told and "--help" in told
     assert "of the kind `enrolment`" in founding("show", enrolled[0])
     fingerprint = parse_genesis_file(genesis.read_bytes()).fingerprint
     keys = ("--keys", str(tmp_path / "health" / "keys"), "--department", "health")
-    assert "also with --fingerprint" in founding("sign", str(genesis), *keys), "a script has no one"
+    assert "or pass --fingerprint" in founding("sign", str(genesis), *keys), "a script has no one"
     told = founding("sign", str(genesis), *keys[:-1], "huosing", "--fingerprint", fingerprint)
     assert "has no department huosing" in told and "Did you mean housing?" in told
     for name in names:
@@ -100,7 +100,7 @@ def test_each_founder_signs_a_file_of_its_own_and_merge_adds_what_is_new(tmp_pat
     for name, missing in zip(names, ("housing", "nobody"), strict=True):
         told = founding("merge", str(tmp_path / f"{name}.genesis.json"), "-o", str(genesis))
         assert f"missing: {missing}" in told
-        assert ("beside its node.toml" in told) is (missing == "nobody")
+        assert ("next to its node.toml" in told) is (missing == "nobody")
         assert ("merge again" in told) is (missing != "nobody")
     parse_genesis_file(genesis.read_bytes()).check()
     other = tmp_path / "other.json"
@@ -143,7 +143,7 @@ def test_only_a_department_without_a_node_signs_a_continuation_here(tmp_path: Pa
 
     assert "`concordat-node recover-ledger draft.json`" in signing(first, housed)
     told = signing(first, guest)
-    assert "missing: 2 more, of any other departments" in told and "merge" not in told
+    assert "missing: 2 more, from any other departments" in told and "merge" not in told
     assert f"concordat-node recover-ledger {guest}.genesis.json" in told
     kept = keys.with_name(f"{guest}.successor.json")
     both = parse_genesis_file(kept.read_bytes()).merged(

@@ -154,7 +154,7 @@ def test_a_proposal_says_its_action_and_its_reason(node: Node, name: str) -> Non
 
 def test_a_proposal_and_a_ballot_say_what_comes_next(node: Node) -> None:
     told = called(node, "propose", "retire-node", "health", "--reason", "old")
-    assert f"proposal {WRITTEN} is open: 1 of 2 that decide" in told
+    assert f"proposal {WRITTEN} is open: 1 of 2 required approvals" in told
     assert f"the others vote: `concordat consortium vote {WRITTEN} yes`" in told
     node.answers[f"/v1/proposals/{PROPOSAL}"] = SHOWN | {"status": "decided"}
     told = called(node, "vote", PROPOSAL, "yes")
@@ -174,7 +174,7 @@ def test_a_key_that_the_ledger_does_not_know_yet_waits_for_its_admission(
             *("--url", f"http://127.0.0.1:{node.server_address[1]}", "--token", "cct_x"),
         ],
     )
-    assert done.exit_code == 1 and "has yet to be admitted" in done.output
+    assert done.exit_code == 1 and "has not been admitted yet" in done.output
     assert node.written == []
 
 
@@ -250,9 +250,9 @@ def test_the_status_shows_members_voters_and_proposals(node: Node) -> None:
     for word in ("fisheries", "library", "1 of 1 voters", "open proposals"):
         assert word in shown
     node.answers["/v1/consortium"] = CONSORTIUM | {"target_voters": [HEALTH, FISHERIES]}
-    assert "2 are decided and come in a moment" in called(node, "status")
+    assert "a change to 2 is approved and pending" in called(node, "status")
     node.answers["/v1/consortium"] = CONSORTIUM | {"incoming": [HEALTH, FISHERIES]}
-    assert "changing to 2: both have to agree" in called(node, "status")
+    assert "changing to 2: both sets must agree" in called(node, "status")
     both = json.loads(called(node, "status", "--json"))
     assert [entry["proposal_id"] for entry in both["proposals"]] == [PROPOSAL, OTHER]
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 from demo.cluster import free_ports
-from demo.sources import Postgres, postgres_fits
-from support.requirements import unable
+from demo.sources import Postgres, is_postgres_available
+from support.requirements import skip_or_fail
 
 
 @pytest.mark.slow
@@ -18,8 +18,8 @@ def test_postgresql_starts_although_this_machine_lacks_the_users_locale(
     folder = Path(tempfile.mkdtemp(prefix="concordat-test-"))  # another user reaches it
     folder.chmod(0o711)
     try:
-        if not postgres_fits(folder):
-            unable("not installed: postgresql")
+        if not is_postgres_available(folder):
+            skip_or_fail("not installed: postgresql")
         Postgres(folder / "postgres", free_ports(1)[0], "SELECT 1;").stop()
     finally:
         shutil.rmtree(folder)

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 from faults.load import wait_for
-from support.in_process_cluster import founded, recovery_of
+from support.in_process_cluster import bootstrap_single_node, get_recovery_key
 from support.requirements import needs_root, needs_tool
 
 from node.admin import backup
@@ -31,14 +31,14 @@ from node.errors import BackupDamaged, BackupTruncated
 from node.exchange.vault import ProviderEntry, Vault
 from node.storage.leveldb import LevelStore
 
-PAPER = recovery_of("housing").format_for_paper()
+PAPER = get_recovery_key("housing").format_for_paper()
 HOUR_MS = 3_600_000
 
 
 @pytest.fixture
 def node(tmp_path: Path) -> Path:
     """A node with a source's password, a token and a vault with one entry."""
-    folder = founded(tmp_path / "city")
+    folder = bootstrap_single_node(tmp_path / "city")
     (folder / "residents.password").write_text("a password")
     (folder / "residents.password").chmod(0o600)
     with (folder / "node.toml").open("a") as file:
@@ -107,8 +107,8 @@ def test_a_backup_has_everything_but_signing_keys(node: Path, tmp_path: Path) ->
     shown = done("backup", "--verify", file)
     assert "housing's node" in shown and "residents.password" in shown
     with file.open("rb") as opened:
-        held = backup.read_backup(opened, recovery_of("housing"))
-        names = [name for name, _ in backup._iter_members(opened, recovery_of("housing"))]
+        held = backup.read_backup(opened, get_recovery_key("housing"))
+        names = [name for name, _ in backup._iter_members(opened, get_recovery_key("housing"))]
     keys = [path.read_text().strip() for path in (node / "keys").glob("*.key")]
     everything = b"".join(held.files.values()) + held.secret.hex().encode()
     assert [key for key in keys if key.encode() in everything] == [held.secret.hex()]
@@ -189,13 +189,13 @@ def test_backups_are_interchangeable_with_the_age_program(node: Path, tmp_path: 
     names = subprocess.check_output(["tar", "tf", "-"], input=archive).decode().splitlines()
     assert {"backup.json", "secret.key", "files/node.toml", "vault/CURRENT"} <= set(names)
 
-    file, recipient = tmp_path / "encrypted-by-age", recovery_of("housing").recipient
+    file, recipient = tmp_path / "encrypted-by-age", get_recovery_key("housing").recipient
     subprocess.run(["age", "-r", recipient, "-o", file], input=archive, check=True)
     done("restore", file, tmp_path / "new")
 
 
 def test_large_files_are_streamed_and_authenticated_to_the_end(tmp_path: Path) -> None:
-    key, block = recovery_of("housing"), bytes(2**20)
+    key, block = get_recovery_key("housing"), bytes(2**20)
     with (tmp_path / "large").open("w+b") as file:
         tracemalloc.start()
         try:
@@ -226,7 +226,7 @@ def test_a_failed_write_is_reported_with_its_errno(size: int, capacity: int) -> 
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             return super().write(data)
 
-    recipient = parse_recipient(recovery_of("housing").recipient)
+    recipient = parse_recipient(get_recovery_key("housing").recipient)
     with pytest.raises(OSError) as raised, encrypt_stream(FullDisk(), recipient) as stream:
         stream.write(bytes(size))
     assert raised.value.errno == errno.ENOSPC
@@ -285,7 +285,7 @@ def test_a_forged_backup_is_refused(
 
 def forged(node: Path, changed: dict[str, bytes], *more: tuple[tarfile.TarInfo, bytes]) -> Path:
     """Return a backup with other contents of some parts, and with more members."""
-    key, file = recovery_of("housing"), node.parent / "forged"
+    key, file = get_recovery_key("housing"), node.parent / "forged"
     with (
         backed_up(node).open("rb") as genuine,
         file.open("wb") as target,
@@ -385,7 +385,7 @@ def test_a_lost_vault_comes_back_to_a_node_that_kept_its_keys(node: Path, tmp_pa
     vault = vault_of(node)
     assert vault.get(entry(1)) is not None
     vault.close()
-    other = founded(tmp_path / "other") / "node.toml"
+    other = bootstrap_single_node(tmp_path / "other") / "node.toml"
     assert "cannot be decrypted with" in refused("restore-vault", file, "--config", other)
     other.write_text(other.read_text().replace('department = "housing"', 'department = "health"'))
     (other.parent / "keys" / "secret.key").unlink()
@@ -429,7 +429,7 @@ def test_a_full_disk_leaves_the_older_backup(node: Path, monkeypatch: pytest.Mon
     with monkeypatch.context() as patched:
         patched.setattr(os, "fsync", full)
         shown = refused("backup", file, "--config", node / "node.toml")
-    assert "Make room" in shown
+    assert "Free disk space" in shown
     assert file.read_bytes() == before
     assert [path.name for path in file.parent.iterdir() if "backup" in path.name] == [file.name]
 

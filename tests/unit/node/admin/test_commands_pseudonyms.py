@@ -4,7 +4,7 @@ from pathlib import Path
 
 from click.testing import CliRunner
 from demo.cluster import Cluster
-from support.in_process_cluster import found_here, recovery_of
+from support.in_process_cluster import bootstrap_cluster, get_recovery_key
 
 from node.admin.commands import main
 from node.console.pseudonyms import Pseudonyms
@@ -14,7 +14,7 @@ from node.exchange.vault import Vault
 
 def test_a_pseudonym_is_resolved_also_after_a_restore(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, {"housing": "Housing Bureau"})
-    found_here(cluster)
+    bootstrap_cluster(cluster)
     folder, new = cluster["housing"].folder, tmp_path / "new"
     Vault(folder / "spool" / "vault", load_identity(folder / "keys")).close()
     people = Pseudonyms(folder / "spool", load_identity(folder / "keys"))
@@ -26,7 +26,7 @@ def test_a_pseudonym_is_resolved_also_after_a_restore(tmp_path: Path) -> None:
 
     assert asked(folder, pseudonym) == "Ada Example\n"
     assert "no user of this node" in asked(folder, "person-000000000000")
-    made, key = str(tmp_path / "backup"), recovery_of("housing").format_for_paper()
+    made, key = str(tmp_path / "backup"), get_recovery_key("housing").format_for_paper()
     arguments = ["backup", made, "--config", str(folder / "node.toml")]
     done = CliRunner().invoke(main, arguments)
     assert done.exit_code == 0, done.output

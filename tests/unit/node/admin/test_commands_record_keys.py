@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 from demo.cluster import Cluster
-from support.in_process_cluster import found_here, recovery_of
+from support.in_process_cluster import bootstrap_cluster, get_recovery_key
 
 from contracts.consortium import KeyState
 from contracts.state import record_key_key
@@ -26,7 +26,7 @@ from node.storage.leveldb import LevelStore
 def folder(tmp_path: Path) -> Path:
     """The housing bureau's node."""
     made = Cluster(tmp_path, {"housing": "Housing Bureau"})
-    found_here(made)
+    bootstrap_cluster(made)
     return made["housing"].folder
 
 
@@ -39,7 +39,7 @@ def test_a_record_key_is_used_once_the_stopped_nodes_ledger_names_it(folder: Pat
     old = load_identity(folder / "keys").record_key
     drawn = record_key(folder, "new")
     key = bytes.fromhex(drawn.output.split()[1])
-    assert "does not name the key" in record_key(folder, "use").output
+    assert "does not list the key" in record_key(folder, "use").output
     store = LevelStore(folder / "data")
     refused = record_key(folder, "use")
     assert refused.exit_code == 1 and "Stop the node first" in refused.output
@@ -59,7 +59,7 @@ def guest(folder: Path) -> Path:
     guest = folder / "hosted" / "transport"
     join = load_genesis(folder / "genesis.json")
     names = {"department": "transport", "title": "Transport Bureau"}
-    recovery = recovery_of("transport")
+    recovery = get_recovery_key("transport")
     enrolment = enrol_without_node(folder / "own", join=join, recovery=recovery, **names)
     init_hosted_department(guest, enrolment, host=load_config(folder / "node.toml"))
     with (folder / "node.toml").open("a", encoding="utf-8") as file:
@@ -103,7 +103,7 @@ def test_a_hosts_next_key_for_a_guest_is_looked_up_in_the_hosts_ledger(
 
 def test_a_recovery_asks_for_the_recovery_key_and_writes_what_the_route_takes(folder: Path) -> None:
     config = str(folder / "node.toml")
-    paper = recovery_of("housing").format_for_paper()
+    paper = get_recovery_key("housing").format_for_paper()
     command = ["record-key", "new", "--recover", "--config", config]
     done = CliRunner().invoke(main, command, input=paper)
     assert done.exit_code == 0 and "recover-key" in done.output, done.output
@@ -114,7 +114,7 @@ def test_a_recovery_asks_for_the_recovery_key_and_writes_what_the_route_takes(fo
 def test_a_department_without_a_node_recovers_in_a_folder_of_its_own(folder: Path) -> None:
     new, genesis = folder / "new", str(folder / "genesis.json")
     command = ["enrol", str(new), "--recover", "--join", genesis, "--department=parks"]
-    paper = recovery_of("parks").format_for_paper()
+    paper = get_recovery_key("parks").format_for_paper()
     done = CliRunner().invoke(main, [*command, "--title=Parks"], input=paper)
     assert done.exit_code == 0 and "recover-key" in done.output, done.output
     wanted = KeyRecoveryBody.model_validate_json((new / "record-key.json").read_text())
@@ -140,7 +140,7 @@ def test_a_department_that_enrolled_with_a_node_is_no_guest(folder: Path) -> Non
 def test_a_key_that_is_in_use_already_is_not_drawn_anew(folder: Path) -> None:
     (folder / "keys" / "record.next.key").unlink(missing_ok=True)
     done = record_key(folder, "use")
-    assert done.exit_code == 1 and "put it in use already, start the node" in done.output
+    assert done.exit_code == 1 and "already activated the key, start the node" in done.output
 
 
 def test_a_file_for_the_next_key_that_could_not_be_written_is_written_again(folder: Path) -> None:

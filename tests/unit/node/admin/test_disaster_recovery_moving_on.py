@@ -14,7 +14,7 @@ from click.testing import CliRunner
 from demo.cluster import Cluster
 from support import event_loop
 from support.factories import Consortium
-from support.in_process_cluster import found_here, founded, recovery_of
+from support.in_process_cluster import bootstrap_cluster, bootstrap_single_node, get_recovery_key
 
 from cli.main import main as concordat
 from contracts.consortium import genesis_state
@@ -58,7 +58,7 @@ def go_on(folder: Path, *arguments: str) -> str:
 def test_a_node_goes_on_in_a_new_ledger_and_a_later_one_fetches_the_old_blocks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    folder = founded(tmp_path / "city")
+    folder = bootstrap_single_node(tmp_path / "city")
     genesis, guest = folder / "genesis.json", tmp_path / "transport"
     first = genesis.read_bytes()
     height = certified(folder)
@@ -73,7 +73,7 @@ def test_a_node_goes_on_in_a_new_ledger_and_a_later_one_fetches_the_old_blocks(
     assert (guest / "genesis.json").read_bytes() == genesis.read_bytes()
     (folder / "node.toml").write_text(hosting.partition("[hosted_departments]")[0])
     config = load_config(folder / "node.toml")
-    parks = {"department": "parks", "title": "Parks", "recovery": recovery_of("parks")}
+    parks = {"department": "parks", "title": "Parks", "recovery": get_recovery_key("parks")}
     enrolment = enrol_without_node(tmp_path / "own", join=parse_genesis_file(first), **parks)
     init_hosted_department(tmp_path / "parks", enrolment, host=config)  # its host before is lost
     assert certified(folder) > height
@@ -103,20 +103,22 @@ def test_a_node_goes_on_in_a_new_ledger_and_a_later_one_fetches_the_old_blocks(
     for more in (
         ["--level=structure"],
         ["--level=signatures"],
-        ["--forget"],
+        ["--no-state"],
         ["--resume", str(tmp_path / "progress")],
     ):
-        done = CliRunner().invoke(concordat, [*verify, *more, f"--memory={tmp_path / 'seen'}"])
+        done = CliRunner().invoke(concordat, [*verify, *more, f"--state-dir={tmp_path / 'seen'}"])
         assert done.exit_code == 0, done.output
 
     # With the genesis of the first ledger, the audit ends where that one did.
     (tmp_path / "first.json").write_bytes(first)
-    ended = CliRunner().invoke(concordat, [*verify[:-1], str(tmp_path / "first.json"), "--forget"])
+    ended = CliRunner().invoke(
+        concordat, [*verify[:-1], str(tmp_path / "first.json"), "--no-state"]
+    )
     assert "ledger-mismatch" in ended.output
 
 
 def test_a_new_node_that_moves_is_enrolled_for_the_new_ledger(tmp_path: Path) -> None:
-    folder = founded(tmp_path / "city")
+    folder = bootstrap_single_node(tmp_path / "city")
     certified(folder)
     assert "continues from height" in go_on(folder)
     shutil.copytree(folder, tmp_path / "new")
@@ -138,7 +140,7 @@ def test_a_new_node_that_moves_is_enrolled_for_the_new_ledger(tmp_path: Path) ->
 
 @pytest.mark.slow
 def test_a_file_that_cannot_be_meant_is_refused(tmp_path: Path) -> None:
-    folder = founded(tmp_path / "city")
+    folder = bootstrap_single_node(tmp_path / "city")
     config = load_config(folder / "node.toml")
     assert "no block of this ledger is certified" in go_on(folder)
     certified(folder)
@@ -159,14 +161,14 @@ def test_a_file_that_cannot_be_meant_is_refused(tmp_path: Path) -> None:
         disaster_recovery.save_signed(path, early)
 
     # With the paper it counts, and what came after its certificate is left out.
-    _, signed = disaster_recovery.sign_with_recovery_key(early, recovery_of("housing"))
+    _, signed = disaster_recovery.sign_with_recovery_key(early, get_recovery_key("housing"))
     disaster_recovery.migrate(config, signed)
     with closing(LevelStore(folder / "data")) as store:
         tip = parse_tip(store.get(store_keys.TIP_MARK) or b"")
     assert tip.height == early.genesis.height < late.genesis.height
     assert certified(folder) > tip.height
 
-    other = founded(tmp_path / "other")
+    other = bootstrap_single_node(tmp_path / "other")
     assert "not a successor of this node's ledger" in go_on(other, str(path))
 
 
@@ -186,11 +188,11 @@ def test_as_many_vote_as_before_and_those_who_are_left_first() -> None:
 def test_a_returned_voter_leaves_the_old_ledger_also_if_it_cannot_keep_the_new_genesis(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(successor_ledger, "AGAIN_S", 1.0)
+    monkeypatch.setattr(successor_ledger, "RETRY_S", 1.0)
     city = Cluster(tmp_path, {"health": "Health Commission", "housing": "Housing Bureau"})
-    found_here(city, voters=1)
+    bootstrap_cluster(city, voters=1)
     lost, left = (load_config(city[name].folder / "node.toml") for name in city.departments)
-    kept = lost.path(successor_ledger.FILE)
+    kept = lost.path(successor_ledger.SUCCESSOR_FILE)
 
     async def together(until: Callable[[Node, Node], bool], then: Callable[[], bool]) -> None:
         async with run_node(lost) as returned, run_node(left) as other, asyncio.timeout(60):
@@ -200,7 +202,7 @@ def test_a_returned_voter_leaves_the_old_ledger_also_if_it_cannot_keep_the_new_g
                 await asyncio.sleep(0.05)
 
     def has_left(returned: Node, _: Node) -> bool:
-        return returned.standing is ReplicaStatus.SUPERSEDED
+        return returned.status is ReplicaStatus.SUPERSEDED
 
     def is_kept_once_there_is_room() -> bool:
         if kept.is_dir():
@@ -215,7 +217,7 @@ def test_a_returned_voter_leaves_the_old_ledger_also_if_it_cannot_keep_the_new_g
     proposal = admission_proposal(lost, genesis_state(file.genesis), None)
     assert proposal == "replace-node health health.enrolment.json", "it votes no more"
     own = disaster_recovery.sign(left, file)
-    _, file = disaster_recovery.sign_with_recovery_key(file, recovery_of("health"))
+    _, file = disaster_recovery.sign_with_recovery_key(file, get_recovery_key("health"))
     both, path = disaster_recovery.sign(left, file), left.path("housing.successor.json")
     disaster_recovery.save_signed(path, both)
     assert disaster_recovery.save_signed(path, own) == both, (

@@ -10,21 +10,29 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner, Result
-from demo.cluster import Cluster, DemoFailed, program, run
+from demo.cluster import Cluster, DemoFailed, build_command, run
 from support import databases
-from support.in_process_cluster import found_here
+from support.in_process_cluster import bootstrap_cluster
 
 from consensus.messages import PROTOCOL_VERSION
 from node.admin.commands import main
 from node.admin.doctor import _check_http, format_report
 from node.config import load_config
 from node.credentials.identity import load_genesis, load_identity
-from node.peers.frames import REQUEST, Chunk, Ended, FrameType, Hello, frame_of, read_frame
-from node.peers.tls import make_context
+from node.peers.frames import (
+    REQUEST,
+    Chunk,
+    FrameType,
+    Hello,
+    StreamEnd,
+    encode_format_frame,
+    read_frame,
+)
+from node.peers.tls import create_tls_context
 from node.replica.ports import Watermark
 from node.storage.leveldb import LevelStore
 from node.storage.watermark import WatermarkFile
-from node.tasks.health_checks import HealthCheck, local_checks
+from node.tasks.health_checks import HealthCheck, run_local_checks
 
 SOURCE = '\n[sources.x]\ndataset = "x"\n'
 
@@ -33,7 +41,7 @@ SOURCE = '\n[sources.x]\ndataset = "x"\n'
 def folder(tmp_path: Path) -> Path:
     """The housing bureau's node, founded with the health commission's."""
     made = Cluster(tmp_path, {"health": "Health Commission", "housing": "Housing Bureau"})
-    found_here(made)
+    bootstrap_cluster(made)
     (made["housing"].folder / "none.pem").write_text("nothing")
     return made["housing"].folder
 
@@ -61,7 +69,7 @@ def test_a_node_as_it_was_founded_is_in_order(folder: Path) -> None:
     add(folder, SOURCE + 'kind = "csv"\npath = "x.csv"\ndelimiter = ";"\ncolumns = {flat = "FLAT"}')
     done = examined(folder)
     assert done.output.count("FAILED") == 2  # neither node runs
-    assert "it is not running" in line(done, "node") and "nobody listens" in line(done, "peers")
+    assert "it is not running" in line(done, "node") and "was refused" in line(done, "peers")
     assert line(done, "keys").startswith("ok") and line(done, "keys").endswith("of housing")
     assert line(done, "sources").endswith("not published yet: x")
 
@@ -89,7 +97,7 @@ def test_a_lost_folder_is_noticed_before_the_start_and_while_the_node_runs(
     assert line(examined(folder), "disk").startswith("ok")
     shutil.rmtree(folder / lost)
     config = load_config(folder / "node.toml")
-    [found] = [each for each in local_checks(config, now_ms=0) if each.name == "disk"]
+    [found] = [each for each in run_local_checks(config, now_ms=0) if each.name == "disk"]
     assert found.state == "failed" and str(folder / lost) in found.text
     assert "mounted" in found.remedy
 
@@ -120,14 +128,14 @@ def test_another_department_than_the_keys_are_of_is_refused(folder: Path, name: 
     path = folder / "node.toml"
     path.write_text(path.read_text().replace('"housing"', f'"{name}"'))
     done = examined(folder)
-    assert f"names this node as housing's, not {name}'s" in done.output
+    assert f"lists this node under housing, not {name}" in done.output
 
 
 def test_a_node_without_a_genesis_yet_is_told_where_to_put_it(folder: Path) -> None:
     (folder / "genesis.json").unlink()
     done = examined(folder)
-    assert "genesis.json is not there" in line(done, "keys")
-    assert "Put the signed genesis file beside node.toml" in done.output
+    assert "genesis.json does not exist" in line(done, "keys")
+    assert "Put the signed genesis file next to node.toml" in done.output
     assert "concordat-node doctor" not in done.output
 
 
@@ -140,7 +148,7 @@ def test_a_node_that_the_genesis_does_not_name_has_to_be_admitted(folder: Path) 
     assert made.exit_code == 0, made.output
     (folder / "new" / "keys").rename(folder / "keys")
     done = examined(folder)
-    assert "if a ballot admitted it" in line(done, "keys")
+    assert "admitted by a governance vote" in line(done, "keys")
     assert "0 of 1 other departments" in line(done, "peers"), "its old node is no other department"
 
 
@@ -162,22 +170,22 @@ def test_a_guest_is_not_told_to_start_a_node(folder: Path) -> None:
     assert "its host's node" in line(done, "node") and "what to do: Start" not in done.output
     text = (guest / "node.toml").read_text()
     (guest / "node.toml").write_text(text.replace(":7400", ":0").replace(":8400", ":0"))
-    with pytest.raises(DemoFailed, match="parks has no node of its own"):
-        run(program("concordat-node", "run", "--config", str(guest / "node.toml")))
+    with pytest.raises(DemoFailed, match="parks is a hosted department"):
+        run(build_command("concordat-node", "run", "--config", str(guest / "node.toml")))
 
 
 @pytest.mark.parametrize(
     ("source", "said"),
     [
-        ('kind = "csv"\npath = "none.csv"', "none.csv is not there"),
-        ('kind = "parquet"\npath = "none.pem"', "not parquet as declared"),
+        ('kind = "csv"\npath = "none.csv"', "none.csv is missing"),
+        ('kind = "parquet"\npath = "none.pem"', "not valid parquet"),
         ('kind = "csv"\npath = "none.pem"\ncolumns = {flat = "FLAT"}', "there is no column FLAT"),
         ('kind = "csv"\npath = "none.pem"\ncolumns = {flat = 3}', "Expected `str`, got `int`"),
         ('kind = "csv"\npath = "none.pem"\ndelimiter = ""', "1 to 4 bytes"),
         ('kind = "csv"\npath = "none.pem"\nskip_lines = -1', "Expected `int` >= 0"),
         ('kind = ["csv"]\npath = "none.pem"', "one of 'sql', 'http', 'csv', 'parquet'"),
         ('kind = "sql"\nurl = "sqlite:///none.db"\ntable = "x"', "housing/none.db"),
-        ('kind = "sql"\nurl = "sqlite://"\ntable = "x"', "names no file"),
+        ('kind = "sql"\nurl = "sqlite://"\ntable = "x"', "specify a file"),
         ('kind = "http"\nurl = "timetable"', "does not begin with https://"),
         ('kind = "http"\nurl = "http://127.0.0.1:1/x"', "sources.x: "),
         ('kind = "http"\nurl = "https://h/"\nca_file = "no.pem"', "ca_file = 'no.pem'"),
@@ -227,11 +235,11 @@ def examined_beside(folder: Path, liar: str, answer: bytes) -> Result:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             await read_frame(reader)
-            writer.write(frame_of(FrameType.HELLO, hello))
+            writer.write(encode_format_frame(FrameType.HELLO, hello))
             _, request = await read_frame(reader)
-            number = REQUEST.decode(request).number
-            writer.write(frame_of(FrameType.CHUNK, Chunk(number, answer)))
-            writer.write(frame_of(FrameType.END, Ended(number)))
+            number = REQUEST.decode(request).request_id
+            writer.write(encode_format_frame(FrameType.CHUNK, Chunk(number, answer)))
+            writer.write(encode_format_frame(FrameType.END, StreamEnd(number)))
             await reader.read()
         except (OSError, asyncio.IncompleteReadError):
             pass  # the asker only looked whether somebody listens
@@ -240,7 +248,7 @@ def examined_beside(folder: Path, liar: str, answer: bytes) -> Result:
 
     async def examine() -> Result:
         host, _, port = nodes[liar].rpc_address.rpartition(":")
-        context = make_context(health.tls_seed, [nodes["housing"].tls_key], server=True)
+        context = create_tls_context(health.tls_seed, [nodes["housing"].tls_key], server=True)
         async with await asyncio.start_server(serve, host, int(port), ssl=context):
             return await asyncio.to_thread(examined, folder)
 
@@ -252,9 +260,9 @@ def test_only_a_members_own_key_and_a_possible_time_are_believed(folder: Path) -
     done = examined_beside(folder, "health", fine)
     assert "apart" in done.output or "behind" in done.output or "ahead" in done.output
     done = examined_beside(folder, "health", fine.replace(b"1", b"1" * 400, 1))
-    assert "it does not answer" in line(done, "peers")
+    assert "it does not respond" in line(done, "peers")
     done = examined_beside(folder, "health", b'{"more":' + b"[" * 100_000)
-    assert "it does not answer" in line(done, "peers")
+    assert "it does not respond" in line(done, "peers")
     done = examined_beside(folder, "housing", fine)
     assert "different keys" in line(done, "node") and "all is well" not in done.output
 
@@ -269,8 +277,8 @@ def test_a_new_node_hears_that_others_answer_only_once_it_is_admitted(folder: Pa
     done = CliRunner().invoke(main, command)
     assert done.exit_code == 0, done.output
     done = examined_beside(folder, "health", b"{}")
-    assert "it does not answer" in line(done, "peers")
-    assert "If this node still has to be admitted, that comes first." in done.output
+    assert "it does not respond" in line(done, "peers")
+    assert "If this node has not been admitted yet, complete that first." in done.output
 
 
 def test_another_program_at_the_apps_port_is_no_answer(folder: Path) -> None:

@@ -54,7 +54,7 @@ def test_after_a_full_disk_the_same_folder_can_be_used(
         full.setattr(os, "fsync", sync)
         refused = init(tmp_path / "node")
     assert refused.exit_code == 1, refused.output
-    assert str(tmp_path / "node") in refused.output and "Make room" in refused.output
+    assert str(tmp_path / "node") in refused.output and "Free disk space" in refused.output
     made = init(tmp_path / "node")
     assert made.exit_code == 0, made.output
 

@@ -21,7 +21,12 @@ from node.admin.init import init_node
 from node.admin.recovery_key import RecoveryKey
 from node.admin.replace_identity import admission_proposal, replace_identity
 from node.config import load_config
-from node.credentials.identity import load_genesis, load_identity, mark_spent, read_spent
+from node.credentials.identity import (
+    load_genesis,
+    load_identity,
+    mark_keys_disabled,
+    read_disabled_marker,
+)
 from node.errors import (
     ConfigInvalid,
     IdentityInvalid,
@@ -65,13 +70,13 @@ def folder(tmp_path: Path) -> Path:
 
 
 def test_a_mark_on_spent_keys_stays_and_a_damaged_one_counts(tmp_path: Path) -> None:
-    assert read_spent(tmp_path) is None
-    mark_spent(tmp_path, standing="contradicted", detail="two certificates")
-    mark_spent(tmp_path, standing="rolled-back", detail="later")
-    assert read_spent(tmp_path) == ("contradicted", "two certificates")
-    assert (tmp_path / "spent.json").stat().st_mode & 0o777 == 0o600
-    (tmp_path / "spent.json").write_text("{")
-    damaged = read_spent(tmp_path)
+    assert read_disabled_marker(tmp_path) is None
+    mark_keys_disabled(tmp_path, status="contradicted", detail="two certificates")
+    mark_keys_disabled(tmp_path, status="rolled-back", detail="later")
+    assert read_disabled_marker(tmp_path) == ("contradicted", "two certificates")
+    assert (tmp_path / "disabled.json").stat().st_mode & 0o777 == 0o600
+    (tmp_path / "disabled.json").write_text("{")
+    damaged = read_disabled_marker(tmp_path)
     assert damaged is not None and damaged[0] == "rolled-back"
 
 
@@ -88,8 +93,8 @@ def test_a_renewed_node_is_a_new_one_and_the_old_is_set_aside(folder: Path) -> N
     assert node.node_id == new.node_id and node.rpc_address == "housing.example:7400"
     assert sorted(path.name.partition(".")[0] for path in done.set_aside) == ["data", "keys"]
     assert done.proposal == "replace-node housing housing.enrolment.json --votes"
-    assert read_spent(folder / f"keys.disabled-{old.node_id.hex()[:16]}") is not None
-    assert read_spent(folder / "keys") is None and not (folder / "data").exists()
+    assert read_disabled_marker(folder / f"keys.disabled-{old.node_id.hex()[:16]}") is not None
+    assert read_disabled_marker(folder / "keys") is None and not (folder / "data").exists()
     assert not (folder / "keys" / "watermark").exists()
 
 
@@ -192,9 +197,11 @@ def test_a_node_whose_keys_are_lost_is_replaced_by_force_alone(
 def test_a_retired_node_that_was_killed_too_early_destroys_its_keys_at_the_next_start(
     folder: Path,
 ) -> None:
-    mark_spent(folder / "keys", standing="retired", detail="the consortium retired this node")
+    mark_keys_disabled(folder / "keys", status="retired", detail="the consortium retired this node")
     (folder / "keys" / "checkpoint.key").unlink()
-    with pytest.raises(IdentityInvalid, match="retired this node: the keys in .* are destroyed"):
+    with pytest.raises(
+        IdentityInvalid, match="retired this node: the keys in .* have been destroyed"
+    ):
         Node(load_config(folder / "node.toml"))
     left = {path.name for path in (folder / "keys").glob("*.key")}
     assert left == {"record.key", "secret.key"}
@@ -210,7 +217,7 @@ def test_a_healthy_node_keeps_its_identity(folder: Path) -> None:
         replace_identity(config, rpc_address=None)
     assert "--force" in raised.value.remedy and "certificate" in raised.value.remedy
     assert load_identity(folder / "keys").node_id == before
-    assert read_spent(folder / "keys") is None and (folder / "data").exists()
+    assert read_disabled_marker(folder / "keys") is None and (folder / "data").exists()
 
 
 def test_a_node_that_root_looked_at_still_belongs_to_its_user(folder: Path) -> None:
@@ -234,14 +241,14 @@ def test_a_disk_that_is_not_mounted_costs_no_identity(folder: Path) -> None:
             way()
         assert list((folder / "data").iterdir()) == [], "doctor goes on naming the loss"
         assert str(folder / "data") in str(raised.value) and "mounted" in raised.value.remedy
-    assert read_spent(folder / "keys") is None
+    assert read_disabled_marker(folder / "keys") is None
 
 
 def test_a_node_with_a_damaged_ledger_may_be_replaced(folder: Path) -> None:
     LevelStore(folder / "data").close()
     (folder / "data" / "CURRENT").write_text("MANIFEST-999999\n")
     replace_identity(load_config(folder / "node.toml"), rpc_address=None)
-    assert read_spent(folder / "keys") is None and not (folder / "data").exists()
+    assert read_disabled_marker(folder / "keys") is None and not (folder / "data").exists()
 
 
 def test_the_remedy_for_damage_that_only_a_read_finds_makes_a_new_node(folder: Path) -> None:
@@ -268,7 +275,7 @@ def test_a_running_node_is_not_renewed(folder: Path) -> None:
             replace_identity(load_config(folder / "node.toml"), rpc_address=None, force=True)
     finally:
         store.close()
-    assert read_spent(folder / "keys") is None
+    assert read_disabled_marker(folder / "keys") is None
 
 
 def test_a_linked_configuration_is_changed_where_it_is(folder: Path) -> None:
@@ -329,7 +336,7 @@ def test_a_renewal_that_was_stopped_goes_on_at_the_next_try(
             with pytest.raises(Unavailable, match=f"{stuck} cannot be set aside") as raised:
                 replace_identity(config, rpc_address=None, force=True)
             assert "mount" in raised.value.remedy
-    assert (read_spent(folder / "keys") is None) is (stuck == "data")
+    assert (read_disabled_marker(folder / "keys") is None) is (stuck == "data")
     drawn = folder / "keys.new"
     waiting = load_identity(drawn).node_id if drawn.exists() else None
     done = replace_identity(config, rpc_address=None, force=True).enrolment.enrolment.department

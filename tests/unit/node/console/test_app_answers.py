@@ -5,7 +5,7 @@ from pathlib import Path
 import httpx2
 import pytest
 from support import event_loop
-from support.in_process_cluster import founded
+from support.in_process_cluster import bootstrap_single_node
 
 from node.config import load_config
 from node.console.app import Console
@@ -19,14 +19,16 @@ from node.server.wiring import run_node
     ("path", "status", "words"),
     [
         ("/console/inbox", 401, "Sign in"),
-        ("/console/nowhere", 404, "There is nothing here."),
-        ("/console/sign-in/callback", 404, "There is nothing here."),
-        ("/docs", 200, "Programs use"),
+        ("/console/nowhere", 404, "Page not found"),
+        ("/console/sign-in/callback", 404, "Page not found"),
+        ("/docs", 200, "Applications use"),
     ],
 )
 def test_each_address_has_a_page(tmp_path: Path, path: str, status: int, words: str) -> None:
     async def asked() -> httpx2.Response:
-        async with run_node(load_config(founded(tmp_path) / "node.toml")) as department:
+        async with run_node(
+            load_config(bootstrap_single_node(tmp_path) / "node.toml")
+        ) as department:
             transport = httpx2.ASGITransport(make_app(department))
             async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
                 return await client.get(path)
@@ -43,7 +45,9 @@ def test_request_over_the_concurrency_limit_is_rejected_without_a_thread(
         raise AssertionError("a thread renders the response")
 
     async def request() -> httpx2.Response:
-        async with run_node(load_config(founded(tmp_path) / "node.toml")) as department:
+        async with run_node(
+            load_config(bootstrap_single_node(tmp_path) / "node.toml")
+        ) as department:
             transport = httpx2.ASGITransport(make_app(department))
             async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
                 return await client.get("/console/city")

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from support import event_loop
-from support.in_process_cluster import founded
+from support.in_process_cluster import bootstrap_single_node
 
 from node.config import load_config
 from node.console.app import Console
@@ -13,7 +13,9 @@ from node.server.wiring import run_node
 
 def test_only_the_cookie_with_the_sessions_name_counts(tmp_path: Path) -> None:
     async def visit() -> None:
-        async with run_node(load_config(founded(tmp_path) / "node.toml")) as department:
+        async with run_node(
+            load_config(bootstrap_single_node(tmp_path) / "node.toml")
+        ) as department:
             console = Console(department)
             sessions = console.authenticator.sessions
             session = sessions.start_with_roles("ann", "Ann", ("steward",))

@@ -11,7 +11,7 @@ from urllib.parse import parse_qsl, unquote
 import httpx2
 import pytest
 from support import event_loop
-from support.in_process_cluster import founded
+from support.in_process_cluster import bootstrap_single_node
 
 from node.config import load_config
 from node.console import app
@@ -43,7 +43,7 @@ def test_strangers_leave_most_threads_to_others(
     monkeypatch.setattr(app, "PAGES", (WebPage("/slow", page.answer, roles=PUBLIC),))
 
     async def visit() -> None:
-        config = load_config(founded(tmp_path) / "node.toml")
+        config = load_config(bootstrap_single_node(tmp_path) / "node.toml")
         async with run_node(config) as department:
             transport = httpx2.ASGITransport(app.Console(department))
             async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
@@ -67,7 +67,9 @@ def test_a_thread_parses_a_form(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(app, "parse_qsl", parse)
 
     async def visit() -> None:
-        async with run_node(load_config(founded(tmp_path) / "node.toml")) as department:
+        async with run_node(
+            load_config(bootstrap_single_node(tmp_path) / "node.toml")
+        ) as department:
             transport = httpx2.ASGITransport(app.Console(department))
             async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
                 site = {"Sec-Fetch-Site": "same-origin"}
@@ -87,7 +89,9 @@ def test_a_page_that_cannot_be_written_has_a_problem_for_people(
     monkeypatch.setattr(app, "log", Mock())  # a traceback with all values takes seconds
 
     async def visit() -> None:
-        async with run_node(load_config(founded(tmp_path) / "node.toml")) as department:
+        async with run_node(
+            load_config(bootstrap_single_node(tmp_path) / "node.toml")
+        ) as department:
             transport = httpx2.ASGITransport(app.Console(department))
             async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
                 answer = await client.get("/broken")

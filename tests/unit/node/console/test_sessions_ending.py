@@ -6,7 +6,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from support import event_loop
-from support.in_process_cluster import founded
+from support.in_process_cluster import bootstrap_single_node
 
 from node.config import load_config
 from node.console.oidc import is_safe_redirect
@@ -17,7 +17,7 @@ from node.server.wiring import run_node
 
 def test_a_session_ends_with_sign_out_and_with_its_token(tmp_path: Path) -> None:
     async def try_out() -> None:
-        folder = founded(tmp_path)
+        folder = bootstrap_single_node(tmp_path)
         tokens = Tokens(folder / "tokens.json")
         secret = tokens.add(name="ann", role="steward", expires_at_ms=2**62)
         async with run_node(load_config(folder / "node.toml")) as department:
@@ -49,7 +49,7 @@ def test_many_sign_outs_end_only_sessions_of_the_same_person(
     monkeypatch.setattr("node.console.sessions.REVOKED_MAX", 5)
 
     async def try_out() -> None:
-        folder = founded(tmp_path)
+        folder = bootstrap_single_node(tmp_path)
         async with run_node(load_config(folder / "node.toml")) as department:
             sessions = Sessions(department)
 

@@ -11,10 +11,10 @@ from ledger.statements import key_recovery_statement, record_key_statement
 from node.admin.init import init_node
 from node.credentials import identity
 from node.credentials.identity import (
+    activate_record_key,
     create_identity,
-    draw_record_key,
+    generate_record_key,
     load_identity,
-    use_record_key,
 )
 from node.errors import IdentityInvalid, Unavailable
 
@@ -40,7 +40,7 @@ def test_nothing_secret_is_in_its_words(tmp_path: Path) -> None:
 
 def test_keys_are_never_overwritten(tmp_path: Path) -> None:
     create_identity(tmp_path / "keys")
-    with pytest.raises(IdentityInvalid, match="holds keys already"):
+    with pytest.raises(IdentityInvalid, match="already contains keys"):
         create_identity(tmp_path / "keys")
 
 
@@ -56,7 +56,7 @@ def test_one_of_two_commands_at_once_gets_the_folder(
         write(path, secret)
 
     monkeypatch.setattr(identity, "write_secret", late)
-    with pytest.raises(IdentityInvalid, match="holds keys already"):
+    with pytest.raises(IdentityInvalid, match="already contains keys"):
         create_identity(tmp_path)
     assert [load_identity(tmp_path).node_id] == first
 
@@ -102,20 +102,20 @@ def test_keys_are_drawn_all_or_none(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         full.setattr(os, "fsync", sync)
         with pytest.raises(Unavailable, match="No space left") as raised:
             create_identity(tmp_path / "keys")
-    assert "Make room" in raised.value.remedy
+    assert "Free disk space" in raised.value.remedy
     assert not list((tmp_path / "keys").iterdir())
     create_identity(tmp_path / "keys")
 
 
 def test_the_next_record_key_takes_the_place_of_the_present_one(tmp_path: Path) -> None:
     before = create_identity(tmp_path)
-    drawn = draw_record_key(tmp_path, ledger_id=bytes(32), department="health", holder="node")
+    drawn = generate_record_key(tmp_path, ledger_id=bytes(32), department="health", holder="node")
     assert load_identity(tmp_path).record_key == before.record_key
     key = bytes.fromhex(drawn["key"])
     statement = record_key_statement(bytes(32), department="health", key=key)
     assert verify(key, statement, bytes.fromhex(drawn["signature"]))
     recovery = Signer(bytes(32))
-    drawn = draw_record_key(
+    drawn = generate_record_key(
         tmp_path, ledger_id=bytes(32), department="health", holder="node", recovery=recovery
     )
     assert bytes.fromhex(drawn["key"]) != key, "a thief may have the one drawn before"
@@ -125,19 +125,19 @@ def test_the_next_record_key_takes_the_place_of_the_present_one(tmp_path: Path) 
     )
     assert verify(key, statement, bytes.fromhex(drawn["signature"]))
     assert verify(recovery.public_key, statement, bytes.fromhex(drawn["recovery_signature"]))
-    used = use_record_key(tmp_path, counts=lambda named: named == key)
+    used = activate_record_key(tmp_path, is_accepted=lambda named: named == key)
     assert used == (before.record_key.hex(), drawn["key"])
     after = load_identity(tmp_path)
     assert (after.record_key, after.node_id) == (key, before.node_id)
     assert not (tmp_path / "record.next.key").exists()
     with pytest.raises(IdentityInvalid, match=r"record\.next\.key"):
-        use_record_key(tmp_path, counts=lambda _: True)
+        activate_record_key(tmp_path, is_accepted=lambda _: True)
 
 
 def test_a_record_key_that_was_drawn_stays_the_next_one(tmp_path: Path) -> None:
     create_identity(tmp_path)
     first, again = (
-        draw_record_key(tmp_path, ledger_id=bytes(32), department="health", holder="node")
+        generate_record_key(tmp_path, ledger_id=bytes(32), department="health", holder="node")
         for _ in range(2)
     )
     assert again == first
@@ -149,23 +149,25 @@ def test_each_key_of_a_recovery_can_be_used_until_a_later_one_is(
 ) -> None:
     create_identity(tmp_path)
     drawn = [
-        draw_record_key(
+        generate_record_key(
             tmp_path, ledger_id=bytes(32), department="health", holder="node", recovery=recovery
         )["key"]
         for recovery in (None, Signer(bytes(32)), Signer(bytes(32)))
     ]
     assert len({*drawn}) == 3
     for at in (certified, *range(certified + 1, 3)):
-        _, used = use_record_key(tmp_path, counts=lambda key, at=at: key.hex() == drawn[at])
+        _, used = activate_record_key(
+            tmp_path, is_accepted=lambda key, at=at: key.hex() == drawn[at]
+        )
         assert used == drawn[at] == load_identity(tmp_path).record_key.hex()
     assert not list(tmp_path.glob("record.next*"))
 
 
 def test_the_present_record_key_stays_until_the_ledger_names_the_next(tmp_path: Path) -> None:
     before = create_identity(tmp_path)
-    draw_record_key(tmp_path, ledger_id=bytes(32), department="health", holder="node")
-    with pytest.raises(IdentityInvalid, match="does not name the key") as raised:
-        use_record_key(tmp_path, counts=lambda _: False)
+    generate_record_key(tmp_path, ledger_id=bytes(32), department="health", holder="node")
+    with pytest.raises(IdentityInvalid, match="does not list the key") as raised:
+        activate_record_key(tmp_path, is_accepted=lambda _: False)
     assert "add-key" in raised.value.remedy and "recover-key" in raised.value.remedy
     assert load_identity(tmp_path).record_key == before.record_key
     assert (tmp_path / "record.next.key").exists()

@@ -12,9 +12,9 @@ from ledger.records import DOCUMENT_BYTES_MAX
 from ledger.signatures import verify
 from node.credentials.identity import Identity, create_identity
 from node.credentials.record_signer import (
-    REMEMBERED_BYTES_MAX,
+    CACHE_BYTES_MAX,
     VALID_MS,
-    WINDOW_REMEMBERED_MS,
+    WINDOW_CACHE_TTL_MS,
     KeyReused,
     RecordSigner,
     UnsignedRecord,
@@ -119,7 +119,7 @@ def test_a_record_is_never_valid_for_longer_than_the_ledger_allows(tmp_path: Pat
     for agreed_ms in (86_400_000, 60_000, 7_200_000):
         window_key = store_keys.state_key(setting_key("record-window-ms"))
         store.values[window_key] = agreed_ms.to_bytes(8, "big")
-        clock.time_ms += WINDOW_REMEMBERED_MS
+        clock.time_ms += WINDOW_CACHE_TTL_MS
         header = made.build(draft(1), idempotency=("app", "k")).header
         windows.append(header.valid_until_ms - header.created_ms)
     assert windows == [VALID_MS, 60_000, 60_000]
@@ -142,10 +142,10 @@ def test_documents_and_items_are_part_of_the_content(tmp_path: Path) -> None:
 def test_documents_of_remembered_records_are_limited_in_bytes(tmp_path: Path) -> None:
     made = author(create_identity(tmp_path / "keys"), _Store(), _Clock())
     document = bytes(DOCUMENT_BYTES_MAX)
-    most = REMEMBERED_BYTES_MAX // DOCUMENT_BYTES_MAX
+    most = CACHE_BYTES_MAX // DOCUMENT_BYTES_MAX
     for number in range(most + 5):
         given = UnsignedRecord(
             "dataset.publish", GrantApprove(bytes(32)), "clerk", document=document
         )
         made.build(given, idempotency=("app", f"{number}"))
-    assert len(made._built) == most and made._built.currsize == REMEMBERED_BYTES_MAX
+    assert len(made._cache) == most and made._cache.currsize == CACHE_BYTES_MAX

@@ -20,7 +20,7 @@ from node.credentials.tokens import Tokens
 from node.errors import ConfigInvalid
 from node.http.problems import Problem
 from node.http.routes import openings
-from node.system.files import give_owner
+from node.system.files import copy_owner
 
 
 def test_a_token_is_found_by_its_secret_and_kept_as_a_hash(tmp_path: Path) -> None:
@@ -53,7 +53,7 @@ def test_names_are_unique(tmp_path: Path) -> None:
 
 
 def test_a_dataset_without_its_publisher_limits_no_token(tmp_path: Path) -> None:
-    with pytest.raises(ConfigInvalid, match="'residents' names no dataset"):
+    with pytest.raises(ConfigInvalid, match="'residents' is not a valid dataset name"):
         Tokens(tmp_path / "tokens.json").add(
             name="desk", role="app", expires_at_ms=5, datasets=("residents",)
         )
@@ -63,7 +63,7 @@ def test_a_name_that_no_token_has_is_not_revoked_silently(tmp_path: Path) -> Non
     (tmp_path / "node.toml").write_text('[node]\ndepartment = "housing"\n')
     command = ["token", "revoke", "desk", "--config", str(tmp_path / "node.toml")]
     done = CliRunner().invoke(main, command)
-    assert done.exit_code == 1 and "what to do: `concordat-node token list`" in done.output
+    assert done.exit_code == 1 and "`concordat-node token list`" in done.output
 
 
 @pytest.mark.parametrize("content", ["{", "[1]", '[{"name": "x"}]', "null"])
@@ -85,8 +85,10 @@ def test_a_running_node_keeps_the_tokens_it_read_last_and_says_so_once(tmp_path:
     path.write_text("[")
     with capture_logs() as logs:
         assert running.find(secret) is not None and running.find("cct_x") is None
-    assert [entry["event"] for entry in logs] == ["the tokens read last count"]
-    assert str(path) in logs[0]["why"]
+    assert [entry["event"] for entry in logs] == [
+        "cannot reload the token file, using the tokens last loaded"
+    ]
+    assert str(path) in logs[0]["error"]
     path.write_text(whole)
     assert Tokens(path).revoke("desk")
     assert running.find(secret) is None
@@ -110,7 +112,7 @@ def test_a_link_in_a_files_place_gives_nothing_away(tmp_path: Path) -> None:
     theirs.mkdir()
     os.chown(theirs, 12345, 12346)
     (theirs / "link").symlink_to(mine)
-    give_owner(theirs / "link", like=theirs)
+    copy_owner(theirs / "link", like=theirs)
     assert mine.stat().st_uid == 0 and (theirs / "link").lstat().st_uid == 12345
 
 
@@ -150,7 +152,7 @@ def test_openings_end_with_their_token(tmp_path: Path, monkeypatch: pytest.Monke
         parts: Any = (await openings.stream_openings(service, token)).body_iterator
         assert len(await anext(parts)) == openings.FLUSH_BYTES
         tokens.revoke("ann")
-        with pytest.raises(Problem, match="has ended"):
+        with pytest.raises(Problem, match="became invalid"):
             await anext(parts)
 
     asyncio.run(scene())

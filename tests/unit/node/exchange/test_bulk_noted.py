@@ -89,7 +89,7 @@ def test_exchanges_are_noted_once_their_block_is_certified(
         asked.clear()
         catching_up = asyncio.create_task(bulk._sync_journal())
         await asked.wait()
-        events.certified(3)
+        events.notify_certified(3)
         await catching_up
         assert noted() == {exchange(1), exchange(3)}
 
@@ -107,7 +107,7 @@ def test_receipts_are_found_at_once_and_indexed_once_their_block_is_certified(
     node: Any = SimpleNamespace(store=ledger, events=events)
     bulk = BulkImporter(node=node, author=author, journal=journal, side="a")
     for certified in (1, 3):
-        events.certified(certified)
+        events.notify_certified(certified)
         assert all(bulk.find_receipt_record(ZERO, exchange(height)) for height in range(1, 4))
         assert bulk.find_receipt_record(ZERO, exchange(4)) is None
         assert journal.indexed_line_count(ZERO) == certified

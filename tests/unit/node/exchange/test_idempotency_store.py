@@ -51,7 +51,7 @@ def test_an_answer_that_gives_way_while_it_is_written_leaves_nothing(
             received.close()
 
         await asyncio.gather(*(exchange(os.urandom(32)) for _ in range(4)))
-        await kept._writer.idle()
+        await kept._writer.flush()
         chunks = list(kept._store.keys(b"c"))
         await kept.close()
         assert len(chunks) == sum(kept._chunk_counts.values()) == CHUNKS

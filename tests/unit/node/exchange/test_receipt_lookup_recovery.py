@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from support.factories import START_MS, Consortium
-from support.leveldb_ledger import Recorder, dataset, grant_request, receipts
+from support.leveldb_ledger import LedgerBuilder, dataset, grant_request, receipts
 
 from contracts import exchanges, grants
 from ledger.attachments import items_root
@@ -22,11 +22,11 @@ def exchange_id(number: int) -> bytes:
 
 
 @pytest.fixture
-def recorder(tmp_path: Path) -> Recorder:
-    return Recorder(tmp_path / "data")
+def recorder(tmp_path: Path) -> LedgerBuilder:
+    return LedgerBuilder(tmp_path / "data")
 
 
-def test_only_receipts_neither_acknowledged_nor_voided_are_voided(recorder: Recorder) -> None:
+def test_only_receipts_neither_acknowledged_nor_voided_are_voided(recorder: LedgerBuilder) -> None:
     consortium = recorder.consortium
     recorder.put(dataset(consortium, "health", "table"))
     asked = grant_request(consortium, "housing", "health", "table")
@@ -67,10 +67,10 @@ def test_only_receipts_neither_acknowledged_nor_voided_are_voided(recorder: Reco
     recorder.close()
 
 
-def two_grants(folder: Path) -> tuple[Consortium, Recorder, Record, Record]:
+def two_grants(folder: Path) -> tuple[Consortium, LedgerBuilder, Record, Record]:
     """Return a ledger on which the health office has granted its table to two departments."""
     consortium = Consortium(("civil-affairs", "health", "housing"), voter_count=1)
-    recorder = Recorder(folder / "data", consortium)
+    recorder = LedgerBuilder(folder / "data", consortium)
     recorder.put(dataset(consortium, "health", "table"))
     asked = grant_request(consortium, "housing", "health", "table")
     others = grant_request(consortium, "civil-affairs", "health", "table")

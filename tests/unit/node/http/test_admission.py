@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import httpx2
 import pytest
 from support import event_loop
-from support.in_process_cluster import founded
+from support.in_process_cluster import bootstrap_single_node
 
 from node.config import load_config
 from node.credentials.tokens import Tokens
@@ -28,7 +28,7 @@ EXCHANGE = {"grant_id": "0" * 64, "purpose": "dpv:Marketing", "case": "A", "quer
 
 def run_as_app(tmp_path: Path, test: Callable[[httpx2.AsyncClient], Awaitable[None]]) -> None:
     """Run a test against an in-process node, with a client that sends the token "app"."""
-    folder = founded(tmp_path)
+    folder = bootstrap_single_node(tmp_path)
     secret = Tokens(folder / "tokens.json").add(name="app", role="app", expires_at_ms=2**62)
 
     async def main() -> None:

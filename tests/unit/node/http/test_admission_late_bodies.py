@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from starlette.types import ASGIApp
 from support import event_loop
-from support.in_process_cluster import founded
+from support.in_process_cluster import bootstrap_single_node
 
 from node.config import load_config
 from node.console.sessions import SESSION_COOKIE
@@ -54,7 +54,7 @@ async def post(
 
 def with_steward(place: Path, revoked: str) -> tuple[Path, str, Callable[[], Awaitable[None]]]:
     """Found a node with the token "ann". Returns its folder, that secret, and a revocation."""
-    folder = founded(place)
+    folder = bootstrap_single_node(place)
     tokens = Tokens(folder / "tokens.json")
     secret = tokens.add(name="ann", role="steward", expires_at_ms=2**62)
 

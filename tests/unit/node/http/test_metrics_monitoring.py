@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 from support import event_loop
-from support.in_process_cluster import founded
+from support.in_process_cluster import bootstrap_single_node
 from support.requirements import needs_tool
 
 from node.config import load_config
 from node.http.metrics import render_metrics
-from node.peers.tls import own_certificate
+from node.peers.tls import create_certificate
 from node.server.wiring import run_node
 from node.tasks.health_checks import BACKUP_FILE
 
@@ -74,7 +74,7 @@ def metrics() -> str:
 
     async def read(folder: Path) -> str:
         for path, content in zip(
-            (folder / "apps.pem", folder / "apps.key"), own_certificate(bytes(32)), strict=True
+            (folder / "apps.pem", folder / "apps.key"), create_certificate(bytes(32)), strict=True
         ):
             path.write_bytes(content)
         text = (folder / "node.toml").read_text()
@@ -83,12 +83,12 @@ def metrics() -> str:
         (folder / "spool").mkdir()
         (folder / "spool" / BACKUP_FILE).write_text("1")
         async with run_node(load_config(folder / "node.toml")) as department:
-            while department.health.facts.backup_ms is None:
+            while department.health.local_stats.backup_ms is None:
                 await asyncio.sleep(0.01)
             return render_metrics(department).decode()
 
     with TemporaryDirectory() as folder:
-        return event_loop.run(read(founded(Path(folder) / "node")))
+        return event_loop.run(read(bootstrap_single_node(Path(folder) / "node")))
 
 
 def dashboard() -> list[str]:

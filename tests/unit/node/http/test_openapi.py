@@ -7,13 +7,13 @@ from collections import Counter
 from typing import Any
 
 import httpx2
-from support.openapi import APP, DESCRIBED
+from support.openapi import APP, OPENAPI_DOCUMENT
 
 from node.http.openapi import PUBLIC_PATHS
 
 OPERATIONS: dict[str, dict[str, Any]] = {
     f"{verb} {path}": operation
-    for path, verbs in DESCRIBED["paths"].items()
+    for path, verbs in OPENAPI_DOCUMENT["paths"].items()
     for verb, operation in verbs.items()
 }
 
@@ -21,7 +21,7 @@ OPERATIONS: dict[str, dict[str, Any]] = {
 def test_every_operation_has_a_short_id_of_its_own_and_says_who_may_call() -> None:
     ids = Counter(each["operationId"] for each in OPERATIONS.values())
     assert max(ids.values()) == 1 and all(len(each) <= 24 for each in ids)
-    assert DESCRIBED["security"] == [{"token": []}]
+    assert OPENAPI_DOCUMENT["security"] == [{"token": []}]
     without = [name.split()[1] for name, each in OPERATIONS.items() if each.get("security") == []]
     assert sorted(without) == sorted(PUBLIC_PATHS)
 
@@ -55,10 +55,12 @@ def test_an_address_says_which_methods_it_takes() -> None:
 
 
 def test_bounds_are_exact_integers() -> None:
-    assert "e+" not in json.dumps(DESCRIBED) and "9223372036854775808" in json.dumps(DESCRIBED)
+    assert "e+" not in json.dumps(OPENAPI_DOCUMENT) and "9223372036854775808" in json.dumps(
+        OPENAPI_DOCUMENT
+    )
 
 
 def test_every_reference_leads_to_a_schema() -> None:
-    text = json.dumps(DESCRIBED)
+    text = json.dumps(OPENAPI_DOCUMENT)
     named = set(re.findall(r'"#/components/schemas/(\w+)"', text))
-    assert named and named <= set(DESCRIBED["components"]["schemas"])
+    assert named and named <= set(OPENAPI_DOCUMENT["components"]["schemas"])

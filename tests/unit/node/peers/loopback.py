@@ -22,13 +22,13 @@ from support.factories import signer
 
 from consensus.messages import PROTOCOL_VERSION
 from node.peers import Peer, PeerLimits, PeerNetwork
-from node.peers.frames import FrameType, Hello, frame_of, read_frame
+from node.peers.frames import FrameType, Hello, encode_format_frame, read_frame
 from node.peers.rpc import RpcHandler
-from node.peers.tls import make_context, own_certificate
+from node.peers.tls import create_certificate, create_tls_context
 
 LEDGER = sha256(b"ledger").digest()
 
-QUICK = PeerLimits(redial_s=(0.01, 0.05))
+QUICK = PeerLimits(reconnect_backoff_s=(0.01, 0.05))
 """As in production, but nobody waits long for the next dial."""
 
 
@@ -60,7 +60,7 @@ def vouched_for(name_of: str, key: str | EllipticCurvePrivateKey, *, issued_by: 
         key_of: Any = Ed25519PrivateKey.from_private_bytes(tls_seed(key))
     else:
         key_of = key
-    named = x509.load_pem_x509_certificate(own_certificate(tls_seed(name_of))[0])
+    named = x509.load_pem_x509_certificate(create_certificate(tls_seed(name_of))[0])
     certificate = (
         x509.CertificateBuilder()
         .subject_name(named.subject)
@@ -189,7 +189,9 @@ def hello(
     name: str, purpose: str = "messages", *, version: int = PROTOCOL_VERSION, ledger: bytes = LEDGER
 ) -> bytes:
     """The frame with which a member begins."""
-    return frame_of(FrameType.HELLO, Hello(version, ledger, node_id(name), purpose, "bare member"))
+    return encode_format_frame(
+        FrameType.HELLO, Hello(version, ledger, node_id(name), purpose, "bare member")
+    )
 
 
 @asynccontextmanager
@@ -197,7 +199,7 @@ async def bare_member(
     name: str, to: Node, *, seed: bytes | None = None
 ) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
     """A TLS connection with a member's key and nothing else: the test writes every byte."""
-    context = make_context(seed or tls_seed(name), [tls_key(to.name)], server=False)
+    context = create_tls_context(seed or tls_seed(name), [tls_key(to.name)], server=False)
     reader, writer = await asyncio.open_connection("127.0.0.1", to.port, ssl=context)
     try:
         yield reader, writer
@@ -231,7 +233,7 @@ async def bare_listener(
             writer.transport.abort()
 
     trusted = [tls_key(each) for each in members]
-    context = context or make_context(tls_seed(name), trusted, server=True)
+    context = context or create_tls_context(tls_seed(name), trusted, server=True)
     server = await asyncio.start_server(accepted, "127.0.0.1", port, ssl=context)
     try:
         yield

@@ -11,7 +11,7 @@ import pytest
 from support import event_loop
 
 from node.peers import dialer
-from node.peers.dialer import LOOKUPS_MAX, Dialer, Resolver, why_missing
+from node.peers.dialer import LOOKUPS_MAX, Dialer, Resolver, explain_dial_error
 
 
 @contextmanager
@@ -80,7 +80,7 @@ def test_literals_of_both_families_need_no_name_server() -> None:
 def test_dead_names_delay_no_other_and_a_known_address_needs_no_lookup(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(dialer, "KNOWN_S", 0.05)
+    monkeypatch.setattr(dialer, "REFRESH_TIMEOUT_S", 0.05)
 
     async def run() -> None:
         with socket.create_server(("127.0.0.1", 0)) as server:
@@ -88,14 +88,14 @@ def test_dead_names_delay_no_other_and_a_known_address_needs_no_lookup(
             book = Book({"peer.test": [good], "moved.test": [good]}, silent=("dead.test",))
             names = Resolver(book.getaddrinfo)
             dead = [
-                asyncio.create_task(names.addresses("dead.test", port, timeout_s=30.0))
+                asyncio.create_task(names.resolve("dead.test", port, timeout_s=30.0))
                 for port in range(1, LOOKUPS_MAX)
             ]
             await asyncio.sleep(0)
             route = Dialer("peer.test:7400")
             (address, connection) = await route.connect(names, timeout_s=5.0)
             connection.close()
-            route.answered(address)
+            route.record_success(address)
             book.silent = ("dead.test", "peer.test")
             assert await reached(route, names) == good
             book.wake.set()
@@ -110,8 +110,8 @@ def test_dead_names_delay_no_other_and_a_known_address_needs_no_lookup(
 def test_a_peer_that_tells_new_names_without_end_delays_no_other(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(dialer, "KNOWN_S", 0.01)
-    monkeypatch.setattr(dialer, "LOOKUP_S", 1.0)
+    monkeypatch.setattr(dialer, "REFRESH_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(dialer, "LOOKUP_TIMEOUT_S", 1.0)
 
     async def run() -> None:
         with socket.create_server(("127.0.0.1", 0)) as server:
@@ -121,7 +121,7 @@ def test_a_peer_that_tells_new_names_without_end_delays_no_other(
             names = Resolver(book.getaddrinfo)
             for name in endless:
                 liar = Dialer("peer.test:7400", b"liar")  # a new one, as after each `node.move`
-                liar.told = f"{name}:7400"
+                liar.advertised_address = f"{name}:7400"
                 with suppress(socket.gaierror):
                     await reached(liar, names)
             assert await reached(Dialer("other.test:7400", b"other"), names) == good
@@ -139,7 +139,7 @@ def test_an_address_at_which_somebody_else_answers_comes_last() -> None:
         address, connection = await route.connect(names, timeout_s=5.0)
         connection.close()
         assert address[1] == other
-        route.failed(address)
+        route.record_failure(address)
         assert await reached(route, names) == own
         for server in servers:
             server.close()
@@ -149,14 +149,14 @@ def test_an_address_at_which_somebody_else_answers_comes_last() -> None:
 
 def test_a_connection_that_ends_at_once_is_told_in_words() -> None:
     for error in (asyncio.IncompleteReadError(b"", 4), ConnectionError()):
-        missing = why_missing(error)
-        assert missing.why == "the connection ended at once"
-        assert "has to be admitted" in missing.remedy
+        missing = explain_dial_error(error)
+        assert missing.reason == "the connection was closed immediately"
+        assert "has not been admitted" in missing.remedy
 
 
 @pytest.mark.parametrize(
     ("second", "remedy"),
-    [(("127.0.0.1", 2), "Does that node run"), (("224.0.0.1", 1), "network and its routes")],
+    [(("127.0.0.1", 2), "node is running"), (("224.0.0.1", 1), "connection and routing")],
     ids=["both refuse", "one refuses, one is unreachable"],
 )
 def test_failures_of_several_addresses_are_explained(second: tuple[str, int], remedy: str) -> None:
@@ -164,6 +164,6 @@ def test_failures_of_several_addresses_are_explained(second: tuple[str, int], re
         names = Resolver(Book({"peer.test": [("127.0.0.1", 1), second]}).getaddrinfo)
         with pytest.raises(OSError) as raised:
             await reached(Dialer("peer.test:7400"), names)
-        assert remedy in why_missing(raised.value).remedy
+        assert remedy in explain_dial_error(raised.value).remedy
 
     event_loop.run(run())

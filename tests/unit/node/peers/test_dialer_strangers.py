@@ -24,10 +24,10 @@ async def test_who_is_known_to_a_stranger_gets_the_whole_answer_and_a_refusal_by
     stranger = make_node("b", ports, handlers=HANDLERS)
     address = f"127.0.0.1:{stranger.port}"
     async with running(asker, stranger):
-        answer = await asker.network.ask_stranger(address, "echo", b"body", timeout_s=10)
+        answer = await asker.network.call_address(address, "echo", b"body", timeout_s=10)
         assert answer == asker.id + b"body"
         with pytest.raises(RpcError) as refused:
-            await asker.network.ask_stranger(address, "what", b"", timeout_s=10)
+            await asker.network.call_address(address, "what", b"", timeout_s=10)
         assert refused.value.code == "unknown-method"
         assert asker.network.connected == frozenset()
 
@@ -40,6 +40,6 @@ async def test_who_is_of_another_ledger_or_finds_nobody_hears_nothing() -> None:
     async with running(asker, elsewhere):
         for port in (elsewhere.port, ports["d"]):
             with pytest.raises(PeerUnavailable):
-                await asker.network.ask_stranger(f"127.0.0.1:{port}", "echo", b"", timeout_s=10)
+                await asker.network.call_address(f"127.0.0.1:{port}", "echo", b"", timeout_s=10)
         with pytest.raises(PeerUnavailable):
-            await asker.network.ask_stranger("x" * 80 + ".example:1", "echo", b"", timeout_s=10)
+            await asker.network.call_address("x" * 80 + ".example:1", "echo", b"", timeout_s=10)

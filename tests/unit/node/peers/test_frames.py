@@ -13,15 +13,15 @@ from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
 from node.peers import frames
 from node.peers.frames import (
+    FRAME_BATCH_MAX,
     FRAME_BYTES_MAX,
-    FRAMES_AT_ONCE,
     HELLO_BYTES_MAX,
     FrameBuffer,
     FrameType,
     Hello,
-    frame,
-    frame_of,
-    frames_of,
+    encode_format_frame,
+    encode_frame,
+    iter_frames,
     read_frame,
 )
 
@@ -32,8 +32,8 @@ DECODERS = [
     frames.GOODBYE,
     frames.REQUEST,
     frames.CHUNK,
-    frames.ENDED,
-    frames.FAILED,
+    frames.STREAM_END,
+    frames.ERROR_RESPONSE,
 ]
 
 PAYLOADS: list[tuple[Decoder, Format]] = [
@@ -42,8 +42,8 @@ PAYLOADS: list[tuple[Decoder, Format]] = [
     (frames.GOODBYE, frames.Goodbye("wrong-ledger", "another one")),
     (frames.REQUEST, frames.Request(7, "exchange", b"body")),
     (frames.CHUNK, frames.Chunk(7, bytes(100_000))),
-    (frames.ENDED, frames.Ended(7)),
-    (frames.FAILED, frames.Failed(7, "busy", "später")),
+    (frames.STREAM_END, frames.StreamEnd(7)),
+    (frames.ERROR_RESPONSE, frames.ErrorResponse(7, "busy", "später")),
 ]
 
 
@@ -63,18 +63,22 @@ def read_all(data: bytes, *, bytes_max: int = FRAME_BYTES_MAX) -> list[tuple[Fra
 
 
 def test_a_frame_is_length_type_and_payload() -> None:
-    assert frame(FrameType.MESSAGE, b"abc") == b"\x00\x00\x00\x04\x04abc"
-    assert frame(FrameType.PING) == b"\x00\x00\x00\x01\x03"
+    assert encode_frame(FrameType.MESSAGE, b"abc") == b"\x00\x00\x00\x04\x04abc"
+    assert encode_frame(FrameType.PING) == b"\x00\x00\x00\x01\x03"
 
 
 @pytest.mark.parametrize(("decoder", "value"), PAYLOADS, ids=lambda part: type(part).__name__)
 def test_a_payload_comes_back(decoder: Decoder, value: Format) -> None:
-    ((kind, payload),) = read_all(frame_of(FrameType.REQUEST, value))
+    ((kind, payload),) = read_all(encode_format_frame(FrameType.REQUEST, value))
     assert kind is FrameType.REQUEST and decoder.decode(payload) == value
 
 
 def test_frames_follow_each_other() -> None:
-    stream = frame(FrameType.MESSAGE, b"1") + frame(FrameType.PING) + frame(FrameType.MESSAGE)
+    stream = (
+        encode_frame(FrameType.MESSAGE, b"1")
+        + encode_frame(FrameType.PING)
+        + encode_frame(FrameType.MESSAGE)
+    )
     assert [(kind.name, payload) for kind, payload in read_all(stream)] == [
         ("MESSAGE", b"1"),
         ("PING", b""),
@@ -89,18 +93,18 @@ def test_a_length_outside_the_limits_is_malformed_before_anything_is_read(size: 
 
 
 def test_the_largest_frame_is_read() -> None:
-    ((kind, payload),) = read_all(frame(FrameType.MESSAGE, bytes(FRAME_BYTES_MAX - 1)))
+    ((kind, payload),) = read_all(encode_frame(FrameType.MESSAGE, bytes(FRAME_BYTES_MAX - 1)))
     assert kind is FrameType.MESSAGE and len(payload) == FRAME_BYTES_MAX - 1
 
 
 def test_a_larger_one_cannot_be_made() -> None:
     with pytest.raises(AssertionError):
-        frame(FrameType.MESSAGE, bytes(FRAME_BYTES_MAX))
+        encode_frame(FrameType.MESSAGE, bytes(FRAME_BYTES_MAX))
 
 
 def test_a_hello_has_a_smaller_limit() -> None:
     with pytest.raises(Malformed, match="1 to 1024 allowed"):
-        read_all(frame(FrameType.HELLO, bytes(HELLO_BYTES_MAX)), bytes_max=HELLO_BYTES_MAX)
+        read_all(encode_frame(FrameType.HELLO, bytes(HELLO_BYTES_MAX)), bytes_max=HELLO_BYTES_MAX)
 
 
 @pytest.mark.parametrize("kind", [0, 10, 255])
@@ -112,7 +116,7 @@ def test_an_unknown_type_is_malformed(kind: int) -> None:
 @pytest.mark.parametrize("kept", range(1, 12))
 def test_a_truncated_frame_is_the_end_of_the_stream(kept: int) -> None:
     with pytest.raises(asyncio.IncompleteReadError):
-        read_all(frame(FrameType.MESSAGE, b"message")[:kept])
+        read_all(encode_frame(FrameType.MESSAGE, b"message")[:kept])
 
 
 @pytest.mark.parametrize(
@@ -138,7 +142,7 @@ def test_random_bytes_are_frames_or_malformed_or_cut_short(data: bytes) -> None:
         found = read_all(data)
     except (Malformed, asyncio.IncompleteReadError):
         return
-    assert b"".join(frame(kind, payload) for kind, payload in found) == data
+    assert b"".join(encode_frame(kind, payload) for kind, payload in found) == data
 
 
 @given(st.sampled_from(FrameType), st.binary(max_size=300))
@@ -150,11 +154,11 @@ def test_a_random_payload_is_read_in_its_one_spelling_or_malformed(
             value = decoder.decode(data)
         except Malformed:
             continue
-        assert frame_of(kind, value) == frame(kind, data)
+        assert encode_format_frame(kind, value) == encode_frame(kind, data)
 
 
 def test_small_pieces_of_a_frame_take_no_more_memory_than_the_frame() -> None:
-    data = frame(FrameType.MESSAGE, bytes(10_000))
+    data = encode_frame(FrameType.MESSAGE, bytes(10_000))
     buffer = FrameBuffer()
     tracemalloc.start()
     try:
@@ -170,20 +174,20 @@ def test_small_pieces_of_a_frame_take_no_more_memory_than_the_frame() -> None:
 def test_a_flood_of_frames_leaves_each_turn_of_the_loop_to_others_too() -> None:
     async def scene() -> None:
         reader = asyncio.StreamReader()
-        reader.feed_data(frame(FrameType.PING) * 5 * FRAMES_AT_ONCE)
+        reader.feed_data(encode_frame(FrameType.PING) * 5 * FRAME_BATCH_MAX)
         reader.feed_eof()
         counts = [0]
 
         async def read() -> None:
             with suppress(asyncio.IncompleteReadError):
-                async for _ in frames_of(reader):
+                async for _ in iter_frames(reader):
                     counts[-1] += 1
 
         reading = asyncio.create_task(read())
         while not reading.done():
             await asyncio.sleep(0)
             counts.append(counts[-1])
-        assert counts[-1] == 5 * FRAMES_AT_ONCE
-        assert max(after - before for before, after in pairwise(counts)) <= FRAMES_AT_ONCE
+        assert counts[-1] == 5 * FRAME_BATCH_MAX
+        assert max(after - before for before, after in pairwise(counts)) <= FRAME_BATCH_MAX
 
     asyncio.run(scene())

@@ -47,14 +47,14 @@ async def test_a_message_that_can_wait_leaves_with_the_next_one_or_soon() -> Non
     one, other = nodes_of("a", "b")
     async with running(one, other):
         await meet(one, other)
-        assert one.network.queue(other.id, b"first", can_wait=True)
-        one.network.write_out()
+        assert one.network.queue(other.id, b"first", deferred=True)
+        one.network.flush()
         assert one.network.queued_bytes
         one.network.queue(other.id, b"second")
-        one.network.write_out()
+        one.network.flush()
         assert not one.network.queued_bytes
         await other.heard.until(lambda: len(other.heard.messages) == 2)
-        one.network.queue(other.id, b"third", can_wait=True)
+        one.network.queue(other.id, b"third", deferred=True)
         await other.heard.until(lambda: len(other.heard.messages) == 3)
     assert [text for _, text in other.heard.messages] == [b"first", b"second", b"third"]
 
@@ -96,7 +96,7 @@ async def test_a_node_that_comes_back_ends_the_back_off_of_its_peer(
     backs_off = asyncio.Event()
 
     def for_ever(seconds: float) -> float:
-        if seconds <= QUICK.redial_s[0]:
+        if seconds <= QUICK.reconnect_backoff_s[0]:
             return seconds
         backs_off.set()
         return 3_600.0

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, suppress
 import pytest
 
 from node.peers import PeerLimits
-from node.peers.frames import HELLO, FrameType, frame, read_frame
+from node.peers.frames import HELLO, FrameType, encode_frame, read_frame
 from unit.node.peers.loopback import (
     bare_listener,
     bare_member,
@@ -26,7 +26,9 @@ from unit.node.peers.loopback import (
 
 @on_the_products_loop
 async def test_a_full_queue_drops_by_number_and_by_bytes() -> None:
-    limits = PeerLimits(queue_messages_max=3, queue_bytes_max=1000, redial_s=(0.01, 0.05))
+    limits = PeerLimits(
+        queue_messages_max=3, queue_bytes_max=1000, reconnect_backoff_s=(0.01, 0.05)
+    )
     a, b = nodes_of("a", "b", limits=limits)
     async with running(a, b):
         await meet(a, b)
@@ -42,7 +44,10 @@ async def test_a_full_queue_drops_by_number_and_by_bytes() -> None:
 async def test_a_peer_that_reads_nothing_fills_its_queue_and_is_dropped_for_its_silence() -> None:
     ports = ports_of("a", "b")
     limits = PeerLimits(
-        queue_bytes_max=4 * 1024 * 1024, ping_s=0.1, silence_s=0.5, redial_s=(30.0, 30.0)
+        queue_bytes_max=4 * 1024 * 1024,
+        ping_interval_s=0.1,
+        idle_timeout_s=0.5,
+        reconnect_backoff_s=(30.0, 30.0),
     )
     a = make_node("a", ports, limits=limits)
     async with bare_listener("b", ports["b"], ["a"], stays_deaf), running(a):
@@ -57,7 +62,7 @@ async def test_a_peer_that_reads_nothing_fills_its_queue_and_is_dropped_for_its_
 
 @on_the_products_loop
 async def test_pings_keep_a_quiet_connection() -> None:
-    limits = PeerLimits(ping_s=0.05, silence_s=1.0, redial_s=(0.01, 0.05))
+    limits = PeerLimits(ping_interval_s=0.05, idle_timeout_s=1.0, reconnect_backoff_s=(0.01, 0.05))
     ports = ports_of("a", "b")
     pings = asyncio.Semaphore(0)
 
@@ -69,7 +74,7 @@ async def test_pings_keep_a_quiet_connection() -> None:
         while True:
             kind, _ = await read_frame(reader)
             assert kind is FrameType.PING
-            writer.write(frame(FrameType.PING))
+            writer.write(encode_frame(FrameType.PING))
             pings.release()
             yield
 
@@ -85,7 +90,7 @@ async def test_pings_keep_a_quiet_connection() -> None:
 async def test_a_ping_is_answered_with_a_ping() -> None:
     a, _ = nodes_of("a", "b")
     async with running(a), bare_member("b", a) as (reader, writer):
-        writer.write(hello("b") + frame(FrameType.PING))
+        writer.write(hello("b") + encode_frame(FrameType.PING))
         assert [(await read_frame(reader))[0] for _ in range(2)] == [
             FrameType.HELLO,
             FrameType.PING,
@@ -100,7 +105,7 @@ async def test_a_peer_that_answers_more_pings_than_came_loses_the_connection() -
         reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> AsyncIterator[None]:
         await read_frame(reader)
-        writer.write(hello("b") + frame(FrameType.PING) * 10_000)
+        writer.write(hello("b") + encode_frame(FrameType.PING) * 10_000)
         await reader.read()
         yield
 
@@ -108,7 +113,7 @@ async def test_a_peer_that_answers_more_pings_than_came_loses_the_connection() -
     async with bare_listener("b", ports["b"], ["a"], floods), running(a):
         await a.heard.until(lambda: bool(a.heard.problems))
         code, detail = a.heard.problems[0]
-        assert code == "malformed" and "it answers none of this node's pings" in detail
+        assert code == "malformed" and "unsolicited reply" in detail
 
 
 @on_the_products_loop
@@ -121,7 +126,7 @@ async def test_a_member_that_says_nothing_after_its_handshake_is_let_go() -> Non
 @on_the_products_loop
 async def test_connections_beyond_the_limit_are_closed_without_a_word() -> None:
     ports = ports_of("a", "b")
-    limits = PeerLimits(connections_max=3, redial_s=(0.01, 0.05))
+    limits = PeerLimits(connections_max=3, reconnect_backoff_s=(0.01, 0.05))
     a = make_node("a", ports, limits=limits)
     async with running(a), AsyncExitStack() as members:
         greeted = 0
@@ -154,7 +159,7 @@ async def test_small_messages_pass_a_large_one_that_nobody_reads() -> None:
         while True:
             kind, payload = await read_frame(reader)
             if kind is FrameType.PING:
-                writer.write(frame(FrameType.PING))
+                writer.write(encode_frame(FrameType.PING))
             else:
                 small.append(payload)
                 heard.set()
@@ -188,7 +193,7 @@ async def test_large_messages_arrive_after_their_connection_broke() -> None:
         writer.write(hello("b", purpose))
         while purpose == "messages":
             await read_frame(reader)
-            writer.write(frame(FrameType.PING))
+            writer.write(encode_frame(FrameType.PING))
         _, payload = await read_frame(reader)
         lengths.append(len(payload))
         heard.set()
@@ -209,11 +214,13 @@ async def test_large_messages_arrive_after_their_connection_broke() -> None:
 
 @on_the_products_loop
 async def test_a_large_frame_may_take_longer_than_a_silence_if_it_keeps_coming() -> None:
-    limits = PeerLimits(silence_s=0.4, frame_bytes_per_s_min=1_000, redial_s=(30.0, 30.0))
+    limits = PeerLimits(
+        idle_timeout_s=0.4, frame_bytes_per_s_min=1_000, reconnect_backoff_s=(30.0, 30.0)
+    )
     a, _ = nodes_of("a", "b", limits=limits)
     async with running(a), bare_member("b", a) as (_, writer):
         writer.write(hello("b", "bulk"))
-        data = frame(FrameType.MESSAGE, bytes(2_000))
+        data = encode_frame(FrameType.MESSAGE, bytes(2_000))
         for start in range(0, len(data), 200):
             writer.write(data[start : start + 200])
             await asyncio.sleep(0.08)
@@ -224,11 +231,11 @@ async def test_a_large_frame_may_take_longer_than_a_silence_if_it_keeps_coming()
 @pytest.mark.parametrize("purpose", ["messages", "bulk"])
 @on_the_products_loop
 async def test_a_frame_that_comes_a_byte_at_a_time_ends_its_connection(purpose: str) -> None:
-    limits = PeerLimits(silence_s=0.3, redial_s=(30.0, 30.0))
+    limits = PeerLimits(idle_timeout_s=0.3, reconnect_backoff_s=(30.0, 30.0))
     a, _ = nodes_of("a", "b", limits=limits)
     async with running(a), bare_member("b", a) as (reader, writer):
         writer.write(hello("b", purpose))
-        writer.write(frame(FrameType.MESSAGE, bytes(1_000))[:50])
+        writer.write(encode_frame(FrameType.MESSAGE, bytes(1_000))[:50])
 
         async def dribble() -> None:
             while True:
@@ -259,7 +266,9 @@ async def test_a_hello_that_comes_a_byte_at_a_time_ends_its_connection() -> None
 
 @on_the_products_loop
 async def test_who_never_begins_tls_is_let_go_and_keeps_no_member_out() -> None:
-    limits = PeerLimits(handshake_timeout_s=1.0, connections_max=2, redial_s=(0.01, 0.05))
+    limits = PeerLimits(
+        handshake_timeout_s=1.0, connections_max=2, reconnect_backoff_s=(0.01, 0.05)
+    )
     a, b = nodes_of("a", "b", limits=limits)
     async with running(a):
         silent = [await asyncio.open_connection("127.0.0.1", a.port) for _ in range(20)]
@@ -280,7 +289,9 @@ async def test_who_never_begins_tls_is_let_go_and_keeps_no_member_out() -> None:
 @on_the_products_loop
 async def test_a_member_with_many_connections_loses_its_oldest_and_keeps_nobody_out() -> None:
     ports = ports_of("a", "b", "c")
-    limits = PeerLimits(connections_max=4, connections_per_peer_max=2, redial_s=(0.01, 0.05))
+    limits = PeerLimits(
+        connections_max=4, connections_per_peer_max=2, reconnect_backoff_s=(0.01, 0.05)
+    )
     a, c = (make_node(name, ports, limits=limits) for name in ("a", "c"))
     async with running(a):
         members = [bare_member("b", a) for _ in range(6)]

@@ -13,8 +13,8 @@ from ledger.checkpoints import SignedCheckpoint
 from node.peers import Peer, PeerLimits
 from node.peers.frames import close
 from node.peers.send_queue import PeerConnection
-from node.peers.streams import close_gently
-from node.peers.tls import make_context
+from node.peers.streams import close_gracefully
+from node.peers.tls import create_tls_context
 from node.replica.messages import CertificateAnnouncement, Cosignatures, coalescing_key
 from unit.node.peers.loopback import node_id, tls_key, tls_seed
 
@@ -37,7 +37,7 @@ def sent(to: PeerConnection, data: bytes, kind: str) -> tuple[int, bool]:
     """As `PeerNetwork.send` does: what was let go, and whether it is queued."""
     if to.put(data, kind):
         return 0, True
-    freed = to.make_room(kind) if kind else 0
+    freed = to.drop(kind) if kind else 0
     return freed, freed > 0 and to.put(data, kind)
 
 
@@ -64,7 +64,7 @@ async def _others_keep_their_place_and_order() -> None:
         assert sent(full, b"5", "heartbeat") == (0, False)
         assert full.put(b"6", "") is False
         assert sent(full, b"7", "append") == (2, True)
-        assert [full.small.take() for _ in range(3)] == [b"1", b"3", b"7"]
+        assert [full.small.pop() for _ in range(3)] == [b"1", b"3", b"7"]
         assert full.bytes_total == 0
 
 
@@ -102,18 +102,18 @@ def test_a_connection_that_is_ending_already_can_be_ended_at_once() -> None:
 
     def greet(listener: socket.socket) -> ssl.SSLSocket:
         accepted, _ = listener.accept()
-        context = make_context(tls_seed("bob"), [tls_key("ann")], server=True)
+        context = create_tls_context(tls_seed("bob"), [tls_key("ann")], server=True)
         return context.wrap_socket(accepted, server_side=True)
 
     async def end_twice() -> None:
-        context = make_context(tls_seed("ann"), [tls_key("bob")], server=False)
+        context = create_tls_context(tls_seed("ann"), [tls_key("bob")], server=False)
         with socket.create_server(("127.0.0.1", 0)) as listener:
             greeting = asyncio.create_task(asyncio.to_thread(greet, listener))
             _, writer = await asyncio.open_connection(*listener.getsockname(), ssl=context)
             with await greeting as silent:
                 connection = writer.get_extra_info("socket")
                 close(writer)
-                await close_gently(writer, PeerLimits(close_s=0.01))
+                await close_gracefully(writer, PeerLimits(close_timeout_s=0.01))
                 assert await asyncio.to_thread(silent.recv, 1) == b""
                 assert connection.fileno() == -1
 

@@ -15,11 +15,11 @@ from node.peers.frames import (
     HELLO,
     FrameType,
     Goodbye,
-    frame,
-    frame_of,
+    encode_format_frame,
+    encode_frame,
     read_frame,
 )
-from node.peers.tls import make_context
+from node.peers.tls import create_tls_context
 from node.system.rate_limit import RateLimiter
 from unit.node.peers.loopback import (
     LEDGER,
@@ -107,9 +107,9 @@ async def test_a_bare_member_is_greeted_by_name() -> None:
         (hello("b", ledger=bytes(32)), "wrong-ledger"),
         (hello("c"), "wrong-node"),
         (hello("a"), "wrong-node"),
-        (frame(FrameType.MESSAGE, b"x"), "malformed"),
-        (frame(FrameType.HELLO, b"x"), "malformed"),
-        (frame(FrameType.HELLO, bytes(1024)), "malformed"),
+        (encode_frame(FrameType.MESSAGE, b"x"), "malformed"),
+        (encode_frame(FrameType.HELLO, b"x"), "malformed"),
+        (encode_frame(FrameType.HELLO, bytes(1024)), "malformed"),
         (b"\x00\x00\x00\x00", "malformed"),
         (b"\xff\xff\xff\xff\x01", "malformed"),
         (b"\x00\x00\x00\x01\x63", "malformed"),
@@ -132,8 +132,8 @@ async def test_a_wrong_first_frame_gets_a_goodbye_with_its_reason(first: bytes, 
     [
         ((FRAME_BYTES_MAX + 1).to_bytes(4, "big"), "allowed"),
         (b"\x00\x00\x00\x01\x00", "unknown type 0"),
-        (hello("b"), "hello has no place here"),
-        (frame(FrameType.REQUEST, b"x"), "request has no place here"),
+        (hello("b"), "unexpected hello frame"),
+        (encode_frame(FrameType.REQUEST, b"x"), "unexpected request frame"),
         (random.Random(7).randbytes(64), "allowed"),
     ],
 )
@@ -143,7 +143,7 @@ async def test_a_wrong_later_frame_ends_that_connection_alone(wrong: bytes, said
     a, c = make_node("a", ports, dials=["b", "c"]), make_node("c", ports, dials=["a"])
     async with running(a, c), bare_member("b", a) as (reader, writer):
         await meet(a, c)
-        writer.write(hello("b") + frame(FrameType.MESSAGE, b"before") + wrong)
+        writer.write(hello("b") + encode_frame(FrameType.MESSAGE, b"before") + wrong)
         (goodbye,) = goodbyes(await end_of(reader))
         assert goodbye.code == "malformed" and said in goodbye.detail
         assert [problem for problem in a.heard.problems if said in problem[1]]
@@ -159,10 +159,13 @@ async def test_a_frame_cut_short_is_never_heard() -> None:
         async with bare_member("b", a) as (reader, writer):
             writer.write(hello("b"))
             await read_frame(reader)
-            writer.write(frame(FrameType.MESSAGE, b"whole") + frame(FrameType.MESSAGE, b"cut")[:6])
+            writer.write(
+                encode_frame(FrameType.MESSAGE, b"whole")
+                + encode_frame(FrameType.MESSAGE, b"cut")[:6]
+            )
             await a.heard.until(lambda: bool(a.heard.messages))
         async with bare_member("b", a) as (reader, writer):
-            writer.write(hello("b") + frame(FrameType.MESSAGE, b"next"))
+            writer.write(hello("b") + encode_frame(FrameType.MESSAGE, b"next"))
             await a.heard.until(lambda: len(a.heard.messages) == 2)
         assert [payload for _, payload in a.heard.messages] == [b"whole", b"next"]
         assert not a.heard.problems
@@ -208,7 +211,7 @@ async def test_a_member_that_dialled_as_itself_cannot_speak_for_another() -> Non
     ports = ports_of("a", "b", "c")
     a = make_node("a", ports)
     async with running(a), bare_member("b", a) as (_, writer):
-        writer.write(hello("b") + frame(FrameType.MESSAGE, b"x"))
+        writer.write(hello("b") + encode_frame(FrameType.MESSAGE, b"x"))
         await a.heard.until(lambda: bool(a.heard.messages))
         assert a.heard.messages == [(node_id("b"), b"x")]
 
@@ -219,15 +222,21 @@ async def test_a_member_that_dialled_as_itself_cannot_speak_for_another() -> Non
 @pytest.mark.parametrize(
     ("answer", "code"),
     [
-        (frame_of(FrameType.GOODBYE, Goodbye("wrong-version", "protocol 1")), "wrong-version"),
+        (
+            encode_format_frame(FrameType.GOODBYE, Goodbye("wrong-version", "protocol 1")),
+            "wrong-version",
+        ),
         (hello("b", version=0), "wrong-version"),
         (hello("b", ledger=bytes(32)), "wrong-ledger"),
         (hello("c"), "wrong-node"),
-        (frame(FrameType.PING), "malformed"),
+        (encode_frame(FrameType.PING), "malformed"),
         (b"\xff\xff\xff\xff\x01", "malformed"),
-        (hello("b") + frame(FrameType.MESSAGE, b"x"), "malformed"),
+        (hello("b") + encode_frame(FrameType.MESSAGE, b"x"), "malformed"),
         (hello("b") + b"\xff\xff\xff\xff\x01", "malformed"),
-        (hello("b") + frame_of(FrameType.GOODBYE, Goodbye("malformed", "?")), "malformed"),
+        (
+            hello("b") + encode_format_frame(FrameType.GOODBYE, Goodbye("malformed", "?")),
+            "malformed",
+        ),
     ],
 )
 @on_the_products_loop
@@ -254,12 +263,12 @@ async def test_a_dialler_reports_what_is_wrong_with_the_answer(answer: bytes, co
 async def test_a_key_that_the_right_key_vouches_for_is_not_the_peer() -> None:
     ports = ports_of("a", "b")
     a = make_node("a", ports)
-    context = make_context(tls_seed("b"), [tls_key("a")], server=True)
+    context = create_tls_context(tls_seed("b"), [tls_key("a")], server=True)
     with_chain(context, vouched_for("b", "delegate", issued_by="b"))
     async with bare_listener("b", ports["b"], ["a"], stays_deaf, context=context), running(a):
         await a.heard.until(lambda: bool(a.heard.problems))
         assert a.heard.problems[0][0] == "wrong-key"
-        assert "another key than the ledger names" in a.heard.problems[0][1]
+        assert "differs from the key on the ledger" in a.heard.problems[0][1]
         assert not a.network.connected
 
 

@@ -13,13 +13,13 @@ from support import event_loop
 
 from ledger.signatures import Signer
 from node.peers.read_scheduler import (
-    PIECE_BYTES,
-    PIECE_S_MAX,
-    READING_BURST_S,
-    SHORT_BYTES,
+    CONTENDED_CHUNK_BYTES_MAX,
+    PAUSE_S_MAX,
+    READ_BURST_S,
+    SMALL_CHUNK_BYTES,
     ReadScheduler,
 )
-from node.peers.tls import make_context
+from node.peers.tls import create_tls_context
 from node.system.listener import ConnectionSlot, ConnectionTable
 
 
@@ -63,22 +63,24 @@ class Port:
     async def connect(self, name: str, source: str = "here", *, served: bool = False) -> Taker:
         own, other = socket.socketpair()
         other.setblocking(False)  # a full buffer fails the test, and does not stop the loop
-        place = ConnectionTable().take(own, source, places_max=1)
+        place = ConnectionTable().acquire(own, source, connections_max=1)
         assert place is not None
         place.served = served
         self.takers.append(taker := Taker(self, name, other, place))
-        await self.turns.open(own, taker, place=place, tls=None, handshake_s=1, close_s=1)
+        await self.turns.open(
+            own, taker, slot=place, tls=None, handshake_timeout_s=1, close_timeout_s=1
+        )
         return taker
 
     async def go_on(self, count: int) -> None:
         """End one pause after the other until so many pieces are taken."""
         while (before := len(self.pieces)) < count:
-            self.now_s += PIECE_S_MAX * 1.001
+            self.now_s += PAUSE_S_MAX * 1.001
             await until(lambda: len(self.pieces) > before)
 
 
 @asynccontextmanager
-async def busy_port(piece_s: float = PIECE_S_MAX) -> AsyncIterator[Port]:
+async def busy_port(piece_s: float = PAUSE_S_MAX) -> AsyncIterator[Port]:
     """Give a port that has just used up its time."""
     port = Port(piece_s)
     await (await port.connect("first")).send(b"x")
@@ -98,7 +100,7 @@ async def until(holds: Callable[[], bool]) -> None:
             await asyncio.sleep(0.001)
 
 
-LONG = bytes(SHORT_BYTES + 1)
+LONG = bytes(SMALL_CHUNK_BYTES + 1)
 
 
 @pytest.mark.parametrize(
@@ -124,16 +126,16 @@ def test_a_heartbeat_needs_no_turn_and_others_read_less_while_one_waits() -> Non
         async with busy_port() as port:
             flood = await port.connect("flood")
             reader = flood.transport.get_protocol()
-            assert len(reader.get_buffer(-1)) > PIECE_BYTES
+            assert len(reader.get_buffer(-1)) > CONTENDED_CHUNK_BYTES_MAX
             await flood.send(LONG)
             await (await port.connect("leader", served=True)).send(b"heartbeat")
             assert port.pieces == ["leader"]
-            assert len(reader.get_buffer(-1)) == PIECE_BYTES
+            assert len(reader.get_buffer(-1)) == CONTENDED_CHUNK_BYTES_MAX
 
     event_loop.run(scene())
 
 
-@pytest.mark.parametrize("piece_s", [PIECE_S_MAX, 4 * PIECE_S_MAX, 100 * PIECE_S_MAX])
+@pytest.mark.parametrize("piece_s", [PAUSE_S_MAX, 4 * PAUSE_S_MAX, 100 * PAUSE_S_MAX])
 def test_a_pause_follows_a_slow_piece_however_slow_it_was(piece_s: float) -> None:
     async def scene() -> None:
         async with busy_port(piece_s) as port:
@@ -151,7 +153,7 @@ def test_connections_that_have_ended_wait_for_no_turn() -> None:
                 taker = await port.connect("gone", source)
                 await taker.send(b"x")
                 assert port.turns.waiting
-                taker.place.cut()
+                taker.place.abort()
                 await until(lambda: not port.turns.waiting)
             await (await port.connect("app")).send(b"x")
             await port.go_on(1)
@@ -196,10 +198,10 @@ def test_a_connection_that_is_cut_or_fails_while_it_waits_holds_up_no_other() ->
             cut, failing, last = [await port.connect(name) for name in ("cut", "failing", "last")]
             for each, data in ((cut, b"x"), (failing, b"fault"), (last, b"x")):
                 await each.send(data)
-            cut.place.cut()
+            cut.place.abort()
             await until(lambda: cut.is_lost)
             await port.go_on(2)
-            assert (port.pieces, faults) == (["failing", "last"], ["a piece was not read"])
+            assert (port.pieces, faults) == (["failing", "last"], ["failed to process a chunk"])
             assert failing.is_lost and not last.is_lost
 
     event_loop.run(scene())
@@ -235,7 +237,7 @@ def test_tiny_records_are_decrypted_in_turns_also_after_a_pause(
     def shake_hands(other: socket.socket) -> bytes:
         """Return `count` records of one byte each."""
         incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        context = make_context(bytes(32), KEYS, server=has_dialled)
+        context = create_tls_context(bytes(32), KEYS, server=has_dialled)
         secured = context.wrap_bio(incoming, outgoing, server_side=has_dialled)
         while True:
             try:
@@ -253,10 +255,12 @@ def test_tiny_records_are_decrypted_in_turns_also_after_a_pause(
         own, other = socket.socketpair()
         other.settimeout(30)
         other.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4 * count * RECORD_BYTES)
-        place = None if has_dialled else ConnectionTable().take(own, "here", places_max=1)
-        tls = make_context(bytes(32), KEYS, server=not has_dialled)
+        place = None if has_dialled else ConnectionTable().acquire(own, "here", connections_max=1)
+        tls = create_tls_context(bytes(32), KEYS, server=not has_dialled)
         transport, records = await asyncio.gather(
-            turns.open(own, Counting(), place=place, tls=tls, handshake_s=30, close_s=1),
+            turns.open(
+                own, Counting(), slot=place, tls=tls, handshake_timeout_s=30, close_timeout_s=1
+            ),
             asyncio.to_thread(shake_hands, other),
         )
         transport.pause_reading()
@@ -269,21 +273,21 @@ def test_tiny_records_are_decrypted_in_turns_also_after_a_pause(
         await asyncio.sleep(0)
 
     run(scene())
-    assert 0 < taken["outside"] <= SHORT_BYTES // RECORD_BYTES
+    assert 0 < taken["outside"] <= SMALL_CHUNK_BYTES // RECORD_BYTES
 
 
 @pytest.mark.parametrize("run", [event_loop.run, asyncio.run], ids=["uvloop", "asyncio"])
 def test_a_handshake_and_a_stream_arrive_whole_if_their_pieces_wait(
     run: Callable[..., None],
 ) -> None:
-    data, taken = random.Random(1).randbytes(20 * PIECE_BYTES), bytearray()
+    data, taken = random.Random(1).randbytes(20 * CONTENDED_CHUNK_BYTES_MAX), bytearray()
     waited: list[int] = []
 
     class Slow(ReadScheduler):
         """Turns in which every piece waits, because others have just used up the time."""
 
         def add(self, reader: Any, size_bytes: int) -> None:
-            self._pace.spend(self._clock(), 2 * READING_BURST_S)
+            self._rate_limiter.spend(self._clock(), 2 * READ_BURST_S)
             super().add(reader, size_bytes)
             waited.append(len(self.waiting))
 
@@ -298,17 +302,19 @@ def test_a_handshake_and_a_stream_arrive_whole_if_their_pieces_wait(
                 asyncio.get_running_loop().call_later(0.001, self.transport.resume_reading)
 
     def send(other: socket.socket) -> ssl.SSLSocket:
-        secured = make_context(bytes(32), KEYS, server=False).wrap_socket(other)
+        secured = create_tls_context(bytes(32), KEYS, server=False).wrap_socket(other)
         secured.sendall(data)
         return secured
 
     async def scene() -> None:
         own, other = socket.socketpair()
         other.settimeout(30)
-        turns, place = Slow(), ConnectionTable().take(own, "here", places_max=1)
-        tls = make_context(bytes(32), KEYS, server=True)
+        turns, place = Slow(), ConnectionTable().acquire(own, "here", connections_max=1)
+        tls = create_tls_context(bytes(32), KEYS, server=True)
         transport, secured = await asyncio.gather(
-            turns.open(own, Pausing(), place=place, tls=tls, handshake_s=30, close_s=1),
+            turns.open(
+                own, Pausing(), slot=place, tls=tls, handshake_timeout_s=30, close_timeout_s=1
+            ),
             asyncio.to_thread(send, other),
         )
         await until(lambda: len(taken) >= len(data))
@@ -323,16 +329,21 @@ def test_a_handshake_and_a_stream_arrive_whole_if_their_pieces_wait(
 def test_a_connection_that_is_cut_in_its_handshake_does_not_count_as_open() -> None:
     async def scene() -> None:
         own, other = socket.socketpair()
-        place = ConnectionTable().take(own, "here", places_max=1)
+        place = ConnectionTable().acquire(own, "here", connections_max=1)
         assert place is not None
-        tls = make_context(bytes(32), KEYS, server=True)
+        tls = create_tls_context(bytes(32), KEYS, server=True)
         opening = asyncio.create_task(
             ReadScheduler().open(
-                own, asyncio.Protocol(), place=place, tls=tls, handshake_s=30, close_s=1
+                own,
+                asyncio.Protocol(),
+                slot=place,
+                tls=tls,
+                handshake_timeout_s=30,
+                close_timeout_s=1,
             )
         )
         await until(lambda: place.transport is not None)
-        place.cut()
+        place.abort()
         with other, pytest.raises(ConnectionResetError):
             await opening
 

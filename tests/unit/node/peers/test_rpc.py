@@ -13,34 +13,34 @@ from demo.cluster import free_ports
 from node.peers import PeerLimits, PeerUnavailable, RpcError
 from node.peers.frames import (
     CHUNK,
-    ENDED,
-    FAILED,
+    ERROR_RESPONSE,
+    FRAME_BATCH_MAX,
     FRAME_BYTES_MAX,
-    FRAMES_AT_ONCE,
     GOODBYE,
     HELLO,
     REQUEST,
     REQUEST_BYTES_MAX,
+    STREAM_END,
     Chunk,
-    Ended,
-    Failed,
+    ErrorResponse,
     FrameType,
     Goodbye,
     Request,
-    frame,
-    frame_of,
+    StreamEnd,
+    encode_format_frame,
+    encode_frame,
     read_frame,
 )
 from node.peers.rpc import (
-    ANSWER_CHUNKS_MAX,
     BURST_S,
+    REQUEST_BATCH_MAX,
     REQUEST_BYTES_PER_S,
-    REQUESTS_AT_ONCE,
+    RESPONSE_CHUNKS_MAX,
     RpcClient,
     RpcHandler,
     RpcServer,
     first_chunk,
-    whole,
+    read_response,
 )
 from node.system.rate_limit import RateLimiter
 from unit.node.peers.loopback import (
@@ -127,7 +127,7 @@ async def consumer_and_provider(
     limits: PeerLimits | None = None,
 ) -> AsyncIterator[tuple[Node, Node, Provider]]:
     """Node "a" calls, node "b" answers."""
-    limits = limits or PeerLimits(redial_s=(0.01, 0.05))
+    limits = limits or PeerLimits(reconnect_backoff_s=(0.01, 0.05))
     provider = Provider()
     ports = dict(zip("ab", free_ports(2), strict=True))
     a = make_node("a", ports, limits=limits)
@@ -162,7 +162,7 @@ async def test_an_answer_ends_where_it_is_longer_than_its_caller_allows() -> Non
     async with consumer_and_provider() as (a, b, provider):
         chunks = a.network.call(b.id, "bulk", b"", timeout_s=20)
         with pytest.raises(RpcError, match="malformed-response"):
-            await whole(chunks, 2 * CHUNK_BYTES)
+            await read_response(chunks, 2 * CHUNK_BYTES)
         await provider.closed.acquire()
 
 
@@ -272,7 +272,7 @@ async def test_requests_beyond_the_limit_are_refused_and_room_comes_back() -> No
         waiting = [asyncio.create_task(answer(a, b, "wait", b"x")) for _ in range(2)]
         for _ in waiting:
             await provider.entered.acquire()
-        with pytest.raises(RpcError, match="busy: 2 requests are under way"):
+        with pytest.raises(RpcError, match="busy: 2 requests are already in progress"):
             await answer(a, b, "wait")
         provider.gate.set()
         assert await asyncio.gather(*waiting) == [[b"x"]] * 2
@@ -298,7 +298,7 @@ async def test_a_caller_that_leaves_a_long_answer_holds_up_nobody() -> None:
         for _ in range(3):
             async with aclosing(a.network.call(b.id, "bulk", b"", timeout_s=20)) as chunks:
                 await anext(chunks)
-                while provider.made <= 2 * ANSWER_CHUNKS_MAX:
+                while provider.made <= 2 * RESPONSE_CHUNKS_MAX:
                     await asyncio.sleep(0)
             async with asyncio.timeout(20):
                 await provider.closed.acquire()
@@ -310,7 +310,7 @@ async def test_a_caller_that_leaves_a_long_answer_holds_up_nobody() -> None:
 async def test_a_caller_whose_time_is_over_closes_the_handler() -> None:
     async with consumer_and_provider() as (a, b, provider):
         assert await answer(a, b, "echo", b"connected")
-        with pytest.raises(PeerUnavailable, match="does not answer in time") as late:
+        with pytest.raises(PeerUnavailable, match="did not respond in time") as late:
             async for _ in a.network.call(b.id, "wait", b"", timeout_s=0.5):
                 pass
         assert late.value.remedy
@@ -327,7 +327,7 @@ async def test_calls_fail_when_the_provider_stops_and_work_when_it_is_back() -> 
         async with running(b := make_node("b", ports, handlers=provider.handlers)):
             waiting = asyncio.create_task(answer(a, b, "wait"))
             await provider.entered.acquire()
-        with pytest.raises(PeerUnavailable, match="the connection broke"):
+        with pytest.raises(PeerUnavailable, match="the connection was lost"):
             await waiting
         with pytest.raises(PeerUnavailable):
             await answer(a, b, "echo")
@@ -391,7 +391,7 @@ async def bare_caller(
 
 
 def request(number: int, method: str, body: bytes = b"") -> bytes:
-    return frame_of(FrameType.REQUEST, Request(number, method, body))
+    return encode_format_frame(FrameType.REQUEST, Request(number, method, body))
 
 
 @on_the_products_loop
@@ -401,26 +401,26 @@ async def test_an_answer_is_chunks_and_an_end_with_the_requests_number() -> None
         chunks = [CHUNK.decode((await read_frame(reader))[1]) for _ in range(2)]
         assert chunks == [Chunk(41, node_id("a")), Chunk(41, b"x")]
         kind, payload = await read_frame(reader)
-        assert kind is FrameType.END and ENDED.decode(payload) == Ended(41)
+        assert kind is FrameType.END and STREAM_END.decode(payload) == StreamEnd(41)
 
 
 @on_the_products_loop
 async def test_a_cancel_of_what_is_over_or_never_was_is_nothing() -> None:
     async with bare_caller() as (_, _, reader, writer):
-        writer.write(frame_of(FrameType.CANCEL, Ended(5)) + request(5, "nothing"))
+        writer.write(encode_format_frame(FrameType.CANCEL, StreamEnd(5)) + request(5, "nothing"))
         assert (await read_frame(reader))[0] is FrameType.END
-        writer.write(frame_of(FrameType.CANCEL, Ended(5)) + request(5, "nothing"))
+        writer.write(encode_format_frame(FrameType.CANCEL, StreamEnd(5)) + request(5, "nothing"))
         assert (await read_frame(reader))[0] is FrameType.END
 
 
 @pytest.mark.parametrize(
     ("wrong", "said"),
     [
-        (request(1, "wait") + request(1, "wait"), "number 1 is under way"),
-        (frame(FrameType.REQUEST, b"\x93"), ""),
-        (frame(FrameType.CANCEL, b"\x00"), ""),
-        (frame(FrameType.MESSAGE, b"x"), "message has no place"),
-        (frame_of(FrameType.CHUNK, Chunk(1, b"x")), "chunk has no place"),
+        (request(1, "wait") + request(1, "wait"), "request 1 is already in progress"),
+        (encode_frame(FrameType.REQUEST, b"\x93"), ""),
+        (encode_frame(FrameType.CANCEL, b"\x00"), ""),
+        (encode_frame(FrameType.MESSAGE, b"x"), "unexpected message frame"),
+        (encode_format_frame(FrameType.CHUNK, Chunk(1, b"x")), "unexpected chunk frame"),
         ((REQUEST_BYTES_MAX + 1).to_bytes(4, "big"), "allowed"),
     ],
 )
@@ -475,7 +475,7 @@ async def test_a_request_that_came_just_before_the_connection_broke_is_no_fault(
 
 @on_the_products_loop
 async def test_a_caller_that_takes_nothing_is_cut_off() -> None:
-    impatient = PeerLimits(silence_s=0.5, frame_bytes_per_s_min=10**9)
+    impatient = PeerLimits(idle_timeout_s=0.5, frame_bytes_per_s_min=10**9)
     async with bare_caller(impatient) as (_, provider, _, writer):
         writer.write(request(1, "bulk") + request(2, "wait"))
         async with asyncio.timeout(30):
@@ -489,8 +489,8 @@ async def test_a_bare_caller_beyond_the_limit_hears_that_it_is_busy() -> None:
     async with bare_caller(PeerLimits(rpc_in_flight_max=1)) as (_, _, reader, writer):
         writer.write(request(1, "wait") + request(2, "wait"))
         kind, payload = await read_frame(reader)
-        assert kind is FrameType.ERROR and FAILED.decode(payload).code == "busy"
-        assert FAILED.decode(payload).number == 2
+        assert kind is FrameType.ERROR and ERROR_RESPONSE.decode(payload).code == "busy"
+        assert ERROR_RESPONSE.decode(payload).request_id == 2
 
 
 # The calling side meets a provider with the right key and wrong manners.
@@ -510,7 +510,7 @@ async def caller_of(*replies: bytes, close: bool = False) -> AsyncIterator[Node]
             await reader.read()
             return
         kind, payload = await read_frame(reader)
-        assert kind is FrameType.REQUEST and REQUEST.decode(payload).number == 1
+        assert kind is FrameType.REQUEST and REQUEST.decode(payload).request_id == 1
         writer.write(b"".join(replies))
         await writer.drain()
         if not close:
@@ -530,20 +530,23 @@ async def answer_of_b(a: Node) -> list[bytes]:
 
 
 def chunk_of(number: int, data: bytes) -> bytes:
-    return frame_of(FrameType.CHUNK, Chunk(number, data))
+    return encode_format_frame(FrameType.CHUNK, Chunk(number, data))
 
 
 def end(number: int) -> bytes:
-    return frame_of(FrameType.END, Ended(number))
+    return encode_format_frame(FrameType.END, StreamEnd(number))
 
 
 @pytest.mark.parametrize(
     ("reply", "said"),
     [
-        (frame(FrameType.CHUNK, b"\x92"), "chunk"),
-        (frame(FrameType.MESSAGE, b"x"), "message has no place"),
+        (encode_frame(FrameType.CHUNK, b"\x92"), "chunk"),
+        (encode_frame(FrameType.MESSAGE, b"x"), "unexpected message frame"),
         ((FRAME_BYTES_MAX + 1).to_bytes(4, "big"), "allowed"),
-        (frame_of(FrameType.GOODBYE, Goodbye("malformed", "your request")), "your request"),
+        (
+            encode_format_frame(FrameType.GOODBYE, Goodbye("malformed", "your request")),
+            "your request",
+        ),
     ],
 )
 @on_the_products_loop
@@ -555,7 +558,11 @@ async def test_a_wrong_answer_is_an_unavailable_peer(reply: bytes, said: str) ->
 
 @on_the_products_loop
 async def test_answers_to_nobodys_request_are_passed_over() -> None:
-    stray = chunk_of(9, b"x") + end(9) + frame_of(FrameType.ERROR, Failed(9, "busy", ""))
+    stray = (
+        chunk_of(9, b"x")
+        + end(9)
+        + encode_format_frame(FrameType.ERROR, ErrorResponse(9, "busy", ""))
+    )
     async with caller_of(stray + chunk_of(1, b"mine") + stray + end(1)) as a:
         assert await answer_of_b(a) == [b"mine"]
 
@@ -565,7 +572,7 @@ async def test_an_answer_cut_off_is_never_taken_for_a_whole_one() -> None:
     chunks = b"".join(chunk_of(1, b"%d" % number) for number in range(5))
     async with caller_of(chunks, close=True) as a:
         got = []
-        with pytest.raises(PeerUnavailable, match="the connection broke"):
+        with pytest.raises(PeerUnavailable, match="the connection was lost"):
             async for chunk in a.network.call(node_id("b"), "echo", b"", timeout_s=20):
                 got.append(chunk)
         assert got == [b"0", b"1", b"2", b"3", b"4"]
@@ -573,7 +580,7 @@ async def test_an_answer_cut_off_is_never_taken_for_a_whole_one() -> None:
 
 @on_the_products_loop
 async def test_a_whole_answer_stays_whole_though_the_connection_broke_before_it_was_read() -> None:
-    count = ANSWER_CHUNKS_MAX - 1
+    count = RESPONSE_CHUNKS_MAX - 1
     chunks = b"".join(chunk_of(1, b"%d" % number) for number in range(count))
     async with caller_of(chunks, end(1), close=True) as a:
         async with aclosing(a.network.call(node_id("b"), "echo", b"", timeout_s=20)) as answers:
@@ -606,7 +613,7 @@ async def turns_until(is_over: Callable[[], bool]) -> int:
 @on_the_products_loop
 async def test_other_work_goes_on_during_a_flood_of_cancels() -> None:
     reader = asyncio.StreamReader()
-    reader.feed_data(frame_of(FrameType.CANCEL, Ended(1)) * 10 * FRAMES_AT_ONCE)
+    reader.feed_data(encode_format_frame(FrameType.CANCEL, StreamEnd(1)) * 10 * FRAME_BATCH_MAX)
     reader.feed_eof()
     server = RpcServer(b"", reader, open_writer(), handlers={}, in_flight_max=1)
     serving = asyncio.create_task(server.serve())
@@ -622,7 +629,7 @@ async def test_requests_that_arrive_together_begin_a_few_at_a_time() -> None:
         begun.append(body)
         yield body
 
-    bodies = [b"%d" % number for number in range(3 * REQUESTS_AT_ONCE + 1)]
+    bodies = [b"%d" % number for number in range(3 * REQUEST_BATCH_MAX + 1)]
     reader = asyncio.StreamReader()
     reader.feed_data(b"".join(request(at + 1, "note", body) for at, body in enumerate(bodies)))
     server = RpcServer(
@@ -631,14 +638,14 @@ async def test_requests_that_arrive_together_begin_a_few_at_a_time() -> None:
         open_writer(),
         handlers={"note": note},
         in_flight_max=100,
-        pace=RateLimiter(1.0),
+        rate_limiter=RateLimiter(1.0),
     )
     serving = asyncio.create_task(server.serve())
     counts = set()
     while begun != bodies and not serving.done():
         await asyncio.sleep(0)
         counts.add(len(begun))
-    assert counts - {0} == {len(bodies), *range(REQUESTS_AT_ONCE, len(bodies), REQUESTS_AT_ONCE)}
+    assert counts - {0} == {len(bodies), *range(REQUEST_BATCH_MAX, len(bodies), REQUEST_BATCH_MAX)}
     assert len(counts - {0}) < len(bodies), "several begin together"
     serving.cancel()
 
@@ -655,7 +662,7 @@ async def test_all_connections_of_a_peer_share_one_pace(monkeypatch: pytest.Monk
     async with consumer_and_provider() as (a, b, _):
         for _ in range(2):
             await answer(a, b, "nothing", bytes(REQUEST_BYTES_MAX // 2))
-            await (await a.network.reach(b.id, timeout_s=20)).close()
+            await (await a.network.get_rpc_client(b.id, timeout_s=20)).close()
     (first, cost_s), (second, _) = spent
     assert first is second
     assert cost_s == pytest.approx(REQUEST_BYTES_MAX / 2 / REQUEST_BYTES_PER_S, rel=0.01)
@@ -666,7 +673,7 @@ async def test_a_request_waits_while_its_peer_is_ahead_of_the_pace() -> None:
     provider, reader, pace = Provider(), asyncio.StreamReader(), RateLimiter(BURST_S)
     pace.spend(asyncio.get_running_loop().time(), 3_600)
     server = RpcServer(
-        b"", reader, open_writer(), handlers=provider.handlers, in_flight_max=1, pace=pace
+        b"", reader, open_writer(), handlers=provider.handlers, in_flight_max=1, rate_limiter=pace
     )
     serving = asyncio.create_task(server.serve())
     reader.feed_data(request(1, "wait"))
@@ -681,7 +688,7 @@ async def test_a_request_that_is_cancelled_before_it_begins_keeps_no_place() -> 
     provider, reader = Provider(), asyncio.StreamReader()
     server = RpcServer(b"", reader, open_writer(), handlers=provider.handlers, in_flight_max=1)
     serving = asyncio.create_task(server.serve())
-    reader.feed_data(request(1, "wait") + frame_of(FrameType.CANCEL, Ended(1)))
+    reader.feed_data(request(1, "wait") + encode_format_frame(FrameType.CANCEL, StreamEnd(1)))
     for _ in range(5):  # iterations in which the loop reads both frames and ends the task
         await asyncio.sleep(0)
     assert provider.entered.locked()
@@ -691,12 +698,13 @@ async def test_a_request_that_is_cancelled_before_it_begins_keeps_no_place() -> 
 
 
 @pytest.mark.parametrize(
-    "stray", [chunk_of(1, b""), end(1), frame_of(FrameType.ERROR, Failed(1, "busy", ""))]
+    "stray",
+    [chunk_of(1, b""), end(1), encode_format_frame(FrameType.ERROR, ErrorResponse(1, "busy", ""))],
 )
 @on_the_products_loop
 async def test_other_work_goes_on_during_a_flood_of_answers_to_no_call(stray: bytes) -> None:
     reader = asyncio.StreamReader()
-    reader.feed_data(stray * 10 * FRAMES_AT_ONCE)
+    reader.feed_data(stray * 10 * FRAME_BATCH_MAX)
     reader.feed_eof()
     client = RpcClient(reader, open_writer())
     assert await turns_until(lambda: client.closed) >= 10
@@ -709,7 +717,7 @@ async def test_nothing_is_kept_of_an_answer_after_its_end() -> None:
     unread, other = (client.call("echo", b"", timeout_s=20) for _ in range(2))
     firsts = [asyncio.create_task(anext(each)) for each in (unread, other)]
     await asyncio.sleep(0)
-    reader.feed_data(chunk_of(1, b"a") + end(1) + chunk_of(1, b"late") * 2 * ANSWER_CHUNKS_MAX)
+    reader.feed_data(chunk_of(1, b"a") + end(1) + chunk_of(1, b"late") * 2 * RESPONSE_CHUNKS_MAX)
     reader.feed_data(chunk_of(2, b"b") + end(2))
     assert await asyncio.gather(*firsts) == [b"a", b"b"]
     assert [chunk async for chunk in unread] == [chunk async for chunk in other] == []

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from support.factories import Consortium
-from support.leveldb_ledger import Recorder, dataset, grant_request, receipts
+from support.leveldb_ledger import LedgerBuilder, dataset, grant_request, receipts
 
 from contracts.grants import GrantApprove
 from ledger import store_keys
@@ -18,8 +18,8 @@ TEN_YEARS_MS = 10 * 366 * 86_400_000
 def test_block_sync_requires_items_of_any_age(tmp_path: Path, withheld: bool) -> None:
     consortium = Consortium(("health", "housing"), voter_count=1)
     with (
-        closing(Recorder(tmp_path / "source", consortium)) as source,
-        closing(Recorder(tmp_path / "learner", consortium, place=1)) as learner,
+        closing(LedgerBuilder(tmp_path / "source", consortium)) as source,
+        closing(LedgerBuilder(tmp_path / "learner", consortium, department_index=1)) as learner,
     ):
         source.put(dataset(consortium, "health", "flats"))
         request = grant_request(consortium, "housing", "health", "flats")

@@ -7,7 +7,7 @@ from typing import Any, cast
 
 import pytest
 from support.factories import START_MS, Consortium
-from support.leveldb_ledger import Recorder, dataset, grant_request
+from support.leveldb_ledger import LedgerBuilder, dataset, grant_request
 
 from contracts.grants import GrantApprove
 from node.replica.chain import Chain, LedgerClock
@@ -40,7 +40,7 @@ def test_the_ledgers_time_stands_still_until_the_clock_has_caught_up() -> None:
 
 
 def test_a_trial_leaves_no_trace_in_the_next_block(tmp_path: Path) -> None:
-    with closing(Recorder(tmp_path / "data")) as recorder:
+    with closing(LedgerBuilder(tmp_path / "data")) as recorder:
         consortium = recorder.consortium
         assert isinstance(recorder.put(dataset(consortium, "health", "tried")), Accepted)
         request = grant_request(consortium, "housing", "health", "tried")

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from support.leveldb_ledger import Recorder, dataset
+from support.leveldb_ledger import LedgerBuilder, dataset
 
 from audit.sources.directory import DirectorySource
 from audit.verify.verifier import Verifier
@@ -23,9 +23,9 @@ def rows(store: LevelStore, prefix: bytes) -> dict[bytes, bytes]:
     return dict(store.scan(prefix, bytes([prefix[0] + 1])))
 
 
-def grown(folder: Path, *, late_max: int, rounds: int) -> Recorder:
+def grown(folder: Path, *, late_max: int, rounds: int) -> LedgerBuilder:
     """A ledger whose node was started again after every round."""
-    recorder = Recorder(folder, settings=ReplicaSettings(dirty_pages_max=late_max))
+    recorder = LedgerBuilder(folder, settings=ReplicaSettings(dirty_pages_max=late_max))
     for number in range(rounds):
         for each in range(PER_BLOCK):
             recorder.put(dataset(recorder.consortium, "health", f"set-{number}-{each}"))
@@ -50,7 +50,7 @@ def test_a_ledger_is_the_same_whenever_its_pages_are_written(tmp_path: Path, lat
     assert not report.findings
 
 
-def damaged(recorder: Recorder, puts: dict[bytes, bytes], deletes: tuple[bytes, ...]) -> None:
+def damaged(recorder: LedgerBuilder, puts: dict[bytes, bytes], deletes: tuple[bytes, ...]) -> None:
     number = recorder.store.batch_number + 1
     recorder.store.write(Batch(number, puts, deletes, Watermark(number, 0, None, 0)))
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from support.factories import Consortium
-from support.leveldb_ledger import Recorder, dataset
+from support.leveldb_ledger import LedgerBuilder, dataset
 
 from consensus import Role
 from contracts.inquiries import InquiryReply
@@ -131,7 +131,7 @@ def test_a_leader_proposes_no_record_with_the_nonce_of_an_expired_one(
     tmp_path: Path, forwarded: bool
 ) -> None:
     """A node that joined by state may not know that nonce, and would accept the record."""
-    recorder = Recorder(tmp_path / "data")
+    recorder = LedgerBuilder(tmp_path / "data")
     city, chain = recorder.consortium, recorder.replica.chain
     first = dataset(city, "health", "first")
     recorder.put(first)

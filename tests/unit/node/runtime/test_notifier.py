@@ -16,11 +16,13 @@ Wait = asyncio.Task[object]
 
 async def _leaves_as_it_is_settled(leave: Callable[[Notifier, Wait], object]) -> object:
     events = Notifier(height=0, certified_height=0)
-    waiting: Wait = asyncio.create_task(events.outcomes([RECORD_ID], certified=True, timeout_s=60))
+    waiting: Wait = asyncio.create_task(
+        events.wait_for_outcomes([RECORD_ID], certified=True, timeout_s=60)
+    )
     await asyncio.sleep(0)
     leave(events, waiting)
-    events.settled(RECORD_ID, Accepted(1, 0))
-    events.certified(1)
+    events.notify_settled(RECORD_ID, Accepted(1, 0))
+    events.notify_certified(1)
     return (await asyncio.gather(waiting, return_exceptions=True))[0]
 
 
@@ -43,11 +45,11 @@ def test_who_waits_for_a_certificate_says_so() -> None:
             waiting = asyncio.ensure_future(anext(heights, None))
             await asyncio.sleep(0)
             assert len(asked) == certified
-            events.executed(2)
+            events.notify_executed(2)
             assert len(asked) == 2 * certified  # it waits on, now for this block
-            events.certified(2)
+            events.notify_certified(2)
             assert await waiting == 2
-            events.executed(3)
+            events.notify_executed(3)
             assert len(asked) == 2 * certified  # nobody waits
             await heights.aclose()
 

@@ -31,29 +31,29 @@ class Told:
         clock: Any = SimpleNamespace(now_ms=lambda: NOW_MS)
         self.watch = PeerMonitor(self.replica, self._alarms, clock, clock_tolerance_ms=2_000)
         for peer in (ONE, TWO):
-            self.watch.reached(peer)
+            self.watch.on_connected(peer)
 
     def clocks(self, one_ms: int, two_ms: int) -> list[str]:
         """The alarms after both peers told how far ahead they are."""
         for peer, ahead_ms in ((ONE, one_ms), (TWO, two_ms)):
-            self.watch.told_time(peer, asked_ms=NOW_MS, told_ms=NOW_MS + ahead_ms)
-        self.watch.look()
-        return self._alarms.texts
+            self.watch.on_peer_time(peer, sent_ms=NOW_MS, peer_time_ms=NOW_MS + ahead_ms)
+        self.watch.check_clocks()
+        return self._alarms.messages
 
     @property
     def texts(self) -> list[str]:
         """What stands now."""
-        return self._alarms.texts
+        return self._alarms.messages
 
 
 def test_a_clock_apart_is_named_and_this_nodes_own_if_it_is_the_odd_one() -> None:
     told = Told()
     assert told.clocks(0, 60_000) == [
-        f"clock-skew: node {TWO.hex()} has a clock 60.0 s ahead of this node's"
+        f"clock-skew: the clock of node {TWO.hex()} is 60.0 s ahead of this node's"
     ]
     (own,) = told.clocks(-7_200_000, -7_200_000)
     assert own.startswith("clock-wrong: this node's clock is 2.0 h ahead of those of most other")
-    told.watch.members_changed(cast("Any", {OWN, ONE}))
+    told.watch.on_members_changed(cast("Any", {OWN, ONE}))
     assert told.clocks(0, 0) == []
 
 
@@ -72,12 +72,12 @@ def test_a_missing_peer_is_named_with_its_address_until_it_is_back() -> None:
     told = Told()
     peer = Peer(ONE, bytes(32), "one.test:7400")
     for why in ("nothing answers there", "nobody listens there"):
-        told.watch.missing(peer, DialFailure(why, "Start it."))
+        told.watch.on_unreachable(peer, DialFailure(why, "Start it."))
         assert told.texts == [
             f"peer-unreachable: node {ONE.hex()} at one.test:7400 cannot be reached: {why}. "
             "Start it."
         ]
-    told.watch.reached(ONE)
+    told.watch.on_connected(ONE)
     assert told.texts == []
 
 
@@ -87,22 +87,22 @@ def test_a_retired_node_is_not_missed() -> None:
         Peer(ONE, bytes(32), "one.test:7400"),
         DialFailure("nobody listens there", "Start it."),
     )
-    told.watch.missing(peer, away)
+    told.watch.on_unreachable(peer, away)
     assert told.texts
     retired = NodeState("health", node_description("health"), 0, retired_height=5)
     told.state[node_key(ONE)] = encode(retired)
-    told.watch.members_changed({OWN, ONE, TWO})  # it may connect until it knows
+    told.watch.on_members_changed({OWN, ONE, TWO})  # it may connect until it knows
     assert told.texts == []
-    told.watch.missing(peer, away)
-    assert told.texts == [] and not told.watch.unreached
+    told.watch.on_unreachable(peer, away)
+    assert told.texts == [] and not told.watch.unreachable
 
 
 @pytest.mark.parametrize("ahead_ms", [9_000, 90_000_000])
 def test_a_ledger_that_is_far_ahead_is_said_until_the_clock_has_caught_up(ahead_ms: int) -> None:
     told = Told()
     told.tip.time_ms = NOW_MS + ahead_ms
-    told.watch.look()
+    told.watch.check_clocks()
     assert [text.partition(":")[0] for text in told.texts] == ["ledger-ahead"] * (ahead_ms > 10_000)
     told.tip.time_ms = NOW_MS
-    told.watch.look()
+    told.watch.check_clocks()
     assert told.texts == []

@@ -11,8 +11,8 @@ NOW_MS = 1_700_000_000_000
 def heard(clocks: PeerClocks, ahead_ms: int, *, took_ms: int = 0, peer: bytes = PEER) -> int:
     """How far a peer is said to be apart whose answer took so long."""
     told_ms = NOW_MS + ahead_ms
-    clocks.heard(peer, asked_ms=NOW_MS, told_ms=told_ms, heard_ms=NOW_MS + took_ms)
-    return clocks.apart_ms.get(peer, 0)
+    clocks.record(peer, sent_ms=NOW_MS, peer_time_ms=told_ms, received_ms=NOW_MS + took_ms)
+    return clocks.skew_ms.get(peer, 0)
 
 
 @pytest.mark.parametrize(
@@ -31,15 +31,15 @@ def heard(clocks: PeerClocks, ahead_ms: int, *, took_ms: int = 0, peer: bytes = 
 def test_a_slow_line_makes_nobodys_clock_wrong(ahead_ms: int, took_ms: int, apart_ms: int) -> None:
     clocks = PeerClocks(tolerance_ms=2_000)
     assert heard(clocks, ahead_ms, took_ms=took_ms) == apart_ms
-    assert heard(clocks, 0) == 0 and clocks.apart_ms == {}
+    assert heard(clocks, 0) == 0 and clocks.skew_ms == {}
 
 
 def test_who_differs_from_most_the_same_way_is_the_odd_one() -> None:
     clocks = PeerClocks(tolerance_ms=2_000)
     heard(clocks, 60_000, peer=b"a" * 32)
-    assert clocks.own_apart_ms(nodes=3) == 0
+    assert clocks.own_skew_ms(nodes=3) == 0
     heard(clocks, -60_000, peer=b"b" * 32)
-    assert clocks.own_apart_ms(nodes=3) == 0
+    assert clocks.own_skew_ms(nodes=3) == 0
     heard(clocks, 61_000, peer=b"b" * 32)
-    assert clocks.own_apart_ms(nodes=3) == -60_000
-    assert clocks.own_apart_ms(nodes=5) == 0
+    assert clocks.own_skew_ms(nodes=3) == -60_000
+    assert clocks.own_skew_ms(nodes=5) == 0

@@ -11,7 +11,12 @@ from ledger.attachments import ITEMS_MAX
 from ledger.signatures import Signer
 from node.replica import ports
 from node.runtime import signature_pool
-from node.runtime.signature_pool import AT_ONCE_MAX, CHUNK, Results, SignaturePool
+from node.runtime.signature_pool import (
+    BATCH_SIGNATURES_PER_THREAD,
+    INLINE_SIGNATURES_MAX,
+    Results,
+    SignaturePool,
+)
 
 MESSAGE = b"a record"
 SIGNER = Signer(bytes(32))
@@ -33,17 +38,17 @@ def numbered(results: Results) -> list[tuple[int, list[bool]]]:
 
 
 @pytest.mark.parametrize("threads", [1, 3, 200])
-@pytest.mark.parametrize("size", [1, 9, AT_ONCE_MAX - 2])
+@pytest.mark.parametrize("size", [1, 9, INLINE_SIGNATURES_MAX - 2])
 def test_the_signatures_of_a_usual_block_are_answered_at_once(size: int, threads: int) -> None:
     second = [number % 7 > 0 for number in range(size)]
 
     async def ask() -> Results:
-        checker = SignaturePool(lambda _: None, failed=fails)
+        checker = SignaturePool(lambda _: None, on_error=fails)
         checker._threads = threads
-        checker.ask(question(1, (GOOD, BAD)))
-        checker.ask(question(2, tuple(GOOD if valid else BAD for valid in second)))
+        checker.enqueue(question(1, (GOOD, BAD)))
+        checker.enqueue(question(2, tuple(GOOD if valid else BAD for valid in second)))
         try:
-            return checker.begin()
+            return checker.dispatch()
         finally:
             checker.close()
 
@@ -51,7 +56,12 @@ def test_the_signatures_of_a_usual_block_are_answered_at_once(size: int, threads
 
 
 def test_what_is_more_than_threads_take_comes_back_group_by_group() -> None:
-    sizes = {1: CHUNK, 2: CHUNK, 3: 3, 4: CHUNK}
+    sizes = {
+        1: BATCH_SIGNATURES_PER_THREAD,
+        2: BATCH_SIGNATURES_PER_THREAD,
+        3: 3,
+        4: BATCH_SIGNATURES_PER_THREAD,
+    }
     answers: list[Results] = []
 
     async def ask() -> None:
@@ -62,11 +72,11 @@ def test_what_is_more_than_threads_take_comes_back_group_by_group() -> None:
             if sum(map(len, answers)) == len(sizes):
                 done.set()
 
-        checker = SignaturePool(answered, failed=fails)
+        checker = SignaturePool(answered, on_error=fails)
         checker._threads = 1
         for number, size in sizes.items():
-            checker.ask(question(number, (BAD,) + (GOOD,) * (size - 1)))
-        assert checker.begin() == []
+            checker.enqueue(question(number, (BAD,) + (GOOD,) * (size - 1)))
+        assert checker.dispatch() == []
         async with asyncio.timeout(20):
             await done.wait()
         checker.close()
@@ -88,13 +98,13 @@ def test_nobody_waits_for_all_that_another_sender_has_asked() -> None:
             if len(answered) == 7:
                 done.set()
 
-        checker = SignaturePool(answer, failed=fails)
+        checker = SignaturePool(answer, on_error=fails)
         checker._threads = 1
         for number in range(5):
-            checker.ask(question(number, (BAD,) * CHUNK, "greedy"))
-        checker.ask(question(5, (GOOD,), "modest"))
-        checker.ask(question(6, (GOOD,)))
-        assert checker.begin() == []
+            checker.enqueue(question(number, (BAD,) * BATCH_SIGNATURES_PER_THREAD, "greedy"))
+        checker.enqueue(question(5, (GOOD,), "modest"))
+        checker.enqueue(question(6, (GOOD,)))
+        assert checker.dispatch() == []
         async with asyncio.timeout(20):
             await done.wait()
         checker.close()
@@ -109,7 +119,7 @@ def test_a_fault_in_a_thread_is_told_and_a_cancelled_check_is_none(
     def none_left(_: object) -> list[bool]:
         raise MemoryError("none left")
 
-    many = question(1, (GOOD,) * CHUNK * 4)
+    many = question(1, (GOOD,) * BATCH_SIGNATURES_PER_THREAD * 4)
     answers: list[Results] = []
     unhandled: list[object] = []
 
@@ -117,19 +127,19 @@ def test_a_fault_in_a_thread_is_told_and_a_cancelled_check_is_none(
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(lambda _, context: unhandled.append(context))
         told: asyncio.Future[Exception] = loop.create_future()
-        checker = SignaturePool(answers.append, failed=told.set_result)
+        checker = SignaturePool(answers.append, on_error=told.set_result)
         with monkeypatch.context() as patch:
             patch.setattr(signature_pool, "check_all", none_left)
-            checker.ask(many)
-            assert checker.begin() == []
+            checker.enqueue(many)
+            assert checker.dispatch() == []
             async with asyncio.timeout(20):
                 assert str(await told) == "none left"
         checker.close()
-        closed = SignaturePool(answers.append, failed=fails)
+        closed = SignaturePool(answers.append, on_error=fails)
         closed._executor.shutdown()
         closed._executor, closed._threads = ThreadPoolExecutor(1), 4
-        closed.ask(many)
-        assert closed.begin() == []
+        closed.enqueue(many)
+        assert closed.dispatch() == []
         closed.close()
         for _ in range(4):
             await asyncio.sleep(0)
@@ -145,11 +155,11 @@ def test_the_digest_of_a_long_attachment_is_made_in_a_thread() -> None:
 
     async def ask() -> Results:
         answered: asyncio.Future[Results] = asyncio.get_running_loop().create_future()
-        checker = SignaturePool(answered.set_result, failed=fails)
+        checker = SignaturePool(answered.set_result, on_error=fails)
         jobs = [ports.AttachmentJob(record, data) for data in (record.attached, other)]
-        checker.ask(ports.Verify((GOOD, *jobs), lambda _: None))
+        checker.enqueue(ports.Verify((GOOD, *jobs), lambda _: None))
         try:
-            assert checker.begin() == [], "three signatures alone would be checked at once"
+            assert checker.dispatch() == [], "three signatures alone would be checked at once"
             async with asyncio.timeout(20):
                 return await answered
         finally:

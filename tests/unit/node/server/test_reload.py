@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 from support import event_loop
-from support.in_process_cluster import founded, with_tls
+from support.in_process_cluster import bootstrap_single_node, write_tls_config
 
 import node.server.reload
 from node.config import Config, load_config
-from node.credentials.tls_certificate import AppCertificate
+from node.credentials.tls_certificate import HttpCertificate
 from node.credentials.tokens import Tokens
-from node.peers.tls import own_certificate
+from node.peers.tls import create_certificate
 from node.server.reload import hot_reload
 from node.server.wiring import run_node
 
@@ -29,21 +29,21 @@ def test_a_renewed_certificate_does_not_end_the_alarm_about_a_broken_configurati
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(node.server.reload, "CERTIFICATE_POLL_INTERVAL_S", 0.01)
-    folder = founded(tmp_path)
-    config = with_tls(folder, *own_certificate(bytes([1]) * 32))
+    folder = bootstrap_single_node(tmp_path)
+    config = write_tls_config(folder, *create_certificate(bytes([1]) * 32))
     good = config.file.read_text()
-    renewed, key = own_certificate(bytes([2]) * 32)
+    renewed, key = create_certificate(bytes([2]) * 32)
 
     async def scene() -> None:
         hang_up = asyncio.Event()
         async with (
             run_node(config) as department,
-            hot_reload(department, AppCertificate(config), hang_up),
+            hot_reload(department, HttpCertificate(config), hang_up),
         ):
 
             def alarms() -> int:
                 return sum(
-                    text.startswith("reload-failed") for text in department.node.alarms.texts
+                    text.startswith("reload-failed") for text in department.node.alarms.messages
                 )
 
             config.file.write_text("no TOML")
@@ -68,8 +68,8 @@ def test_a_link_that_leads_to_another_file_is_followed_anew(
 ) -> None:
     """Tools that renew certificates write new files and then put a link to them in place."""
     monkeypatch.setattr(node.server.reload, "CERTIFICATE_POLL_INTERVAL_S", 0.01)
-    folder = founded(tmp_path)
-    with_tls(folder, *own_certificate(bytes([1]) * 32))
+    folder = bootstrap_single_node(tmp_path)
+    write_tls_config(folder, *create_certificate(bytes([1]) * 32))
 
     def renew(name: str, content: bytes) -> None:
         new = folder / f"{name}-{len(list(folder.iterdir()))}"
@@ -85,13 +85,13 @@ def test_a_link_that_leads_to_another_file_is_followed_anew(
     secret = other.add(name="other", role="app", expires_at_ms=5)
 
     async def scene() -> None:
-        hang_up, certificate = asyncio.Event(), AppCertificate(config)
+        hang_up, certificate = asyncio.Event(), HttpCertificate(config)
         first = certificate.context
         async with run_node(config) as department, hot_reload(department, certificate, hang_up):
             assert department.tokens.find(secret) is None
             renew("tokens.json", (tmp_path / "other.json").read_bytes())
             assert department.tokens.find(secret) is not None
-            renewed = own_certificate(bytes([2]) * 32)
+            renewed = create_certificate(bytes([2]) * 32)
             renew("apps.pem", renewed[0])
             renew("apps.key", renewed[1])
             await until(lambda: certificate.context is not first)
@@ -114,7 +114,7 @@ def test_a_link_that_leads_to_another_file_is_followed_anew(
 def test_a_reload_that_failed_ends_no_later_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    config = load_config(founded(tmp_path) / "node.toml")
+    config = load_config(bootstrap_single_node(tmp_path) / "node.toml")
     failures = [PermissionError(errno.EACCES, "denied", "guest"), RuntimeError("a fault")]
 
     def failing(path: Path) -> Config:
@@ -128,12 +128,12 @@ def test_a_reload_that_failed_ends_no_later_one(
         hang_up = asyncio.Event()
         async with (
             run_node(config) as department,
-            hot_reload(department, AppCertificate(config), hang_up),
+            hot_reload(department, HttpCertificate(config), hang_up),
         ):
             alarms = department.node.alarms
             hang_up.set()
             await until(lambda: alarms.codes == ["reload-failed"])
-            assert "guest: denied; the previous configuration remains" in alarms.texts[0]
+            assert "guest: denied; the previous configuration remains" in alarms.messages[0]
             hang_up.set()
             await until(lambda: not failures)
             hang_up.set()
@@ -143,7 +143,7 @@ def test_a_reload_that_failed_ends_no_later_one(
 
 
 def test_each_reload_says_what_it_cannot_use_also_while_an_alarm_stands(tmp_path: Path) -> None:
-    config = load_config(founded(tmp_path) / "node.toml")
+    config = load_config(bootstrap_single_node(tmp_path) / "node.toml")
 
     async def scene() -> None:
         hang_up = asyncio.Event()
@@ -156,7 +156,7 @@ def test_each_reload_says_what_it_cannot_use_also_while_an_alarm_stands(tmp_path
 
         async with (
             run_node(config) as department,
-            hot_reload(department, AppCertificate(config), hang_up),
+            hot_reload(department, HttpCertificate(config), hang_up),
         ):
             for mistake in ("first", "second", "second"):
                 await told(mistake)

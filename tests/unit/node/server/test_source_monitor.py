@@ -38,7 +38,7 @@ def test_a_source_whose_check_crashes_or_hangs_holds_up_nothing_else(
     service = SimpleNamespace(
         node=SimpleNamespace(
             view=lambda: None,
-            alarms=SimpleNamespace(stands=lambda _, about: alarms.append(about)),
+            alarms=SimpleNamespace(activate=lambda _, about: alarms.append(about)),
         ),
         qualified_name=lambda name: name,
         signer=SimpleNamespace(department="registry"),

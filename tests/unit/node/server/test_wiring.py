@@ -12,19 +12,19 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from support import event_loop
-from support.in_process_cluster import founded, with_tls
+from support.in_process_cluster import bootstrap_single_node, write_tls_config
 
 import node.server.main
 from node.config import Config, load_config
-from node.credentials.identity import mark_spent
+from node.credentials.identity import mark_keys_disabled
 from node.errors import ConfigInvalid, Unavailable
-from node.peers.tls import own_certificate
+from node.peers.tls import create_certificate
 from node.runtime.node import Node
 from node.server.app import make_app
 from node.server.main import serve
 from node.server.wiring import run_node
 from node.tasks import health
-from node.tasks.state_sync import NOBODY
+from node.tasks.state_sync import NO_SOURCE
 
 
 async def answers(config: Config, *paths: str) -> list[Any]:
@@ -36,28 +36,28 @@ async def answers(config: Config, *paths: str) -> list[Any]:
 
 
 def test_a_certificate_and_another_ones_key_are_refused(tmp_path: Path) -> None:
-    certificate, _ = own_certificate(bytes(32))
-    _, key = own_certificate(bytes([1]) * 32)
+    certificate, _ = create_certificate(bytes(32))
+    _, key = create_certificate(bytes([1]) * 32)
     with pytest.raises(ConfigInvalid, match="cannot be used") as refused:
-        event_loop.run(serve(with_tls(tmp_path, certificate, key)))
+        event_loop.run(serve(write_tls_config(tmp_path, certificate, key)))
     assert "belong together" in refused.value.remedy
 
 
 def test_an_encrypted_key_is_refused_and_no_password_asked_for(tmp_path: Path) -> None:
-    certificate, _ = own_certificate(bytes(32))
+    certificate, _ = create_certificate(bytes(32))
     key = Ed25519PrivateKey.from_private_bytes(bytes(32)).private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.PKCS8,
         serialization.BestAvailableEncryption(b"secret"),
     )
     with pytest.raises(ConfigInvalid, match="is encrypted"):
-        event_loop.run(serve(with_tls(tmp_path, certificate, key)))
+        event_loop.run(serve(write_tls_config(tmp_path, certificate, key)))
 
 
 def test_without_a_folder_for_temporary_files_a_node_does_not_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    config = load_config(founded(tmp_path) / "node.toml")
+    config = load_config(bootstrap_single_node(tmp_path) / "node.toml")
 
     def none() -> str:
         raise FileNotFoundError(2, "No usable temporary directory found")
@@ -75,13 +75,13 @@ def test_a_signal_counts_also_while_a_node_begins_anew(
         if tried:
             await asyncio.Event().wait()
         os.kill(os.getpid(), signal.SIGTERM)
-        return NOBODY
+        return NO_SOURCE
 
-    monkeypatch.setattr(node.server.main, "find_giver", begin_anew)
+    monkeypatch.setattr(node.server.main, "wait_for_snapshot_source", begin_anew)
 
     async def scene() -> None:
         async with asyncio.timeout(60):
-            await serve(load_config(founded(tmp_path) / "node.toml"))
+            await serve(load_config(bootstrap_single_node(tmp_path) / "node.toml"))
 
     event_loop.run(scene())
 
@@ -94,8 +94,8 @@ def test_a_signal_counts_also_while_a_node_begins_anew(
     ],
 )
 def test_a_spent_node_says_what_makes_a_new_one(tmp_path: Path, standing: str, way: str) -> None:
-    folder = founded(tmp_path)
-    mark_spent(folder / "keys", standing=standing, detail="it was so decided")
+    folder = bootstrap_single_node(tmp_path)
+    mark_keys_disabled(folder / "keys", status=standing, detail="it was so decided")
     ready, refused = event_loop.run(
         answers(load_config(folder / "node.toml"), "/readyz", "/v1/datasets")
     )
@@ -108,17 +108,19 @@ def test_a_spent_node_says_what_makes_a_new_one(tmp_path: Path, standing: str, w
 def test_a_node_that_was_not_restarted_after_an_update_says_so(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    config = load_config(founded(tmp_path) / "node.toml")
+    config = load_config(bootstrap_single_node(tmp_path) / "node.toml")
     monkeypatch.setattr(health, "version", lambda _: "99.0")
 
     async def checked() -> health.HealthCheck:
         async with run_node(config) as department, asyncio.timeout(60):
             while True:
-                [found] = [each for each in department.health.live() if each.name == "version"]
+                [found] = [
+                    each for each in department.health.live_checks() if each.name == "version"
+                ]
                 if found.state != "ok":
                     return found
                 await asyncio.sleep(0.01)
 
     found = event_loop.run(checked())
     assert found.state == "warning" and found.remedy == "`systemctl restart concordat`"
-    assert found.text == f"it runs version {health.VERSION}, and 99.0 is installed"
+    assert found.text == f"version {health.VERSION} is running, but 99.0 is installed"

@@ -27,8 +27,8 @@ from sqlalchemy import create_engine
 from support.databases import mariadb, postgres
 
 from contracts.catalogue import Condition, Operator, Query, QueryRefused, SourceField
-from node.sources.base import PLAIN, Notations, Source, SourceMisbehaved
-from node.sources.coercion import tests_of as checks_of  # else pytest runs it
+from node.sources.base import NO_NOTATIONS, Notations, Source, SourceMisbehaved
+from node.sources.coercion import build_matchers as checks_of  # else pytest runs it
 from node.sources.files import FileSource
 from node.sources.http import HttpSource
 from node.sources.sql import SqlSource
@@ -104,7 +104,7 @@ def hold(source: Source, *, in_depth: bool) -> None:
             fault = source.sample([field], timeout_s=30).get(column.name)
             if fault is not None:
                 assert kind != column.type, fault
-                reasons = ("published as", "two ways", "no one value")
+                reasons = ("published as", "ambiguous", "no one value")
                 assert column.name in fault and any(reason in fault for reason in reasons)
                 counts["refused"] += 1
                 assert one_half_is_refused(source, field), f"{source.name}: {field}"
@@ -140,7 +140,7 @@ def refused_whatever_is_asked(source: Source, field: SourceField, value: Any) ->
         wanted = (value,) if operator == "in" else value
         with pytest.raises(SourceMisbehaved) as found:
             read(source, field, Query((Condition(field, operator, wanted),)))
-        assert found.value.told == whole.value.told
+        assert found.value.public_detail == whole.value.public_detail
     source.close()
 
 
@@ -432,21 +432,21 @@ def test_an_unfit_value_in_sqlite_is_refused_whatever_is_asked(
 @pytest.mark.parametrize(
     ("kind", "cells", "value", "notations"),
     [
-        ("date", ["31.01.2024", "01.02.24"], "2024-02-01", PLAIN),
-        ("date", ["2024-01-31", "24-02-01"], "2024-02-01", PLAIN),
-        ("date", ["12/25/2024", "2/1/24"], "2024-02-01", PLAIN),
-        ("timestamp", ["2024-01-31 08:15", "24-02-01 08:15"], "2024-02-01T08:15:00", PLAIN),
+        ("date", ["31.01.2024", "01.02.24"], "2024-02-01", NO_NOTATIONS),
+        ("date", ["2024-01-31", "24-02-01"], "2024-02-01", NO_NOTATIONS),
+        ("date", ["12/25/2024", "2/1/24"], "2024-02-01", NO_NOTATIONS),
+        ("timestamp", ["2024-01-31 08:15", "24-02-01 08:15"], "2024-02-01T08:15:00", NO_NOTATIONS),
         ("decimal", ["5,5", "1.5"], "1.5", Notations("comma")),
-        ("decimal", ["5.5", "nan"], "1.5", PLAIN),
-        ("integer", ["5", "1_000"], 1000, PLAIN),
-        ("integer", ["5", "0x10"], 16, PLAIN),
+        ("decimal", ["5.5", "nan"], "1.5", NO_NOTATIONS),
+        ("integer", ["5", "1_000"], 1000, NO_NOTATIONS),
+        ("integer", ["5", "0x10"], 16, NO_NOTATIONS),
     ],
 )
 def test_an_unfit_value_in_csv_is_refused_whatever_is_asked(
     tmp_path: Path, kind: str, cells: list[str], value: Any, notations: Notations
 ) -> None:
     (tmp_path / "t.csv").write_text("\n".join(["c;x", *(f"{cell};" for cell in cells), ""]))
-    source = FileSource("CSV", path=tmp_path / "t.csv", form="csv", notations=notations)
+    source = FileSource("CSV", path=tmp_path / "t.csv", file_format="csv", notations=notations)
     refused_whatever_is_asked(source, SourceField("c", kind), value)
 
 
@@ -458,7 +458,7 @@ def test_csv(tmp_path: Path, in_depth: bool) -> None:
         writer = csv.writer(file)
         writer.writerow(table)
         writer.writerows(zip_longest(*table.values()))
-    hold(FileSource("CSV", path=path, form="csv"), in_depth=in_depth)
+    hold(FileSource("CSV", path=path, file_format="csv"), in_depth=in_depth)
 
 
 @DEPTHS
@@ -471,7 +471,7 @@ def test_parquet(tmp_path: Path, in_depth: bool) -> None:
             insert = f"INSERT INTO t (c{number}) VALUES (?)"
             connection.executemany(insert, [[value] for value in values])
         connection.execute(f"COPY t TO '{path}' (FORMAT parquet)")
-    hold(FileSource("Parquet", path=path, form="parquet"), in_depth=in_depth)
+    hold(FileSource("Parquet", path=path, file_format="parquet"), in_depth=in_depth)
 
 
 def test_parquet_on_a_machine_in_another_time_zone(
@@ -490,7 +490,7 @@ def test_parquet_on_a_machine_in_another_time_zone(
         times = f"(VALUES (TIMESTAMPTZ '{LAST}+00'), ('{TIMES[0]}+00')) AS t(moment)"
         connection.execute(f"COPY (FROM {times}) TO '{path}' (FORMAT parquet)")
     source, field = (
-        FileSource("Parquet", path=path, form="parquet"),
+        FileSource("Parquet", path=path, file_format="parquet"),
         SourceField("moment", "timestamp"),
     )
     shown = read(source, field, Query())
@@ -548,7 +548,7 @@ def test_texts_in_parquet_tell_their_notation_as_those_in_csv_do(tmp_path: Path)
         rows = [["1.234,5", "1.000", "1.000"], ["1.000", "2.000", "2.125"]]
         connection.executemany("INSERT INTO t VALUES (?, ?, ?)", rows)
         connection.execute(f"COPY t TO '{path}' (FORMAT parquet)")
-    source = FileSource("Parquet", path=path, form="parquet")
+    source = FileSource("Parquet", path=path, file_format="parquet")
     assert read(source, SourceField("amount", "decimal"), Query()) == ["1234.5", "1000"]
     assert read(source, SourceField("exact", "decimal"), Query()) == ["1.000", "2.125"]
     assert "decimal_sign" in source.sample([SourceField("price", "decimal")])["price"]

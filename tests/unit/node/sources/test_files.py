@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField, parse_query
 from node.sources.base import Notations, SourceMisbehaved, SourceUnavailable
-from node.sources.coercion import tests_of as checks_of  # else pytest runs it
-from node.sources.files import FileSource, _pushed
+from node.sources.coercion import build_matchers as checks_of  # else pytest runs it
+from node.sources.files import FileSource, _push_down
 
 TEXT, NUMBER = SourceField("name", "text"), SourceField("age", "integer")
 AMOUNT, DAY = SourceField("amount", "decimal"), SourceField("day", "date")
@@ -44,7 +44,7 @@ def read(
 def csv_source(folder: Path, content: str | bytes, **options: Any) -> FileSource:
     path = folder / "table.csv"
     path.write_bytes(content if isinstance(content, bytes) else content.encode())
-    return FileSource("table", path=path, form="csv", **options)
+    return FileSource("table", path=path, file_format="csv", **options)
 
 
 @pytest.mark.parametrize(
@@ -129,13 +129,13 @@ def test_a_file_in_another_encoding_than_declared_is_misbehaviour(
     tmp_path: Path, skip_lines: int
 ) -> None:
     content = ("x\n" * skip_lines + "name\nZoë\n").encode("iso-8859-15")
-    with pytest.raises(SourceMisbehaved, match='say what it is, as encoding = "cp1252"'):
+    with pytest.raises(SourceMisbehaved, match='specify its encoding, such as encoding = "cp1252"'):
         read(csv_source(tmp_path, content, skip_lines=skip_lines), TEXT, {})
 
 
 def test_a_missing_file_and_a_missing_column_are_told_apart(tmp_path: Path) -> None:
     with pytest.raises(SourceUnavailable):
-        read(FileSource("gone", path=tmp_path / "gone.csv", form="csv"), TEXT, {})
+        read(FileSource("gone", path=tmp_path / "gone.csv", file_format="csv"), TEXT, {})
     with pytest.raises(SourceMisbehaved):
         read(csv_source(tmp_path, "other\n1\n"), TEXT, {})
 
@@ -309,7 +309,7 @@ def test_a_column_that_a_wrong_delimiter_hides_is_refused_with_the_setting(tmp_p
 def test_a_files_name_is_no_pattern(tmp_path: Path, name: str) -> None:
     (tmp_path / "b1.csv").write_text("name\nZoe\n")
     (tmp_path / name).write_text("name\nAnna\n")
-    assert read(FileSource("table", path=tmp_path / name, form="csv"), TEXT, {}) == ["Anna"]
+    assert read(FileSource("table", path=tmp_path / name, file_format="csv"), TEXT, {}) == ["Anna"]
 
 
 def test_a_parquet_column_may_have_the_name_of_duckdbs_row_numbers(tmp_path: Path) -> None:
@@ -317,7 +317,7 @@ def test_a_parquet_column_may_have_the_name_of_duckdbs_row_numbers(tmp_path: Pat
     with duckdb.connect() as connection:
         rows = "SELECT * FROM (VALUES (5, 'Anna'), (6, 'Zoe')) AS t(File_Row_Number, name)"
         connection.execute(f"COPY ({rows}) TO '{path}' (FORMAT parquet)")
-    source = FileSource("table", path=path, form="parquet")
+    source = FileSource("table", path=path, file_format="parquet")
     assert read(source, TEXT, {}) == ["Anna", "Zoe"]
     with pytest.raises(SourceMisbehaved, match="row 1 of the file"):
         read(source, SourceField("name", "integer"), {})
@@ -326,7 +326,7 @@ def test_a_parquet_column_may_have_the_name_of_duckdbs_row_numbers(tmp_path: Pat
 @pytest.mark.parametrize("operator", ["=", "<"])
 def test_only_texts_of_csv_files_are_searched_for_rounded_numbers(operator: Any) -> None:
     for written, is_searched in ((None, False), ("point", True)):
-        test = _pushed(Condition(TEXT, operator, "Anna"), 0, "VARCHAR", written)
+        test = _push_down(Condition(TEXT, operator, "Anna"), 0, "VARCHAR", written)
         assert test is not None
         assert ("contains" in test[0]) is is_searched
 
@@ -334,7 +334,7 @@ def test_only_texts_of_csv_files_are_searched_for_rounded_numbers(operator: Any)
 def test_a_parquet_time_that_may_be_in_any_zone_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "table.parquet"
     path.write_bytes(zlib.decompress(b85decode(INT96)))
-    source = FileSource("table", path=path, form="parquet")
+    source = FileSource("table", path=path, file_format="parquet")
     with pytest.raises(SourceMisbehaved, match="TIMESTAMP_MICROS"):
         read(source, SourceField("t", "timestamp"), {})
     assert [column.type for column in source.describe()] == ["integer", None]
@@ -344,7 +344,7 @@ def test_a_decimal_that_would_be_rounded_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "table.parquet"
     path.write_bytes(zlib.decompress(b85decode(WIDE)))
     with pytest.raises(SourceMisbehaved, match="more than 38 digits"):
-        read(FileSource("table", path=path, form="parquet"), AMOUNT, {})
+        read(FileSource("table", path=path, file_format="parquet"), AMOUNT, {})
 
 
 def test_a_folders_name_is_no_column_of_its_files(tmp_path: Path) -> None:
@@ -353,9 +353,9 @@ def test_a_folders_name_is_no_column_of_its_files(tmp_path: Path) -> None:
     with duckdb.connect() as connection:
         path = folder / "table.parquet"
         connection.execute(f"COPY (SELECT 5 AS age) TO '{path}' (FORMAT parquet)")
-    assert read(FileSource("table", path=path, form="parquet"), NUMBER, {}) == [5]
-    with pytest.raises(SourceUnavailable, match="a folder; name one file"):
-        read(FileSource("table", path=folder, form="parquet"), NUMBER, {})
+    assert read(FileSource("table", path=path, file_format="parquet"), NUMBER, {}) == [5]
+    with pytest.raises(SourceUnavailable, match="a directory; specify a file"):
+        read(FileSource("table", path=folder, file_format="parquet"), NUMBER, {})
 
 
 @pytest.mark.parametrize(
@@ -413,8 +413,8 @@ def test_a_place_is_the_line_that_an_editor_shows(tmp_path: Path) -> None:
     ("rows", "remedy"),
     [
         ("Anna,1,x\nZoe,2\n", "line 3: 2 cells under 3 columns; put a column without empty cells"),
-        ("Anna,1,x\r\n\x1a", "line 3: a DOS end mark"),
-        ("Anna,1\nZoe,2,x\n", "line 2: 2 cells under 3 columns; if lines stand above"),
+        ("Anna,1,x\r\n\x1a", "line 3: it has a DOS end-of-file marker"),
+        ("Anna,1\nZoe,2,x\n", "line 2: 2 cells under 3 columns; if there are lines"),
     ],
 )
 def test_a_row_with_too_few_cells_is_refused_with_its_remedy(
@@ -444,7 +444,7 @@ def test_an_unfit_value_in_parquet_is_named_with_its_row(tmp_path: Path) -> None
             f"COPY (FROM (VALUES ('5'), ('old')) AS t(age)) TO '{path}' (FORMAT parquet)"
         )
     with pytest.raises(SourceMisbehaved, match="age is published as.*row 2 of the file"):
-        read(FileSource("table", path=path, form="parquet"), NUMBER, {})
+        read(FileSource("table", path=path, file_format="parquet"), NUMBER, {})
 
 
 def test_a_moment_in_parquet_matches_its_iso_text(tmp_path: Path) -> None:
@@ -453,7 +453,7 @@ def test_a_moment_in_parquet_matches_its_iso_text(tmp_path: Path) -> None:
         connection.execute(
             f"COPY (SELECT TIMESTAMP '2026-01-02 03:04:05' AS moment) TO '{path}' (FORMAT parquet)"
         )
-    source = FileSource("table", path=path, form="parquet")
+    source = FileSource("table", path=path, file_format="parquet")
     query = {"where": {"moment": "2026-01-02T03:04:05"}}
     assert read(source, MOMENT, query) == ["2026-01-02T03:04:05"]
 
@@ -473,7 +473,7 @@ def test_a_parquet_filter_keeps_what_a_plain_filter_keeps(
             connection.executemany("INSERT INTO t VALUES (?)", [[age] for age in ages])
         connection.execute(f"COPY t TO '{path}' (FORMAT parquet)")
     condition = Condition(NUMBER, operator, wanted)
-    source = FileSource("table", path=path, form="parquet")
+    source = FileSource("table", path=path, file_format="parquet")
     [(_, passes)] = checks_of(Query((condition,)))
     kept = [age for age in ages if passes(age)]
     assert read(source, NUMBER, {"where": {"age": {operator: wanted}}}) == kept
@@ -522,7 +522,7 @@ def test_a_file_that_changes_while_it_is_read_is_refused(
         next(found)
     (tmp_path / "table.csv").write_text(content[: len(content) // 2 - 3])
     rest = []
-    with pytest.raises(SourceUnavailable, match="changed while it was read"):
+    with pytest.raises(SourceUnavailable, match="changed while it was being read"):
         for row in found:
             rest.append(row)
     assert set(rest) <= {(12345678,)}
@@ -546,7 +546,7 @@ def test_a_column_that_can_be_read_in_two_ways_is_refused(
 ) -> None:
     content = "\n".join([f"{field.name};x", *(f"{cell};" for cell in cells), ""])
     for query in ({}, {"limit": 1}):
-        with pytest.raises(SourceMisbehaved, match="can be read in two ways"):
+        with pytest.raises(SourceMisbehaved, match="is ambiguous"):
             read(csv_source(tmp_path, content), field, query)
 
 
@@ -599,7 +599,7 @@ def test_a_comma_in_a_column_that_is_published_as_text_is_no_decimal_sign(tmp_pa
     query = Query(published=(AMOUNT, TEXT))
     found = source.read(fields=[AMOUNT], query=query, rows_max=9, bytes_max=99, timeout_s=30)
     assert found.rows == (("1.799",), ("1.689",))
-    with pytest.raises(SourceMisbehaved, match="two ways"):
+    with pytest.raises(SourceMisbehaved, match="ambiguous"):
         read(source, AMOUNT, {})  # nobody knows what the other column has
 
 
@@ -616,5 +616,5 @@ def test_the_look_through_a_new_file_ends_whether_or_not_the_first_read_can_wait
 ) -> None:
     source = csv_source(tmp_path, "amount;x\n" + "1.000;\n" * 200_000)
     for _ in range(2):
-        with pytest.raises(SourceMisbehaved, match="can be read in two ways"):
+        with pytest.raises(SourceMisbehaved, match="is ambiguous"):
             source.read(fields=[AMOUNT], query=Query(), rows_max=9, bytes_max=99, timeout_s=0)

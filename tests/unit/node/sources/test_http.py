@@ -19,12 +19,18 @@ import pytest
 from contracts.catalogue import Query, QueryRefused, SourceField, parse_query
 from node.errors import ConfigInvalid
 from node.server.source_monitor import check_source
-from node.sources.base import PLAIN, Notations, SourceBroken, SourceMisbehaved, SourceUnavailable
+from node.sources.base import (
+    NO_NOTATIONS,
+    Notations,
+    SourceBroken,
+    SourceMisbehaved,
+    SourceUnavailable,
+)
 from node.sources.config import load_sources
 from node.sources.http import HttpSource
-from node.sources.locale_formats import LOOKED_S
+from node.sources.locale_formats import DETECTION_TTL_S
 from node.sources.pagination import Pagination
-from node.sources.schema_inference import proposed
+from node.sources.schema_inference import infer_draft
 
 NAME, AGE = SourceField("name", "text"), SourceField("age", "integer")
 PEOPLE = [{"name": "Anna", "age": 1, "secret": "s"}, {"name": "Zoe", "age": 2, "secret": "s"}]
@@ -538,7 +544,7 @@ def test_an_upstream_that_begins_to_cut_its_answers_is_found_out_after_an_hour(
         assert len(read(source, {}, rows_max=500)) == 180
         cut = 100
         now_s = time.monotonic()
-        monkeypatch.setattr("node.sources.http.time.monotonic", lambda: now_s + LOOKED_S)
+        monkeypatch.setattr("node.sources.http.time.monotonic", lambda: now_s + DETECTION_TTL_S)
         with pytest.raises(SourceMisbehaved, match="100 rows came"):
             read(source, {}, rows_max=500)
 
@@ -556,7 +562,7 @@ def test_an_upstream_that_sends_many_rows_is_asked_once_an_hour_whether_it_still
     with closing(HttpSource("p", url=f"http://127.0.0.1:{upstream.server_port}/")) as source:
         read(source, {})
         now_s = time.monotonic()
-        monkeypatch.setattr("node.sources.http.time.monotonic", lambda: now_s + LOOKED_S)
+        monkeypatch.setattr("node.sources.http.time.monotonic", lambda: now_s + DETECTION_TTL_S)
         upstream.asked.clear()
         for name, count in (("Ove", 1), ("Zoe", 37), ("Anna", 36), ("Zoe", 37)):
             assert len(read(source, {"where": {"name": name}})) == count
@@ -567,7 +573,7 @@ def test_a_second_page_is_asked_for_again_after_an_hour(
     upstream: Upstream, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A table may grow beyond the number of rows at which its interface cuts."""
-    monkeypatch.setattr("node.sources.http.LOOKED_S", 0.0)
+    monkeypatch.setattr("node.sources.http.DETECTION_TTL_S", 0.0)
     size = 37
     upstream.answer = lambda asked: paged(asked, TABLE[:size], "offset", cut=37)
     with closing(HttpSource("p", url=f"http://127.0.0.1:{upstream.server_port}/")) as source:
@@ -984,7 +990,7 @@ def test_a_configured_name_that_no_row_has_is_refused(upstream: Upstream) -> Non
     with closing(HttpSource("people", url=url, columns=columns)) as source:
         assert read(source, {}) == ((None,),)
         upstream.body = b'[{"person": {"nmae": "Ann"}}]'
-        assert proposed(source, "people", columns).offer["fields"][0]["name"] == "name"
+        assert infer_draft(source, "people", columns).offer["fields"][0]["name"] == "name"
 
 
 @pytest.mark.parametrize("sends_null", [False, True])
@@ -1061,7 +1067,7 @@ def test_a_condition_that_would_choose_a_page_is_judged_here(upstream: Upstream)
 def test_texts_are_decimals_as_programs_write_them(upstream: Upstream) -> None:
     url = f"http://127.0.0.1:{upstream.server_port}/"
 
-    def first(amounts: list[str], notations: Notations = PLAIN) -> object:
+    def first(amounts: list[str], notations: Notations = NO_NOTATIONS) -> object:
         upstream.body = json.dumps([{"amount": each} for each in amounts]).encode()
         with closing(HttpSource("fees", url=url, notations=notations)) as source:
             found = source.read(
@@ -1110,7 +1116,7 @@ def test_a_source_that_sends_a_little_now_and_then_is_unavailable_in_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Each byte would else extend the time, and keep the thread that reads."""
-    monkeypatch.setattr("node.sources.http.PROBE_S", 0.2)
+    monkeypatch.setattr("node.sources.http.PROBE_TIMEOUT_S", 0.2)
 
     def answer(listener: socket.socket) -> None:
         connection, _ = listener.accept()
@@ -1202,7 +1208,7 @@ def test_a_draft_says_once_why_several_columns_are_left_out(
     source: HttpSource, upstream: Upstream
 ) -> None:
     upstream.body = json.dumps([{"name": "Ada", "city": "Ulm"}] * 100).encode()
-    (why,) = proposed(source, "people", {}).left_out
+    (why,) = infer_draft(source, "people", {}).left_out
     assert why.startswith("name, city: ") and "page_rows" in why
 
 

@@ -12,7 +12,7 @@ from contracts.catalogue import Query, SourceField
 from node.server.source_monitor import check_source
 from node.sources.config import load_sources
 from node.sources.files import FileSource
-from node.sources.schema_inference import DatasetDraft, proposed
+from node.sources.schema_inference import DatasetDraft, infer_draft
 
 TABLE = """
 CREATE TABLE people (
@@ -32,7 +32,7 @@ def people(folder: Path, columns: dict[str, str]) -> DatasetDraft:
     source = sources.for_dataset("people")
     assert source is not None
     try:
-        found = proposed(source, "people", columns)
+        found = infer_draft(source, "people", columns)
         fields = [SourceField(each["name"], each["type"]) for each in found.offer["fields"]]
         fit = tuple(each for each in fields if each.name not in found.columns)
         assert check_source("people", source, fit) == []
@@ -70,11 +70,11 @@ def test_a_column_that_cannot_be_read_is_left_out_with_the_reason(tmp_path: Path
     sources = load_sources({"fees": table}, tmp_path)
     source = sources.for_dataset("fees")
     assert source is not None
-    found = proposed(source, "fees", {})
+    found = infer_draft(source, "fees", {})
     sources.close()
     assert [each["name"] for each in found.offer["fields"]] == ["street"]
     assert found.columns == {}
-    asked = "two ways: is a comma its decimal sign?"
+    asked = "ambiguous: is a comma its decimal sign?"
     assert len(found.left_out) == 2 and all(asked in each for each in found.left_out)
 
 
@@ -99,9 +99,9 @@ def test_each_field_of_a_draft_delivers_its_own_column(
     (tmp_path / "table.csv").write_text(f"{header}\n1,2,3\n")
 
     def source(columns: dict[str, str]) -> FileSource:
-        return FileSource("table", path=tmp_path / "table.csv", form="csv", columns=columns)
+        return FileSource("table", path=tmp_path / "table.csv", file_format="csv", columns=columns)
 
-    found = proposed(source(configured), "table", configured)
+    found = infer_draft(source(configured), "table", configured)
     fields = [SourceField(each["name"], each["type"]) for each in found.offer["fields"]]
     rows = source(configured | found.columns).read(
         fields=fields, query=Query(), rows_max=1, bytes_max=100, timeout_s=30

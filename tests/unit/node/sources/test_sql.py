@@ -28,7 +28,7 @@ from contracts.catalogue import Condition, Query, QueryRefused, SourceField, par
 from node.sources import dialects
 from node.sources.base import Notations, SourceBroken, SourceMisbehaved, SourceUnavailable
 from node.sources.config import load_sources
-from node.sources.locale_formats import LOOKED_S
+from node.sources.locale_formats import DETECTION_TTL_S
 from node.sources.sql import SqlSource
 
 NAME, AGE = SourceField("name", "text"), SourceField("age", "integer")
@@ -119,13 +119,13 @@ def test_a_file_that_is_overwritten_in_place_is_read_at_once(
 def test_an_sqlite_file_stays_open_until_it_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_link: bool
 ) -> None:
-    monkeypatch.setattr(dialects, "SETTLED_S", 0.0)
-    monkeypatch.setattr(dialects, "STAYS_OPEN_S", 3600)
+    monkeypatch.setattr(dialects, "FILE_TIME_RESOLUTION_S", 0.0)
+    monkeypatch.setattr(dialects, "SQLITE_RECYCLE_S", 3600)
     file = tmp_path / "r.db"
     if is_link:
         (tmp_path / "link.db").symlink_to(file)
     named = tmp_path / "link.db" if is_link else file
-    _, engine, _ = dialects.engines(make_url(f"sqlite:///{named}"))
+    _, engine, _ = dialects.create_engines(make_url(f"sqlite:///{named}"))
     opened: list[object] = []
     sqlalchemy.event.listen(engine, "connect", lambda driver, _: opened.append(driver))
 
@@ -198,11 +198,15 @@ def test_an_unfit_value_is_named_with_its_rows_key_whatever_is_asked(
             with pytest.raises(SourceMisbehaved, match="age is published as") as found:
                 read(source, fields, content)
             assert found.value.row == row
-            assert re.search(r"\(row [123] of the answer\)$", str(found.value))
-            for shown in (str(found.value), found.value.told, source.sample(fields)["age"]):
+            assert re.search(r"\(row [123] of the result\)$", str(found.value))
+            for shown in (
+                str(found.value),
+                found.value.public_detail,
+                source.sample(fields)["age"],
+            ):
                 assert "7" not in shown and "Zoe" not in shown, "logs and others name no row"
             if content == {}:
-                assert source.sample(fields, names_rows=True)["age"].endswith(row)
+                assert source.sample(fields, identify_rows=True)["age"].endswith(row)
 
 
 def test_a_drivers_text_about_data_is_in_no_log() -> None:
@@ -210,7 +214,7 @@ def test_a_drivers_text_about_data_is_in_no_log() -> None:
         """As PEP 249 names it for every driver."""
 
     error = DataError("22018", "Conversion failed when converting the varchar value 'SYN-0001'")
-    found = dialects.translated("residents", error)
+    found = dialects.translate_error("residents", error)
     assert isinstance(found, SourceMisbehaved) and "SYN-0001" not in str(found)
 
 
@@ -218,7 +222,7 @@ def test_a_database_that_sqlite_cannot_read_without_writing_is_refused_with_the_
     """It is in WAL mode. The user of these tests may be able to write everywhere."""
     error = sqlite3.OperationalError("attempt to write a readonly database")
     error.sqlite_errorcode = sqlite3.SQLITE_READONLY_DIRECTORY
-    found = dialects.translated("residents", error)
+    found = dialects.translate_error("residents", error)
     assert isinstance(found, SourceBroken) and "PRAGMA journal_mode=DELETE" in str(found)
 
 
@@ -254,7 +258,7 @@ def test_a_column_that_changes_to_local_notation_is_found_out_after_an_hour(
         connection.execute("UPDATE residents SET amount = '2.500,50' WHERE age = 2")
         connection.commit()
     now_s = time.monotonic()
-    monkeypatch.setattr(time, "monotonic", lambda: now_s + LOOKED_S)
+    monkeypatch.setattr(time, "monotonic", lambda: now_s + DETECTION_TTL_S)
     with pytest.raises(SourceMisbehaved, match="decimal_sign"):
         read(sqlite_source, [AMOUNT], first)
 
@@ -314,8 +318,8 @@ def test_sqlite_finds_rows_by_an_index(
     """Unfit values are looked for beside the requested ones, but not in every row."""
     fill(tmp_path / "r.db", [(f"n{age}", age, None, None) for age in range(10)])
     asked = []
-    executed = dialects.executed
-    monkeypatch.setattr(dialects, "executed", lambda *how: asked.append(how) or executed(*how))
+    executed = dialects.execute
+    monkeypatch.setattr(dialects, "execute", lambda *how: asked.append(how) or executed(*how))
     with closing(sqlite3.connect(tmp_path / "r.db")) as connection:
         connection.executescript(
             "CREATE INDEX names ON residents (name); CREATE INDEX ages ON residents (age)"
@@ -332,8 +336,8 @@ def test_a_statement_gets_only_the_parameters_that_it_has(
     """Oracle's driver refuses others."""
     fill(tmp_path / "r.db", [("Anna", 1, None, None)])
     asked = []
-    executed = dialects.executed
-    monkeypatch.setattr(dialects, "executed", lambda *how: asked.append(how) or executed(*how))
+    executed = dialects.execute
+    monkeypatch.setattr(dialects, "execute", lambda *how: asked.append(how) or executed(*how))
     for content in ({}, {"limit": 1}, {"offset": 0}, {"limit": 1, "where": {"age": 1}}):
         read(sqlite_source, [AGE], content)
     for _, _, text, values, _ in asked:
@@ -348,23 +352,25 @@ OTHERS = {"mssql": mssql.dialect(), "oracle": oracle.dialect()}  # type: ignore[
 def test_other_databases_can_limit_rows_in_any_order(dialect: str) -> None:
     table = sqlalchemy.table("residents", sqlalchemy.column("age"))
     for order in (None, (), ("age",)):
-        select = dialects.statement(
-            dialect, table, ("age",), {"age": "integer"}, [], order=order, is_cut=True
+        select = dialects.build_select(
+            dialect, table, ("age",), {"age": "integer"}, [], order=order, is_limited=True
         )
         compiled = select.compile(dialect=OTHERS[dialect])
-        assert ("rows_skipped" in compiled.params) == (order is not None)
+        assert ("row_offset" in compiled.params) == (order is not None)
 
 
 @pytest.mark.parametrize("dialect", OTHERS)
 def test_other_databases_neither_compare_nor_sort_long_texts(dialect: str) -> None:
-    kinds = {"age": dialects.kind_of(dialect, types.Integer())}
-    kinds["name"] = dialects.kind_of(dialect, types.Text())
+    kinds = {"age": dialects.classify_type(dialect, types.Integer())}
+    kinds["name"] = dialects.classify_type(dialect, types.Text())
     assert dialects.FIELD_TYPES[kinds["name"]] == "text"
     condition = Condition(NAME, "=", "AB")
-    assert dialects.pushed(dialect, condition, "name", kinds["name"], "utf-8") is None
+    assert dialects.push_down(dialect, condition, "name", kinds["name"], "utf-8") is None
     table = sqlalchemy.table("residents", *map(sqlalchemy.column, kinds))
     for chosen, order in ((("name", "age"), "ORDER BY residents.age"), (("name",), "")):
-        select = dialects.statement(dialect, table, chosen, kinds, [], order=(), is_cut=False)
+        select = dialects.build_select(
+            dialect, table, chosen, kinds, [], order=(), is_limited=False
+        )
         assert (
             str(select.compile(dialect=OTHERS[dialect])).partition("\nFROM residents")[2].strip()
             == order
@@ -375,18 +381,18 @@ def test_other_databases_neither_compare_nor_sort_long_texts(dialect: str) -> No
 def test_other_databases_find_padded_texts_and_rounded_times(dialect: str) -> None:
     """Oracle compares the blanks of char(n), and both may round the requested time."""
     for declared in (types.CHAR(5), types.NCHAR(5)):
-        kind = dialects.kind_of(dialect, declared)
-        test = dialects.pushed(dialect, Condition(NAME, "=", "AB"), "name", kind, "utf-8")
+        kind = dialects.classify_type(dialect, declared)
+        test = dialects.push_down(dialect, Condition(NAME, "=", "AB"), "name", kind, "utf-8")
         assert test is not None and not test.is_exact
         table = sqlalchemy.table("residents", sqlalchemy.column("name"))
-        select = dialects.statement(
-            dialect, table, ("name",), {"name": kind}, [test], order=None, is_cut=False
+        select = dialects.build_select(
+            dialect, table, ("name",), {"name": kind}, [test], order=None, is_limited=False
         )
         assert "rtrim(residents.name) IN" in str(select.compile(dialect=OTHERS[dialect]))
-    assert dialects.pushed(dialect, Condition(NAME, "=", ""), "name", "text", "utf-8") is None
+    assert dialects.push_down(dialect, Condition(NAME, "=", ""), "name", "text", "utf-8") is None
     moment = datetime.fromisoformat("2024-01-31T08:15:00.123")
     condition = Condition(SourceField("at", "timestamp"), "=", moment.isoformat())
-    test = dialects.pushed(dialect, condition, "at", "moment", "utf-8")
+    test = dialects.push_down(dialect, condition, "at", "naive", "utf-8")
     day = timedelta(days=1)
     assert test == ("at", "between", (moment - day, moment + day), False)
 
@@ -397,7 +403,7 @@ def test_a_number_of_oracle_is_an_integer_only_without_decimals() -> None:
         (oracle.NUMBER(10, 2), "decimal"),
         (oracle.NUMBER(), "decimal"),
     ):
-        assert dialects.kind_of("oracle", declared) == kind
+        assert dialects.classify_type("oracle", declared) == kind
 
 
 @given(
@@ -446,8 +452,8 @@ def test_a_renewed_password_counts_from_the_next_connection(
 
     passwords = iter(("new", "newer"))
     address = make_url(f"{kind}://gateway:old@127.0.0.1/registry")
-    _, engine, _ = dialects.engines(address, passwords.__next__)
-    monkeypatch.setattr(dialects._limited_connection(), "connect", connect)
+    _, engine, _ = dialects.create_engines(address, passwords.__next__)
+    monkeypatch.setattr(dialects._timeout_connection_class(), "connect", connect)
     monkeypatch.setattr(engine.dialect, "connect", connect)
     for _ in range(2):
         with pytest.raises(ConnectionError):
@@ -459,22 +465,22 @@ def test_no_address_of_a_database_takes_all_the_time(monkeypatch: pytest.MonkeyP
     asked = []
 
     def connect(**options: Any) -> object:
-        assert options["connect_timeout"] * 2 <= dialects.CONNECT_S
+        assert options["connect_timeout"] * 2 <= dialects.CONNECT_TIMEOUT_S
         asked.append((options["host"], options["hostaddr"]))
         return SimpleNamespace(info=SimpleNamespace(hostaddr="192.0.2.2"))
 
     places = [(0, 0, 0, "", (address, 5432)) for address in ("192.0.2.1", "192.0.2.2")]
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: places)
-    monkeypatch.setattr(dialects._limited_connection(), "connect", connect)
+    monkeypatch.setattr(dialects._timeout_connection_class(), "connect", connect)
     for _ in range(2):
-        dialects._connect_for_a_time(None, None, (), {"host": "db.test", "port": 5432})
+        dialects._connect_postgresql(None, None, (), {"host": "db.test", "port": 5432})
     both = "db.test,db.test"
     assert asked == [(both, "192.0.2.1,192.0.2.2"), (both, "192.0.2.2,192.0.2.1")]
 
 
 def test_a_database_that_hangs_is_unavailable_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """It would else keep the thread that reads, because it does not keep its own limits."""
-    monkeypatch.setattr(dialects._limited_connection(), "patience_s", 0.2)
+    monkeypatch.setattr(dialects._timeout_connection_class(), "response_timeout_s", 0.2)
     with databases.hanging_postgres() as url:
         source = SqlSource("residents", url=url, table="residents")
         with pytest.raises(SourceUnavailable):
@@ -484,7 +490,7 @@ def test_a_database_that_hangs_is_unavailable_in_time(monkeypatch: pytest.Monkey
 
 def test_a_server_that_says_nothing_is_unavailable_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
     needs_package("pymysql")
-    monkeypatch.setattr(dialects, "CONNECT_S", 0.2)
+    monkeypatch.setattr(dialects, "CONNECT_TIMEOUT_S", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"mysql://u:p@127.0.0.1:{silent.getsockname()[1]}/d"
         source = SqlSource("residents", url=url, table="residents")

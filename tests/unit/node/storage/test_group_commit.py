@@ -81,7 +81,7 @@ def test_what_nobody_waits_for_goes_with_the_next_write_that_succeeds() -> None:
         writes._failing = False
         await writer.write({b"3": b""})
         writer.write_later({b"4": None})
-        await writer.idle()
+        await writer.flush()
         assert writes.done == [({b"3": b""}, [b"1"]), ({}, [b"4"])]
 
     asyncio.run(scene())

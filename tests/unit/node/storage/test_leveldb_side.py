@@ -31,7 +31,7 @@ def files_end_at(size_bytes: int) -> Iterator[None]:
 
 def test_writes_fail_while_there_is_no_room_and_the_store_opens_again(tmp_path: Path) -> None:
     alarms = Alarms()
-    store = SideStore(tmp_path / "side", if_damaged=IF_DAMAGED, alarms=alarms)
+    store = SideStore(tmp_path / "side", corruption_remedy=IF_DAMAGED, alarms=alarms)
     store.write({b"a": b"1"})
     prepared = store.prepare({b"late": b"2"})
     with files_end_at(400):
@@ -39,19 +39,19 @@ def test_writes_fail_while_there_is_no_room_and_the_store_opens_again(tmp_path: 
             with pytest.raises(Unavailable, match=str(tmp_path / "side")):
                 store.write({b"b%d" % number: bytes(3_000)})
             assert store.failed and store.get(b"a") == b"1"
-        (alarm,) = alarms.texts
+        (alarm,) = alarms.messages
         assert alarm.startswith("disk-unavailable: ") and str(store.path) in alarm
     prepared()
     store.write({b"c": b"3"}, [b"a"])
-    assert alarms.texts == [] and not store.failed
+    assert alarms.messages == [] and not store.failed
     store.close()
-    store = SideStore(tmp_path / "side", if_damaged=IF_DAMAGED)
+    store = SideStore(tmp_path / "side", corruption_remedy=IF_DAMAGED)
     assert list(store.scan(b"")) == [(b"c", b"3"), (b"late", b"2")]
     store.close()
 
 
 def test_writers_and_readers_go_on_while_a_store_is_mended(tmp_path: Path) -> None:
-    store = SideStore(tmp_path / "side", if_damaged=IF_DAMAGED)
+    store = SideStore(tmp_path / "side", corruption_remedy=IF_DAMAGED)
     store.write({b"r": b"read"})
 
     def write(number: int) -> bool:
@@ -67,14 +67,14 @@ def test_writers_and_readers_go_on_while_a_store_is_mended(tmp_path: Path) -> No
         second = list(threads.map(write, range(100, 160)))
     assert not all(first) and all(second)
     store.close()
-    store = SideStore(tmp_path / "side", if_damaged=IF_DAMAGED)
+    store = SideStore(tmp_path / "side", corruption_remedy=IF_DAMAGED)
     found = {int.from_bytes(key, "big") for key in store.keys(b"\x00")}
     assert found == {at for at, done in enumerate(first) if done} | set(range(100, 160))
     store.close()
 
 
 def test_closing_waits_for_the_write_under_way(tmp_path: Path) -> None:
-    store = SideStore(tmp_path / "side", if_damaged=IF_DAMAGED)
+    store = SideStore(tmp_path / "side", corruption_remedy=IF_DAMAGED)
     written: SimpleQueue[int] = SimpleQueue()
 
     def write_until_closed() -> None:
@@ -91,7 +91,7 @@ def test_closing_waits_for_the_write_under_way(tmp_path: Path) -> None:
 
 
 def test_a_scan_is_whole_beyond_a_page(tmp_path: Path) -> None:
-    store = SideStore(tmp_path / "side", if_damaged=IF_DAMAGED)
+    store = SideStore(tmp_path / "side", corruption_remedy=IF_DAMAGED)
     keys = [b"d" + number.to_bytes(4, "big") for number in range(PAGE_KEYS + 5)]
     store.write(dict.fromkeys([b"c", *keys, b"e"], b"v"))
     assert list(store.keys(b"d")) == keys
@@ -101,13 +101,13 @@ def test_a_scan_is_whole_beyond_a_page(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("damage", ["CURRENT", "MANIFEST"])
 def test_a_damaged_store_is_named_with_its_own_remedy(tmp_path: Path, damage: str) -> None:
-    store = SideStore(tmp_path / "side", if_damaged=IF_DAMAGED)
+    store = SideStore(tmp_path / "side", corruption_remedy=IF_DAMAGED)
     store.write({b"a": b"1"})
     with pytest.raises(StoreInUse):
-        SideStore(tmp_path / "side", if_damaged=IF_DAMAGED)
+        SideStore(tmp_path / "side", corruption_remedy=IF_DAMAGED)
     store.close()
     for path in store.path.glob(f"{damage}*"):
         path.unlink()
     with pytest.raises(StoreCorrupt, match=str(store.path)) as raised:
-        SideStore(tmp_path / "side", if_damaged=IF_DAMAGED)
+        SideStore(tmp_path / "side", corruption_remedy=IF_DAMAGED)
     assert raised.value.remedy == IF_DAMAGED

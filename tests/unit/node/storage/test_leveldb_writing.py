@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from node.storage.batch_writer import REMEMBERED, BatchWriter
+from node.storage.batch_writer import AVERAGE_WINDOW_WRITES, BatchWriter
 
 
 class Answers:
@@ -33,9 +33,9 @@ async def _three_batches() -> None:
     writer.start(asyncio.get_running_loop(), answers.take)
     for number in range(1, 4):
         answers.came.clear()
-        writer.begin(number, partial(written.append, number))
+        writer.stage(number, partial(written.append, number))
         assert written == list(range(1, number))
-        assert not writer.go()
+        assert not writer.flush()
         await answers.came.wait()
         assert written == list(range(1, number + 1))
     writer.close()
@@ -59,8 +59,8 @@ async def _a_failure() -> None:
     writer = BatchWriter()
     writer.start(asyncio.get_running_loop(), answers.take)
     for number in (1, 2):
-        writer.begin(number, partial(fail, number))
-        writer.go()
+        writer.stage(number, partial(fail, number))
+        writer.flush()
     await answers.came.wait()
     writer.close()
     assert answers.told == [(1, failure)] and written == [1]
@@ -72,7 +72,7 @@ def test_nothing_is_written_after_a_write_that_failed() -> None:
 
 async def _small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     clock_s = [0.0]
-    monkeypatch.setattr("node.storage.leveldb.time.perf_counter", lambda: clock_s[0])
+    monkeypatch.setattr("node.storage.batch_writer.time.perf_counter", lambda: clock_s[0])
     writers: list[int] = []
 
     def write(took_s: float) -> None:
@@ -83,20 +83,20 @@ async def _small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     writer = BatchWriter()
     writer.start(asyncio.get_running_loop(), answers.take)
     here = threading.get_ident()
-    writer.begin(1, partial(write, 0.0), small=True)
+    writer.stage(1, partial(write, 0.0), small=True)
     assert answers.told == []
-    assert writer.go()
-    assert not writer.go()
+    assert writer.flush()
+    assert not writer.flush()
     assert (answers.told, writers) == ([(1, None)], [here])
-    writer.begin(2, partial(write, 5.0), small=True)
-    writer.go()
+    writer.stage(2, partial(write, 5.0), small=True)
+    writer.flush()
     for number in range(3, 100):
         answers.came.clear()
-        writer.begin(number, partial(write, 0.0), small=True)
-        writer.go()
+        writer.stage(number, partial(write, 0.0), small=True)
+        writer.flush()
         await answers.came.wait()
     writer.close()
-    assert here not in writers[2 : 2 + REMEMBERED]
+    assert here not in writers[2 : 2 + AVERAGE_WINDOW_WRITES]
     assert writers[-1] == here
     assert answers.told == [(number, None) for number in range(1, 100)]
 

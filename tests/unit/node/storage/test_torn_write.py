@@ -14,7 +14,7 @@ from node.replica.errors import StoreCorrupt
 from node.replica.ports import Batch, Watermark
 from node.storage import leveldb
 from node.storage.leveldb import LevelStore
-from node.storage.torn_write import cut_torn_end
+from node.storage.torn_write import truncate_torn_writes
 
 PAGE = 4_096
 LARGE = 100_000
@@ -51,9 +51,9 @@ def reopened(folder: Path) -> int:
 def test_a_whole_store_is_left_alone(tmp_path: Path) -> None:
     log, _ = closed_store(tmp_path / "data", 1_000, LARGE)
     before = {path.name: path.read_bytes() for path in (tmp_path / "data").iterdir()}
-    assert cut_torn_end(tmp_path / "data") == []
+    assert truncate_torn_writes(tmp_path / "data") == []
     assert before == {path.name: path.read_bytes() for path in (tmp_path / "data").iterdir()}
-    assert cut_torn_end(tmp_path) == [], "there is no store yet"
+    assert truncate_torn_writes(tmp_path) == [], "there is no store yet"
     assert log.name in before
 
 
@@ -82,7 +82,7 @@ def test_a_log_that_ends_within_the_last_batch_loses_that_alone(tmp_path: Path, 
     log, ends = closed_store(tmp_path / "data", 1_000, LARGE)
     with log.open("r+b") as file:
         file.truncate(ends[1] + left)
-    [cut] = cut_torn_end(tmp_path / "data")
+    [cut] = truncate_torn_writes(tmp_path / "data")
     assert (cut.file, cut.offset, cut.size) == (log.name, ends[1], left)
     assert reopened(tmp_path / "data") == 1
 
@@ -108,7 +108,7 @@ def test_damage_with_batches_behind_it_is_refused_and_left_as_it_is(
     content = bytearray(log.read_bytes())
     spoil(content, ends)
     log.write_bytes(content)
-    with pytest.raises(StoreCorrupt, match="whole records follow"):
+    with pytest.raises(StoreCorrupt, match="followed by intact records"):
         LevelStore(tmp_path / "data")
     assert log.read_bytes() == content
     assert not list((tmp_path / "data").glob("*.torn-*"))
@@ -133,7 +133,7 @@ def test_only_the_newest_log_can_be_torn(tmp_path: Path) -> None:
     old.write_bytes(content)
     with new.open("r+b") as file:
         file.truncate(len(content) - 1)
-    assert [cut.file for cut in cut_torn_end(tmp_path / "data")] == [new.name]
+    assert [cut.file for cut in truncate_torn_writes(tmp_path / "data")] == [new.name]
 
 
 def test_a_torn_manifest_goes_back_to_the_log_before_it(tmp_path: Path) -> None:
@@ -142,7 +142,7 @@ def test_a_torn_manifest_goes_back_to_the_log_before_it(tmp_path: Path) -> None:
     manifest = next(folder.glob("MANIFEST-*"))
     whole = manifest.read_bytes()
     manifest.write_bytes(whole + b"\x07" * 40)
-    [cut] = cut_torn_end(folder)
+    [cut] = truncate_torn_writes(folder)
     assert (cut.file, cut.offset, cut.size) == (manifest.name, len(whole), 40)
     assert reopened(folder) == 1
 
@@ -161,7 +161,7 @@ def test_a_manifest_whose_end_was_acknowledged_is_refused(
     content = bytearray(manifest.read_bytes())
     content[-1] ^= 1
     manifest.write_bytes(content)
-    with pytest.raises(StoreCorrupt, match="is gone"):
+    with pytest.raises(StoreCorrupt, match="is missing"):
         LevelStore(tmp_path / "data")
 
 
@@ -173,7 +173,7 @@ def in_another_process(call: Callable[[Path], object], path: Path) -> None:
 def test_a_store_that_is_open_elsewhere_is_not_touched(tmp_path: Path) -> None:
     store = LevelStore(tmp_path / "data")
     with pytest.raises(StoreInUse):
-        in_another_process(cut_torn_end, tmp_path / "data")
+        in_another_process(truncate_torn_writes, tmp_path / "data")
     store.close()
 
 
@@ -199,6 +199,6 @@ def test_whatever_follows_what_was_acknowledged_none_of_that_is_lost(
 ) -> None:
     log, content, ends = written
     log.write_bytes(content + bytes(zeros) + tail)
-    cut_torn_end(log.parent)
+    truncate_torn_writes(log.parent)
     assert log.read_bytes()[: ends[2]] == content
-    assert not cut_torn_end(log.parent)
+    assert not truncate_torn_writes(log.parent)

@@ -18,7 +18,7 @@ def pair() -> Iterator[socket.socket]:
 
 
 def fill(places: ConnectionTable, pair: socket.socket, sources: str) -> list[ConnectionSlot]:
-    taken = [places.take(pair, source, places_max=len(sources)) for source in sources]
+    taken = [places.acquire(pair, source, connections_max=len(sources)) for source in sources]
     return [place for place in taken if place is not None]
 
 
@@ -28,16 +28,16 @@ def test_a_new_connection_replaces_the_oldest_that_waits_of_the_busiest_source(
     places = ConnectionTable()
     honest, *greedy = fill(places, pair, "abbb")
     with greedy[0].serving():
-        assert places.take(pair, "c", places_max=4) is not None
-    assert places._taken >= {honest, greedy[0], greedy[2]} and greedy[1] not in places._taken
+        assert places.acquire(pair, "c", connections_max=4) is not None
+    assert places._slots >= {honest, greedy[0], greedy[2]} and greedy[1] not in places._slots
 
 
 def test_nobody_who_is_served_gives_way(pair: socket.socket) -> None:
     places = ConnectionTable()
     one, other = fill(places, pair, "ab")
     with one.serving(), other.serving():
-        assert places.take(pair, "c", places_max=2) is None
-    assert places.take(pair, "c", places_max=2) is not None
+        assert places.acquire(pair, "c", connections_max=2) is None
+    assert places.acquire(pair, "c", connections_max=2) is not None
     assert len(places) == 2
 
 
@@ -47,9 +47,9 @@ def test_who_was_served_before_gives_way_last(pair: socket.socket) -> None:
     with app.serving():
         pass
     for _ in range(5):
-        assert places.take(pair, "a", places_max=3) is not None
-    assert app in places._taken and not places._taken & set(strangers)
-    while places.make_way():
+        assert places.acquire(pair, "a", connections_max=3) is not None
+    assert app in places._slots and not places._slots & set(strangers)
+    while places.evict_idle():
         pass
     assert len(places) == 0
 
@@ -57,7 +57,7 @@ def test_who_was_served_before_gives_way_last(pair: socket.socket) -> None:
 def test_fewer_places_count_at_once(pair: socket.socket) -> None:
     places = ConnectionTable()
     fill(places, pair, "abcdef")
-    assert places.take(pair, "g", places_max=2) is not None
+    assert places.acquire(pair, "g", connections_max=2) is not None
     assert len(places) == 2
 
 
@@ -65,8 +65,8 @@ def test_who_has_left_is_forgotten(pair: socket.socket) -> None:
     places = ConnectionTable()
     (place,) = fill(places, pair, "a")
     with place.serving():
-        place.leave()
-    assert len(places) == 0 and not places.make_way()
+        place.release()
+    assert len(places) == 0 and not places.evict_idle()
 
 
 def test_a_host_with_a_network_of_addresses_is_one_source() -> None:
@@ -96,7 +96,7 @@ def test_a_connection_that_reads_nothing_gives_way_at_once() -> None:
         acceptor = Listener(
             listener,
             Deaf,
-            places_max=lambda: 8,
+            connections_max=lambda: 8,
             tls=lambda: None,
             handshake_s=1.0,
             close_s=1.0,
@@ -104,10 +104,10 @@ def test_a_connection_that_reads_nothing_gives_way_at_once() -> None:
         acceptor.start()
         with socket.create_connection(listener.getsockname()):
             await begun.wait()
-            (place,) = acceptor.places._taken
+            (place,) = acceptor.connections._slots
             assert place.transport is not None
             place.transport.pause_reading()
-            assert acceptor.places.make_way()
+            assert acceptor.connections.evict_idle()
             await asyncio.wait_for(ended.wait(), 10)
         acceptor.close()
 
@@ -126,7 +126,7 @@ def test_a_connection_that_comes_as_the_port_closes_is_closed_too() -> None:
         acceptor = Listener(
             listener,
             lambda _: Served(),
-            places_max=lambda: 8,
+            connections_max=lambda: 8,
             tls=lambda: None,
             handshake_s=1.0,
             close_s=1.0,

@@ -7,22 +7,27 @@ from pathlib import Path
 
 from support.requirements import needs_device
 
-from node.system.logs import LINES_A_MINUTE, WAITING_BYTES_MAX, LogRateLimiter, NonBlockingStream
+from node.system.logs import (
+    BUFFER_BYTES_MAX,
+    LINES_PER_MINUTE_MAX,
+    LogRateLimiter,
+    NonBlockingStream,
+)
 
 LINE = b"x" * 1_023 + b"\n"
 
 
 def test_the_next_minute_says_how_many_lines_of_a_peer_were_left_out() -> None:
     limit = LogRateLimiter()
-    said = [limit.left_out(b"a", now_s=1.0) for _ in range(LINES_A_MINUTE + 3)]
-    assert said == [0] * LINES_A_MINUTE + [None] * 3
-    assert [limit.left_out(b"a", now_s=61.0) for _ in range(2)] == [3, 0]
+    said = [limit.admit(b"a", now_s=1.0) for _ in range(LINES_PER_MINUTE_MAX + 3)]
+    assert said == [0] * LINES_PER_MINUTE_MAX + [None] * 3
+    assert [limit.admit(b"a", now_s=61.0) for _ in range(2)] == [3, 0]
 
 
 def test_lines_that_nobody_reads_are_dropped_and_counted() -> None:
     reader, writer = os.pipe()
     file = NonBlockingStream(writer)
-    lines = 2 * WAITING_BYTES_MAX // len(LINE)
+    lines = 2 * BUFFER_BYTES_MAX // len(LINE)
     for _ in range(lines):
         assert file.write(LINE) == len(LINE)
     heard = b""

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from node.tasks.block_sync import MEMBERS_FILE, addresses_outside
+from node.tasks.block_sync import MEMBERS_FILE, load_known_addresses
 
 
 @pytest.mark.parametrize("damaged", [b"", b"\0\0", b'{"ab":"c\xff:7400"}', b'{"ab":1}', b"[]"])
@@ -17,6 +17,6 @@ def test_a_damaged_file_of_members_leaves_the_configured_peers(
         path=lambda name: tmp_path / name, node=SimpleNamespace(spool="."), peers={"cd": "d:7400"}
     )
     (tmp_path / MEMBERS_FILE).write_bytes(b'{"ab":"c:7400","cd":"old:7400"}')
-    assert addresses_outside(config) == {"ab": "c:7400", "cd": "d:7400"}
+    assert load_known_addresses(config) == {"ab": "c:7400", "cd": "d:7400"}
     (tmp_path / MEMBERS_FILE).write_bytes(damaged)
-    assert addresses_outside(config) == {"cd": "d:7400"}
+    assert load_known_addresses(config) == {"cd": "d:7400"}

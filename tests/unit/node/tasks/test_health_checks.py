@@ -10,22 +10,22 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.x509.oid import NameOID
-from support.in_process_cluster import founded
+from support.in_process_cluster import bootstrap_single_node
 from support.requirements import needs_tool
 
 from node.config import Config, load_config
 from node.peers import DialFailure
 from node.tasks.health_checks import (
     DAY_MS,
-    NOTE_MS,
+    SAMPLE_INTERVAL_MS,
     Disk,
     HealthCheck,
     PeerState,
-    clocks_check,
-    full_ms,
-    local_checks,
-    note_free,
-    peers_check,
+    check_clocks,
+    check_peers,
+    forecast_full_ms,
+    run_local_checks,
+    sample_free_space,
 )
 
 NOW_MS = 1_800_000_000_000
@@ -35,12 +35,12 @@ AWAY = DialFailure("nobody listens there", "Does that node run?")
 @pytest.fixture
 def config(tmp_path: Path) -> Config:
     """A founded node that does not run."""
-    return load_config(founded(tmp_path) / "node.toml")
+    return load_config(bootstrap_single_node(tmp_path) / "node.toml")
 
 
 def check(config: Config, name: str) -> HealthCheck:
     """Return one of the checks. Those that found something say what to do."""
-    [found] = [each for each in local_checks(config, now_ms=NOW_MS) if each.name == name]
+    [found] = [each for each in run_local_checks(config, now_ms=NOW_MS) if each.name == name]
     assert (found.state == "ok") == (not found.remedy)
     return found
 
@@ -96,45 +96,49 @@ def test_a_backup_is_due_after_three_days(config: Config, days: int | None, stat
     spool = config.path(config.node.spool)
     spool.mkdir()
     if days is not None:
-        (spool / "backup.made").write_text(str(NOW_MS - days * DAY_MS))
+        (spool / "last-backup").write_text(str(NOW_MS - days * DAY_MS))
     assert check(config, "backup").state == state
 
 
 def test_a_disk_is_full_when_its_present_loss_has_used_it_up() -> None:
     disk = Disk("data", Path("/"), free_bytes=60, size_bytes=100)
     notes = [(NOW_MS - 4 * DAY_MS, {"data": 100}), (NOW_MS - 2 * DAY_MS, {"data": 60})]
-    assert full_ms(disk, notes, now_ms=NOW_MS) == NOW_MS + 6 * DAY_MS
-    assert full_ms(disk, notes[1:], now_ms=NOW_MS) == 0  # it does not fill
-    assert full_ms(disk, [(NOW_MS - 1, {"data": 100})], now_ms=NOW_MS) == 0  # nobody knows yet
+    assert forecast_full_ms(disk, notes, now_ms=NOW_MS) == NOW_MS + 6 * DAY_MS
+    assert forecast_full_ms(disk, notes[1:], now_ms=NOW_MS) == 0  # it does not fill
+    assert (
+        forecast_full_ms(disk, [(NOW_MS - 1, {"data": 100})], now_ms=NOW_MS) == 0
+    )  # nobody knows yet
 
 
 def test_a_disk_that_fills_is_a_warning_and_then_a_failure(config: Config) -> None:
     spool = config.path(config.node.spool)
     spool.mkdir()
     assert check(config, "disk").state == "ok"
-    note_free(config, now_ms=NOW_MS - DAY_MS)
-    note_free(config, now_ms=NOW_MS - DAY_MS + NOTE_MS - 1)  # too soon after the first
-    [[time_ms, free]] = json.loads((spool / "free.json").read_text())
+    sample_free_space(config, now_ms=NOW_MS - DAY_MS)
+    sample_free_space(
+        config, now_ms=NOW_MS - DAY_MS + SAMPLE_INTERVAL_MS - 1
+    )  # too soon after the first
+    [[time_ms, free]] = json.loads((spool / "free-space.json").read_text())
     for factor, state in ((2, "failed"), (1.1, "warning"), (1, "ok")):
         more = {name: int(size * factor) for name, size in free.items()}
-        (spool / "free.json").write_text(json.dumps([[time_ms, more]]))
+        (spool / "free-space.json").write_text(json.dumps([[time_ms, more]]))
         assert check(config, "disk").state == state
-    (spool / "free.json").write_text("damaged")
+    (spool / "free-space.json").write_text("damaged")
     assert check(config, "disk").state == "ok"
 
 
 def test_a_department_counts_as_connected_by_one_of_its_nodes() -> None:
     first, second = PeerState("health", "a:1", AWAY), PeerState("health", "b:1", None)
     third = PeerState("tourism", "c:1", AWAY)
-    found = peers_check([first, second, third])
+    found = check_peers([first, second, third])
     assert found.state == "warning" and found.text.startswith("1 of 2 other departments")
     assert "tourism at c:1: nobody listens there" in found.text and found.remedy == AWAY.remedy
-    assert peers_check([third]).state == "failed"
-    assert peers_check([second]).state == peers_check([]).state == "ok"
+    assert check_peers([third]).state == "failed"
+    assert check_peers([second]).state == check_peers([]).state == "ok"
 
 
 def test_a_wrong_clock_is_this_machines_or_the_others() -> None:
-    late = PeerState("health", "a:1", None, apart_ms=-5_000)
-    found = clocks_check([late], own_apart_ms=0, tolerance_ms=2_000)
+    late = PeerState("health", "a:1", None, skew_ms=-5_000)
+    found = check_clocks([late], own_skew_ms=0, tolerance_ms=2_000)
     assert (found.state, found.text) == ("warning", "health's clock is 5.0 s behind this machine's")
-    assert clocks_check([late], own_apart_ms=5_000, tolerance_ms=2_000).state == "failed"
+    assert check_clocks([late], own_skew_ms=5_000, tolerance_ms=2_000).state == "failed"

@@ -13,7 +13,7 @@ from node.tasks import state_sync
 def test_a_node_of_a_continued_ledger_never_gives_its_store_away(
     monkeypatch: pytest.MonkeyPatch, before: object
 ) -> None:
-    monkeypatch.setattr(state_sync, "LOOK_S", 0.0)
+    monkeypatch.setattr(state_sync, "POLL_INTERVAL_S", 0.0)
 
     async def offered(_: object) -> str:
         return "member"
@@ -27,7 +27,7 @@ def test_a_node_of_a_continued_ledger_never_gives_its_store_away(
     async def look() -> str | None:
         try:
             async with asyncio.timeout(0.1):
-                return await state_sync.find_giver(node, tried=False)
+                return await state_sync.wait_for_snapshot_source(node, tried=False)
         except TimeoutError:
             return None
 

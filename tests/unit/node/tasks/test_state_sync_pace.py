@@ -28,13 +28,13 @@ def test_a_pause_follows_each_answer_and_lasts_as_long(
         return ()
 
     async def ask(states: state_sync.SnapshotServer, sender: bytes) -> list[Any]:
-        return [each async for each in states.handlers[state_sync.ROWS_OF](sender, wanted)]
+        return [each async for each in states.handlers[state_sync.ROWS_METHOD](sender, wanted)]
 
     async def scene() -> None:
         unused: Any = None
         source: Any = SimpleNamespace(tip=SimpleNamespace(height=7), rows=rows)
         states = state_sync.SnapshotServer(unused)
-        states._served = state_sync._Served(unused, source, b"", 0.0, 0.0)
+        states._served = state_sync._ServedSnapshot(unused, source, b"", 0.0, 0.0)
         asked = (ask(states, sender) for sender in (b"a", b"b", b"c"))
         answers = await asyncio.gather(*asked, return_exceptions=True)
         assert [isinstance(each, OSError) for each in answers] == 3 * [fails]

@@ -23,7 +23,7 @@ from node.tasks import successor_ledger
 
 
 def test_a_genesis_file_that_never_ends_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(successor_ledger, "AGAIN_S", 0.01)
+    monkeypatch.setattr(successor_ledger, "RETRY_S", 0.01)
 
     async def dripping(*_: object, **__: object) -> AsyncIterator[bytes]:
         yield b"{"
@@ -32,7 +32,7 @@ def test_a_genesis_file_that_never_ends_is_given_up(monkeypatch: pytest.MonkeyPa
     async def ask() -> None:
         node: Any = SimpleNamespace(network=SimpleNamespace(call=dripping))
         async with asyncio.timeout(30):
-            await successor_ledger._ask(node, b"peer")
+            await successor_ledger._fetch_successor(node, b"peer")
 
     with pytest.raises(PeerUnavailable):
         asyncio.run(ask())
@@ -66,20 +66,20 @@ def test_only_a_genesis_that_known_departments_signed_is_checked_and_in_a_thread
         executed_view=lambda: state,
     )
     if signing:
-        assert asyncio.run(successor_ledger._ask(node, b"peer")) == file
+        assert asyncio.run(successor_ledger._fetch_successor(node, b"peer")) == file
         assert get_ident() not in checked_in and len(checked_in) == 1
     else:
         with pytest.raises(Malformed, match="too few of the departments"):
-            asyncio.run(successor_ledger._ask(node, b"peer"))
+            asyncio.run(successor_ledger._fetch_successor(node, b"peer"))
         assert not checked_in
 
 
 def test_a_peer_that_has_moved_to_this_ledger_is_not_asked_for_another() -> None:
     async def scenario() -> None:
         transport = ReplicaTransport(MagicMock(), MagicMock(), MagicMock(), list_peers=list)
-        transport.on_problem("ledger-continued", "another one", b"peer")
-        assert transport.continued_by == {b"peer"}
+        transport.on_problem("ledger-superseded", "another one", b"peer")
+        assert transport.peers_on_successor == {b"peer"}
         transport.on_connected(b"peer", 2)
-        assert not transport.continued_by
+        assert not transport.peers_on_successor
 
     asyncio.run(scenario())

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 from support.factories import START_MS, Consortium
-from support.leveldb_ledger import RIGHT, Recorder, dataset
+from support.leveldb_ledger import GRANT_TERMS, LedgerBuilder, dataset
 
-from audit.reports.anomalies import MISSING_MIN, alerts
-from audit.reports.queries import QUESTIONS, Database
-from audit.reports.tables import make_tables
+from audit.reports.anomalies import MISSING_MIN, detect_alerts
+from audit.reports.queries import NAMED_QUERIES, Database
+from audit.reports.tables import build_tables
 from audit.reports.usage_stats import GrantNames, Usage
 from contracts import exchanges
 from contracts.calendars import DAY_MS, DEFAULT_CALENDAR, WorkingDays
@@ -27,7 +27,7 @@ from node.http.pagination import iter_offered_datasets
 from node.replica.ports import Accepted
 from node.storage.leveldb import StateView
 from node.tasks import usage_stats
-from node.tasks.usage_stats import FILE, TallyFile, TallyReader, ThrottledCache
+from node.tasks.usage_stats import DATABASE_FILE, ThrottledCache, UsageStatsReader, UsageStatsWriter
 
 CONSUMERS = ("housing", "tourism", "transport")
 CODES = ("rate-exceeded", "grant-suspended", "source-unavailable")
@@ -38,11 +38,11 @@ BY_SQL = """
         (SELECT sum(rows) FROM receipt_lines l WHERE l.grant_id = g.grant_id),
         (SELECT sum(size_bytes) FROM receipt_lines l WHERE l.grant_id = g.grant_id),
         (SELECT sum(subjects) FROM receipts r WHERE r.grant_id = g.grant_id),
-        (SELECT count(*) FROM halves h WHERE h.grant_id = g.grant_id AND half = 'acknowledgement'),
-        (SELECT count(*) FROM halves h WHERE h.grant_id = g.grant_id AND half = 'void'),
-        (SELECT sum(count) FROM halves h WHERE h.grant_id = g.grant_id AND half = 'denial'
+        (SELECT count(*) FROM outcomes WHERE grant_id = g.grant_id AND kind = 'acknowledgement'),
+        (SELECT count(*) FROM outcomes WHERE grant_id = g.grant_id AND kind = 'void'),
+        (SELECT sum(count) FROM outcomes WHERE grant_id = g.grant_id AND kind = 'denial'
             AND code <> 'source-unavailable'),
-        (SELECT sum(count) FROM halves h WHERE h.grant_id = g.grant_id AND half = 'denial'
+        (SELECT sum(count) FROM outcomes WHERE grant_id = g.grant_id AND kind = 'denial'
             AND code = 'source-unavailable')
     FROM grants g ORDER BY grant_id
 """
@@ -54,8 +54,8 @@ class Ledger:
     def __init__(self, folder: Path, seed: int = 1) -> None:
         self.random = random.Random(seed)
         self.consortium = Consortium(("health", *CONSUMERS), voter_count=1)
-        self.recorder = Recorder(folder, self.consortium)
-        self.path = folder / FILE
+        self.recorder = LedgerBuilder(folder, self.consortium)
+        self.path = folder / DATABASE_FILE
         self.numbers = 0
         self.recorder.put(dataset(self.consortium, "health", "patients"))
         self.grants = {self.grant(name): name for name in CONSUMERS}
@@ -67,16 +67,16 @@ class Ledger:
         assert certificate is not None
         return certificate.height
 
-    def open(self) -> TallyFile:
-        return TallyFile(self.path, self.consortium.ledger_id, 0)
+    def open(self) -> UsageStatsWriter:
+        return UsageStatsWriter(self.path, self.consortium.ledger_id, 0)
 
-    def count(self) -> TallyReader:
+    def count(self) -> UsageStatsReader:
         """Count everything, in as many steps as it takes."""
         file = self.open()
         while file.count(self.recorder.store, self.height)[1]:
             pass
         file.close()
-        return TallyReader(self.path)
+        return UsageStatsReader(self.path)
 
     def grant(self, consumer: str) -> bytes:
         grant_id = self.put(consumer, "grant.request", self.asked("name"))
@@ -88,9 +88,9 @@ class Ledger:
             provider="health",
             dataset="patients",
             fields=fields,
-            purpose=RIGHT[1],
+            purpose=GRANT_TERMS[1],
             description=description,
-            legal_basis=RIGHT[2],
+            legal_basis=GRANT_TERMS[2],
             legal_reference="none",
             valid_from_ms=START_MS,
             valid_until_ms=START_MS + 30 * DAY_MS,
@@ -120,7 +120,7 @@ class Ledger:
         number: int = 0,
         rows: int = 20,
         people: int = 50,
-        right: tuple[int, str, str] = RIGHT,
+        right: tuple[int, str, str] = GRANT_TERMS,
     ) -> None:
         """Receipt a number of exchanges, or some. rows, people: of each."""
         made = [
@@ -184,20 +184,20 @@ def test_a_busy_ledger_is_counted_as_audit_sql_counts_it(
     monkeypatch.setattr(usage_stats, "STEP_LEAVES", 7)  # so that it takes many steps
     ledger.live(days=5)
     reader = ledger.count()
-    tables = make_tables(ledger.recorder.store, ledger.consortium.genesis_file)
+    tables = build_tables(ledger.recorder.store, ledger.consortium.genesis_file)
     with Database(tables) as database:
-        expected = database.ask(BY_SQL).rows
-        hourly = database.ask(
+        expected = database.query(BY_SQL).rows
+        hourly = database.query(
             "SELECT count(DISTINCT time_ms // 60000) FROM receipt_lines WHERE time_ms >= $since",
             {"since": tables.time_ms - DAY_MS},
         ).rows[0][0]
-    counted = {use.line.grant_id: use.tally.values()[:8] for use in reader.uses(*ALWAYS)}
+    counted = {use.grant.grant_id: use.counts.values()[:8] for use in reader.summary(*ALWAYS)}
     assert [(each, *counted[each]) for each in sorted(counted)] == [
         tuple(value or 0 for value in row) for row in expected
     ]
-    assert all(use.purposes[0][:3] == RIGHT for use in reader.uses(*ALWAYS))
-    moments = reader.course(tables.time_ms - DAY_MS, tables.time_ms + 1)
-    assert len([each for each in moments if each.tally.exchanges]) == hourly
+    assert all(use.purposes[0][:3] == GRANT_TERMS for use in reader.summary(*ALWAYS))
+    moments = reader.timeseries(tables.time_ms - DAY_MS, tables.time_ms + 1)
+    assert len([each for each in moments if each.counts.exchanges]) == hourly
 
 
 def test_the_pages_of_the_city_show_what_an_auditor_counts(ledger: Ledger) -> None:
@@ -206,20 +206,20 @@ def test_the_pages_of_the_city_show_what_an_auditor_counts(ledger: Ledger) -> No
     grant_id = next(iter(ledger.grants))
     ledger.put("housing", "grant.amend", GrantAmend(grant_id, ledger.asked("id_number", "name")))
     ledger.put("health", "grant.approve", GrantApprove(grant_id, version=2))
-    ledger.exchange(grant_id, right=(2, *RIGHT[1:]))
+    ledger.exchange(grant_id, right=(2, *GRANT_TERMS[1:]))
     unused = ledger.put("housing", "grant.request", ledger.asked("name", description="spare"))
     ledger.put("health", "grant.approve", GrantApprove(unused))
     refused = ledger.put("tourism", "grant.request", ledger.asked("name"))
     ledger.put("health", "grant.refuse", GrantReply(refused, "no law allows it"))
     reader, view = ledger.count(), StateView(ledger.recorder.store)
-    tables = make_tables(ledger.recorder.store, ledger.consortium.genesis_file)
-    until_ms = reader.reached().time_ms + 1
+    tables = build_tables(ledger.recorder.store, ledger.consortium.genesis_file)
+    until_ms = reader.last_counted().time_ms + 1
     for since_ms in (0, until_ms // DAY_MS * DAY_MS):
         period = (since_ms, until_ms)
         with Database(tables) as database:
             times = dict(zip(("from_ms", "to_ms"), period, strict=True))
             services, assets, departments = (
-                database.ask(QUESTIONS[name].sql, times).rows
+                database.query(NAMED_QUERIES[name].sql, times).rows
                 for name in ("services", "assets", "departments")
             )
         uses = reader.grants(*period)
@@ -227,9 +227,9 @@ def test_the_pages_of_the_city_show_what_an_auditor_counts(ledger: Ledger) -> No
             (row.consumer, row.name, len(row.providers), row.usage)
             for row in usage_by_service(uses)
         ]
-        shown.append((None, None, 1, sum_usage(reader.course(*period))))
+        shown.append((None, None, 1, sum_usage(reader.timeseries(*period))))
         assert services == [
-            (*names, each.exchanges, each.fields, each.unanswered, each.mean_answer_ms)
+            (*names, each.exchanges, each.fields, each.unserved, each.mean_response_ms)
             for *names, each in shown
         ]
         assert assets == [
@@ -242,9 +242,11 @@ def test_the_pages_of_the_city_show_what_an_auditor_counts(ledger: Ledger) -> No
             )
         ]
         members = usage_by_department(view, uses)
-        assert sorted(row[1:] for row in departments) == sorted((m.gave, m.got) for m in members)
+        assert sorted(row[1:] for row in departments) == sorted(
+            (m.served, m.received) for m in members
+        )
         assert "spare" in {row.name for row in usage_by_service(uses) if not row.usage.exchanges}
-        assert reader.refused(*period, limit=9) == (refused.hex(),)
+        assert reader.refused_grants(*period, limit=9) == (refused.hex(),)
 
 
 def test_a_day_is_watched_beside_the_same_hours_of_past_weeks(ledger: Ledger) -> None:
@@ -256,11 +258,11 @@ def test_a_day_is_watched_beside_the_same_hours_of_past_weeks(ledger: Ledger) ->
         ledger.wait(7 * DAY_MS)
     ledger.exchange(grant_id, number=9)
     day, reader = ledger.recorder.clock.time_ms // DAY_MS, ledger.count()
-    (watched,) = reader.watched(day, closed=[], own="health")
-    assert watched.line == GrantNames(grant_id.hex(), "housing", "health", "health/patients")
+    (watched,) = reader.alert_candidates(day, off_hours=[], own_department="health")
+    assert watched.grant == GrantNames(grant_id.hex(), "housing", "health", "health/patients")
     assert [counts.exchanges for counts in watched.hours.values()] == [9]
     assert [watched.past[hour] for hour in sorted(watched.past)] == [1, 2, 3]
-    assert (watched.before.exchanges, watched.before.people_most) == (6, 50)
+    assert (watched.before.exchanges, watched.before.people_max) == (6, 50)
     assert watched.first_ms is not None and watched.first_ms - first_ms < 60_000
 
 
@@ -270,9 +272,9 @@ def test_a_long_answer_has_the_lines_with_most_exchanges(
     for number, grant_id in enumerate(ledger.grants, start=1):
         ledger.exchange(grant_id, number=number)
     ledger.deny(bytes(32))
-    monkeypatch.setattr(usage_stats, "USES_MAX", 2)
+    monkeypatch.setattr(usage_stats, "ROWS_MAX", 2)
     reader = ledger.count()
-    assert [each.tally.exchanges for each in reader.uses(*ALWAYS)] == [3, 2]
+    assert [each.counts.exchanges for each in reader.summary(*ALWAYS)] == [3, 2]
     assert reader.changes((0, 1), ALWAYS) == (), "nobody knows whether they are new"
 
 
@@ -282,23 +284,23 @@ def test_only_grants_that_may_stand_out_are_watched(
     for grant_id in ledger.grants:
         ledger.exchange(grant_id, number=1, people=1)
     day, reader = ledger.recorder.clock.time_ms // DAY_MS, ledger.count()
-    assert reader.watched(day, closed=[], own="housing") == ()
-    every = reader.watched(day, closed=[], own="health")
+    assert reader.alert_candidates(day, off_hours=[], own_department="housing") == ()
+    every = reader.alert_candidates(day, off_hours=[], own_department="health")
     assert len(every) == len(ledger.grants)
     closed = list(every[0].hours)
-    assert reader.watched(day, closed=closed, own="housing") == every
-    monkeypatch.setattr(usage_stats, "WATCHED_MAX", 2)
-    assert len(reader.watched(day, closed=closed, own="housing")) == 2
+    assert reader.alert_candidates(day, off_hours=closed, own_department="housing") == every
+    monkeypatch.setattr(usage_stats, "ALERT_CANDIDATES_MAX", 2)
+    assert len(reader.alert_candidates(day, off_hours=closed, own_department="housing")) == 2
 
 
 def test_what_takes_long_to_find_is_found_again_only_after_a_rest(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     rested, found = ThrottledCache[int](), count()
-    monkeypatch.setattr(usage_stats, "REST", 2**40)
+    monkeypatch.setattr(usage_stats, "IDLE_RATIO", 2**40)
     assert [rested.get(lambda: next(found)) for _ in range(3)] == [0, 0, 0]
     rested = ThrottledCache()
-    monkeypatch.setattr(usage_stats, "REST", 0)
+    monkeypatch.setattr(usage_stats, "IDLE_RATIO", 0)
     assert [rested.get(lambda: next(found)) for _ in range(3)] == [1, 2, 3]
 
 
@@ -308,30 +310,30 @@ def test_counting_goes_on_where_it_ended(ledger: Ledger) -> None:
     file.count(ledger.recorder.store, ledger.height // 2)
     file.close()
     ledger.live(days=3)
-    answers = ledger.count().uses(*ALWAYS)
+    answers = ledger.count().summary(*ALWAYS)
     ledger.path.unlink()
-    assert ledger.count().uses(*ALWAYS) == answers
+    assert ledger.count().summary(*ALWAYS) == answers
 
 
 @pytest.mark.parametrize("damage", [b"", b"no database", None])
 def test_a_damaged_or_foreign_file_is_made_anew(ledger: Ledger, damage: bytes | None) -> None:
     ledger.live(days=1)
-    answers = ledger.count().uses(*ALWAYS)
+    answers = ledger.count().summary(*ALWAYS)
     if damage is None:
-        TallyFile(ledger.path, bytes(32), 0).close()
+        UsageStatsWriter(ledger.path, bytes(32), 0).close()
     else:
         ledger.path.write_bytes(damage)
-    assert ledger.count().uses(*ALWAYS) == answers
+    assert ledger.count().summary(*ALWAYS) == answers
 
 
 def test_minutes_stay_for_two_days_and_days_for_ever(ledger: Ledger) -> None:
     ledger.live(days=5)
     reader = ledger.count()
     with closing(sqlite3.connect(ledger.path)) as db:
-        ((oldest,),) = db.execute("SELECT min(at) FROM tallies WHERE span = 0").fetchall()
-    newest_ms = reader.reached().time_ms
+        ((oldest,),) = db.execute("SELECT min(at) FROM counts WHERE span = 0").fetchall()
+    newest_ms = reader.last_counted().time_ms
     assert newest_ms - 2 * DAY_MS - 60_000 <= oldest * 60_000
-    assert len(reader.course(*ALWAYS)) >= 5
+    assert len(reader.timeseries(*ALWAYS)) >= 5
 
 
 def test_a_line_stands_still_without_receipts(ledger: Ledger) -> None:
@@ -342,10 +344,10 @@ def test_a_line_stands_still_without_receipts(ledger: Ledger) -> None:
     ledger.deny(second, "source-unavailable", number=4)
     ledger.deny(bytes(32), "unknown-grant", number=5)
     since_ms, until_ms = ledger.recorder.clock.time_ms - 1_000, ledger.recorder.clock.time_ms + 1
-    uses = ledger.count().uses(since_ms, until_ms)
-    stopped, unknown = (use for use in uses if use.tally.stands_still)
-    assert (unknown.line, unknown.tally) == (GrantNames("", "", "health", ""), Usage(denied=5))
-    assert (stopped.line.consumer, stopped.tally) == ("tourism", Usage(denied=3, failed=4))
+    uses = ledger.count().summary(since_ms, until_ms)
+    stopped, unknown = (use for use in uses if use.counts.is_failing)
+    assert (unknown.grant, unknown.counts) == (GrantNames("", "", "health", ""), Usage(denied=5))
+    assert (stopped.grant.consumer, stopped.counts) == ("tourism", Usage(denied=3, failed=4))
     assert stopped.codes == {"source-unavailable": 4, "grant-suspended": 3}
 
 
@@ -353,9 +355,9 @@ def test_absurd_numbers_of_one_provider_leave_the_others_countable(ledger: Ledge
     for grant_id in ledger.grants:
         ledger.exchange(grant_id, number=1, rows=2**62)
     reader = ledger.count()
-    assert len(reader.uses(*ALWAYS)) == 3
-    [day] = reader.course(*ALWAYS)
-    assert day.tally.rows == 2**63 - 1
+    assert len(reader.summary(*ALWAYS)) == 3
+    [day] = reader.timeseries(*ALWAYS)
+    assert day.counts.rows == 2**63 - 1
 
 
 def test_a_provider_that_invents_codes_fills_no_table(
@@ -368,9 +370,9 @@ def test_a_provider_that_invents_codes_fills_no_table(
     ledger.count()
     ledger.deny(first, "invented-5", number=1)
     ledger.deny(first, "invented-0", number=1)
-    (use,) = ledger.count().uses(*ALWAYS)
+    (use,) = ledger.count().summary(*ALWAYS)
     assert use.codes == {"invented-0": 2, "invented-1": 1, "invented-2": 1, "other": 2}
-    assert use.tally.failed == 6
+    assert use.counts.failed == 6
 
 
 def test_an_acknowledgement_of_a_later_record_makes_no_time_negative(ledger: Ledger) -> None:
@@ -382,8 +384,8 @@ def test_an_acknowledgement_of_a_later_record_makes_no_time_negative(ledger: Led
     ledger.put("housing", "exchange.acknowledgements", body, (item,))
     ledger.wait(5_000)
     assert isinstance(ledger.recorder.put(later), Accepted)
-    (use,) = ledger.count().uses(*ALWAYS)
-    assert use.tally.mean_acknowledge_ms == 0
+    (use,) = ledger.count().summary(*ALWAYS)
+    assert use.counts.mean_acknowledge_ms == 0
 
 
 def test_two_weeks_are_compared(ledger: Ledger) -> None:
@@ -398,8 +400,8 @@ def test_two_weeks_are_compared(ledger: Ledger) -> None:
         (start_ms, start_ms + 1), (start_ms + week_ms, start_ms + week_ms + 1)
     )
     assert change.before.exchanges > 0 and change.after.exchanges > 0
-    [use] = reader.uses(*ALWAYS)
-    assert use.tally == change.before.plus(change.after)
+    [use] = reader.summary(*ALWAYS)
+    assert use.counts == change.before.plus(change.after)
 
 
 def test_waiting_times_are_those_of_the_blocks(ledger: Ledger) -> None:
@@ -410,10 +412,10 @@ def test_waiting_times_are_those_of_the_blocks(ledger: Ledger) -> None:
     item = encode(exchanges.Acknowledgement(exchange_id, record_id, bytes(32), bytes(32)))
     body = exchanges.Acknowledgements((exchanges.Line(first, 1, items_root([item])),))
     ledger.put("housing", "exchange.acknowledgements", body, (item,))
-    (use,) = ledger.count().uses(*ALWAYS)
-    assert use.tally.mean_acknowledge_ms == 2_500
-    assert use.tally.mean_receipt_ms is not None
-    assert use.tally.mean_receipt_ms < 300
+    (use,) = ledger.count().summary(*ALWAYS)
+    assert use.counts.mean_acknowledge_ms == 2_500
+    assert use.counts.mean_receipt_ms is not None
+    assert use.counts.mean_receipt_ms < 300
 
 
 def test_answers_of_the_last_minute_of_a_day_are_settled_on_that_day(ledger: Ledger) -> None:
@@ -426,7 +428,7 @@ def test_answers_of_the_last_minute_of_a_day_are_settled_on_that_day(ledger: Led
     while ledger.received[first]:
         ledger.settle(first)
     reader, days = ledger.count(), WorkingDays.from_calendar(DEFAULT_CALENDAR)
-    (watched,) = reader.watched(day, closed=[], own="health")
+    (watched,) = reader.alert_candidates(day, off_hours=[], own_department="health")
     (usage,) = watched.hours.values()
     assert (usage.exchanges, usage.acknowledged + usage.voided) == (2 * MISSING_MIN, 0)
-    assert alerts([watched], day, now_ms=(day + 2) * DAY_MS, days=days) == ()
+    assert detect_alerts([watched], day, now_ms=(day + 2) * DAY_MS, days=days) == ()

@@ -28,6 +28,8 @@ def test_a_witness_whose_answer_never_ends_is_given_up() -> None:
         transport = httpx2.MockTransport(lambda _: httpx2.Response(200, stream=Dripping()))
         async with httpx2.AsyncClient(transport=transport) as http, asyncio.timeout(30):
             witnessed = WitnessClient(node, {url: ()})
-            return await witnessed._ask(http, url, Note(b"origin\n1\nroot\n", ()), certificate)
+            return await witnessed._request_cosignatures(
+                http, url, Note(b"origin\n1\nroot\n", ()), certificate
+            )
 
     assert asyncio.run(ask()) == ()

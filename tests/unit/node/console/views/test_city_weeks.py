@@ -2,7 +2,7 @@
 
 import pytest
 
-from audit.reports.usage_stats import Change, GrantNames, Usage
+from audit.reports.usage_stats import GrantNames, Usage, UsageChange
 from contracts.calendars import DAY_MS
 from node.console.views.city import _parse_selection, _started_and_stopped
 
@@ -24,5 +24,5 @@ def test_only_answers_begin_and_end_a_line() -> None:
     found = [(none, some), (denied, some), (some, some), (some, denied), (some, none)]
     found += [(denied, none), (none, denied), (denied, denied)]
     lines = [GrantNames("housing", "registry", "registry/people", str(n)) for n in range(8)]
-    changes = [Change(line, *each) for line, each in zip(lines, found, strict=True)]
+    changes = [UsageChange(line, *each) for line, each in zip(lines, found, strict=True)]
     assert _started_and_stopped(changes) == (lines[:2], lines[3:5])

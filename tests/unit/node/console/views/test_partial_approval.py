@@ -80,18 +80,18 @@ def test_limits_fit_those_of_a_department_that_approved_before() -> None:
 @pytest.mark.parametrize(
     ("values", "word"),
     [
-        ({"rows_max": "many"}, "digits alone, at least 10"),
-        ({"rows_max": "9"}, "at least 10"),
-        ({"rows_max": "٣٠"}, "digits alone"),
-        ({"rows_max": "1001"}, "It asked for 1,000."),
-        ({"rate": "51"}, "It asked for 50."),
+        ({"rows_max": "many"}, "whole number, 10 or more"),
+        ({"rows_max": "9"}, "10 or more"),
+        ({"rows_max": "٣٠"}, "whole number"),
+        ({"rows_max": "1001"}, "limit is 1,000."),
+        ({"rate": "51"}, "limit is 50."),
         ({"until": "31.01.2030"}, "year, month and day"),
         ({"until": "9999-12-31"}, "year, month and day"),
-        ({"until": "2029-12-31"}, "does not run on that day"),
-        ({"until": "2030-05-01"}, "no longer than 1 Apr"),
+        ({"until": "2029-12-31"}, "not valid on that date"),
+        ({"until": "2030-05-01"}, "end date is 1 Apr"),
         ({"from_time": "09:00"}, "two different times"),
         ({"from_time": "09:00", "until_time": "09:00"}, "two different times"),
-        ({"from_time": "07:00", "until_time": "12:00"}, "from 08:00 until 18:00"),
+        ({"from_time": "07:00", "until_time": "12:00"}, "from 08:00 to 18:00"),
     ],
 )
 def test_a_bad_value_has_a_word_of_its_own(values: dict[str, str], word: str) -> None:

@@ -9,8 +9,8 @@ import pytest
 from demo.cluster import Cluster
 from starlette.datastructures import FormData
 from support import event_loop
-from support.console_client import visiting
-from support.in_process_cluster import found_here
+from support.console_client import console_session
+from support.in_process_cluster import bootstrap_cluster
 
 from contracts.catalogue import Dataset, DatasetOffer, get_dataset
 from node.config import load_config
@@ -64,7 +64,7 @@ def send(version: int, *, first_try: object = None) -> None:
         "type.span": "text",
         **terms,
     }
-    author = SimpleNamespace(department="taxes", first_try=lambda *_: first_try)
+    author = SimpleNamespace(department="taxes", find_first_attempt=lambda *_: first_try)
     department = SimpleNamespace(node=SimpleNamespace(view=lambda: None), signer=author)
     visit: Any = SimpleNamespace(
         form=FormData(form), department=department, token=SimpleNamespace(name="ann"), _=str
@@ -102,7 +102,7 @@ def test_a_form_keeps_what_was_typed_and_who_decides(
 ) -> None:
     """The dataset has no source now, and its co-approver is suspended."""
     cluster = Cluster(tmp_path, {"housing": "Housing Bureau", "taxes": "Tax Office"})
-    found_here(cluster, voters=["taxes"])
+    bootstrap_cluster(cluster, voters=["taxes"])
     form = {"classification": "public", "sharing": "open", "field": "span", "type.span": "text"}
     form |= {"approver": "housing", "version": "0", "title": "Bridges"}
 
@@ -116,19 +116,21 @@ def test_a_form_keeps_what_was_typed_and_who_decides(
     async def scene() -> None:
         async with (
             run_node(load_config(cluster["taxes"].folder / "node.toml")) as department,
-            visiting(department, "steward") as visit,
+            console_session(department, "steward") as visit,
         ):
             long = "\u6865" * 256 * 46
             page = await visit(
                 "/console/publish/spans", **form | {"title": "", "meaning.span": long}
             )
             assert page.status_code == 422
-            assert long in page.text and "Fill this in." in page.text
+            assert long in page.text and "This field is required." in page.text
 
             page = await visit("/console/publish/spans", **form, idempotency_key="k1")
-            assert "its source cannot deliver everything" in page.text
+            assert "its source cannot supply all of it" in page.text
             assert 'value="k1"' not in page.text  # the next change is another one
-            assert "within 3 working days. Decide within 10 at the latest." in page.text
+            assert (
+                "within 3 working days. Decide within 10 working days at the latest." in page.text
+            )
             known = get_dataset(department.node.view(), "taxes", "spans")
             assert known is not None and known.offer.co_approvers == ("housing",)
             monkeypatch.setattr(publishing, "get_active_departments", lambda _: ("taxes",))

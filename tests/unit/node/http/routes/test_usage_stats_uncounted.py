@@ -5,24 +5,24 @@ from pathlib import Path
 import httpx2
 import pytest
 from support import event_loop
-from support.in_process_cluster import founded
+from support.in_process_cluster import bootstrap_single_node
 
 from node.config import load_config
 from node.credentials.tokens import Tokens
 from node.server.app import make_app
 from node.server.wiring import run_node
 from node.tasks import usage_stats
-from node.tasks.usage_stats import FILE, TallyReader
+from node.tasks.usage_stats import DATABASE_FILE, UsageStatsReader
 
 
 @pytest.mark.parametrize("counts", [True, False])
 def test_apps_and_people_learn_that_nothing_is_counted(tmp_path: Path, counts: bool) -> None:
-    folder = founded(tmp_path)
+    folder = bootstrap_single_node(tmp_path)
     secret = Tokens(folder / "tokens.json").add(name="ann", role="steward", expires_at_ms=2**62)
 
     async def ask() -> None:
         async with run_node(load_config(folder / "node.toml")) as department:
-            tallies = TallyReader(tmp_path / "none") if counts else None
+            tallies = UsageStatsReader(tmp_path / "none") if counts else None
             department.shared.usage_stats = tallies  # type: ignore[assignment]
             app = make_app(department)
             transport = httpx2.ASGITransport(app)
@@ -45,13 +45,13 @@ def test_apps_and_people_learn_that_nothing_is_counted(tmp_path: Path, counts: b
 def test_a_node_counts_from_the_first_question_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(usage_stats, "FIRST_S", 100.0)
-    folder = founded(tmp_path)
+    monkeypatch.setattr(usage_stats, "FIRST_QUERY_WAIT_S", 100.0)
+    folder = bootstrap_single_node(tmp_path)
     secret = Tokens(folder / "tokens.json").add(name="ann", role="steward", expires_at_ms=2**62)
 
     async def ask() -> None:
         async with run_node(load_config(folder / "node.toml")) as department:
-            file = department.node.store.path / FILE
+            file = department.node.store.path / DATABASE_FILE
             assert not file.exists()
             transport = httpx2.ASGITransport(make_app(department))
             async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from pydantic import TypeAdapter, ValidationError
 from support import event_loop, id_tokens
-from support.console_client import visiting
+from support.console_client import console_session
 from support.factories import Consortium, joining_enrolment
-from support.in_process_cluster import founded
+from support.in_process_cluster import bootstrap_single_node
 
 from contracts import membership
 from contracts.governance import CastVote, Proposal, Propose
@@ -76,7 +76,7 @@ CASES: list[tuple[dict[str, Any], Action]] = [
     ),
     ({"action": "upgrade-rules", "number": 2, "cancel": True}, membership.UpgradeRules(2, True)),
     (
-        {"action": "add-issuer", "issuer": id_tokens.described()},
+        {"action": "add-issuer", "issuer": id_tokens.issuer_json()},
         membership.AddIssuer(id_tokens.issuer()),
     ),
     ({"action": "remove-issuer", "url": id_tokens.URL}, membership.RemoveIssuer(id_tokens.URL)),
@@ -111,11 +111,11 @@ def page_of(folder: Path, *decided: Action) -> str:
     """
 
     async def look() -> str:
-        async with run_node(load_config(founded(folder) / "node.toml")) as department:
+        async with run_node(load_config(bootstrap_single_node(folder) / "node.toml")) as department:
             for number, action in enumerate(decided):
                 body = Propose(action, "as agreed")
                 await _submit(department, "consortium.propose", body, str(number))
-            async with visiting(department, "delegate") as visit:
+            async with console_session(department, "delegate") as visit:
                 answer = await visit("/console/consortium")
                 assert answer.status_code == 200, answer.text
                 return answer.text
@@ -133,7 +133,7 @@ def test_the_page_shows_a_proposal_of_every_action(
 ) -> None:
     found = [opened(action) for _, action in CASES]
     monkeypatch.setattr(consortium, "get_open_proposals", lambda *_, **__: found)
-    assert page_of(tmp_path).count("Vote for it") == len(CASES)
+    assert page_of(tmp_path).count("Vote in favour") == len(CASES)
 
 
 def test_a_department_repeats_its_vote_once_enough_are_for_a_proposal(
@@ -143,8 +143,8 @@ def test_a_department_repeats_its_vote_once_enough_are_for_a_proposal(
     found = [opened(membership.SuspendDepartment("health"), CastVote("housing", True, 1))]
     monkeypatch.setattr(consortium, "get_open_proposals", lambda *_, **__: found)
     page = page_of(tmp_path)
-    assert "It has enough votes." in page
-    assert "Vote for it" in page
+    assert "The proposal has enough votes." in page
+    assert "Vote in favour" in page
 
 
 def test_the_page_names_the_newest_decisions(
@@ -153,7 +153,7 @@ def test_the_page_names_the_newest_decisions(
     monkeypatch.setattr(consortium, "CLOSED_MAX", 2)
     days = [membership.ChangeSetting("decide-days-open", days) for days in (2, 3, 4)]
     page = page_of(tmp_path, *days)
-    assert re.findall(r"(\d) from now on", page) == ["4", "3"]
+    assert re.findall(r"change to (\d)", page) == ["4", "3"]
 
 
 @pytest.mark.parametrize(

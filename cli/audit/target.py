@@ -1,0 +1,42 @@
+"""Opens the ledger that an audit command's TARGET argument refers to."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from audit.sources.open import open_ledger
+from audit.verify.verifier import LedgerSource, NodeUnreachable, SourceUnreadable
+from cli.output import CommandError
+from ledger.errors import LedgerError
+from ledger.genesis import GenesisFile
+
+
+@contextmanager
+def open_target(
+    target: str,
+    token: str | None,
+    genesis: GenesisFile | None = None,
+) -> Iterator[LedgerSource]:
+    """Open a data directory, an export or a running node as a ledger source.
+
+    Args:
+        genesis: If given, any other ledger is rejected.
+
+    Raises:
+        CommandError: The ledger is invalid.
+        SourceUnreadable: The target cannot be read.
+    """
+    try:
+        with open_ledger(target, token, genesis=genesis) as source:
+            yield source
+    except LedgerError as error:
+        raise CommandError(
+            f"{target}: {error}", "Run `concordat audit verify`; it names what is wrong."
+        ) from None
+
+
+def unreadable_error(error: SourceUnreadable, target: str | None = None) -> CommandError:
+    """Convert a read error to a `CommandError`. Pass `target` if the command has several."""
+    text = str(error) if target is None or str(error).startswith(target) else f"{target}: {error}"
+    return CommandError(
+        text, error.remedy, exit_code=3 if isinstance(error, NodeUnreachable) else 1
+    )

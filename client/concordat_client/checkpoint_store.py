@@ -1,0 +1,127 @@
+"""Persists the latest verified checkpoint, so that the client detects a fork or a rollback."""
+
+import json
+import os
+import secrets
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from concordat_client.encoding import members, natural, parse_json
+from concordat_client.errors import ConcordatError, InvalidProof, LedgerForked, NodeBehind
+from concordat_client.formats import HEX_ID
+from concordat_client.trust import Checkpoint
+
+try:
+    import fcntl
+except ImportError:  # Windows: processes cannot safely share a checkpoint file
+    fcntl = None  # type: ignore[assignment]
+
+_FILE_FORMAT = members(ledger_id=HEX_ID, height=natural, tree_size=natural, root=HEX_ID)
+
+
+class CheckpointStore:
+    """Stores one checkpoint in a JSON file that all processes of an application may share."""
+
+    def __init__(self, path: Path | None, ledger_id: bytes, *predecessor_ids: bytes) -> None:
+        """Open the store.
+
+        Args:
+            path: The file, or None to keep the checkpoint in memory only.
+            predecessor_ids: IDs of predecessor ledgers. A checkpoint of one of them is ignored.
+
+        Raises:
+            ConcordatError: The file is corrupt or belongs to another ledger.
+        """
+        self._path = path
+        self._latest: Checkpoint | None = None
+        self._ledger_id = ledger_id.hex()
+        self._predecessor_ids = [predecessor_id.hex() for predecessor_id in predecessor_ids]
+        self.read()
+
+    def read(self) -> Checkpoint | None:
+        """Return the stored checkpoint, if any. Raises `ConcordatError` for an unusable file."""
+        if self._path is None:
+            return self._latest
+        try:
+            stored = _FILE_FORMAT(parse_json(self._path.read_bytes(), bytes_max=4096))
+        except FileNotFoundError:
+            return None
+        except InvalidProof:
+            stored = {"ledger_id": "an unknown ledger"}
+        if stored["ledger_id"] in self._predecessor_ids:
+            return None
+        if stored["ledger_id"] != self._ledger_id:
+            raise ConcordatError(
+                f"{self._path} has a checkpoint of {stored['ledger_id']}, not this ledger.",
+                code="checkpoint-file-unusable",
+                remedy="Set `checkpoint_file` to another path, or ask an auditor to investigate.",
+            )
+        return Checkpoint(stored["height"], stored["tree_size"], bytes.fromhex(stored["root"]))
+
+    def compare_and_swap(self, new: Checkpoint, *, expected: Checkpoint | None) -> bool:
+        """Store `new` if the stored checkpoint is still `expected`.
+
+        Returns:
+            False if another process has stored a different checkpoint in the meantime.
+
+        Raises:
+            ConcordatError: The file cannot be written.
+        """
+        if new == expected:
+            return True
+        if self._path is None:
+            self._latest = new
+            return True
+        content = {
+            "ledger_id": self._ledger_id,
+            "height": new.height,
+            "tree_size": new.tree_size,
+            "root": new.root.hex(),
+        }
+        temporary = self._path.with_name(f"{self._path.name}.{secrets.token_hex(8)}")
+        try:
+            with _locked(self._path.parent):
+                if self.read() != expected:
+                    return False
+                temporary.write_text(json.dumps(content), encoding="ascii")
+                temporary.replace(self._path)
+        except OSError as error:
+            raise ConcordatError(
+                f"The latest checkpoint cannot be stored: {error}.",
+                code="checkpoint-file-unusable",
+                remedy="Set `checkpoint_file` to a path that the application can write to.",
+            ) from None
+        return True
+
+
+@contextmanager
+def _locked(path: Path) -> Iterator[None]:
+    """Hold an exclusive advisory lock on a directory."""
+    if fcntl is None:
+        yield
+        return
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        # Closing is not enough: a child that was forked meanwhile shares the descriptor's lock.
+        fcntl.flock(descriptor, fcntl.LOCK_UN)
+        os.close(descriptor)
+
+
+def needs_consistency_proof(old: Checkpoint | None, new: Checkpoint) -> bool:
+    """Return whether a consistency proof from `old` to `new` is required.
+
+    Raises:
+        NodeBehind: `new` is older than `old`.
+        LedgerForked: The checkpoints cannot belong to the same ledger.
+    """
+    if old is None or old == new:
+        return False
+    if new.tree_size < old.tree_size:
+        raise NodeBehind(new.tree_size, old.tree_size)
+    if new.tree_size == old.tree_size or new.height <= old.height:
+        raise LedgerForked(f"two checkpoints with {new.tree_size} leaves differ")
+    return True

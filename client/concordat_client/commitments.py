@@ -1,0 +1,85 @@
+"""Verifies a request and its rows against a receipt's commitments (formats.md, parts 2 and 11).
+
+The provider sends rows in chunks, and the receipt commits to the Merkle root of the chunks. The
+exchange result carries the blinding values that open the commitments.
+"""
+
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+import msgpack
+
+from concordat_client.errors import InvalidProof
+from concordat_client.hashing import digest, merkle_root
+from concordat_client.models import ExchangeResult, Value
+
+CHUNK_BYTES = 262_144
+"""A chunk ends with the first row that brings its size to at least this many bytes."""
+
+
+class ResponseVerifier:
+    """Rebuilds the chunks of a result from its rows, to verify the response commitment."""
+
+    def __init__(self, result: ExchangeResult) -> None:
+        """Start with no rows. `result` may be any page of the exchange."""
+        self._result = result
+        self._rows: list[Sequence[Value]] = []
+        self._size_bytes = 0
+        self._chunks: list[bytes] = []
+
+    def add(self, rows: Iterable[Sequence[Value]]) -> None:
+        """Add the next rows."""
+        for row in rows:
+            self._rows.append(row)
+            self._size_bytes += sum(
+                len(value.encode()) + 3 if isinstance(value, str) else 9 for value in row
+            )
+            if self._size_bytes >= CHUNK_BYTES:
+                self._finish_chunk()
+
+    def _finish_chunk(self) -> None:
+        self._chunks.append(msgpack.packb([self._result.fields, self._rows]))
+        self._rows, self._size_bytes = [], 0
+
+    def verify(self, receipt: dict[str, Any]) -> None:
+        """Verify all added rows against the receipt. Raises `InvalidProof` on a mismatch."""
+        ledger_id = bytes.fromhex(receipt["ledger_id"])
+        if self._rows or not self._chunks:
+            self._finish_chunk()
+        try:
+            blinding = bytes.fromhex(self._result.response_blinding)
+        except (TypeError, ValueError):
+            raise InvalidProof(
+                "the node sent no valid opening of the response commitment"
+            ) from None
+        tag = b"concordat/commitment/v1\x00response\x00"
+        if digest(tag, ledger_id, blinding, merkle_root(self._chunks)).hex() != receipt["response"]:
+            raise InvalidProof("the rows do not match the receipt's commitment")
+
+
+def verify_request_commitment(
+    result: ExchangeResult,
+    query: Mapping[str, Any],
+    fields: Sequence[str] | None,
+    receipt: dict[str, Any],
+) -> None:
+    """Verify that a result and its receipt belong to this query and these fields.
+
+    Args:
+        fields: The requested fields. None or empty means all granted fields.
+
+    Raises:
+        InvalidProof: The receipt commits to a different request.
+    """
+    canonical_query = json.dumps(json.loads(json.dumps(query)), ensure_ascii=False, sort_keys=True)
+    content = msgpack.packb([result.fields, canonical_query.encode("utf-8", "surrogatepass")])
+    try:
+        blinding = bytes.fromhex(result.request_blinding)
+    except (TypeError, ValueError):
+        raise InvalidProof("the node sent no valid opening of the request commitment") from None
+    tag = b"concordat/commitment/v1\x00request\x00"
+    ledger_id = bytes.fromhex(receipt["ledger_id"])
+    has_other_fields = bool(fields) and list(fields or ()) != result.fields
+    if has_other_fields or digest(tag, ledger_id, blinding, content).hex() != receipt["request"]:
+        raise InvalidProof("the result belongs to another query")

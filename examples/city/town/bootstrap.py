@@ -1,0 +1,360 @@
+"""Bootstraps the city's nodes, members, datasets and grants through the CLI and the HTTP API."""
+
+import json
+import os
+import secrets
+import socket
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from subprocess import Popen
+from typing import Any
+
+from click.testing import CliRunner
+from concordat_client import AsyncClient, Client, GrantRequest
+from demo.cluster import Cluster, DemoFailed, Department, free_ports
+from demo.sources import Postgres, is_postgres_available
+
+import cli.main
+import node.admin.commands
+from city.store import Store
+from city.town.issuer import build_add_issuer_action, generate_key, write_certificate
+from city.town.members import (
+    NODES,
+    OFFERS,
+    OPERATORS,
+    PORTAL,
+    PUBLIC_POLICY,
+    QUESTIONABLE_REQUEST,
+    REGISTERS,
+    GrantSpec,
+    required_grants,
+    select_hosted_departments,
+)
+from city.town.registers import Person, days_ago, infection_tests_script, write_csv, write_sqlite
+
+PROGRAMS = {"concordat": cli.main.main, "concordat-node": node.admin.commands.main}
+
+SETTINGS = (
+    *("department-threshold-percent=50", "setting-threshold-percent=50"),
+    *("emergency-exchanges-max=1000000", "index-interval-ms=300000"),
+)
+"""Consortium settings: votes need half of the members, an emergency grant can serve the whole city,
+and access logs are updated every five minutes.
+"""
+
+ROLES = ("app", "steward", "auditor", "operator", "delegate")
+
+DESK_PASSWORD = "desk"
+"""The password with which officials sign in to the portal. It protects only synthetic data."""
+
+VISITOR = "SYN-000009"
+"""A resident who is eligible for the rent allowance and the bus pass."""
+
+START_TIMEOUT_S = 120.0
+"""Start-up timeout. It is generous because the city starts all its processes at once."""
+
+_command_lock = threading.Lock()
+
+
+def run_command(program: str, *arguments: str) -> str:
+    """Run a Concordat command in this process, and return its output. Raises `DemoFailed`.
+
+    Bootstrapping takes about a hundred commands, and a subprocess needs half a second to start.
+    """
+    with _command_lock:  # CliRunner replaces the process-wide standard output
+        result = CliRunner().invoke(PROGRAMS[program], list(arguments))
+    if result.exit_code != 0:
+        raise DemoFailed(
+            f"{program} {' '.join(arguments[:3])}: {result.output} {result.exception!r}"
+        )
+    return result.stdout
+
+
+class Town(Cluster):
+    """The whole city: the nodes, the operators' systems and the citizen portal.
+
+    Attributes:
+        app: The portal's URL.
+    """
+
+    def __init__(self, folder: Path, departments: int) -> None:
+        super().__init__(folder, NODES)
+        self.hosted_departments = select_hosted_departments(departments)
+        self.app = ""
+        self._clients: dict[str, Client] = {}
+
+    def launch(self, people: list[Person], echo: Callable[[str], None]) -> None:
+        """Found the ledger, start all processes, admit the members and create their grants."""
+        systems_port, app_port, issuer_port = free_ports(3)
+        self.bootstrap(*SETTINGS)
+        for index, (name, title) in enumerate(self.hosted_departments.items()):
+            self._enrol_hosted(name, title, self[list(NODES)[index % len(NODES)]])
+        for name in NODES:
+            self._add_token(self[name], "delegate")
+        self._create_sources(people, systems_port)
+        portal, key = self[PORTAL], generate_key()
+        app, issuer = f"http://127.0.0.1:{app_port}", f"https://localhost:{issuer_port}"
+        shared = {"SECRET": secrets.token_hex()}
+        self._start_server(
+            "city.identity",
+            issuer_port,
+            shared | {"ISSUER": issuer, "APP": app, "KEY": json.dumps(key.as_dict(private=True))},
+            tls=self._trust_issuer(portal),
+        )
+        echo(f"starting {len(NODES)} nodes")
+        systems = self._start_systems(systems_port)
+        self.start()
+        echo(f"admitting {len(self.hosted_departments)} hosted departments and operators")
+        for name in self.hosted_departments:
+            self._admit(name)
+        self._pass_proposal(
+            build_add_issuer_action(issuer, key, PORTAL),
+            "Residents can see who accessed their data.",
+        )
+        echo("publishing datasets, and requesting and approving grants")
+        self._publish()
+        self._create_grants()
+        settings = {
+            "URL": portal.url,
+            "TOKEN": portal.tokens["app"],
+            "DEPARTMENT": PORTAL,
+            "DATABASE": str(portal.folder / "app.db"),
+            "OPERATORS": systems,
+            "DESK": DESK_PASSWORD,
+            "MY_DATA": f"{portal.url}/my-data",
+        }
+        self.app = self._start_server("city.app", app_port, shared | settings)
+
+    def steward(self, name: str) -> AsyncClient:
+        """Create a client with a department's steward token, for use in `async with`."""
+        return AsyncClient(self[name].url, self[name].tokens["steward"])
+
+    def start(self) -> None:
+        """Start the nodes, and wait until they are ready."""
+        for name in NODES:
+            self[name].start()
+        for name in NODES:
+            self.wait_ready(self[name], START_TIMEOUT_S)
+
+    def _run(self, name: str, *arguments: str) -> str:
+        return run_command(name, *arguments)
+
+    def _start_systems(self, port: int) -> str:
+        """Start the operators' systems, and return their URL."""
+        present = [self[name] for name in OPERATORS if name in self.hosted_departments]
+        nodes = self.folder / "operators.json"
+        nodes.write_text(
+            json.dumps(
+                {operator.name: (operator.url, operator.tokens["app"]) for operator in present}
+            )
+        )
+        return self._start_server("city.town.operators", port, {"NODES": str(nodes)})
+
+    def _trust_issuer(self, portal: Department) -> Path:
+        """Create the issuer's certificate, make the portal's node trust it, and return its path."""
+        path = self.folder / "issuer.pem"
+        write_certificate(path)
+        portal.launcher = ("env", f"SSL_CERT_FILE={path}")
+        with (portal.folder / "node.toml").open("a", encoding="utf-8") as file:
+            file.write(f'\n[console]\npublic_url = "{portal.url}"\n')
+        return path
+
+    def _start_server(
+        self, module: str, port: int, settings: dict[str, str], *, tls: Path | None = None
+    ) -> str:
+        """Start an ASGI application, and return its URL once it accepts connections.
+
+        Args:
+            settings: Additional environment variables.
+            tls: A PEM file with the private key and the certificate.
+        """
+        path = self.folder / f"{module}.log"
+        with path.open("wb") as log:
+            process = Popen(  # noqa: S603 - our own command
+                [
+                    *(sys.executable, "-m", "uvicorn", f"{module}:app"),
+                    *("--port", str(port), "--no-access-log"),
+                    *("--timeout-graceful-shutdown", "2"),  # don't wait for stopped nodes
+                    *(
+                        ()
+                        if tls is None
+                        else ("--ssl-keyfile", str(tls), "--ssl-certfile", str(tls))
+                    ),
+                ],
+                stdout=log,
+                stderr=log,
+                env=os.environ | settings | {"PYTHONPATH": os.pathsep.join(sys.path)},
+                start_new_session=True,  # only the parent gets Ctrl-C, and stops its children
+            )
+        self.helpers.append(process)
+        deadline = time.monotonic() + START_TIMEOUT_S
+        while True:
+            try:
+                socket.create_connection(("127.0.0.1", port)).close()
+                return f"http://127.0.0.1:{port}"
+            except ConnectionError:
+                if process.poll() is not None or time.monotonic() > deadline:
+                    log_tail = path.read_text(encoding="utf-8", errors="replace")[-2000:]
+                    raise DemoFailed(f"{module} did not start:\n{log_tail}") from None
+                time.sleep(0.1)
+
+    def _enrol_hosted(self, name: str, title: str, host: Department) -> None:
+        """Generate a hosted department's keys, and create its directory on the host."""
+        keys_dir, folder = self.folder / f"{name}-keys", host.folder / "hosted" / name
+        options = ("--department", name, "--title", title, "--join", str(self.genesis))
+        run_command("concordat-node", "enrol", str(keys_dir), *options)
+        config = ("--config", str(host.folder / "node.toml"))
+        enrolment = str(keys_dir / f"{name}.enrolment.json")
+        run_command("concordat-node", "host", enrolment, str(folder), *config)
+        hosted = Department(name, folder, host.http_port, host.rpc_port)
+        self.departments[name] = hosted
+        for role in ROLES[:-1]:
+            self._add_token(hosted, role)
+
+    def _add_token(self, department: Department, role: str) -> None:
+        config = ("--config", str(department.folder / "node.toml"))
+        secret = run_command(
+            "concordat-node", "token", "add", f"city-{role}", "--role", role, *config
+        )
+        department.tokens[role] = secret.strip()
+
+    def _create_sources(self, people: list[Person], systems_port: int) -> None:
+        """Create and configure the data sources: SQLite, PostgreSQL, CSV files and HTTP APIs."""
+        for host in NODES:
+            folder = self[host].folder
+            hosted = [
+                member
+                for member in self.hosted_departments
+                if self[member].folder.parent.parent == folder
+            ]
+            entries = "".join(f'{member} = "hosted/{member}"\n' for member in hosted)
+            with (folder / "node.toml").open("a", encoding="utf-8") as file:
+                file.write(f"\n[hosted_departments]\n{entries}")
+        self._create_sqlite_source(
+            "civil-affairs/residents",
+            [(p.id_number, p.name, str(p.born), p.address, int(p.registered)) for p in people],
+        )
+        self._create_sqlite_source(
+            "tax-office/incomes", [(p.id_number, p.income) for p in people if p.income]
+        )
+        exposed = [(p.id_number, str(days_ago(2))) for p in people if p.exposed]
+        self._create_sqlite_source("transport/exposures", exposed)
+        rents = [(p.id_number, p.rent, days_ago(900)) for p in people if p.rent]
+        self._create_csv_source("housing/tenancies", rents)
+        students = [(p.id_number, p.school, days_ago(-300)) for p in people if p.school]
+        self._create_csv_source("education/students", students)
+        self._create_tests_source(people)
+        Store(self[PORTAL].folder / "app.db").close()
+        self._add_dataset_source(
+            f"{PORTAL}/journeys", kind="sql", url="sqlite:///app.db", table="journeys"
+        )
+        for name in OPERATORS:
+            if name in self.hosted_departments:
+                url = f"http://127.0.0.1:{systems_port}/{name}/offers"
+                self._add_dataset_source(f"{name}/offers", kind="http", url=url)
+
+    def _add_dataset_source(self, dataset: str, **settings: Any) -> None:
+        publisher, _, name = dataset.partition("/")
+        self.add_source(publisher, {"dataset": name} | settings)
+
+    def _create_sqlite_source(self, dataset: str, rows: Iterable[tuple[object, ...]]) -> None:
+        publisher, _, name = dataset.partition("/")
+        columns = ", ".join(REGISTERS[dataset].fields)
+        write_sqlite(self[publisher].folder / f"{name}.db", name, columns, rows)
+        self._add_dataset_source(dataset, kind="sql", url=f"sqlite:///{name}.db", table=name)
+
+    def _create_csv_source(self, dataset: str, rows: Iterable[tuple[object, ...]]) -> None:
+        publisher, _, name = dataset.partition("/")
+        write_csv(self[publisher].folder / f"{name}.csv", list(REGISTERS[dataset].fields), rows)
+        self._add_dataset_source(dataset, kind="csv", path=f"{name}.csv")
+
+    def _create_tests_source(self, people: list[Person]) -> None:
+        """Store the infection tests in PostgreSQL if it is available, and otherwise in SQLite."""
+        self.folder.chmod(0o711)
+        if not is_postgres_available(self.folder):
+            rows = [(p.id_number, str(days_ago(1)), int(p.infected)) for p in people]
+            self._create_sqlite_source("health/tests", rows)
+            return
+        postgres = Postgres(
+            self.folder / "postgres", self.spare_ports[1], infection_tests_script(people)
+        )
+        self.closers.append(postgres.stop)
+        self._add_dataset_source("health/tests", kind="sql", url=postgres.url, table="tests")
+
+    def _admit(self, name: str) -> None:
+        """Admit a hosted department by vote, and authorize its host to sign on its behalf."""
+        keys_dir = self.folder / f"{name}-keys"
+        enrolment = json.loads((keys_dir / f"{name}.enrolment.json").read_text(encoding="utf-8"))
+        action = {"action": "admit-department", "enrolment": enrolment}
+        self._pass_proposal(action, "It serves the residents of this city.")
+        host = next(member for member in NODES if self[member].http_port == self[name].http_port)
+        self._run_as_hosted(
+            name, "add-key", str(self[name].folder / "record-key.json"), "--host", host
+        )
+
+    def _pass_proposal(self, action: dict[str, Any], reason: str) -> None:
+        """Propose an action, and cast enough votes to pass it."""
+        first, *others = (self[member].client("delegate") for member in NODES)
+        proposal = first.post("/v1/proposals", {"action": action, "reason": reason})["record_id"]
+        missing = first.get(f"/v1/proposals/{proposal}")["needed"] - 1
+        for other in others[:missing]:
+            other.post(f"/v1/proposals/{proposal}/ballot", {"approves": True})
+        for hosted in list(self.hosted_departments)[: max(0, missing - len(others))]:
+            self._run_as_hosted(hosted, "vote", proposal, "yes")
+
+    def _run_as_hosted(self, name: str, *arguments: str) -> None:
+        """Run a `concordat consortium` command with a hosted department's own keys."""
+        node = ("--url", self[PORTAL].url, "--token", self[PORTAL].tokens["app"])
+        keys = ("--keys", str(self.folder / f"{name}-keys" / "keys"))
+        run_command("concordat", "consortium", *arguments, *keys, *node)
+
+    def _get_steward_client(self, name: str) -> Client:
+        """Return a cached client with a department's steward token, for use during start-up."""
+        if name not in self._clients:
+            self._clients[name] = Client(self[name].url, self[name].tokens["steward"])
+            self.closers.append(self._clients[name].close)
+        return self._clients[name]
+
+    def _publish(self) -> None:
+        """Publish all datasets, and an automatic approval policy for each public one."""
+        offers = {f"{name}/offers": OFFERS for name in OPERATORS if name in self.hosted_departments}
+        for dataset, register in (REGISTERS | offers).items():
+            publisher, _, name = dataset.partition("/")
+            self._get_steward_client(publisher).publish_dataset(register.to_offer(name))
+            if register.classification == "public":
+                steward = self[publisher].client("steward")
+                steward.post(f"/v1/policies/{name}", {"policy": PUBLIC_POLICY})
+
+    def _create_grants(self) -> None:
+        """Request and approve all grants, and leave one questionable request pending."""
+        requested = {
+            self._request_grant(spec): spec for spec in required_grants(set(self.departments))
+        }
+        for grant_id, spec in requested.items():
+            provider, _, name = spec.dataset.partition("/")
+            if name != "offers":
+                self._get_steward_client(provider).decide(grant_id, "approve")
+        portal, deadline = self._get_steward_client(PORTAL), time.monotonic() + START_TIMEOUT_S
+        while any(portal.list_grants(status="requested")):
+            if time.monotonic() > deadline:
+                raise DemoFailed("some grant requests are still pending")
+            time.sleep(0.1)
+        if QUESTIONABLE_REQUEST.consumer in self.hosted_departments:
+            self._request_grant(QUESTIONABLE_REQUEST)
+
+    def _request_grant(self, spec: GrantSpec) -> str:
+        """Request a grant, and return its ID."""
+        provider, _, dataset = spec.dataset.partition("/")
+        request: GrantRequest = {
+            "provider": provider,
+            "dataset": dataset,
+            "fields": list(spec.fields),
+            "purpose": "dpv:RequestedServiceProvision",
+            "description": spec.description,
+            "legal_basis": "dpv:LegalObligation",
+            "legal_reference": spec.legal_reference,
+        }
+        return self._get_steward_client(spec.consumer).request_grant(request).record_id

@@ -1,0 +1,263 @@
+"""Simulates a day in the city: residents and officials use the portal over HTTP, like browsers.
+
+Visitors can act in the same city through the portal and the consoles. The simulation therefore
+checks the current state before it acts, and counts errors instead of raising them.
+"""
+
+import asyncio
+import random
+import re
+import ssl
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from datetime import date, timedelta
+from itertools import pairwise
+
+import httpx2
+from concordat_client import AsyncClient, ConcordatError, GrantRequest
+
+from city.health import FIELDS, GRANT_DESCRIPTION
+from city.journeys import PARTS
+from city.town.members import PORTAL
+from city.town.registers import Person
+
+HOURLY_PERCENT = dict(enumerate((4, 6, 9, 10, 9, 7, 6, 6, 7, 8, 7, 6, 6, 4, 3, 2), start=7))
+"""Percentage of the day's activities in each hour. Nothing happens between 23:00 and 7:00."""
+
+EPIDEMIC_HOURS = range(11, 15)
+"""Hours of the epidemic. Half the residents request a code in the first, a tenth in each other."""
+
+REVIEW_HOUR = 17
+"""The hour at which the providers review the emergency."""
+
+CONCURRENCY_MAX = 16
+"""Maximum number of residents who use the portal concurrently."""
+
+TRIPS = (
+    ("tourist-line", "shuttle", "cable-car"),
+    ("airport-bus", "taxi", "bicycle"),
+    ("car", "parking"),
+    ("charter", "tea"),
+)
+"""Typical combinations of journey parts. Each also includes a room and a ticket."""
+
+_STATUS = re.compile(r'verdict (\w+)"')
+_CODE = re.compile(r"<code>([\w-]+)</code>")
+_PENDING = re.compile(r'action="(/desk/[\w-]+)"')
+
+_TLS = ssl.create_default_context()
+"""Shared, because creating a TLS context takes longer than a resident's whole session."""
+
+Activity = Callable[[httpx2.AsyncClient, Person], Awaitable[None]]
+
+
+class SimulatedDay:
+    """One simulated day.
+
+    Attributes:
+        served: Counts by service, operator and outcome.
+        latencies_s: The time from each application to its decision.
+        code_times_s: The monotonic time at which each health code was shown.
+        emergencies: The emergency grant's ID for each dataset.
+        failures: Counts by error code.
+    """
+
+    def __init__(
+        self, app: str, desk: str, people: list[Person], steward: Callable[[str], AsyncClient]
+    ) -> None:
+        """Prepare the day.
+
+        Args:
+            app: The portal's URL.
+            desk: The officials' password.
+            steward: Creates a client with a department's steward token.
+        """
+        self.served: Counter[str] = Counter()
+        self.latencies_s: list[float] = []
+        self.code_times_s: list[float] = []
+        self._app, self._desk, self._people, self._steward = app, desk, people, steward
+        self._rng = random.Random(date.today().toordinal())  # noqa: S311, DTZ011 - made-up people
+        self.emergencies: dict[str, str] = {}
+        self.failures: Counter[str] = Counter()
+        self._slots = asyncio.Semaphore(CONCURRENCY_MAX)
+
+    async def run(self, seconds: float, echo: Callable[[str], None]) -> None:
+        """Simulate 7:00 to 23:00 in `seconds`, with one activity per resident on average."""
+        hour_s, start_s = seconds / len(HOURLY_PERCENT), time.monotonic()
+        async with asyncio.TaskGroup() as group:
+            for hour, percent in HOURLY_PERCENT.items():
+                if hour == EPIDEMIC_HOURS[0]:
+                    await self.declare_emergency(len(EPIDEMIC_HOURS) * hour_s)
+                if hour == REVIEW_HOUR:
+                    await self.review_emergency()
+                activities = [
+                    self._choose_activity() for _ in range(len(self._people) * percent // 100)
+                ]
+                if hour in EPIDEMIC_HOURS:
+                    divisor = 2 if hour == EPIDEMIC_HOURS[0] else 10
+                    activities += [self._show_code] * (len(self._people) // divisor)
+                if hour == REVIEW_HOUR:  # a few requests arrive after the emergency has ended
+                    activities += [self._show_code] * 3
+                self._rng.shuffle(activities)
+                for index, activity in enumerate(activities):
+                    await _sleep_until(start_s + hour_s * (hour - 7 + index / len(activities)))
+                    await self._slots.acquire()
+                    group.create_task(self._perform(activity))
+                await _sleep_until(start_s + hour_s * (hour - 6))
+                await self.process_pending()
+                echo(self._format_status(hour + 1))
+                if hour == EPIDEMIC_HOURS[-1]:
+                    echo(self._format_epidemic())
+
+    def _format_status(self, hour: int) -> str:
+        served, latencies = self.served, sorted(self.latencies_s) or [0.0]
+        median, p99 = latencies[len(latencies) // 2], latencies[len(latencies) * 99 // 100]
+        failed = "".join(f"; {count} failed with {code}" for code, count in self.failures.items())
+        return (
+            f"{hour % 24:02}:00  {served['granted'] + served['refused']:5} decided by rules, "
+            f"{served['waits']:3} by officials, {served['journey']:4} journeys, "
+            f"{served['code']:5} health codes; decision time median {median:.2f} s, p99 "
+            f"{p99:.2f} s{failed}"
+        )
+
+    def _format_epidemic(self) -> str:
+        per_second = Counter(int(time_s) for time_s in self.code_times_s)
+        gaps = [next_s - time_s for time_s, next_s in pairwise(self.code_times_s)]
+        return (
+            f"       the epidemic is over: {len(self.code_times_s)} health codes, up to "
+            f"{max(per_second.values(), default=0)} per second; longest gap "
+            f"{max(gaps, default=0):.1f} s"
+        )
+
+    def _choose_activity(self) -> Activity:
+        return self._travel if self._rng.random() < 0.1 else self._apply
+
+    async def _perform(self, activity: Activity) -> None:
+        """Sign in as a random resident and perform an activity."""
+        person = self._rng.choice(self._people)
+        try:
+            with self._counting_failures():
+                async with self._browser(person.id_number) as browser:
+                    await activity(browser, person)
+        finally:
+            self._slots.release()
+
+    @contextmanager
+    def _counting_failures(self) -> Iterator[None]:
+        """Count a refusal or an outage in `failures`, and let the day continue."""
+        try:
+            yield
+        except httpx2.HTTPError as error:
+            self.failures[_error_code(error)] += 1
+        except ConcordatError as error:
+            self.failures[error.code] += 1
+
+    @asynccontextmanager
+    async def _browser(self, card: str) -> AsyncIterator[httpx2.AsyncClient]:
+        """Yield an HTTP session that is signed in to the portal."""
+        async with httpx2.AsyncClient(
+            base_url=self._app, follow_redirects=True, trust_env=False, timeout=60, verify=_TLS
+        ) as browser:
+            await _post_form(browser, "/sign-in", card=card)
+            yield browser
+
+    async def _apply(self, browser: httpx2.AsyncClient, person: Person) -> None:
+        """Apply for a suitable service, and submit the form without corrections."""
+        if person.school:
+            service = "student-card"
+        else:
+            service = "rent-allowance" if person.rent and person.age < 65 else "bus-pass"
+        start_s = time.monotonic()
+        form = await _post_form(browser, f"/services/{service}")
+        decision = await _post_form(browser, form.url.path)
+        self.latencies_s.append(time.monotonic() - start_s)
+        self.served[service] += 1
+        self.served[_STATUS.findall(decision.text)[0]] += 1
+
+    async def _travel(self, browser: httpx2.AsyncClient, person: Person) -> None:
+        """Plan a journey and book it."""
+        day = date.today() + timedelta(days=self._rng.randrange(1, 20))  # noqa: DTZ011
+        parts = ("room", "ticket", *self._rng.choice(TRIPS))
+        plate = f"SYN {person.id_number[-4:]}" if "parking" in parts else ""
+        travellers = {"nights": "2", "adults": "2", "phone": "555 0100", "plate": plate}
+        self.served.update({PARTS[name].operator for name in parts})
+        plan = await _post_form(browser, "/journeys", day=str(day), parts=parts, **travellers)
+        booked = await _post_form(browser, plan.url.path)
+        self.served["journey" if 'class="ticket"' in booked.text else "no places"] += 1
+
+    async def _show_code(self, browser: httpx2.AsyncClient, _: Person) -> None:
+        """Request a health code, which succeeds only during the emergency."""
+        page = await _post_form(browser, "/health-code")
+        if 'class="pass ' in page.text:
+            self.served["code"] += 1
+            self.code_times_s.append(time.monotonic())
+        else:
+            self.served["no code"] += 1
+
+    async def process_pending(self) -> None:
+        """Approve pending applications, but leave the three newest for visitors to decide."""
+        with self._counting_failures():
+            async with self._browser(self._desk) as browser:
+                pending = _PENDING.findall((await browser.get("/desk")).text)
+                for path in pending[3:]:
+                    await _post_form(
+                        browser, path, status="granted", reason="Reviewed and approved."
+                    )
+
+    # The epidemic: two departments grant temporary access, and review it afterwards.
+
+    async def declare_emergency(self, seconds: float) -> None:
+        """Declare an emergency that lasts `seconds`, and confirm it as each provider."""
+        for dataset, fields in FIELDS.items():
+            provider, _, name = dataset.partition("/")
+            request: GrantRequest = {
+                "provider": provider,
+                "dataset": name,
+                "fields": fields,
+                "purpose": "dpv:PublicBenefit",
+                "description": GRANT_DESCRIPTION,
+                "legal_basis": "dpv:VitalInterest",
+                "legal_reference": "Infection Control Act §3",
+                "valid_for_ms": round(seconds * 1_000),
+                "limits": {"subjects_named": True, "exchanges_max": 100 * len(self._people)},
+            }
+            situation = "An infection is spreading on the city's buses."
+            with self._counting_failures():
+                async with self._steward(PORTAL) as consumer, self._steward(provider) as owner:
+                    grant_id = (await consumer.declare_emergency(request, situation)).record_id
+                    self.emergencies[dataset] = grant_id
+                    if (await owner.get_grant(grant_id))["status"] == "requested":
+                        await owner.confirm_emergency(grant_id)
+
+    async def review_emergency(self) -> None:
+        """Review the emergency as each provider, unless a visitor already has."""
+        findings = "The infection was stopped within a day."
+        for dataset, grant_id in self.emergencies.items():
+            with self._counting_failures():
+                async with self._steward(dataset.partition("/")[0]) as owner:
+                    emergency = (await owner.get_grant(grant_id))["emergency"]
+                    if emergency and not emergency["verdict"]:
+                        await owner.review_emergency(grant_id, "justified", findings)
+
+
+def _error_code(error: httpx2.HTTPError) -> str:
+    """Return the error code shown on the page, or else the HTTP status or exception type."""
+    if isinstance(error, httpx2.HTTPStatusError):
+        codes = _CODE.findall(error.response.text)
+        return str(codes[0]) if codes else f"status {error.response.status_code}"
+    return type(error).__name__
+
+
+async def _post_form(
+    browser: httpx2.AsyncClient, path: str, **values: str | tuple[str, ...]
+) -> httpx2.Response:
+    """Submit a form and return the response. Raises `HTTPError`, also for an error status."""
+    response = await browser.post(path, data=values)
+    return response.raise_for_status()
+
+
+async def _sleep_until(deadline_s: float) -> None:
+    """Sleep until a time on the monotonic clock."""
+    await asyncio.sleep(max(0.0, deadline_s - time.monotonic()))

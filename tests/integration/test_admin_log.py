@@ -1,0 +1,104 @@
+"""The admin audit log: local administrative changes are recorded on the ledger by name."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+from support.audit_tables import query_ledger
+
+from integration.test_openings import get_as_auditor
+from integration.test_refused_exchanges import Harness, run
+from node.console.sessions import Sessions
+from node.credentials.tokens import Tokens
+from node.server import admin_log
+from node.server.admin_log import AdminLog
+from node.tasks.health_checks import BACKUP_FILE
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def disable_periodic_flush(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Disable the node's periodic flush."""
+    monkeypatch.setattr(admin_log, "FLUSH_INTERVAL_S", 3_600.0)
+
+
+async def flush_events(harness: Harness, log: AdminLog) -> list[str]:
+    """Flush the admin log, and return what the new admin events are about."""
+    node, sql = harness.provider.node, "SELECT about FROM admin_events ORDER BY height"
+
+    def rows() -> list[str]:
+        return [about for (about,) in query_ledger(node, sql)]
+
+    before = rows()
+    await log.flush()
+    return ",".join(rows()[len(before) :]).split(",")
+
+
+def test_token_source_and_backup_changes_are_logged_once(tmp_path: Path) -> None:
+    async def scenario(harness: Harness) -> None:
+        department = harness.provider
+        config = department.node.config
+        assert "new source residents" in await flush_events(harness, AdminLog(department))
+        log = AdminLog(department)  # as after a restart
+        assert await flush_events(harness, log) == [""]
+        tokens = Tokens(config.base / config.node.tokens)  # as the CLI would
+        tokens.add(name="curious", role="auditor", expires_at_ms=2**50)
+        (config.path(config.node.spool) / BACKUP_FILE).write_text("1")
+        assert await flush_events(harness, log) == ["new backup", "new token curious (auditor)"]
+        tokens.revoke("curious")
+        assert await flush_events(harness, log) == ["removed token curious (auditor)"]
+
+    run(tmp_path, scenario)
+
+
+def test_source_with_non_normalized_name_is_logged(tmp_path: Path) -> None:
+    async def scenario(harness: Harness) -> None:
+        log = AdminLog(harness.provider)
+        await flush_events(harness, log)
+        harness.provider.node.config.sources["u\u0308ber"] = {"kind": "csv"}  # decomposed ü
+        assert await flush_events(harness, log) == ["new source 'u\\u0308ber'"]
+
+    run(tmp_path, scenario)
+
+
+def test_token_used_and_revoked_between_flushes_is_logged(tmp_path: Path) -> None:
+    async def scenario(harness: Harness) -> None:
+        log = AdminLog(harness.provider)
+        await flush_events(harness, log)
+        assert (await get_as_auditor(harness, "/v1/records")).status_code == 200
+        name = f"auditor-{harness.sequence}"
+        harness.provider.tokens.revoke(name)
+        assert await flush_events(harness, log) == [f"new and removed token {name} (auditor)"]
+
+    run(tmp_path, scenario)
+
+
+def test_console_sign_in_is_logged_with_person_as_actor(tmp_path: Path) -> None:
+    async def scenario(harness: Harness) -> None:
+        department, sessions = harness.provider, Sessions(harness.provider)
+        log = AdminLog(department)
+        await flush_events(harness, log)
+        assert sessions.start_with_roles("person-1f0c62b79a3d", "Ann", ("steward", "auditor"))
+        assert await flush_events(harness, log) == ["steward"]
+        assert await flush_events(harness, log) == [""]
+        sql = "SELECT actor FROM admin_events WHERE act = 'signed-in'"
+        found = query_ledger(department.node, sql)
+        assert [actor for (actor,) in found] == ["person-1f0c62b79a3d"]
+
+    run(tmp_path, scenario)
+
+
+def test_last_sign_ins_are_logged_on_shutdown(tmp_path: Path) -> None:
+    async def scenario(harness: Harness) -> None:
+        department = harness.provider
+        task = asyncio.create_task(AdminLog(department).run())
+        await asyncio.sleep(0)
+        Sessions(department).with_roles("person-1f0c62b79a3d", "Ann", ("steward",))
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+        sql = "SELECT actor FROM admin_events WHERE act = 'signed-in'"
+        found = query_ledger(department.node, sql)
+        assert [actor for (actor,) in found] == ["person-1f0c62b79a3d"]
+
+    run(tmp_path, scenario)

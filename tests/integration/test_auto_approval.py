@@ -1,0 +1,168 @@
+"""Policy-based automatic approval of grant requests between real nodes."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack, closing
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+from demo.cluster import free_ports
+from support import event_loop
+
+from audit.reports.policy_replay import replay_decisions
+from contracts.grants import Grant, GrantAmend, get_grant
+from contracts.limits import Limits
+from contracts.policies import PolicyPublish
+from node.admin.dev import YEAR_MS, _create_consortium, _set_up_sample_grant, _submit
+from node.config import load_config
+from node.exchange import auto_approval
+from node.exchange.consumer import DataRequest
+from node.replica.ports import Accepted, Rejected
+from node.runtime.node import Node, OutcomeUnknown
+from node.server.wiring import run_node
+from node.tasks.department import Department
+
+POLICY = """
+@id("a-few-rows")
+permit(principal == Department::"service-desk", action, resource)
+when { context.rows_max > 0 && context.rows_max <= 10 };
+@id("never-onward")
+forbid(principal, action, resource) when { context.onward };
+"""
+
+
+async def wait_for_decision(department: Department, grant_id: bytes) -> Grant:
+    """Wait until the grant has no pending decision, and return it."""
+    async for _ in department.node.events.heights(-1, certified=True):
+        known = get_grant(department.node.view(), grant_id)
+        if known is not None and known.pending is None:
+            return known
+    raise AssertionError("the node stopped")
+
+
+def run(folder: Path, scenario: Callable[[Department, Department, bytes], Awaitable[None]]) -> None:
+    port = free_ports(3)[0]
+    names = ("registry", "service-desk")
+
+    async def play() -> None:
+        async with asyncio.timeout(60), AsyncExitStack() as stack:
+            services = [
+                await stack.enter_async_context(run_node(load_config(folder / name / "node.toml")))
+                for name in names
+            ]
+            plain = bytes.fromhex(await _set_up_sample_grant(services))
+            await scenario(services[0], services[1], plain)
+
+    _create_consortium(folder, names, f"127.0.0.1:{port}")
+    event_loop.run(play())
+
+
+async def request_more(consumer: Department, first: bytes) -> list[bytes]:
+    """Renew a grant and request it again. Returns the requests that need a steward's decision."""
+    known = get_grant(consumer.node.view(), first)
+    assert known is not None
+    await _submit(consumer, "grant.amend", GrantAmend(first, known.request), "renewal")
+    return [first, await _submit(consumer, "grant.request", known.request, "second")]
+
+
+def reject_once(node: Node, kind: bytes, monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
+    """Make the node reject its first record of this kind, as if its mempool were full.
+
+    Returns a list that receives the rejected record.
+    """
+    refused: list[bytes] = []
+    submit = node.submit
+
+    async def submit_later(raw: bytes, **how: Any) -> Accepted | Rejected | OutcomeUnknown:
+        if kind in raw and not refused:
+            refused.append(raw)
+            return Rejected("busy", "too many records are under way", retry_after_ms=1_000)
+        return await submit(raw, **how)
+
+    monkeypatch.setattr(node, "submit", submit_later)
+    return refused
+
+
+def test_policy_decides_request_after_full_mempool_and_passes_audit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(auto_approval, "RETRY_S", 0.0)
+
+    async def scenario(provider: Department, consumer: Department, plain: bytes) -> None:
+        refused = reject_once(provider.node, b"grant.permit", monkeypatch)
+        known = get_grant(provider.node.view(), plain)
+        assert known is not None
+        published = PolicyPublish("residents")
+        document = POLICY.encode()
+        await _submit(provider, "policy.publish", published, "policy", document=document)
+        cases = {
+            "small": ({"limits": Limits(rows_max=10)}, "approved"),
+            "onward": ({"limits": Limits(rows_max=10), "onward": True}, "refused"),
+        }
+        for name, (changes, status) in cases.items():
+            wanted = msgspec.structs.replace(known.request, **changes)
+            grant_id = await _submit(consumer, "grant.request", wanted, name)
+            decided = await wait_for_decision(consumer, grant_id)
+            assert decided.status == status
+            assert decided.decided.actor == "policy engine"
+            if status == "approved":
+                ask = DataRequest(
+                    grant_id,
+                    wanted.purpose,
+                    "case",
+                    {"where": {"id_number": "SYN-0001"}},
+                    None,
+                    "tester",
+                )
+                received = await consumer.consumer.exchange(ask, timeout_s=20.0)
+                with closing(received):
+                    assert len(received.read_chunk().rows) == 1
+                more = await request_more(consumer, grant_id)
+        for each in more:
+            left = get_grant(provider.node.view(), each)
+            assert left is not None and left.pending is not None
+        large = msgspec.structs.replace(
+            known.request, valid_until_ms=wanted.valid_from_ms + YEAR_MS
+        )
+        waits = await _submit(consumer, "grant.request", large, "large")
+        await _submit(provider, "policy.publish", published, "again", document=document)
+        left = get_grant(provider.node.view(), waits)
+        assert left is not None and left.status == "requested"
+        found = replay_decisions(provider.node.store, provider.node.genesis)
+        assert [(each.recorded.verdict, each.supported) for each in found] == [
+            ("permit", True),
+            ("forbid", True),
+        ]
+        assert refused
+
+    run(tmp_path, scenario)
+
+
+def test_policy_replaced_during_decision_is_superseded_by_new_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(provider: Department, consumer: Department, plain: bytes) -> None:
+        async def publish(text: str) -> None:
+            body = PolicyPublish("residents")
+            await _submit(provider, "policy.publish", body, None, document=text.encode())
+
+        submit, replaced = provider.node.submit, []
+
+        async def too_late(raw: bytes, **how: Any) -> Accepted | Rejected | OutcomeUnknown:
+            if b"grant.forbid" in raw and not replaced:
+                replaced.append(raw)
+                await publish("permit(principal, action, resource);")
+            return await submit(raw, **how)
+
+        await publish("forbid(principal, action, resource);")
+        monkeypatch.setattr(provider.node, "submit", too_late)
+        known = get_grant(provider.node.view(), plain)
+        assert known is not None
+        decided = await wait_for_decision(
+            provider, await _submit(consumer, "grant.request", known.request, None)
+        )
+        assert replaced and decided.status == "approved"
+
+    run(tmp_path, scenario)

@@ -1,0 +1,155 @@
+"""HTTPS with a certificate issued by a city's private certificate authority (CA)."""
+
+import contextlib
+import os
+import socket
+import ssl
+import subprocess
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+from ipaddress import ip_address
+from pathlib import Path
+from threading import Thread
+
+import httpx2
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import NameOID
+from demo.cluster import Cluster, Department, build_command
+from faults.load import wait_for
+from support.in_process_cluster import bootstrap_cluster
+
+from audit.sources.ca_bundle import get_tls_remedy
+
+
+def issue_certificates(folder: Path, days: tuple[int, int] = (-1, 30)) -> None:
+    """Write a CA certificate (city.pem) and a server certificate and key (apps.pem, apps.key).
+
+    Args:
+        days: Start and end of the server certificate's validity, in days from now.
+    """
+    ca_key, server_key = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))
+    city = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "City")])
+    node = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "Node")])
+    issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key())
+    usage = dict.fromkeys(
+        (
+            *("digital_signature", "content_commitment", "key_encipherment", "data_encipherment"),
+            *("key_agreement", "crl_sign", "encipher_only", "decipher_only"),
+        ),
+        False,
+    )
+    now = datetime.now(UTC)
+
+    def certificate(
+        subject: x509.Name, key: ec.EllipticCurvePrivateKey, days: tuple[int, int] = (-1, 30)
+    ) -> x509.CertificateBuilder:
+        return (
+            x509.CertificateBuilder(city, subject, key.public_key(), x509.random_serial_number())
+            .not_valid_before(now + timedelta(days=days[0]))
+            .not_valid_after(now + timedelta(days=days[1]))
+            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), False)
+            .add_extension(issuer, False)
+        )
+
+    root = (
+        certificate(city, ca_key)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=None), True)
+        .add_extension(x509.KeyUsage(key_cert_sign=True, **usage), True)
+    )
+    leaf = certificate(node, server_key, days).add_extension(
+        x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))]), False
+    )
+    for name, builder in (("city.pem", root), ("apps.pem", leaf)):
+        signed = builder.sign(ca_key, hashes.SHA256())
+        (folder / name).write_bytes(signed.public_bytes(serialization.Encoding.PEM))
+    form = serialization.PrivateFormat.PKCS8
+    secret = server_key.private_bytes(
+        serialization.Encoding.PEM, form, serialization.NoEncryption()
+    )
+    (folder / "apps.key").write_bytes(secret)
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Department]:
+    cluster = Cluster(tmp_path_factory.mktemp("city"), {"housing": "Housing Bureau"})
+    try:
+        bootstrap_cluster(cluster)
+        made = cluster["housing"]
+        issue_certificates(made.folder)
+        path = made.folder / "node.toml"
+        files = '[http]\ntls_certificate = "apps.pem"\ntls_key = "apps.key"\n'
+        path.write_text(path.read_text().replace("[http]\n", files, 1))
+        made.start()
+        log = made.folder / "node.log"
+        wait_for(lambda: "ready https" in log.read_text(), "the node to listen")
+        yield made
+    finally:
+        cluster.close()
+
+
+def run_cli(node: Department, *arguments: str, **settings: str) -> tuple[int, str]:
+    """Run `concordat` with these environment variables, and return its exit code and output."""
+    environment = {name: text for name, text in os.environ.items() if "SSL_CERT" not in name}
+    done = subprocess.run(
+        build_command("concordat", *arguments, "--token", node.tokens["auditor"]),
+        env=environment | settings,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    return done.returncode, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("command", ["status", "audit"])
+def test_cli_accepts_private_ca_and_explains_how_to_configure_it(
+    node: Department, command: str
+) -> None:
+    url = node.url.replace("http:", "https:")
+    genesis = str(node.folder / "genesis.json")
+    words = {
+        "status": ("node", "status", "--url", url),
+        "audit": ("audit", "verify", url, "--genesis", genesis),
+    }[command]
+    city = str(node.folder / "city.pem")
+    code, text = run_cli(node, *words)
+    assert code != 0 and "--ca FILE" in text
+    code, text = run_cli(node, *words, SSL_CERT_FILE=genesis)
+    assert code != 0 and f"{genesis} has no certificate" in text
+    for code, text in (
+        run_cli(node, *words, "--ca", city),
+        run_cli(node, *words, SSL_CERT_FILE=city),
+    ):
+        assert code == 0, text
+
+
+@pytest.mark.parametrize(
+    ("host", "days", "remedy"),
+    [
+        ("localhost", (-1, 30), "host name from the node's certificate"),
+        ("127.0.0.1", (-3, -1), "must renew http.tls_certificate"),
+        ("127.0.0.1", (1, 3), "contact the node's operator"),
+    ],
+)
+def test_each_certificate_error_has_specific_remedy(
+    tmp_path: Path, host: str, days: tuple[int, int], remedy: str
+) -> None:
+    issue_certificates(tmp_path, days)
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain(tmp_path / "apps.pem", tmp_path / "apps.key")
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+
+        def answer() -> None:
+            with contextlib.suppress(OSError), listening.accept()[0] as taken:
+                context.wrap_socket(taken, server_side=True)
+
+        answering = Thread(target=answer)
+        answering.start()
+        url = f"https://{host}:{listening.getsockname()[1]}"
+        verify = ssl.create_default_context(cafile=str(tmp_path / "city.pem"))
+        with pytest.raises(httpx2.ConnectError) as raised, httpx2.Client(verify=verify) as http:
+            http.get(url)
+        answering.join()
+    assert remedy in (get_tls_remedy(raised.value) or "")

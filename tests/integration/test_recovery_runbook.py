@@ -1,0 +1,271 @@
+"""Runs the recovery commands in each row of the table of losses in operating-a-node.md.
+
+Each test is named after its row. With `-rP`, it prints the time from the first command until the
+node accepts writes again.
+"""
+
+import os
+import re
+import shlex
+import shutil
+import sqlite3
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import httpx2
+import pytest
+from demo.cluster import Cluster, build_command
+from faults.load import offer, settled, verify, wait_for
+from support.in_process_cluster import bootstrap_cluster, get_recovery_key
+from support.runbook_commands import commands_in, page_text, passages
+
+from cli.output import CommandError
+
+pytestmark = pytest.mark.slow
+
+TITLES = {"health": "Health Commission", "housing": "Housing Bureau", "tourism": "Tourism Bureau"}
+PURPOSE = "dpv:RequestedServiceProvision"
+
+
+@contextmanager
+def timed_recovery(row: str) -> Iterator[str]:
+    """Yield a table row, and print how long the recovery took."""
+    started_s = time.monotonic()
+    yield row
+    print(f"{row.split('|')[1].strip()}: recovered after {time.monotonic() - started_s:.1f} s")
+
+
+class City:
+    """Three real nodes. Housing has read a health dataset and made a backup before each loss."""
+
+    def __init__(self, folder: Path) -> None:
+        self.cluster = Cluster(folder, TITLES)
+        bootstrap_cluster(self.cluster)
+        self.housing, self.health = self.cluster["housing"], self.cluster["health"]
+        self.backup = folder / "housing.backup"
+
+    def run(self, text: str) -> str:
+        """Run the commands in `text` in housing's directory, with health's node as the API
+        endpoint.
+        """
+        output = ""
+        for command in commands_in(text):
+            command_line = command.replace("housing.backup", str(self.backup))
+            name, *arguments = shlex.split(command_line)
+            done = subprocess.run(
+                build_command(name, *arguments),
+                cwd=self.housing.folder,
+                env=os.environ
+                | {"CONCORDAT_URL": self.health.url}
+                | {"CONCORDAT_TOKEN": self.health.tokens["delegate"]},
+                input=get_recovery_key("housing").format_for_paper(),
+                capture_output=True,
+                text=True,
+                check=False,
+            )
+            assert done.returncode == 0, f"{command}: {done.stderr}"
+            output += done.stdout
+        return output
+
+    def admit_new_node(self) -> None:
+        """Start housing's new node, propose its admission as documented, and cast one ballot."""
+        self.housing.start()
+        self.run(page_text("*Admission*"))
+        delegate = self.cluster["tourism"].client("delegate")
+        [proposal] = self.health.client("delegate").get("/v1/proposals", status="open")["items"]
+        path = f"/v1/proposals/{proposal['proposal_id']}"
+
+        def voted() -> bool:
+            try:
+                delegate.post(f"{path}/ballot", {"approves": True})
+            except CommandError:
+                return False
+            return True
+
+        wait_for(voted, "the proposal to come to tourism")
+        self.assert_recovered()
+
+    def assert_recovered(self) -> None:
+        """Wait until housing's node is ready, then check that it can write and open its receipt."""
+        self.cluster.wait_ready(self.housing)
+        name = f"d-{time.time_ns()}"
+        self.housing.client("steward").post("/v1/datasets", offer(name))
+        found = self.housing.client("auditor").get(
+            "/v1/exchanges", case="A-17", reason="a complaint"
+        )["items"]
+        assert [each["query"] for each in found] == [{"all": True}]
+
+    def start_and_fail(self) -> str:
+        """Start housing's node, expect it to exit with an error, and return its log."""
+        self.housing.start()
+        assert self.housing.process is not None
+        assert self.housing.process.wait(60) == 1
+        self.housing.process = None
+        return (self.housing.folder / "node.log").read_text(encoding="utf-8")
+
+
+def run_exchange(city: City) -> None:
+    """Run one exchange in which housing reads a health dataset."""
+    steward, now_ms = city.housing.client("steward"), time.time_ns() // 1_000_000
+    city.health.client("steward").post("/v1/datasets", offer("patients"))
+    grant_request = {
+        "provider": "health",
+        "dataset": "patients",
+        "fields": ["id_number"],
+        "purpose": PURPOSE,
+        "description": "a test",
+        "legal_basis": "dpv:LegalObligation",
+        "valid_from_ms": now_ms - 60_000,
+        "valid_until_ms": now_ms + 86_400_000,
+    }
+    grant_id = steward.post("/v1/grants", grant_request)["record_id"]
+    city.health.client("steward").post(f"/v1/grants/{grant_id}/approve")
+    wait_for(lambda: steward.get(f"/v1/grants/{grant_id}")["allows_exchange"], "the grant")
+    exchange_request = {
+        "grant_id": grant_id,
+        "purpose": PURPOSE,
+        "case": "A-17",
+        "query": {"all": True},
+    }
+    assert len(city.housing.client("app").post("/v1/exchanges", exchange_request)["rows"]) == 1
+
+
+@pytest.fixture(scope="module")
+def city(tmp_path_factory: pytest.TempPathFactory) -> Iterator[City]:
+    city = City(tmp_path_factory.mktemp("losses"))
+    try:
+        with closing(sqlite3.connect(city.health.folder / "p.db")) as database, database:
+            database.execute("CREATE TABLE p (id_number)")
+            database.execute("INSERT INTO p VALUES ('SYN-0001')")
+        source = {"kind": "sql", "dataset": "patients", "url": "sqlite:///p.db", "table": "p"}
+        city.cluster.add_source("health", source)
+        city.cluster.start()
+        run_exchange(city)
+        city.run("`concordat-node backup housing.backup`")  # while the node is running
+        city.run("`concordat-node backup --verify housing.backup`")
+        yield city
+        wait_for(lambda: settled(city.cluster), "all nodes to agree")
+        for department in city.cluster.departments.values():
+            department.stop()
+        for department in city.cluster.departments.values():
+            verify(city.cluster.genesis, department.folder / "data")
+    finally:
+        city.cluster.close()
+
+
+def test_every_table_row_has_test() -> None:
+    lines = [line for line, _ in passages()]
+    rows = lines[lines.index("| lost | what to do |") + 2 :]
+    tests = {name.removeprefix("test_lost_").replace("_", " ") for name in globals()}
+    lost = [re.sub(r"[`,]", "", row.split(" | ")[0][2:]) for row in rows[: rows.index("")]]
+    assert [each for each in lost if each not in tests] == []
+
+
+def test_lost_folder_data_alone(city: City) -> None:
+    city.housing.stop()
+    shutil.rmtree(city.housing.folder / "data")
+    assert "replace-identity --force" in city.start_and_fail()
+    with timed_recovery(page_text("| folder `data` alone |")) as commands:
+        city.run(commands)
+        city.admit_new_node()
+
+
+def test_lost_keys(city: City) -> None:
+    city.housing.stop()
+    shutil.rmtree(city.housing.folder / "keys")
+    assert "replace-identity --force" in city.start_and_fail()
+    with timed_recovery(page_text("| keys |")) as commands:
+        city.run(commands)
+        city.admit_new_node()
+
+
+def test_lost_vault(city: City) -> None:
+    city.housing.stop()
+    shutil.rmtree(city.housing.folder / "spool" / "vault")
+    assert "restore-vault" in city.start_and_fail()
+    with timed_recovery(page_text("| vault |")) as commands:
+        city.run(commands)
+        city.housing.start()
+        city.assert_recovered()
+
+
+def test_lost_tokens(city: City) -> None:
+    path = city.housing.folder / "tokens.json"
+    before = path.read_bytes()
+    path.unlink()
+    with pytest.raises(CommandError, match="token"):
+        city.housing.client("app").get("/v1/datasets")
+    with timed_recovery(page_text("| tokens |")) as commands:
+        token = city.run(commands).strip()
+        headers = {"Authorization": f"Bearer {token}"}
+        url = f"{city.housing.url}/v1/datasets"
+        assert httpx2.get(url, headers=headers, trust_env=False).status_code == 200
+    path.write_bytes(before)
+    path.chmod(0o600)
+
+
+def test_lost_machine_or_its_disk(city: City) -> None:
+    """The new machine has only the backup and the recovery key on paper."""
+    city.housing.stop()
+    old, new = city.housing.folder, city.housing.folder.with_name("new-machine")
+    shutil.rmtree(old)
+    old.mkdir()
+    with timed_recovery(page_text("| machine, or its disk |")) as commands:
+        city.run(commands.replace("/var/lib/concordat", str(new)))
+        city.housing.folder = new
+        city.admit_new_node()
+
+
+def test_lost_stolen_record_keys(city: City) -> None:
+    """The key was stolen, and the other departments have revoked it."""
+    housing = city.housing
+    members = city.health.client("operator").get("/v1/consortium")["departments"]
+    [keys] = [each["record_keys"] for each in members if each["department"] == "housing"]
+    for key in keys:
+        body = {"action": {"action": "revoke-key", "key": key}, "reason": "stolen"}
+        proposal = city.health.client("delegate").post("/v1/proposals", body)["record_id"]
+        tourism = city.cluster["tourism"].client("delegate")
+        wait_for(lambda: settled(city.cluster), "the proposal to be everywhere")
+        tourism.post(f"/v1/proposals/{proposal}/ballot", {"approves": True})
+    wait_for(lambda: settled(city.cluster), "the keys to be revoked")
+    with pytest.raises(CommandError, match="unknown-key"):
+        housing.client("steward").post("/v1/datasets", offer("refused"))
+    checks = housing.client("operator").get("/v1/status")["checks"]
+    assert "record-key new --recover" in next(c["remedy"] for c in checks if c["name"] == "ledger")
+    with timed_recovery(page_text("| stolen record keys |")) as commands:
+        before, stop, after = commands.partition("stop the node")
+        city.run(before)
+        wait_for(lambda: settled(city.cluster), "housing to have its new key")
+        assert stop
+        housing.stop()
+        city.run(after)
+        housing.start()
+        city.assert_recovered()
+
+
+def test_lost_recovery_key_or_it_is_stolen(city: City) -> None:
+    city.housing.stop()
+    with timed_recovery(page_text("| recovery key, or it is stolen |")) as commands:
+        shown = city.run(commands)
+        assert "AGE-SECRET-KEY-1" in shown and "node.backup_recipient" in shown
+        city.admit_new_node()
+
+
+def test_lost_majority(city: City) -> None:
+    """The voters' disks are intact, so restarting them is enough."""
+    tourism = city.cluster["tourism"]
+    for each in (city.health, tourism):
+        each.kill()
+    with pytest.raises(CommandError, match=r"no-leader|unknown-outcome|busy"):
+        city.housing.client("steward").post("/v1/datasets", offer("alone"))
+    with pytest.raises(CommandError, match="access-not-logged: No data is shown"):
+        city.housing.client("auditor").get("/v1/exchanges", case="A-17", reason="a complaint")
+    with timed_recovery(page_text("| majority |")):
+        for each in (city.health, tourism):
+            each.start()
+        for each in (city.health, tourism):
+            city.cluster.wait_ready(each)
+        city.assert_recovered()

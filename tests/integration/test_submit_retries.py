@@ -1,0 +1,128 @@
+"""What a client is told when its first attempt is still pending or its node stops."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from hashlib import sha256
+from pathlib import Path
+
+import pytest
+from demo.cluster import free_ports
+from support import event_loop
+
+from contracts.catalogue import DatasetOffer, Description, Field
+from ledger.codec import encode
+from ledger.genesis import FounderSignature, Genesis, GenesisFile
+from ledger.statements import genesis_statement
+from node.admin.init import init_node
+from node.config import load_config
+from node.credentials.identity import load_identity
+from node.credentials.record_signer import RecordSigner, UnsignedRecord
+from node.credentials.tokens import Token
+from node.http.schemas.sharing import WriteResult
+from node.http.submit import WriteOptions, write
+from node.replica import ports
+from node.runtime.node import OutcomeUnknown
+from node.server.wiring import run_node
+from node.tasks.department import Department
+
+pytestmark = pytest.mark.slow
+
+STEWARD = Token("desk", "steward", "", 2**62)
+OFFER = DatasetOffer("homes", "internal", "open", False)
+DOCUMENT = encode(Description("Homes", "", (Field("id", "text", "number"),), None))
+DRAFT = UnsignedRecord("dataset.publish", OFFER, STEWARD.name, document=DOCUMENT)
+
+
+def create_configs(folder: Path, *departments: str) -> list[Path]:
+    """Create a consortium with one node per department, and return the configuration paths."""
+    enrolled = []
+    for department in departments:
+        rpc, http = (f"127.0.0.1:{port}" for port in free_ports(2))
+        made = init_node(
+            folder / department,
+            department=department,
+            title=department.title(),
+            rpc_address=rpc,
+            rpc_listen=rpc,
+            http_listen=http,
+        )
+        enrolled.append(made.enrolment.department)
+    voters = tuple(sorted(entry.nodes[0].node_id for entry in enrolled))
+    genesis = Genesis(1, "A small consortium", 1, tuple(enrolled), voters, ())
+    data = encode(genesis)
+    statement = genesis_statement(sha256(data).digest())
+    signatures = []
+    for department in departments:
+        identity = load_identity(folder / department / "keys")
+        signature = identity.sign_record(statement)
+        signatures.append(FounderSignature(department, identity.record_key, signature))
+    file = GenesisFile(genesis, data, tuple(signatures)).to_json()
+    for department in departments:
+        (folder / department / "genesis.json").write_bytes(file)
+    return [folder / department / "node.toml" for department in departments]
+
+
+@asynccontextmanager
+async def single_node(folder: Path) -> AsyncIterator[Department]:
+    (configuration,) = create_configs(folder, "housing")
+    async with run_node(load_config(configuration)) as department:
+        while await department.node.read_barrier(timeout_s=20) is None:
+            await asyncio.sleep(0)
+        yield department
+
+
+def signer_before_restart(department: Department) -> RecordSigner:
+    node = department.node
+    return RecordSigner(
+        ledger_id=node.ledger_id,
+        department=node.department,
+        identity=node.identity,
+        clock=node.clock,
+        store=node.store,
+    )
+
+
+async def retry(department: Department, key: str) -> WriteResult:
+    options = WriteOptions(wait="certified", dry_run=False, key=key)
+    written = await write(
+        department, STEWARD, options, kind=DRAFT.kind, body=DRAFT.body, document=DRAFT.document
+    )
+    assert isinstance(written, WriteResult)
+    return written
+
+
+async def _retry_while_pending(folder: Path) -> None:
+    async with single_node(folder) as department:
+        first = signer_before_restart(department).build(DRAFT, idempotency=(STEWARD.name, "k"))
+        outcome, written = await asyncio.gather(
+            department.node.submit(first.to_bytes(), wait="certified", timeout_s=20),
+            retry(department, "k"),
+        )
+        assert isinstance(outcome, ports.Accepted)
+        assert written.record_id == first.record_id.hex() and written.certified
+        assert await retry(department, "k") == written
+
+
+def test_retry_joins_pending_attempt_from_before_restart(tmp_path: Path) -> None:
+    event_loop.run(_retry_while_pending(tmp_path))
+
+
+async def _stop_without_quorum(folder: Path) -> None:
+    configuration, _ = create_configs(folder, "housing", "tourism")
+    async with run_node(load_config(configuration)) as department:
+        record = department.signer.build(DRAFT)
+        waiting = asyncio.gather(
+            department.node.submit(record.to_bytes(), wait="certified", timeout_s=None),
+            department.node.read_barrier(timeout_s=60),
+        )
+        await asyncio.sleep(0)
+        department.node.events.stop()
+        late = department.node.submit(record.to_bytes(), wait="certified", timeout_s=60)
+        async with asyncio.timeout(20):
+            assert await waiting == [OutcomeUnknown(record.record_id), None]
+            assert await late == OutcomeUnknown(record.record_id)
+
+
+def test_client_of_stopping_node_gets_unknown_outcome(tmp_path: Path) -> None:
+    event_loop.run(_stop_without_quorum(tmp_path))
