@@ -101,7 +101,7 @@ docs: $(STAMP) ## Regenerate the reference pages and build the site in site/ (CH
 	$(BIN)/mkdocs build --strict
 
 pictures: $(STAMP) ## Take the pictures in docs/images anew, from a city that runs
-	PYTHONPATH=tests:client:examples $(BIN)/python -m browser.pictures
+	PYTHONPATH=tests:client:examples $(BIN)/python -m browser.screenshots
 
 words: $(STAMP) ## Collect the texts of the pages for translation
 	$(BIN)/python -m node.console.i18n

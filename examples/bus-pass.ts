@@ -1,15 +1,16 @@
-// An example app that decides who gets a bus pass. It asks the registry whether the applicant is registered.
+// Example application that decides who is eligible for a bus pass. It queries the registry to check
+// whether each applicant is a registered resident.
 //
 //     npx -p typescript@5 tsc --target es2022 --module es2022 --strict --outDir build examples/bus-pass.ts
 //     URL=… TOKEN=… GRANT=… node build/bus-pass.js SYN-0001 SYN-0002
 //
-// `concordat-node dev` prints them; docs/guides/building-an-application.md leads there step by step.
+// `concordat-node dev` prints the variables. See docs/guides/building-an-application.md.
 
 declare const process: { env: Record<string, string>; argv: string[]; exitCode: number };
 
 type Value = string | number | boolean | null;
 
-interface Answer {
+interface ExchangeResult {
   exchange_id: string;
   fields: string[];
   rows: Value[][];
@@ -23,57 +24,57 @@ interface Problem {
   code?: string;
 }
 
-const TRIES_MAX = 4;
+const ATTEMPTS_MAX = 4;
 
-const { URL: address, TOKEN: token, GRANT: grantId } = process.env;
+const { URL: baseUrl, TOKEN: token, GRANT: grantId } = process.env;
 
-const pause = (ms: number) => new Promise((done) => setTimeout(done, ms));
+const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
 
-/** Sends a request. Repeats it if no answer came, or if the node is busy. */
-async function call<Result>(path: string, body?: object, key?: string): Promise<Result> {
+/** Sends a request, and retries with backoff after a network error or if the node is busy. */
+async function call<Result>(path: string, body?: object, idempotencyKey?: string): Promise<Result> {
   const headers: Record<string, string> = { Authorization: `Bearer ${token}` };
   if (body) headers["Content-Type"] = "application/json";
-  if (key) headers["Idempotency-Key"] = key;
+  if (idempotencyKey) headers["Idempotency-Key"] = idempotencyKey;
   const request = { method: body ? "POST" : "GET", headers, body: JSON.stringify(body) };
-  for (let tries = 1; ; tries++) {
-    const response = await fetch(`${address}/v1${path}`, request).catch((error: Error) => error);
-    const lost = response instanceof Error;
-    if (!lost && response.ok) return (await response.json()) as Result;
-    if (tries === TRIES_MAX || !(lost || [429, 502, 503, 504].includes(response.status))) {
-      if (lost) throw response;
+  for (let attempt = 1; ; attempt++) {
+    const response = await fetch(`${baseUrl}/v1${path}`, request).catch((error: Error) => error);
+    const failed = response instanceof Error;
+    if (!failed && response.ok) return (await response.json()) as Result;
+    if (attempt === ATTEMPTS_MAX || !(failed || [429, 502, 503, 504].includes(response.status))) {
+      if (failed) throw response;
       const problem = (await response.json().catch(() => null)) as Problem | null;
       if (!problem?.remedy) {
-        throw new Error(`No node answered (status ${response.status}). Check URL, and the node.`);
+        throw new Error(`Status ${response.status} is not from a node. Check URL and the node.`);
       }
       throw new Error(`${problem.code ?? problem.type}: ${problem.detail}. ${problem.remedy}`);
     }
-    await pause(lost ? 100 * 3 ** tries : 1000 * (Number(response.headers.get("Retry-After")) || 1));
+    await sleep(failed ? 100 * 3 ** attempt : 1000 * (Number(response.headers.get("Retry-After")) || 1));
   }
 }
 
-/** Decides on one application. Returns the decision and its receipt as text. */
+/** Decides one application, and returns a line with the decision and its receipt. */
 async function decide(applicant: string, purpose: string): Promise<string> {
-  const key = `bus-pass-${applicant}`; // asked twice within ten minutes, it is one exchange
-  const wanted = {
+  const key = `bus-pass-${applicant}`; // a repeat within ten minutes reuses the exchange
+  const body = {
     grant_id: grantId,
     purpose,
     case: key,
     query: { where: { id_number: applicant } },
     fields: ["registered"],
   };
-  const answer = await call<Answer>("/exchanges", wanted, key);
+  const result = await call<ExchangeResult>("/exchanges", body, key);
   const decision =
-    answer.rows.length === 0
+    result.rows.length === 0
       ? "is unknown to the registry: no pass"
-      : answer.rows[0][0]
+      : result.rows[0][0]
         ? "gets a pass"
         : "is not registered here: no pass";
-  return `${applicant} ${decision} (receipt ${answer.receipt_record.slice(0, 16)}…)`;
+  return `${applicant} ${decision} (receipt ${result.receipt_record.slice(0, 16)}…)`;
 }
 
 async function main(): Promise<void> {
   const missing = ["URL", "TOKEN", "GRANT"].filter((name) => !process.env[name]);
-  if (missing.length) throw new Error(`Set ${missing}: \`concordat-node dev\` prints the lines.`);
+  if (missing.length) throw new Error(`Set ${missing}: \`concordat-node dev\` prints the values.`);
   const { purpose } = await call<{ purpose: string }>(`/grants/${grantId}`);
   for (const applicant of process.argv.slice(2)) console.log(await decide(applicant, purpose));
 }

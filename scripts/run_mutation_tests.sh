@@ -32,14 +32,10 @@ elif [ "$package" = audit ]; then
     only='["audit/evidence/statements.py", "audit/evidence/format.py", "audit/evidence/equivocation.py", "audit/verify/verifier.py",
         "audit/verify/segments.py", "audit/proofs/check.py", "audit/proofs/format.py"]'
     # Keep only the tests that cover these modules and need no running node.
-    for name in blame clocks_of_signers emergencies_listed forks progress proofs \
-        proofs_public_formats proofs_refused proofs_timelines proofs_voters scratch signed verify \
-        verify_voter_changes; do
-        mv "$folder/tests/unit/audit/test_$name.py" "$folder/tests/"
-    done
-    rm -r "$folder/tests/unit/audit"
-    mkdir "$folder/tests/unit/audit"
-    mv "$folder"/tests/test_*.py "$folder/tests/unit/audit/"
+    find "$folder/tests/unit/audit" -name 'test_*.py' \
+        | grep -Ev '/test_(clock_skew|emergencies|equivocation|forks|resume|spill|statements)\.py$' \
+        | grep -Ev '/test_(proofs|verifier)[a-z_]*\.py$' \
+        | xargs rm
 fi
 if [ "$package" != consensus ]; then
     cat > "$folder/tests/conftest.py" <<PYTHON

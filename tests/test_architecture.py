@@ -1,4 +1,4 @@
-"""Checks the import rules of architecture.md at run time."""
+"""Checks at run time the import rules described in docs/internals/architecture.md."""
 
 import ast
 import subprocess
@@ -7,15 +7,16 @@ from pathlib import Path
 
 import pytest
 
-SHELL = ("asyncio", "socket", "ssl", "audit.sources", "fastapi", "duckdb", "networkx", "node")
+RUNTIME = ("asyncio", "socket", "ssl", "audit.sources", "fastapi", "duckdb", "networkx", "node")
+"""Modules that no core may import, directly or indirectly."""
 
 CORES = ("ledger", "consensus", "contracts", "audit.verify.verifier")
 
-OURS = {"ledger", "consensus", "contracts", "audit", "node", "cli"}
+PACKAGES = {"ledger", "consensus", "contracts", "audit", "node", "cli"}
 
 
 def modules_of(package: str) -> list[str]:
-    """Return every module below a package, by its import name."""
+    """Return the import name of every module in a package."""
     root = Path(__file__).resolve().parent.parent
     if "." in package:
         return [package]
@@ -25,31 +26,31 @@ def modules_of(package: str) -> list[str]:
 
 
 @pytest.mark.parametrize("core", CORES)
-def test_importing_a_core_pulls_in_no_shell(core: str) -> None:
-    program = "import sys\n" + "".join(f"import {name}\n" for name in modules_of(core))
-    program += f"print([name for name in {SHELL!r} if name in sys.modules])"
-    done = subprocess.run(
-        [sys.executable, "-c", program], capture_output=True, text=True, check=True
+def test_cores_import_no_runtime_modules(core: str) -> None:
+    script = "import sys\n" + "".join(f"import {name}\n" for name in modules_of(core))
+    script += f"print([name for name in {RUNTIME!r} if name in sys.modules])"
+    result = subprocess.run(
+        [sys.executable, "-c", script], capture_output=True, text=True, check=True
     )
-    assert done.stdout.strip() == "[]"
+    assert result.stdout.strip() == "[]"
 
 
-def test_the_simulator_runs_without_the_shell() -> None:
-    program = (
+def test_replica_imports_no_runtime_modules() -> None:
+    script = (
         "import sys; import node.replica; "
-        "shell = {'asyncio', 'socket', 'audit.sources', 'fastapi'}; "
-        "print(sorted(shell & set(sys.modules)))"
+        "runtime = {'asyncio', 'socket', 'audit.sources', 'fastapi'}; "
+        "print(sorted(runtime & set(sys.modules)))"
     )
-    done = subprocess.run(
-        [sys.executable, "-c", program], capture_output=True, text=True, check=True
+    result = subprocess.run(
+        [sys.executable, "-c", script], capture_output=True, text=True, check=True
     )
-    assert done.stdout.strip() == "[]"
+    assert result.stdout.strip() == "[]"
 
 
-def test_the_packages_are_ours_and_no_others_stand_beside_them() -> None:
+def test_no_unexpected_top_level_package_exists() -> None:
     root = Path(__file__).resolve().parent.parent
-    found = {path.parent.name for path in root.glob("*/__init__.py")}
-    assert found == OURS
+    packages = {path.parent.name for path in root.glob("*/__init__.py")}
+    assert packages == PACKAGES
 
 
 def test_the_client_and_the_node_share_no_code() -> None:
@@ -57,11 +58,11 @@ def test_the_client_and_the_node_share_no_code() -> None:
     allowed = {"concordat_client", "cryptography", "httpx2", "msgpack"}
     imported: set[str] = set()
     for path in (root / "client").rglob("*.py"):
-        for each in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
-            if isinstance(each, ast.Import):
-                imported.update(alias.name for alias in each.names)
-            elif isinstance(each, ast.ImportFrom) and each.module:
-                imported.add(each.module)
+        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+            if isinstance(node, ast.Import):
+                imported.update(alias.name for alias in node.names)
+            elif isinstance(node, ast.ImportFrom) and node.module:
+                imported.add(node.module)
     assert allowed <= {name.split(".")[0] for name in imported} <= allowed | sys.stdlib_module_names
-    ours = [path for name in OURS for path in (root / name).rglob("*.py")]
-    assert not [path for path in ours if "concordat_client" in path.read_text(encoding="utf-8")]
+    sources = [path for name in PACKAGES for path in (root / name).rglob("*.py")]
+    assert not [path for path in sources if "concordat_client" in path.read_text(encoding="utf-8")]

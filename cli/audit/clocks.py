@@ -54,20 +54,22 @@ def clocks(target: str, genesis_path: Path, seconds: int, token: str | None, as_
 def _print_samples(found: list[ClockSample], apart: list[ClockSample]) -> None:
     print_table(
         "Certified blocks and their signers' clocks",
-        ("height", "block time", "signers' median", "apart (s)", "signers", "furthest (s)"),
+        ("height", "block time", "signers' median", "skew (s)", "signers", "furthest (s)"),
         [
             (
                 each.height,
                 format_time(each.block_ms),
                 format_time(1_000 * each.median_s),
-                f"{each.skew_ms / 1_000:+.1f}" + (" FAR" if each in apart else ""),
+                f"{each.skew_ms / 1_000:+.1f}" + (" SKEW" if each in apart else ""),
                 each.signers,
                 f"{each.furthest[0]} {each.furthest[1]:+d}",
             )
             for each in found
         ],
     )
-    console.print(f"{len(apart)} of {len(found)} are far apart: ask their leaders and signers")
+    console.print(
+        f"{len(apart)} of {len(found)} blocks exceed the limit: contact their signers and leaders"
+    )
 
 
 def _as_json(reading: ClockSample, *, far: bool) -> dict[str, object]:
@@ -79,5 +81,5 @@ def _as_json(reading: ClockSample, *, far: bool) -> dict[str, object]:
         "signers": reading.signers,
         "furthest": reading.furthest[0],
         "furthest_s": reading.furthest[1],
-        "far": far,
+        "skewed": far,
     }

@@ -48,7 +48,7 @@ _RELATION_LABELS: dict[Relation, str] = {
     "same": "the same",
     "prefix": "one is a prefix of the other",
     "fork": "FORKED",
-    "unknown": "not known",
+    "unknown": "unknown",
 }
 
 
@@ -91,7 +91,7 @@ def compare_command(
         except Malformed as error:
             raise CommandError(
                 f"{one} and {other} cannot be compared: {error}",
-                "Run `concordat audit verify` on each; it names what is missing.",
+                "Run `concordat audit verify` on each to see what is missing.",
             ) from None
     if as_json:
         emit_json({"one": one, "other": other, **facts})
@@ -101,7 +101,7 @@ def compare_command(
             if name != "relation" and value is not None:
                 console.print(f"  {name.replace('_', ' '):18} {value}", markup=False)
         if facts["relation"] == "fork":
-            console.print(f"\n`concordat audit blame {one} {other}` names who signed both.")
+            console.print(f"\nRun `concordat audit blame {one} {other}` to see who signed both.")
     if facts["relation"] in ("fork", "unknown"):
         raise SystemExit(1)
 
@@ -247,7 +247,7 @@ def blame_command(
     genesis = read_genesis(genesis_path)
     if output is not None and output.exists():
         raise CommandError(
-            f"{output} is there already", "Choose another name; nothing is overwritten."
+            f"{output} already exists", "Choose another name; nothing is overwritten."
         )
     with ExitStack() as stack:
         sides = _open_targets(targets, token, other_tokens, stack, genesis)
@@ -263,7 +263,7 @@ def blame_command(
         if as_json:
             emit_json({"departments": [], "vouched": [], "accused": []})
         else:
-            console.print("Nobody signed two things that contradict each other.")
+            console.print("No conflicting signatures were found.")
         return
     convicted = [check_evidence(data, genesis) for data in evidence]
     if output is not None:

@@ -42,7 +42,7 @@ def export(target: str, genesis_path: Path, output: Path, token: str | None) -> 
     genesis = read_genesis(genesis_path)
     if output.exists():
         raise CommandError(
-            f"{output} is there already", "Choose another name; nothing is overwritten."
+            f"{output} already exists", "Choose another name; nothing is overwritten."
         )
     count = 0
     try:
@@ -57,7 +57,7 @@ def export(target: str, genesis_path: Path, output: Path, token: str | None) -> 
     except OSError as error:
         raise CommandError(
             f"cannot write {output}: {error.strerror}",
-            "Check the path, and the space that is left; remove what has been written of it.",
+            "Check the path and the free disk space, and remove the partial export.",
         ) from None
     console.print(f"{output}: {count} files, signed for transparency-log tools by", markup=False)
     for key in _read_verifier_keys(output / "checkpoint"):
@@ -87,13 +87,13 @@ def consistency(
     See `audit export` for TARGET. Prints both roots and the proof's hashes, lowest level first.
     """
     if old_size > new_size:
-        raise click.UsageError("OLD_SIZE is at most NEW_SIZE")
+        raise click.UsageError("OLD_SIZE must not exceed NEW_SIZE")
     with open_target(target, token) as source:
         check_backfill_complete(source)
         roots = compute_roots(source, [old_size, new_size])
         if new_size not in roots:
             raise CommandError(
-                f"the ledger has fewer than {new_size} leaves", "Give a smaller size."
+                f"the ledger has fewer than {new_size} leaves", "Specify a smaller size."
             )
         path = (
             build_consistency_path(source, old_size=old_size, new_size=new_size)

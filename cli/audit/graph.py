@@ -58,7 +58,7 @@ def draw(target: str, genesis_path: Path, output: Path, token: str | None) -> No
     match output.suffix:
         case ".svg":
             data = draw_picture(
-                sharing, title="Who shares what with whom", note=_describe_ledger(tables)
+                sharing, title="Data sharing between departments", note=_describe_ledger(tables)
             )
         case ".graphml":
             data = graphs.to_graphml(sharing)
@@ -107,7 +107,7 @@ def reach(
             f"there is no dataset {what}", '`audit sql "SELECT * FROM datasets"` lists all.'
         ) from None
     of = dataset if field is None else f"{field} of {dataset}"
-    _print_rows(f"Who can have seen {of}", tables, Exposure, found, form)
+    _print_rows(f"Who may have seen {of}", tables, Exposure, found, form)
 
 
 @graph.command()
@@ -127,9 +127,9 @@ def revocation(grant: str, target: str, genesis_path: Path, form: str, token: st
     if len(grant) < PREFIX_LENGTH_MIN or len(meant) != 1:
         count = "more than one" if len(meant) > 1 else "no"
         remedy = '`audit sql "SELECT * FROM grants"` lists all: give the id, or its beginning.'
-        raise CommandError(f"{count} grant is meant by {grant}", remedy)
+        raise CommandError(f"{count} grant matches {grant}", remedy)
     found = sharing.find_revocation_impact(meant[0])
-    _print_rows(f"What stops if grant {grant[:16]}… is revoked", tables, AffectedGrant, found, form)
+    _print_rows(f"Impact of revoking grant {grant[:16]}…", tables, AffectedGrant, found, form)
 
 
 @graph.command()
@@ -146,8 +146,10 @@ def leak(department: str, target: str, genesis_path: Path, form: str, token: str
     tables = read_tables(target, genesis_path, token)
     sharing = Lineage(tables)
     if department not in sharing.departments:
-        raise CommandError(f"{department} is no department of this ledger", "Check the short name.")
-    title = f"What {department} holds, and can lose"
+        raise CommandError(
+            f"{department} is not a department of this ledger", "Check the short name."
+        )
+    title = f"Data exposed by a breach at {department}"
     _print_rows(title, tables, HeldData, sharing.list_held_data(department), form)
 
 
@@ -163,7 +165,7 @@ def cycles(target: str, genesis_path: Path, form: str, token: str | None) -> Non
     """
     tables = read_tables(target, genesis_path, token)
     found = graphs.find_cycles(Lineage(tables))
-    _print_rows("Departments that share in a circle", tables, graphs.Cycle, found, form)
+    _print_rows("Sharing cycles", tables, graphs.Cycle, found, form)
 
 
 @graph.command()
@@ -178,7 +180,7 @@ def providers(target: str, genesis_path: Path, form: str, token: str | None) -> 
     """
     tables = read_tables(target, genesis_path, token)
     found = graphs.rank_providers(Lineage(tables))
-    _print_rows("How much hangs on each provider", tables, graphs.ProviderDependence, found, form)
+    _print_rows("Dependence on each provider", tables, graphs.ProviderDependence, found, form)
 
 
 @graph.command()
@@ -195,7 +197,7 @@ def onward(target: str, genesis_path: Path, form: str, token: str | None) -> Non
     """
     tables = read_tables(target, genesis_path, token)
     found = Lineage(tables).find_onward_sharing_issues()
-    _print_rows("Sharing further, to be looked into", tables, OnwardSharingIssue, found, form)
+    _print_rows("Onward sharing to investigate", tables, OnwardSharingIssue, found, form)
 
 
 def _print_rows(

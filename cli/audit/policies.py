@@ -33,12 +33,12 @@ def policies_command(target: str, genesis_path: Path, token: str | None, as_json
     if as_json:
         emit_json([_as_json(each) for each in found])
     else:
-        console.print(f"{len(found)} automatic decisions, {len(wrong)} without support")
+        console.print(f"{len(found)} automatic decisions, {len(wrong)} unsupported")
         for each in wrong:
             facts = _as_json(each)
             console.print(
-                f"  height {facts['height']}, {facts['department']}: {facts['said']} of grant "
-                f"{facts['grant_id']}; its policy says {facts['found']}",
+                f"  height {facts['height']}, {facts['department']}: {facts['recorded']} of grant "
+                f"{facts['grant_id']}; its policy evaluates to {facts['evaluated']}",
                 markup=False,
             )
     if wrong:
@@ -52,9 +52,9 @@ def _as_json(each: ReplayedDecision) -> dict[str, Any]:
         "grant_id": each.grant_id.hex(),
         "department": each.department,
         "engine": each.engine,
-        "said": each.recorded.verdict,
-        "said_by": list(each.recorded.policies),
-        "found": each.evaluated.verdict,
-        "found_by": list(each.evaluated.policies),
+        "recorded": each.recorded.verdict,
+        "recorded_policies": list(each.recorded.policies),
+        "evaluated": each.evaluated.verdict,
+        "evaluated_policies": list(each.evaluated.policies),
         "supported": each.supported,
     }

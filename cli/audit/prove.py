@@ -107,10 +107,10 @@ def prove(
     if len(arguments) != len(shape):
         raise click.UsageError(f"{kind} takes {' '.join(shape) or 'nothing'}, then TARGET")
     if form != "json" and kind != "record":
-        raise click.UsageError(f"{form} is for a record; take json for other statements")
+        raise click.UsageError(f"{form} supports only records; use json for other statements")
     if output.exists():
         raise CommandError(
-            f"{output} is there already", "Choose another name; nothing is overwritten."
+            f"{output} already exists", "Choose another name; nothing is overwritten."
         )
     self_test()
     genesis = read_genesis(genesis_path)
@@ -140,9 +140,7 @@ def _parse_arguments(
     """Parse a proof kind's arguments according to their names in `KINDS`."""
     for name, text in zip(shape, texts, strict=True):
         if name == "EXCHANGE_ID" and len(text) < 64:
-            raise CommandError(
-                f"{text} is no whole id of an exchange", "Give all of its 64 digits."
-            )
+            raise CommandError(f"{text} is not a full exchange id", "Specify all 64 digits.")
         if name.endswith("_ID"):
             yield _resolve_id(source, text, what="grant" if name == "GRANT_ID" else "record")
         elif name == "PUBLISHER/DATASET":
@@ -155,13 +153,13 @@ def _resolve_id(source: KeyValueReader, text: str, *, what: str) -> bytes:
     """Expand an id prefix that matches exactly one id. A full id is not looked up."""
     if not re.fullmatch(rf"[0-9a-fA-F]{{{PREFIX_LENGTH_MIN},64}}", text):
         raise CommandError(
-            f"{text} is no id",
-            f"Give its 64 hexadecimal digits, or {PREFIX_LENGTH_MIN} or more of them.",
+            f"{text} is not an id",
+            f"Specify 64 hexadecimal digits, or a prefix of at least {PREFIX_LENGTH_MIN}.",
         )
     found = [text] if len(text) == 64 else find_ids(source, text.lower(), kind=what)
     if len(found) != 1:
         count = "more than one" if found else "no"
-        raise CommandError(f"{count} {what} is meant by {text}", "Give the whole id.")
+        raise CommandError(f"{count} {what} matches {text}", "Specify the full id.")
     return bytes.fromhex(found[0])
 
 
@@ -214,7 +212,7 @@ def check_file(
         return check_evidence(data, genesis)
     for start, what, remedy in _NON_PROOF_FILES:
         if data.startswith(start):
-            raise InvalidProof("file", f"it is {what} and no proof", remedy=remedy)
+            raise InvalidProof("file", f"it is {what}, not a proof", remedy=remedy)
     return check_proof(data, genesis, voters)
 
 
@@ -222,12 +220,12 @@ _NON_PROOF_FILES = (
     (
         b'{\n "format": "concordat/voters/1"',
         "a voter chain",
-        "Give it with --voters, and the proof as FILE.",
+        "Pass it with --voters, and the proof as FILE.",
     ),
     (
         b'{\n  "concordat": "genesis',
         "a genesis file",
-        "Give it with --genesis, and the proof as FILE.",
+        "Pass it with --genesis, and the proof as FILE.",
     ),
 )
 """Files that are easily mistaken for proofs, as (leading bytes, description, remedy)."""
@@ -237,12 +235,12 @@ def print_evidence(convicted: VerifiedEvidence) -> None:
     """Print the departments that an evidence file accuses."""
     console.print(f"ledger      {convicted.ledger_id.hex()}", markup=False)
     console.print(f"fingerprint {convicted.fingerprint}  (compare it by telephone)", markup=False)
-    console.print(f"\nnamed: {', '.join(convicted.departments) or 'nobody'}", markup=False)
+    console.print(f"\naccused: {', '.join(convicted.departments) or 'nobody'}", markup=False)
     if convicted.vouched_departments:
-        words = f"named by the word of founders: {', '.join(convicted.vouched_departments)}"
+        words = f"accused (vouched for by founders): {', '.join(convicted.vouched_departments)}"
         console.print(words, markup=False)
     for entry in convicted.accused:
-        voter = "a voter" if entry.voter else "no voter"
+        voter = "a voter" if entry.voter else "not a voter"
         console.print(f"\n{entry.department}, {voter}:", markup=False)
         for sentence in entry.sentences:
             console.print(f"  {sentence}", markup=False)
@@ -263,7 +261,7 @@ def write_new_file(path: Path, data: bytes) -> None:
         if made:
             path.unlink()
         raise CommandError(
-            f"cannot write {path}: {error.strerror}", "Check the path, and the space that is left."
+            f"cannot write {path}: {error.strerror}", "Check the path and the free disk space."
         ) from None
 
 

@@ -81,9 +81,9 @@ DAYS_MAX = 36_500
 DEFAULTS = {"days": 30, "from_ms": ALL_TIME[0], "to_ms": ALL_TIME[1]}
 """Default parameter values of named queries."""
 
-_QUERY_REMEDY = "Check what was given; `audit sql --help` lists tables and columns."
+_QUERY_REMEDY = "Check the query and its parameters; `audit sql --help` lists tables and columns."
 
-REEXECUTED = "every leaf up to this height was executed again; signatures were not judged"
+REEXECUTED = "every leaf up to this height was re-executed; signatures were not verified"
 """Completeness statement for a result that has no proof."""
 
 
@@ -224,7 +224,7 @@ def ask(
                 complete = f"complete by full verification up to height {height}"
                 if asked.is_provable:
                     count = _write_proofs(query_name, parameters, genesis, source, found, proof)
-                    words = f"complete by the heads of lists, {count} files in {proof}"
+                    words = f"complete by list proofs, {count} files in {proof}"
                     complete = f"{words}; {complete}"
                 else:
                     _write_export(genesis, source, proof)
@@ -265,7 +265,7 @@ def _verify_for_proof(genesis: GenesisFile, source: LedgerSource, folder: Path, 
     """Verify a ledger in full and return the height of its newest certificate."""
     if folder.exists():
         raise CommandError(
-            f"{folder} is there already", "Choose another name; nothing is overwritten."
+            f"{folder} already exists", "Choose another name; nothing is overwritten."
         )
     return verify_fully(genesis, source, target).height
 
@@ -370,7 +370,7 @@ def tables_command(
     """
     if output.exists():
         raise CommandError(
-            f"{output} is there already", "Choose another name; nothing is overwritten."
+            f"{output} already exists", "Choose another name; nothing is overwritten."
         )
     genesis = read_genesis(genesis_path)
     with open_target(target, token, genesis) as source, _load_ledger(source, genesis) as found:
@@ -399,10 +399,10 @@ def result_metadata(tables: Tables) -> dict[str, Any]:
 
 def _check_output(form: str, output: Path | None) -> None:
     if (form == "parquet") != (output is not None):
-        raise click.UsageError("--as parquet and --output belong together")
+        raise click.UsageError("--as parquet and --output must be used together")
     if output is not None and output.exists():
         raise CommandError(
-            f"{output} is there already", "Choose another name; nothing is overwritten."
+            f"{output} already exists", "Choose another name; nothing is overwritten."
         )
 
 
@@ -428,7 +428,7 @@ def _run_query(
         if output is None:
             print_result(title, tables, database.query(query, parameters), form, complete)
             return
-        said = {"question": title, "complete": complete, **result_metadata(tables)}
+        said = {"query": title, "complete": complete, **result_metadata(tables)}
         database.save_result(
             query,
             output,
@@ -458,7 +458,7 @@ def print_result(
             }
             for row in answer.rows
         ]
-        emit_json({"question": title, **of, "complete": complete, "rows": rows})
+        emit_json({"query": title, **of, "complete": complete, "rows": rows})
         return
     words = (
         f"{len(answer.rows)} rows; ledger {of['ledger_id']}, height {tables.height}, "

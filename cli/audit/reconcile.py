@@ -63,7 +63,7 @@ def _print_reconciliation(found: Reconciliation) -> None:
     )
     if found.incomplete_records:
         console.print(
-            f"{found.incomplete_records} records cannot be compared: their items are not held here"
+            f"{found.incomplete_records} records cannot be compared: their items are missing"
         )
     for gap in found.discrepancies:
         detail = f" ({gap.detail})" if gap.detail else ""
@@ -76,8 +76,8 @@ def _print_reconciliation(found: Reconciliation) -> None:
             f"  record {gap.record_id.hex()}, height {gap.height}",
         ):
             console.print(line, markup=False)
-    beside = " among what is held here" if found.incomplete_records else ""
-    console.print(f"\n{len(found.discrepancies) or 'no'} gaps{beside}")
+    beside = " among the available items" if found.incomplete_records else ""
+    console.print(f"\n{len(found.discrepancies) or 'no'} discrepancies{beside}")
 
 
 def _as_json(target: str, found: Reconciliation) -> dict[str, Any]:
@@ -91,7 +91,7 @@ def _as_json(target: str, found: Reconciliation) -> dict[str, Any]:
         "voids": found.voids,
         "open": found.open,
         "incomplete_records": found.incomplete_records,
-        "gaps": [_discrepancy_as_json(gap) for gap in found.discrepancies],
+        "discrepancies": [_discrepancy_as_json(gap) for gap in found.discrepancies],
     }
 
 

@@ -67,7 +67,7 @@ def openings(
     except OSError as error:
         raise CommandError(
             f"cannot write {output}: {error.strerror}",
-            "Check the path, and the space that is left.",
+            "Check the path and the free disk space.",
         ) from None
     console.print(f"{output}: {count} exchanges", markup=False)
 
@@ -139,7 +139,7 @@ def _read_openings(shown: Path, lines: BinaryIO) -> Iterator[Opening]:
 def _print_recount(found: Recount) -> None:
     print_table(
         "grants that limit data subjects",
-        ("grant", "provider", "consumer", "receipts", "shown", "queries", "subjects", "at most"),
+        ("grant", "provider", "consumer", "receipts", "opened", "queries", "subjects", "at most"),
         [
             (
                 f"{each.grant_id.hex()[:16]}…",
@@ -156,9 +156,9 @@ def _print_recount(found: Recount) -> None:
     )
     console.print(f"as of height {found.height}, {format_time(found.time_ms)}", markup=False)
     for count, what in (
-        (found.ignored, "openings of other exchanges, or shown before, were passed over"),
-        (found.incomplete_records, "records cannot be compared: their items are not held here"),
-        (found.undescribed, "queries cannot be read: their dataset's description is not held"),
+        (found.ignored, "unrelated or duplicate openings were ignored"),
+        (found.incomplete_records, "records cannot be compared: their items are missing"),
+        (found.undescribed, "queries cannot be read: their dataset's description is missing"),
     ):
         if count:
             console.print(f"{count} {what}", markup=False)
@@ -173,7 +173,7 @@ def _print_recount(found: Recount) -> None:
         ):
             console.print(line, markup=False)
     count = len(found.violations)
-    console.print(f"\n{count} faults" if count else "\neverything that was shown fits")
+    console.print(f"\n{count} violations" if count else "\nno violations in the provided openings")
 
 
 def _as_json(target: str, found: Recount) -> dict[str, Any]:
@@ -182,7 +182,7 @@ def _as_json(target: str, found: Recount) -> dict[str, Any]:
         "height": found.height,
         "tree_size": found.tree_size,
         "time_ms": found.time_ms,
-        "openings_aside": found.ignored,
+        "openings_ignored": found.ignored,
         "incomplete_records": found.incomplete_records,
         "undescribed_queries": found.undescribed,
         "grants": [
@@ -191,14 +191,14 @@ def _as_json(target: str, found: Recount) -> dict[str, Any]:
                 "provider": each.provider,
                 "consumer": each.consumer,
                 "receipts": each.receipts,
-                "shown": each.opened,
+                "opened": each.opened,
                 "queries": each.queries,
                 "subjects": each.subjects,
                 "subjects_max": each.subjects_max,
             }
             for each in found.grants
         ],
-        "faults": [_fault_as_json(fault) for fault in found.violations],
+        "violations": [_fault_as_json(fault) for fault in found.violations],
     }
 
 

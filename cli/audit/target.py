@@ -30,7 +30,7 @@ def open_target(
             yield source
     except LedgerError as error:
         raise CommandError(
-            f"{target}: {error}", "Run `concordat audit verify`; it names what is wrong."
+            f"{target}: {error}", "Run `concordat audit verify` for details."
         ) from None
 
 

@@ -102,9 +102,7 @@ def verify(
     """
     self_test()
     if resume is not None and level != "full":
-        raise CommandError(
-            "only a full verification can be resumed", "Leave --level or --resume out."
-        )
+        raise CommandError("only a full verification can be resumed", "Omit --level or --resume.")
     genesis = read_genesis(genesis_path)
     kept = TrustedCheckpointStore(state_dir or default_directory())
     try:
@@ -134,8 +132,8 @@ def verify(
         _print_report(target, report, level)
         if present is not genesis:
             console.print(
-                f"\nAnother ledger continues this one. {len(later)} records were certified here "
-                "later, and are not in that one:",
+                f"\nThis ledger has a successor. {len(later)} records were certified here after "
+                "it branched off and are not in the successor:",
                 markup=False,
             )
         for each in later:
@@ -186,8 +184,8 @@ def verify_fully(
         report = _run_verifier(present, source, seen, level="full", scratch=scratch, quiet=True)
     if not report.is_valid or report.certified is None:
         raise CommandError(
-            f"{target} does not hold, or nothing is certified: an answer would prove nothing",
-            "Run `concordat audit verify` on it; it names what is wrong.",
+            f"{target} is invalid or has no certificate, so a result would prove nothing",
+            "Run `concordat audit verify` on it for details.",
         )
     return report.certified
 
@@ -239,7 +237,7 @@ def _print_report(target: str, report: Report, level: Level) -> None:
             f"resumed     after block {report.resumed_height}; earlier ones were not read again",
             markup=False,
         )
-    missing = "not in this source: a data directory has it"
+    missing = "not available from this source; requires a data directory"
     if not report.is_valid:
         missing = "not reached"
     elif level != "full":
@@ -256,13 +254,13 @@ def _print_report(target: str, report: Report, level: Level) -> None:
     if report.is_valid and report.certified is not None:
         since = f" from block {report.resumed_height + 1} on" if report.resumed_height else ""
         console.print(
-            f"\nholds{since}: height {report.height}, {report.records} records, certified to "
+            f"\nvalid{since}: height {report.height}, {report.records} records, certified to "
             f"height {report.certified.height} by {', '.join(report.signers)}",
             markup=False,
         )
     else:
         count = len(report.findings)
-        words = f"{count} finding{'s' * (count != 1)}: {target} does not hold"
+        words = f"{count} finding{'s' * (count != 1)}: {target} is invalid"
         if [each.code for each in report.findings] == ["ledger-mismatch"]:
             words = f"nothing was verified: {target} needs the genesis of its own ledger"
         console.print(f"\n{words}", markup=False)
@@ -272,7 +270,7 @@ def _as_json(target: str, report: Report) -> dict[str, Any]:
     certified = report.certified
     return {
         "target": target,
-        "holds": report.is_valid,
+        "valid": report.is_valid,
         "ledger_id": report.ledger_id.hex(),
         "fingerprint": report.fingerprint,
         "height": report.height,

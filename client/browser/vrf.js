@@ -1,95 +1,94 @@
-// Checks the tags by which receipts name people: ECVRF-EDWARDS25519-SHA512-TAI (RFC 9381).
+// Verifies the VRF proofs of subject tags: ECVRF-EDWARDS25519-SHA512-TAI (RFC 9381).
 //
-//     const output = await verified(publicKey, message, proof);      // 64 bytes, or null
+//     const output = await verifyVrf(publicKey, message, proof);      // 64 bytes, or null
 //
-// Browsers have signatures on this curve and no function for such proofs, so the arithmetic stands
-// here. Everything in a proof is public, so it need not take the same time for each number. The
-// rules are those of `ledger/vrf.py`: canonical encodings and points of prime order alone.
-// Numbers in brackets are sections of RFC 9381 and, for points, of RFC 8032.
+// Web Crypto has no VRF, so the curve arithmetic is implemented here. All inputs are public, so it
+// need not run in constant time. Like `ledger/vrf.py`, it accepts only canonical encodings and points
+// of prime order. Section numbers refer to RFC 9381 or, for points, to RFC 8032.
 
 const P = 2n ** 255n - 19n;
 const MASK = 2n ** 255n - 1n;
 const Q = 2n ** 252n + 27742317777372353535851937790883648493n;
 
-/** Returns the one number from 0 to P - 1 that is the same modulo P. */
+/** Reduces a number modulo P to the range 0 to P - 1. */
 const mod = (number) => {
-  const rest = number % P;
-  return rest < 0n ? rest + P : rest;
+  const remainder = number % P;
+  return remainder < 0n ? remainder + P : remainder;
 };
 
-/** Returns a short number that is the same modulo P, because 2²⁵⁵ is 19. It takes a third of the time. */
-const short = (number) => {
-  const once = (number & MASK) + 19n * (number >> 255n);
-  return (once & MASK) + 19n * (once >> 255n);
+/** Partially reduces a number using 2²⁵⁵ ≡ 19 (mod P), three times faster than `mod`. */
+const reduce = (number) => {
+  const folded = (number & MASK) + 19n * (number >> 255n);
+  return (folded & MASK) + 19n * (folded >> 255n);
 };
 
 function power(base, exponent) {
-  let found = 1n;
+  let result = 1n;
   for (const bit of exponent.toString(2)) {
-    found = short(found * found);
-    if (bit === "1") found = short(found * base);
+    result = reduce(result * result);
+    if (bit === "1") result = reduce(result * base);
   }
-  return mod(found);
+  return mod(result);
 }
 
 const D = mod(-121665n * power(121666n, P - 2n));
-const ROOT = power(2n, (P - 1n) / 4n); // of -1
+const SQRT_MINUS_ONE = power(2n, (P - 1n) / 4n);
 
-// A point has the coordinates x/z, y/z and t = x·y/z (5.1.4).
+// Points are in extended coordinates [x, y, z, t], with t = x·y/z (5.1.4).
 
 const NEUTRAL = [0n, 1n, 1n, 0n];
 
 function add([x1, y1, z1, t1], [x2, y2, z2, t2]) {
-  const a = short((y1 - x1) * (y2 - x2));
-  const b = short((y1 + x1) * (y2 + x2));
-  const c = short(2n * D * short(t1 * t2));
-  const d = short(2n * z1 * z2);
+  const a = reduce((y1 - x1) * (y2 - x2));
+  const b = reduce((y1 + x1) * (y2 + x2));
+  const c = reduce(2n * D * reduce(t1 * t2));
+  const d = reduce(2n * z1 * z2);
   return product(b - a, d - c, d + c, b + a);
 }
 
 function double([x, y, z]) {
-  const [a, b] = [short(x * x), short(y * y)];
+  const [a, b] = [reduce(x * x), reduce(y * y)];
   const [h, g] = [a + b, a - b];
-  return product(short(-2n * x * y), short(2n * z * z) + g, g, h);
+  return product(reduce(-2n * x * y), reduce(2n * z * z) + g, g, h);
 }
 
-const product = (e, f, g, h) => [short(e * f), short(g * h), short(f * g), short(e * h)];
-const minus = ([x, y, z, t]) => [-x, y, z, -t];
+const product = (e, f, g, h) => [reduce(e * f), reduce(g * h), reduce(f * g), reduce(e * h)];
+const negate = ([x, y, z, t]) => [-x, y, z, -t];
 const isNeutral = ([x, y, z]) => !mod(x) && !mod(y - z);
 
-/** Returns one·a + other·b. */
-function sum(one, a, other = 0n, b = NEUTRAL) {
+/** Computes m·a + n·b by double-scalar multiplication. */
+function multiply(m, a, n = 0n, b = NEUTRAL) {
   const both = add(a, b);
-  let found = NEUTRAL;
-  for (let at = 252n; at >= 0n; at--) {
-    found = double(found);
-    const bits = ((one >> at) & 1n) + 2n * ((other >> at) & 1n);
-    if (bits) found = add(found, [a, b, both][Number(bits) - 1]);
+  let result = NEUTRAL;
+  for (let bit = 252n; bit >= 0n; bit--) {
+    result = double(result);
+    const bits = ((m >> bit) & 1n) + 2n * ((n >> bit) & 1n);
+    if (bits) result = add(result, [a, b, both][Number(bits) - 1]);
   }
-  return found;
+  return result;
 }
 
 // Encodings
 
-function numberOf(bytes) {
-  const digits = Array.from(bytes, (each) => each.toString(16).padStart(2, "0")).reverse();
+function decodeNumber(bytes) {
+  const digits = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).reverse();
   return BigInt(`0x${digits.join("")}`);
 }
 
-/** Decodes a point (5.1.3). Returns null if there is none with this encoding. */
-function pointOf(bytes) {
-  const number = numberOf(bytes);
+/** Decodes a point (5.1.3). Returns null if the encoding is invalid. */
+function decodePoint(bytes) {
+  const number = decodeNumber(bytes);
   const [y, sign] = [number % 2n ** 255n, number >> 255n];
   if (y >= P) return null;
   const [u, v] = [mod(y * y - 1n), mod(D * y * y + 1n)];
   let x = mod(u * v ** 3n * power(mod(u * v ** 7n), (P - 5n) / 8n));
-  if (mod(v * x * x - u)) x = mod(x * ROOT);
+  if (mod(v * x * x - u)) x = mod(x * SQRT_MINUS_ONE);
   if (mod(v * x * x - u) || (!x && sign)) return null;
   if (x % 2n !== sign) x = P - x;
   return [x, y, 1n, mod(x * y)];
 }
 
-function encoded([x, y, z]) {
+function encodePoint([x, y, z]) {
   const inverse = power(z, P - 2n);
   const number = mod(y * inverse) + (mod(x * inverse) % 2n) * 2n ** 255n;
   const digits = number.toString(16).padStart(64, "0").match(/../g).reverse();
@@ -104,34 +103,34 @@ async function sha512(...parts) {
 const octets = (...numbers) => Uint8Array.from(numbers);
 
 /** Hashes a message to a point of prime order (5.4.1.1). */
-async function toCurve(publicKey, message) {
+async function hashToCurve(publicKey, message) {
   for (let attempt = 0; ; attempt++) {
-    const tried = await sha512(octets(3, 1), publicKey, message, octets(attempt, 0));
-    const found = pointOf(tried.subarray(0, 32));
-    const cleared = found && double(double(double(found)));
+    const candidate = await sha512(octets(3, 1), publicKey, message, octets(attempt, 0));
+    const point = decodePoint(candidate.subarray(0, 32));
+    const cleared = point && double(double(double(point)));
     if (cleared && !isNeutral(cleared)) return cleared;
   }
 }
 
 /** Decodes a point of prime order, or returns null. */
-function primePointOf(encoding) {
-  const found = pointOf(encoding);
-  return found && !isNeutral(found) && isNeutral(sum(Q, found)) ? found : null;
+function decodePrimeOrderPoint(encoding) {
+  const point = decodePoint(encoding);
+  return point && !isNeutral(point) && isNeutral(multiply(Q, point)) ? point : null;
 }
 
-const BASE = pointOf(octets(0x58, ...Array(31).fill(0x66)));
+const BASE = decodePoint(octets(0x58, ...Array(31).fill(0x66)));
 
-/** Returns the output for a message, or null if the proof does not show it (5.3). All are bytes. */
-export async function verified(publicKey, message, proof) {
+/** Verifies a VRF proof (5.3) and returns its output, or null. All values are byte arrays. */
+export async function verifyVrf(publicKey, message, proof) {
   if (publicKey.length !== 32 || proof.length !== 80) return null;
-  const [c, s] = [numberOf(proof.subarray(32, 48)), numberOf(proof.subarray(48))];
-  // A contract has checked the order of the key before any tag was made with it.
-  const [key, gamma] = [pointOf(publicKey), primePointOf(proof.subarray(0, 32))];
+  const [c, s] = [decodeNumber(proof.subarray(32, 48)), decodeNumber(proof.subarray(48))];
+  // A contract validated the key's order before any tag was created with it.
+  const [key, gamma] = [decodePoint(publicKey), decodePrimeOrderPoint(proof.subarray(0, 32))];
   if (!key || !gamma || s >= Q) return null;
-  const hashed = await toCurve(publicKey, message);
-  const [u, v] = [sum(s, BASE, c, minus(key)), sum(s, hashed, c, minus(gamma))];
-  const points = [publicKey, encoded(hashed), proof.subarray(0, 32), encoded(u), encoded(v)];
+  const hashed = await hashToCurve(publicKey, message);
+  const [u, v] = [multiply(s, BASE, c, negate(key)), multiply(s, hashed, c, negate(gamma))];
+  const points = [publicKey, encodePoint(hashed), proof.subarray(0, 32), encodePoint(u), encodePoint(v)];
   const challenge = await sha512(octets(3, 2), ...points, octets(0));
-  if (!proof.subarray(32, 48).every((each, at) => each === challenge[at])) return null;
-  return sha512(octets(3, 3), encoded(double(double(double(gamma)))), octets(0));
+  if (!proof.subarray(32, 48).every((byte, i) => byte === challenge[i])) return null;
+  return sha512(octets(3, 3), encodePoint(double(double(double(gamma)))), octets(0));
 }

@@ -253,10 +253,8 @@ class AsyncClient:
                 break
             path = f"/v1/exchanges/{result.exchange_id}/rows"
             page = partial(self._get_json, path, start=result.next)
-            exchange_id, result = (
-                result.exchange_id,
-                _parse_exchange_result(await self._retry_on_lag(page)),
-            )
+            exchange_id = result.exchange_id
+            result = _parse_exchange_result(await self._retry_on_lag(page))
             if result.exchange_id != exchange_id:
                 raise ResponseMismatch("the page belongs to another exchange")
         if receipt is not None:

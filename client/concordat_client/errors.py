@@ -1,7 +1,7 @@
 """The client's exceptions. Each has a stable error code and a remedy."""
 
 CODES = {
-    "proof-refused": (
+    "invalid-proof": (
         "A proof, receipt or checkpoint failed verification.",
         "Do not rely on it. Request another proof, preferably from another department's node.",
     ),
@@ -60,7 +60,7 @@ class InvalidProof(ConcordatError):
     """A proof, receipt or checkpoint failed verification."""
 
     def __init__(self, reason: str, *, remedy: str = "") -> None:
-        super().__init__(f"Invalid proof: {reason}.", code="proof-refused", remedy=remedy)
+        super().__init__(f"Invalid proof: {reason}.", code="invalid-proof", remedy=remedy)
         self.reason = reason
 
 

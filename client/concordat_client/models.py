@@ -127,7 +127,7 @@ class Grant(TypedDict):
 
 
 class PartialApproval(TypedDict, total=False):
-    """The approved part of a request. Omitted keys, including within `limits`, stay as requested."""
+    """The approved part of a request. Omitted keys, also in `limits`, stay as requested."""
 
     fields: list[str]
     valid_until_ms: int

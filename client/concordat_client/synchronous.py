@@ -1,4 +1,4 @@
-"""The client for programs without asyncio. `client/generate.py` made this file: change the other."""
+"""The blocking client. Do not edit: `client/generate.py` generates this file."""
 
 import os
 import re
@@ -15,78 +15,84 @@ from typing import Any, Self, TypeVar, cast
 
 import httpx2
 
+from concordat_client.checkpoint_store import CheckpointStore, needs_consistency_proof
 from concordat_client.commitments import ResponseVerifier, verify_request_commitment
-from concordat_client.encoding import File, read_bytes, from_base64, array
+from concordat_client.encoding import File, array, from_base64, read_bytes
 from concordat_client.errors import (
     CODES,
     ConcordatError,
-    NodeBehind,
-    LedgerForked,
-    Problem,
     InvalidProof,
-    ResponseMismatch,
+    LedgerForked,
+    NodeBehind,
     NodeUnreachable,
+    Problem,
+    ResponseMismatch,
 )
 from concordat_client.hashing import is_consistent
-from concordat_client.checkpoint_store import CheckpointStore, needs_consistency_proof
 from concordat_client.models import (
-    ExchangeResult,
     Dataset,
     Decision,
     Event,
+    ExchangeResult,
     Grant,
-    PartialApproval,
     GrantRequest,
+    PartialApproval,
     Value,
     WriteResult,
 )
 from concordat_client.proofs import check_proof
-from concordat_client.receipts import find_receipt, verify_checkpoint, parse_inclusion_proof
+from concordat_client.receipts import find_receipt, parse_inclusion_proof, verify_checkpoint
 from concordat_client.trust import Checkpoint, TrustRoot, VoterMismatch
 
-Found = TypeVar("Found")
+Result = TypeVar("Result")
 
-TRIES_MAX = 7
-"""Limit of the times that a request is sent. With the pauses between, a node may restart for 15
-s."""
+ATTEMPTS_MAX = 7
+"""Maximum attempts per request. With exponential backoff, this covers a node restart of 15 s."""
 
-TRYING_S_MAX = 120.0
-"""No try begins later than this after the first one: a node that hangs costs a minute each time."""
+RETRY_PERIOD_S_MAX = 120.0
+"""No retry starts later than this after the first attempt. Each timeout can take a minute."""
 
-STREAM_TRIES_MAX = 20
-"""Limit of the reconnections of an event stream that brings nothing: two to three minutes."""
+STREAM_ATTEMPTS_MAX = 20
+"""Maximum consecutive failed connections of an event stream, which take two to three minutes."""
 
-STREAM_HEARD_S = 10.0
-"""A connection that brought something and lasted this long was no failed try. A node sends a
-heartbeat after ten silent seconds."""
+STREAM_HEALTHY_S = 10.0
+"""A stream that received data and stayed open this long resets the count of failed attempts.
 
-PAUSE_S_MAX = 10.0
-"""Longest pause before another try. If a node asks for more, its problem is raised."""
-
-TRANSIENT = frozenset({"too-many-requests", "busy", "no-leader", "unknown-outcome", "unreachable"})
-"""Problems that end by themselves: the same request is sent again."""
-
-GATEWAY = frozenset({502, 503, 504})
-"""Statuses with which a proxy says that the node did not answer, as while the node restarts."""
-
-LEADERLESS_TRIES_MAX = 3
-"""Tries of a read that wants everything committed. After them the node shows what it has: without
-a leader nobody can say more. An election takes about a second."""
-
-_TOKEN = re.compile(r"[A-Za-z0-9._~+/-]+=*")
-"""The form of a bearer token (RFC 6750 §2.1)."""
-
-ELSEWHERE = frozenset({"node-behind", "not-found", "blocks-missing"})
-"""Codes of answers that another node of the department would not give, or this one a moment later.
-
-A department may run several nodes behind one address, so each request may meet another one.
+A node sends a heartbeat after ten idle seconds.
 """
 
-ELSEWHERE_TRIES_MAX = 20
-ELSEWHERE_PAUSE_S = 0.2
-"""Limit of the times that it is asked again in such a case, and the pause before each: 4 s."""
+BACKOFF_S_MAX = 10.0
+"""Maximum delay before a retry. If `Retry-After` is longer, the error is raised instead."""
 
-REQUEST_ID = "X-Request-Id"
+TRANSIENT_PROBLEMS = frozenset(
+    {"too-many-requests", "busy", "no-leader", "unknown-outcome", "unreachable"}
+)
+"""Problem types after which the same request is retried."""
+
+GATEWAY_STATUSES = frozenset({502, 503, 504})
+"""HTTP statuses with which a proxy reports that the node is unavailable, as during a restart."""
+
+CONSISTENT_READ_ATTEMPTS_MAX = 3
+"""Attempts at a consistent read before falling back to a possibly stale read.
+
+Without a leader, no node can serve a consistent read. An election takes about a second.
+"""
+
+_TOKEN = re.compile(r"[A-Za-z0-9._~+/-]+=*")
+"""Syntax of a bearer token (RFC 6750 §2.1)."""
+
+LAG_CODES = frozenset({"node-behind", "not-found", "blocks-missing"})
+"""Error codes that replication lag can cause.
+
+A department may run several nodes behind a load balancer, so consecutive requests may reach nodes
+at different heights.
+"""
+
+LAG_RETRIES_MAX = 20
+LAG_DELAY_S = 0.2
+"""Maximum retries after such an error, and the delay before each: 4 s in total."""
+
+REQUEST_ID_HEADER = "X-Request-Id"
 """Header with a random ID for each attempt. The node echoes it in its response."""
 
 
@@ -99,10 +105,10 @@ class _ProcessState:
 
 
 class Client:
-    """A client of the department's own node, with an app's token.
+    """Client for the HTTP API of the department's own node.
 
-    With a genesis file it checks receipts, checkpoints and proof files, and that the ledger only
-    grows. It does not check the catalogue, grants and events.
+    With a genesis file, the client verifies receipts, checkpoints and proof files, and that the
+    ledger is append-only. It does not verify the catalogue, grants or events.
 
     The client is fork-safe: each process opens its own connections, and never uses or closes those
     of its parent. A response is accepted only if it carries the ID of its request.
@@ -118,26 +124,31 @@ class Client:
         checkpoint_file: str | Path | None = None,
         http_factory: Callable[[], httpx2.Client] | None = None,
     ) -> None:
-        """Make a client. url: the node's address, as http://127.0.0.1:8400. token: its secret, also
-        with blanks or a line end around it, as a file has it.
+        """Create a client. No connection is opened until the first request.
 
-        genesis: the ledger's genesis file, as path or bytes. voters: its voter chain, as path or
-        bytes; without it, the client asks the node for it once the voters have changed. memory: the
-        file that remembers the newest checkpoint, by default beside the genesis file with `.seen`
-        at the end; if the genesis is given as bytes, by default only this client remembers it.
-        http_factory: creates an HTTP client with other timeouts or certificates. It is called once
-        in each process and must return a new client each time. Raises ConcordatError for files that
-        cannot be used, for an address without http:// or https://, and for what is no token.
+        Args:
+            url: The node's base URL, such as `http://127.0.0.1:8400`.
+            token: A bearer token. Surrounding whitespace is ignored.
+            genesis: The ledger's genesis file, as a path or bytes. Enables verification.
+            voters: The ledger's voter chain, as a path or bytes. If omitted, it is fetched from the
+                node once the voters have changed.
+            checkpoint_file: Where to persist the latest verified checkpoint. Defaults to the
+                genesis path plus `.seen`, or to memory only if `genesis` is bytes.
+            http_factory: Creates an HTTP client with custom timeouts or certificates. It is called
+                once per process and must return a new client each time.
+
+        Raises:
+            ConcordatError: The URL, the token or one of the files is invalid.
         """
         if not url.lower().startswith(("http://", "https://")):
             raise ConcordatError(
-                "The node's address does not begin with http:// or https://.",
+                "The node's URL does not begin with http:// or https://.",
                 code="unreachable",
-                remedy="Correct the address.",
+                remedy="Correct the URL.",
             )
         token = token.strip()
-        if _TOKEN.fullmatch(token) is None:  # an error never repeats it
-            raise ConcordatError("The token has characters that no token has.", code="no-token")
+        if _TOKEN.fullmatch(token) is None:  # never include the token in the error
+            raise ConcordatError("The token contains invalid characters.", code="no-token")
         self._http_factory = http_factory or partial(
             httpx2.Client, timeout=60, trust_env=False
         )
@@ -153,9 +164,9 @@ class Client:
             self._trust = TrustRoot(self._genesis, voters)
             if checkpoint_file is None and not isinstance(genesis, bytes):
                 checkpoint_file = f"{genesis}.seen"
-            seen = None if checkpoint_file is None else Path(checkpoint_file)
-            self._memory = CheckpointStore(seen, *self._trust.ledger_ids)
-            self._has_shown = False  # has the node shown a checkpoint that this client accepts?
+            path = None if checkpoint_file is None else Path(checkpoint_file)
+            self._checkpoints = CheckpointStore(path, *self._trust.ledger_ids)
+            self._is_node_verified = False  # whether a checkpoint from this node has been verified
 
     def __enter__(self) -> Self:
         return self
@@ -168,7 +179,7 @@ class Client:
         if state := self._states.get(os.getpid()):
             state.http.close()
 
-    def _state(self) -> _ProcessState:
+    def _process_state(self) -> _ProcessState:
         """Return the connection pool and lock of this process, creating them on first use."""
         pid = os.getpid()
         # setdefault is atomic. A lock here could be inherited in the locked state.
@@ -189,219 +200,248 @@ class Client:
         actor: str | None = None,
         idempotency_key: str | None = None,
     ) -> ExchangeResult:
-        """Get data under a grant.
+        """Request data under a grant.
 
-        purpose: the grant's. case: the number under which this department finds the exchange again.
-        query: as in docs/reference/http-api.md, {"where": {"id_number": "SYN-000100"}}. fields: by
-        default all granted ones. actor: a pseudonym of the official or service that acts, by
-        default the token's name. idempotency_key: names this exchange (1 to 64 printable characters). For ten
-        minutes, a retry with this key gets the same answer and receipt, also after a restart of the
-        app. By default each call is a new exchange. Raises ConcordatError.
+        Args:
+            purpose: The grant's purpose.
+            case: The department's case number, by which the exchange can be looked up later.
+            query: For example `{"where": {"id_number": "SYN-000100"}}`. See
+                docs/reference/http-api.md.
+            fields: The fields to return. Defaults to all granted fields.
+            actor: A pseudonym of the acting official or service. Defaults to the token's name.
+            idempotency_key: 1 to 64 printable characters. For ten minutes, a call with the same key
+                returns the same result and receipt, even after the application restarts. By
+                default, each call is a new exchange.
+
+        Raises:
+            ConcordatError: The exchange was denied or failed, or its receipt is invalid.
         """
         body: dict[str, Any] = {"grant_id": grant_id, "purpose": purpose, "case": case}
         body |= {"query": dict(query or {}), "fields": fields}
         body |= {} if actor is None else {"actor": actor}
-        if self._trust is not None and not self._has_shown:
-            self.get_checkpoint()  # else the exchange could count, and its answer be refused
-            self._has_shown = True
-        seen = None if self._trust is None or idempotency_key is not None else self._memory.read()
-        answer = _answer(self._post("/v1/exchanges", body, idempotency_key))
+        if self._trust is not None and not self._is_node_verified:
+            # Fail early, so that no exchange is spent on a result that cannot be verified.
+            self.get_checkpoint()
+            self._is_node_verified = True
+        previous = (
+            None if self._trust is None or idempotency_key is not None else self._checkpoints.read()
+        )
+        result = _parse_exchange_result(self._post("/v1/exchanges", body, idempotency_key))
         if self._trust is None:
-            return answer
-        receipt = self.verify_receipt(answer)
+            return result
+        receipt = self.verify_receipt(result)
         if not receipt["grant_id"].startswith(grant_id):
-            raise InvalidProof("the receipt is under another grant")
-        verify_request_commitment(answer, query or {}, fields, receipt)
-        if seen is not None and answer.leaf_index < seen.tree_size:
-            raise InvalidProof("the answer is older than the question")
-        return replace(answer, receipt=receipt)
+            raise InvalidProof("the receipt belongs to another grant")
+        verify_request_commitment(result, query or {}, fields, receipt)
+        if previous is not None and result.leaf_index < previous.tree_size:
+            raise InvalidProof("the receipt predates the request")
+        return replace(result, receipt=receipt)
 
-    def iter_rows(self, answer: ExchangeResult) -> Iterator[dict[str, Value]]:
-        """Yield all rows of an exchange as dictionaries by field. Reads further pages as needed.
+    def iter_rows(self, result: ExchangeResult) -> Iterator[dict[str, Value]]:
+        """Yield all rows of an exchange as dictionaries, fetching further pages as needed.
 
-        Raises InvalidProof after the last row if the receipt does not commit to these rows.
+        Raises:
+            InvalidProof: After the last row, if the rows do not match the receipt.
         """
-        receipt = answer.receipt if answer.next else None  # a single page was checked as it came
-        contents = ResponseVerifier(answer)
+        receipt = result.receipt if result.next else None  # a single page is already verified
+        verifier = ResponseVerifier(result)
         while True:
             if receipt is not None:
-                contents.add(answer.rows)
-            for row in answer:
+                verifier.add(result.rows)
+            for row in result:
                 yield row
-            if answer.next is None:
+            if result.next is None:
                 break
-            path = f"/v1/exchanges/{answer.exchange_id}/rows"
-            page = partial(self._read, path, start=answer.next)
-            exchange_id, answer = answer.exchange_id, _answer(self._known(page))
-            if answer.exchange_id != exchange_id:
+            path = f"/v1/exchanges/{result.exchange_id}/rows"
+            page = partial(self._get_json, path, start=result.next)
+            exchange_id = result.exchange_id
+            result = _parse_exchange_result(self._retry_on_lag(page))
+            if result.exchange_id != exchange_id:
                 raise ResponseMismatch("the page belongs to another exchange")
         if receipt is not None:
-            contents.verify(receipt)
+            verifier.verify(receipt)
 
     def list_exchanges(self, case: str, *, reason: str = "") -> Iterator[dict[str, Any]]:
-        """List the department's exchanges under a case number, and who acted.
+        """List the department's exchanges for a case number, with their actors.
 
-        reason: why you look. It goes on the ledger first, where all members read it.
-        The token has to be a steward's or an auditor's.
+        Requires a steward's or an auditor's token.
+
+        Args:
+            reason: The justification for this access. It is first logged on the ledger, where all
+                members can read it.
         """
-        for each in self._pages("/v1/exchanges", case=case, reason=reason):
-            yield each
+        for item in self._paginate("/v1/exchanges", case=case, reason=reason):
+            yield item
 
-    def verify_receipt(self, answer: ExchangeResult) -> dict[str, Any]:
-        """Return the exchange's receipt, if it is on the certified ledger and commits to the rows.
+    def verify_receipt(self, result: ExchangeResult) -> dict[str, Any]:
+        """Verify that an exchange's receipt is on the certified ledger, and return the receipt.
 
-        For a large answer, `iter_rows` compares the rows once it has read all. Raises InvalidProof,
-        LedgerForked or NodeBehind if the node does not show it.
+        The rows of a single-page result are verified too. For a larger result, `iter_rows` verifies
+        them after the last page.
+
+        Raises:
+            InvalidProof: The receipt or the rows fail verification.
+            LedgerForked: The node's ledger conflicts with the stored checkpoint.
+            NodeBehind: The node has not certified the receipt or the stored checkpoint yet.
         """
-        return self._known(partial(self._check, answer))
+        return self._retry_on_lag(partial(self._verify_receipt, result))
 
-    def _check(self, answer: ExchangeResult) -> dict[str, Any]:
-        trust = self._trusted()
-        path = f"/v1/records/{answer.receipt_record}"
-        record = self._read(path)
-        shown = self._read(f"{path}/inclusion")
-        newest = self._newest()
-        raw, exchange_id = from_base64(record.get("raw")), bytes.fromhex(answer.exchange_id)
-        place = parse_inclusion_proof(shown)
-        if place[1] != answer.leaf_index:
-            raise InvalidProof("the receipt is elsewhere on the ledger")
-        tree, receipt = find_receipt(raw, exchange_id, place, trust.ledger_ids)
-        if newest.tree_size < tree[0]:
-            raise NodeBehind(newest.tree_size, tree[0])
-        if not self._continues(tree, (newest.tree_size, newest.root)):
+    def _verify_receipt(self, result: ExchangeResult) -> dict[str, Any]:
+        trust = self._require_trust()
+        path = f"/v1/records/{result.receipt_record}"
+        record = self._get_json(path)
+        proof = self._get_json(f"{path}/inclusion")
+        latest = self._update_checkpoint()
+        raw, exchange_id = from_base64(record.get("raw")), bytes.fromhex(result.exchange_id)
+        inclusion = parse_inclusion_proof(proof)
+        if inclusion[1] != result.leaf_index:
+            raise InvalidProof("the receipt has a different leaf index on the ledger")
+        tree, receipt = find_receipt(raw, exchange_id, inclusion, trust.ledger_ids)
+        if latest.tree_size < tree[0]:
+            raise NodeBehind(latest.tree_size, tree[0])
+        if not self._is_consistent(tree, (latest.tree_size, latest.root)):
             raise InvalidProof("the receipt is not on the certified ledger")
-        if answer.next is None:
-            contents = ResponseVerifier(answer)
-            contents.add(answer.rows)
-            contents.verify(receipt)
+        if result.next is None:
+            verifier = ResponseVerifier(result)
+            verifier.add(result.rows)
+            verifier.verify(receipt)
         return receipt
 
     def get_checkpoint(self) -> Checkpoint:
-        """Get the node's newest checkpoint, check that enough voters signed it, and remember it.
+        """Fetch the node's latest checkpoint, verify its signatures, and store it.
 
-        Raises InvalidProof, LedgerForked or NodeBehind.
+        Raises:
+            InvalidProof: The checkpoint is not signed by a quorum of voters.
+            LedgerForked: It conflicts with the stored checkpoint.
+            NodeBehind: It is older than the stored checkpoint.
         """
-        return self._known(self._newest)
+        return self._retry_on_lag(self._update_checkpoint)
 
-    def _newest(self) -> Checkpoint:
-        self._trusted()
+    def _update_checkpoint(self) -> Checkpoint:
+        self._require_trust()
         # Without the lock, an older checkpoint could arrive after a newer one.
-        with self._state().checkpoint_lock:
+        with self._process_state().checkpoint_lock:
             while True:
-                old = self._memory.read()
+                old = self._checkpoints.read()
                 note = self._get("/v1/checkpoint")
-                found = self._judge(partial(verify_checkpoint, note.content))
-                if needs_consistency_proof(old, found) and old is not None:
-                    before, after = (old.tree_size, old.root), (found.tree_size, found.root)
-                    if not self._continues(before, after):
+                new = self._verify(partial(verify_checkpoint, note.content))
+                if needs_consistency_proof(old, new) and old is not None:
+                    before, after = (old.tree_size, old.root), (new.tree_size, new.root)
+                    if not self._is_consistent(before, after):
                         raise LedgerForked(
-                            f"{after[0]} leaves do not continue {before[0]} seen before"
+                            f"the tree of {after[0]} leaves does not extend the stored one of "
+                            f"{before[0]}"
                         )
-                if self._memory.compare_and_swap(found, expected=old):
-                    return found
+                if self._checkpoints.compare_and_swap(new, expected=old):
+                    return new
 
-    def _trusted(self) -> TrustRoot:
+    def _require_trust(self) -> TrustRoot:
         if self._trust is None:
             raise ConcordatError(
-                "Nothing can be checked without a genesis file.",
+                "Verification requires a genesis file.",
                 code="no-genesis",
             )
         return self._trust
 
-    def _judge(self, check: Callable[[TrustRoot], Found]) -> Found:
-        """Return the result of a check. If it does not know the signers, repeat it with the node's
-        voter chain."""
+    def _verify(self, check: Callable[[TrustRoot], Result]) -> Result:
+        """Run a verification. On a voter mismatch, fetch the node's voter chain and retry once."""
         try:
-            return check(self._trusted())
+            return check(self._require_trust())
         except VoterMismatch:
             trust = TrustRoot(self._genesis, self.get_voter_chain())
-            found = check(trust)
+            result = check(trust)
         self._trust = trust
-        return found
+        return result
 
-    def _known(self, ask: Callable[[], Found]) -> Found:
-        """Ask for something that a node of the department has named, until one knows it."""
-        for _ in range(ELSEWHERE_TRIES_MAX):
+    def _retry_on_lag(self, request: Callable[[], Result]) -> Result:
+        """Run a request, and retry while it fails with an error that replication lag can cause."""
+        for _ in range(LAG_RETRIES_MAX):
             try:
-                return ask()
+                return request()
             except ConcordatError as error:
-                if error.code not in ELSEWHERE:
+                if error.code not in LAG_CODES:
                     raise
-            sleep(ELSEWHERE_PAUSE_S)
-        return ask()
+            sleep(LAG_DELAY_S)
+        return request()
 
     # Proof files.
 
     def prove_receipt(self, receipt_record: str, exchange_id: str) -> bytes:
-        """Get the proof file of an exchange's receipt. Its answer has both ids."""
+        """Fetch the proof file of a receipt. Both IDs are in the `ExchangeResult`."""
         path = f"/v1/records/{receipt_record}/proof"
-        return self._proof(path, "receipt", exchange_id, exchange_id=exchange_id)
+        return self._fetch_proof(path, "receipt", exchange_id, exchange_id=exchange_id)
 
     def prove_record(self, record_id: str) -> bytes:
-        """Get the proof file of a record."""
-        self._read(f"/v1/records/{record_id}", consistent="true")  # is there one?
-        return self._proof(f"/v1/records/{record_id}/proof", "record", record_id)
+        """Fetch the proof file of a record."""
+        self._get_json(f"/v1/records/{record_id}", consistent="true")  # fail fast if unknown
+        return self._fetch_proof(f"/v1/records/{record_id}/proof", "record", record_id)
 
     def prove_grant(self, grant_id: str) -> bytes:
-        """Get the proof file of a grant's terms and status."""
-        self.get_grant(grant_id)  # is there one?
-        return self._proof(f"/v1/grants/{grant_id}/proof", "grant", grant_id)
+        """Fetch the proof file of a grant's terms and status."""
+        self.get_grant(grant_id)  # fail fast if unknown
+        return self._fetch_proof(f"/v1/grants/{grant_id}/proof", "grant", grant_id)
 
     def get_voter_chain(self) -> bytes:
-        """Get the voter chain. Proofs need it once the voters have changed."""
+        """Fetch the voter chain, which is needed to verify proofs once the voters have changed."""
         return (self._get("/v1/ledger/voters")).content
 
-    def _proof(self, path: str, kind: str, id_prefix: str, **parameters: str) -> bytes:
-        """Get a proof file. With a genesis file, verify it and that it proves the requested ID."""
-        data = (self._known(partial(self._get, path, **parameters))).content
+    def _fetch_proof(self, path: str, kind: str, id_prefix: str, **parameters: str) -> bytes:
+        """Fetch a proof file. With a genesis file, verify that it proves the requested ID."""
+        data = (self._retry_on_lag(partial(self._get, path, **parameters))).content
         if self._trust is not None:
-            proved = self._judge(partial(check_proof, data))
+            verified = self._verify(partial(check_proof, data))
             id_field = "exchange_id" if kind == "receipt" else f"{kind}_id"
-            if proved.kind != kind or not proved.facts[id_field].startswith(id_prefix.lower()):
+            if verified.kind != kind or not verified.facts[id_field].startswith(id_prefix.lower()):
                 raise InvalidProof(f"it is not about the requested {kind}")
         return data
 
-    def _continues(self, old: tuple[int, bytes], new: tuple[int, bytes]) -> bool:
-        """Return True if the node proves that the tree `new`, as size and root, begins with
-        `old`."""
+    def _is_consistent(self, old: tuple[int, bytes], new: tuple[int, bytes]) -> bool:
+        """Return whether the node proves that tree `new` extends `old`. Both are (size, root)."""
         if old[0] >= new[0]:
             return old == new
-        shown = self._read("/v1/ledger/consistency", old=old[0], new=new[0])
-        return is_consistent(old, new, array(from_base64, maximum=126)(shown.get("hashes")))
+        proof = self._get_json("/v1/ledger/consistency", old=old[0], new=new[0])
+        return is_consistent(old, new, array(from_base64, maximum=126)(proof.get("hashes")))
 
-    # Catalogue and grants. Each read shows everything that was committed before it, at any node.
-    # Without a leader, it shows what the node has.
+    # Catalogue and grants. Reads are linearizable: they reflect everything committed earlier,
+    # through any node. Without a leader, they fall back to the node's local state.
 
     def list_datasets(self, publisher: str | None = None) -> Iterator[Dataset]:
-        """List the datasets of the catalogue, or those of one department."""
-        for each in self._pages("/v1/datasets", publisher=publisher, consistent="true"):
-            yield cast("Dataset", each)
+        """List the datasets in the catalogue, optionally only those of one publisher."""
+        for item in self._paginate("/v1/datasets", publisher=publisher, consistent="true"):
+            yield cast("Dataset", item)
 
     def describe_dataset(self, publisher: str, name: str) -> dict[str, Any]:
-        """Get a dataset's description: each field with its meaning."""
+        """Return a dataset's description, including the meaning of each field."""
         path = f"/v1/datasets/{publisher}/{name}/description"
-        return self._read(path, consistent="true")
+        return self._get_json(path, consistent="true")
 
-    def publish_dataset(self, offer: Mapping[str, Any], *, idempotency_key: str | None = None) -> WriteResult:
-        """Offer a dataset to the other departments, with a steward's token. offer: as in
-        docs/reference/http-api.md."""
-        return _written(self._post("/v1/datasets", dict(offer), idempotency_key))
+    def publish_dataset(
+        self, offer: Mapping[str, Any], *, idempotency_key: str | None = None
+    ) -> WriteResult:
+        """Publish a dataset in the catalogue. Requires a steward's token.
+
+        Args:
+            offer: The body of `POST /v1/datasets`. See docs/reference/http-api.md.
+        """
+        return _parse_write_result(self._post("/v1/datasets", dict(offer), idempotency_key))
 
     def list_grants(self, **filters: str) -> Iterator[Grant]:
-        """List grants. filters: `consumer`, `provider`, `status` and others of http-api.md."""
-        for each in self._pages("/v1/grants", **{"consistent": "true"} | filters):
-            yield cast("Grant", each)
+        """List grants, filtered by `consumer`, `provider`, `status` or others in http-api.md."""
+        for item in self._paginate("/v1/grants", **{"consistent": "true"} | filters):
+            yield cast("Grant", item)
 
     def get_grant(self, grant_id: str) -> Grant:
-        """Get one grant. `allows_exchange` tells whether it allows an exchange now."""
-        return cast("Grant", self._read(f"/v1/grants/{grant_id}", consistent="true"))
+        """Return a grant. Its `allows_exchange` field shows whether it can be used now."""
+        return cast("Grant", self._get_json(f"/v1/grants/{grant_id}", consistent="true"))
 
-    def request_grant(self, wanted: GrantRequest, *, idempotency_key: str | None = None) -> WriteResult:
-        """Request a grant from a provider. The answer's record id is the grant's id.
+    def request_grant(
+        self, request: GrantRequest, *, idempotency_key: str | None = None
+    ) -> WriteResult:
+        """Request a grant from a provider. The result's `record_id` is the grant's ID.
 
-        Without a validity, the grant begins now and lasts 365 days.
+        By default, the grant is valid for 365 days from now.
         """
-        return _written(self._post("/v1/grants", dict(wanted), idempotency_key))
+        return _parse_write_result(self._post("/v1/grants", dict(request), idempotency_key))
 
     def decide(
         self,
@@ -412,44 +452,60 @@ class Client:
         part: PartialApproval | None = None,
         idempotency_key: str | None = None,
     ) -> WriteResult:
-        """Decide about a grant, or comment on it. Some decisions need a reason (http-api.md).
+        """Apply a decision to a grant, or comment on it.
 
-        part: with "approve", approves less than was requested.
+        Args:
+            reason: Required for some decisions. See docs/reference/http-api.md.
+            part: With "approve", approves only part of the request.
         """
         body = dict(part) if part else None if reason is None else {"reason": reason}
-        return _written(self._post(f"/v1/grants/{grant_id}/{decision}", body, idempotency_key))
+        return _parse_write_result(
+            self._post(f"/v1/grants/{grant_id}/{decision}", body, idempotency_key)
+        )
 
-    # Emergencies. The tokens have to be stewards'.
+    # Emergencies. These methods require a steward's token.
 
     def declare_emergency(
-        self, wanted: GrantRequest, situation: str, *, idempotency_key: str | None = None
+        self, request: GrantRequest, situation: str, *, idempotency_key: str | None = None
     ) -> WriteResult:
-        """Declare an emergency, in which a grant lasts days at most. The answer's record id is the
-        grant's id. It allows exchanges once its provider has confirmed it."""
-        body = {**wanted, "situation": situation}
-        return _written(self._post("/v1/emergencies", body, idempotency_key))
+        """Request an emergency grant, which lasts a few days at most.
 
-    def confirm_emergency(self, grant_id: str, *, idempotency_key: str | None = None) -> WriteResult:
-        """Open the data, as its provider."""
-        return _written(self._post(f"/v1/emergencies/{grant_id}/confirm", None, idempotency_key))
+        The result's `record_id` is the grant's ID. The grant allows exchanges once the provider has
+        confirmed it.
+        """
+        body = {**request, "situation": situation}
+        return _parse_write_result(self._post("/v1/emergencies", body, idempotency_key))
+
+    def confirm_emergency(
+        self, grant_id: str, *, idempotency_key: str | None = None
+    ) -> WriteResult:
+        """Confirm an emergency as the provider, which activates its grant."""
+        return _parse_write_result(
+            self._post(f"/v1/emergencies/{grant_id}/confirm", None, idempotency_key)
+        )
 
     def review_emergency(
         self, grant_id: str, verdict: str, findings: str, *, idempotency_key: str | None = None
     ) -> WriteResult:
-        """Judge an emergency as the provider. verdict: "justified" or "unjustified"."""
+        """Review an emergency as the provider. `verdict` is "justified" or "unjustified"."""
         body = {"verdict": verdict, "findings": findings}
-        return _written(self._post(f"/v1/emergencies/{grant_id}/review", body, idempotency_key))
+        return _parse_write_result(
+            self._post(f"/v1/emergencies/{grant_id}/review", body, idempotency_key)
+        )
 
     # Events.
 
-    def stream_events(self, after: str | int = 0, kind: str | None = None) -> Iterator[Event]:
-        """Yield certified records as they arrive, without end. After a break there is no gap and no
-        repeat.
+    def stream_events(
+        self, after: str | int = 0, kind: str | None = None
+    ) -> Iterator[Event]:
+        """Yield certified records indefinitely, reconnecting without gaps or duplicates.
 
-        after: an event's id, or a block's height. kind: of records, as `grant.revoke`.
+        Args:
+            after: An event ID or a block height to resume after.
+            kind: Only yield records of this kind, such as `grant.revoke`.
         """
         while True:
-            pid, stream = os.getpid(), self._events(after, kind)
+            pid, stream = os.getpid(), self._stream_events(after, kind)
             try:
                 for event in stream:
                     after = event.id
@@ -462,104 +518,108 @@ class Client:
                 else:
                     self._inherited_streams.append(stream)
 
-    def _events(self, after: str | int, kind: str | None) -> Generator[Event, None]:
+    def _stream_events(
+        self, after: str | int, kind: str | None
+    ) -> Generator[Event, None]:
         parameters = {} if kind is None else {"kind": kind}
         headers: dict[str, str] = {}
         if isinstance(after, int):
             parameters["after_height"] = str(after)
         else:
             headers["Last-Event-ID"] = after
-        tries = 0
+        attempts = 0
         while True:
-            why = "the stream ended"
+            reason = "the stream ended"
             try:
                 with self._open(
                     "GET", "/v1/events", headers, params=parameters, timeout=30
                 ) as response:
                     if response.is_error:
                         response.read()
-                        problem = _problem(response)
-                        if problem.kind not in TRANSIENT:
+                        problem = _parse_problem(response)
+                        if problem.kind not in TRANSIENT_PROBLEMS:
                             raise problem
-                        why = problem.detail.rstrip(".")
+                        reason = problem.detail.rstrip(".")
                     else:
-                        began_s = monotonic()
+                        start_s = monotonic()
                         try:
                             for event in httpx2.EventSource(response):
                                 headers["Last-Event-ID"] = event.id
-                                tries = 0
+                                attempts = 0
                                 yield Event(event.id, cast("dict[str, Any]", event.json()))
                         finally:
-                            lasted_s = monotonic() - began_s
-                            if response.num_bytes_downloaded and lasted_s >= STREAM_HEARD_S:
-                                tries = 0
+                            duration_s = monotonic() - start_s
+                            if response.num_bytes_downloaded and duration_s >= STREAM_HEALTHY_S:
+                                attempts = 0
             except httpx2.TransportError as error:
-                why = str(error) or type(error).__name__
+                reason = str(error) or type(error).__name__
             except ResponseMismatch as error:
-                why = error.reason
-            tries += 1
-            if tries == STREAM_TRIES_MAX:
-                raise NodeUnreachable(why)
-            sleep(_pause_s(tries))
+                reason = error.reason
+            attempts += 1
+            if attempts == STREAM_ATTEMPTS_MAX:
+                raise NodeUnreachable(reason)
+            sleep(_backoff_s(attempts))
 
-    # Requests.
+    # HTTP transport.
 
-    def _pages(self, path: str, **filters: str | None) -> Iterator[dict[str, Any]]:
+    def _paginate(self, path: str, **filters: str | None) -> Iterator[dict[str, Any]]:
         cursor: str | None = None
         while True:
-            page = self._read(path, cursor=cursor, **filters)
-            for each in page.get("items", ()):
-                yield each
+            page = self._get_json(path, cursor=cursor, **filters)
+            for item in page.get("items", ()):
+                yield item
             cursor = page.get("next")
             if cursor is None:
                 return
 
-    def _read(self, path: str, **parameters: str | int | None) -> dict[str, Any]:
-        return _content(self._get(path, **parameters))
+    def _get_json(self, path: str, **parameters: str | int | None) -> dict[str, Any]:
+        return _parse_json(self._get(path, **parameters))
 
     def _get(self, path: str, **parameters: str | int | None) -> httpx2.Response:
-        given = {name: value for name, value in parameters.items() if value is not None}
-        return self._send("GET", path, params=given)
+        params = {name: value for name, value in parameters.items() if value is not None}
+        return self._send("GET", path, params=params)
 
     def _post(self, path: str, body: Any, idempotency_key: str | None) -> dict[str, Any]:
-        """Send a request. Each try has the same key, so that the node carries it out once."""
-        if idempotency_key is not None and not (idempotency_key.isascii() and idempotency_key.isprintable()):
+        """Send a POST request. All attempts share one idempotency key, so it executes once."""
+        if idempotency_key is not None and not (
+            idempotency_key.isascii() and idempotency_key.isprintable()
+        ):
             raise ConcordatError(
-                "The key has other characters than printable ones of ASCII.",
+                "The idempotency key must consist of printable ASCII characters.",
                 code="invalid-request",
                 remedy="Correct the key.",
             )
         headers = {"Idempotency-Key": idempotency_key or secrets.token_hex(16)}
-        return _content(self._send("POST", path, json=body, headers=headers))
+        return _parse_json(self._send("POST", path, json=body, headers=headers))
 
     def _send(
-        self, method: str, path: str, headers: Mapping[str, str] | None = None, **content: Any
+        self, method: str, path: str, headers: Mapping[str, str] | None = None, **options: Any
     ) -> httpx2.Response:
-        latest_s = monotonic() + TRYING_S_MAX
-        tries = 0
+        deadline_s = monotonic() + RETRY_PERIOD_S_MAX
+        attempts = 0
         while True:
-            tries += 1
+            attempts += 1
             error: ConcordatError
-            pause_s = _pause_s(tries)
+            delay_s = _backoff_s(attempts)
             try:
-                with self._open(method, path, headers or {}, **content) as response:
+                with self._open(method, path, headers or {}, **options) as response:
                     response.read()
             except ResponseMismatch as mismatch:
                 error = mismatch
-            except httpx2.TransportError as broken:
-                error = NodeUnreachable(str(broken) or type(broken).__name__)
+            except httpx2.TransportError as cause:
+                error = NodeUnreachable(str(cause) or type(cause).__name__)
             else:
                 if not response.is_error:
                     return response
-                error = _problem(response)
-                pause_s = max(pause_s, error.retry_after_s or 0)
-                if error.kind == "no-leader" and tries == LEADERLESS_TRIES_MAX:
-                    content.get("params", {}).pop("consistent", None)
-                if error.kind not in TRANSIENT or pause_s > PAUSE_S_MAX:
+                error = _parse_problem(response)
+                delay_s = max(delay_s, error.retry_after_s or 0)
+                if error.kind == "no-leader" and attempts == CONSISTENT_READ_ATTEMPTS_MAX:
+                    options.get("params", {}).pop("consistent", None)
+                if error.kind not in TRANSIENT_PROBLEMS or delay_s > BACKOFF_S_MAX:
                     raise error
-            if tries == TRIES_MAX or monotonic() + pause_s > latest_s:
+            if attempts == ATTEMPTS_MAX or monotonic() + delay_s > deadline_s:
                 raise error
-            sleep(pause_s)
+            sleep(delay_s)
 
     @contextmanager
     def _open(
@@ -573,66 +633,68 @@ class Client:
             Problem: A successful response has no request ID, so no node has sent it.
         """
         request_id = secrets.token_hex(16)
-        headers = {**self._headers, **headers, REQUEST_ID: request_id}
-        http, url = self._state().http, f"{self._url}{path}"
+        headers = {**self._headers, **headers, REQUEST_ID_HEADER: request_id}
+        http, url = self._process_state().http, f"{self._url}{path}"
         with http.stream(method, url, headers=headers, **options) as response:
-            echoed = response.headers.get(REQUEST_ID)
+            echoed = response.headers.get(REQUEST_ID_HEADER)
             if echoed not in (None, request_id):
                 raise ResponseMismatch("it carries the ID of another request")
             if echoed is None and not response.is_error:  # a proxy's own errors have no ID
-                detail = f"the response has no {REQUEST_ID} header, so it is not from a node"
-                remedy = f"Check the URL, and that proxies pass {REQUEST_ID} on unchanged."
+                detail = f"the response has no {REQUEST_ID_HEADER} header, so it is not from a node"
+                remedy = f"Check the URL, and that proxies pass {REQUEST_ID_HEADER} on unchanged."
                 raise Problem(
                     response.status_code, "no-node", detail, code="no-node", remedy=remedy
                 )
             yield response
 
 
-def _pause_s(tries: int) -> float:
-    return min(PAUSE_S_MAX, 0.25 * 2.0 ** (tries - 1))
+def _backoff_s(attempts: int) -> float:
+    return min(BACKOFF_S_MAX, 0.25 * 2.0 ** (attempts - 1))
 
 
-def _content(response: httpx2.Response) -> dict[str, Any]:
-    """Return the answer's JSON object. Raises Problem if the answer is not a node's."""
+def _parse_json(response: httpx2.Response) -> dict[str, Any]:
+    """Return the response's JSON object, or raise `Problem` if the body is not one."""
     try:
         content = response.json()
     except ValueError:
         content = None
     if not isinstance(content, dict):
-        raise _problem(response)
+        raise _parse_problem(response)
     return content
 
 
-def _problem(response: httpx2.Response) -> Problem:
-    """Return the answer's problem, or one of the client's if the answer is not a node's."""
+def _parse_problem(response: httpx2.Response) -> Problem:
+    """Parse an RFC 9457 problem, or synthesize one if the response is not from a node."""
     status = response.status_code
     try:
         content = response.json()
         kind = str(content["type"]).rpartition(":")[2]
         detail, remedy = str(content["detail"]), str(content["remedy"])
     except (KeyError, TypeError, ValueError):
-        content, kind, remedy = {}, "no-node", "Check the address."
-        detail = f"what answered with status {status} is no node"
-        if status in GATEWAY:
+        content, kind, remedy = {}, "no-node", "Check the URL."
+        detail = f"the response with status {status} is not from a Concordat node"
+        if status in GATEWAY_STATUSES:
             kind, remedy = "unreachable", CODES["unreachable"][1]
-            detail = f"a proxy got no answer from the node (status {status})"
-    wait = response.headers.get("Retry-After", "")
+            detail = f"a proxy received no response from the node (status {status})"
+    retry_after = response.headers.get("Retry-After", "")
     return Problem(
         status,
         kind,
         detail,
         code=str(content.get("code", kind)),
         remedy=remedy,
-        retry_after_s=float(wait) if wait.isascii() and wait.isdigit() else None,
+        retry_after_s=float(retry_after)
+        if retry_after.isascii() and retry_after.isdigit()
+        else None,
     )
 
 
-def _answer(content: dict[str, Any]) -> ExchangeResult:
-    names = [name for name in ExchangeResult.__slots__ if name != "receipt"]  # that is for this client
+def _parse_exchange_result(content: dict[str, Any]) -> ExchangeResult:
+    names = [name for name in ExchangeResult.__slots__ if name != "receipt"]  # set locally
     values: dict[str, Any] = {name: content.get(name) for name in names}
     return ExchangeResult(**values)
 
 
-def _written(content: dict[str, Any]) -> WriteResult:
+def _parse_write_result(content: dict[str, Any]) -> WriteResult:
     values: dict[str, Any] = {name: content.get(name) for name in WriteResult.__slots__}
     return WriteResult(**values)

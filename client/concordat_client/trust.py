@@ -146,10 +146,10 @@ class TrustRoot:
         message = b"concordat/genesis/v1\x00" + self.ledger_id
         for item in signatures:
             founder = founders[item["department"]]
-            known = [record_key["key"] for record_key in founder["record_keys"]]
+            valid_keys = [record_key["key"] for record_key in founder["record_keys"]]
             if not require_all:
-                known.append(founder["recovery_key"])
-            if item["key"] not in known or not is_valid_signature(
+                valid_keys.append(founder["recovery_key"])
+            if item["key"] not in valid_keys or not is_valid_signature(
                 item["key"], message, item["signature"]
             ):
                 raise InvalidProof(f"{item['department']} did not sign the genesis")

@@ -2,7 +2,7 @@
 
 import click
 
-from docs.generate.pages import ROOT, made, pages
+from docs.generate.pages import ROOT, generated_pages, regenerate
 
 
 @click.command()
@@ -10,9 +10,9 @@ from docs.generate.pages import ROOT, made, pages
 def main(check: bool) -> None:
     """Regenerate the pages and print the path of each one that was stale."""
     stale = False
-    for path in pages():
+    for path in generated_pages():
         before = path.read_text(encoding="utf-8")
-        after = made(before)
+        after = regenerate(before)
         if after != before:
             stale = True
             print(path.relative_to(ROOT))

@@ -1,12 +1,13 @@
-"""Tables of the formats in the code: fields, types, limits and meanings.
+"""Generates the reference tables of the wire and storage formats.
 
-Types and limits come from a field's annotation. A field's meaning comes from the docstring of its
-format, after the field's name and a colon ("height, term: …").
+A field's type and limits come from its annotation. Its meaning comes from the `Attributes:` section
+of the format's docstring.
 """
 
 import ast
 import inspect
 import re
+import textwrap
 from collections.abc import Callable, Iterator, Mapping
 from functools import cache, partial
 from importlib import import_module
@@ -35,293 +36,306 @@ TYPES = {
     "TermName": "contracts.vocabularies",
     "Offset": "contracts.calendars",
     "Day": "contracts.calendars",
-    "Seal": "consensus.types",
+    "Mac": "consensus.types",
     "Consents": "consensus.types",
     "HexId": "audit.proofs.format",
 }
-"""Types that have their own table, with the modules that define them."""
+"""The named types that the table of types lists, each with its defining module."""
 
-SAME = {"Number": "Natural", "Digest": "Hash"}
-"""Names in consensus for types of the ledger."""
+ALIASES = {"Number": "Natural", "Digest": "Hash"}
+"""Types of `consensus` that equal a type of `ledger`."""
 
-PLAIN = {"int": "integer", "str": "text", "bytes": "bytes", "bool": "boolean", "Raw": "any value"}
+PRIMITIVES = {
+    "int": "integer",
+    "str": "string",
+    "bytes": "bytes",
+    "bool": "boolean",
+    "Raw": "any value",
+}
+
+BASE_CLASSES = {"Message", "JsonObject"}
+"""Classes that only serve as the base of other formats."""
+
+ATTRIBUTES = re.compile(r"^Attributes:\n((?:    .*\n?)+)", re.MULTILINE)
 
 
-def types() -> str:
-    """Make a table of the types that fields use."""
+def types_table() -> str:
+    """Return the table of named field types."""
     rows = []
-    for name, place in TYPES.items():
-        module = import_module(place)
-        value, within = defined(name, module)
-        rows.append((name, shown(value, within), told_below(name, module)))
-    return table(("type", "value", "meaning"), rows)
+    for name, module_name in TYPES.items():
+        module = import_module(module_name)
+        definition = _describe_type(*_find_definition(name, module))
+        rows.append((name, definition, _variable_docstring(name, module)))
+    return table(("Type", "Definition", "Meaning"), rows)
 
 
-def formats(*names: str) -> str:
-    """Describe formats with their fields. names: "module" or "module:Format Format"."""
-    parts = []
-    for name in names:
-        place, _, chosen = name.partition(":")
-        module = import_module(place)
-        wanted = chosen.split() or [
-            key for key in classes(module) if is_format(getattr(module, key))
+def describe_formats(*selectors: str) -> str:
+    """Return a section for each selected format.
+
+    Args:
+        selectors: "module" for all formats of a module, or "module:First Second" for some.
+    """
+    sections = []
+    for selector in selectors:
+        module_name, _, listed = selector.partition(":")
+        module = import_module(module_name)
+        names = listed.split() or [
+            name for name in _class_definitions(module) if _is_format(getattr(module, name))
         ]
-        parts += [described(getattr(module, each)) for each in wanted]
-    return "\n\n".join(parts)
+        sections += [_describe_format(getattr(module, name)) for name in names]
+    return "\n\n".join(sections)
 
 
-def is_format(value: object) -> bool:
-    """Return True if a class is a format that others may meet."""
-    if not inspect.isclass(value) or not issubclass(value, msgspec.Struct):
-        return False
-    is_base = value.__name__ in {"Message", "Json"}
+def _is_format(cls: type) -> bool:
     return (
-        value.__struct_config__.forbid_unknown_fields and not is_base and value.__name__[0] != "_"
+        issubclass(cls, msgspec.Struct)
+        and cls.__struct_config__.forbid_unknown_fields
+        and cls.__name__ not in BASE_CLASSES
+        and not cls.__name__.startswith("_")
     )
 
 
-def described(form: Any) -> str:
-    """Describe one format as a section."""
-    prose, meanings = told(form)
-    notes = []
-    if isinstance(tag := form.__struct_config__.tag, int):
-        notes.append(f"Tag {tag}.")
-    notes += [f"At most {limit:,} B." for limit in sorted(bytes_max(form))]
-    later = form.__struct_fields__[len(form.__struct_fields__) - len(getattr(form, "later", ())) :]
-    notes += [f"`{name}` came later (part 1)." for name in later]
-    rows = [
-        (code(name), shown(annotation, module), meanings.get(name, ""))
-        for name, annotation, module in fields(form)
-    ]
-    parts = [f"### {title(form)}", " ".join([prose, *notes])]
-    return "\n\n".join([*parts, table(("field", "type", "meaning"), rows)] if rows else parts)
-
-
-def title(form: type) -> str:
-    """Return a format's name. The Entry of consensus becomes RaftEntry, as the ledger has one."""
-    return "RaftEntry" if form.__module__ == "consensus.types" else form.__name__
-
-
-def told(form: Any) -> tuple[str, Mapping[str, str]]:
-    """Return the prose of a format's docstring, and its fields' meanings, also inherited ones."""
+def _describe_format(cls: Any) -> str:
     meanings: dict[str, str] = {}
-    prose = ""
-    for each in filter(is_struct, reversed(form.__mro__)):
-        text = " ".join((inspect.getdoc(each) or "").split()).replace("None", "nil")
-        text = text.replace(" Attributes: ", " ")
-        name = "|".join(each.__struct_fields__) or "$"
-        prose, *parts = re.split(rf"(?:^|(?<=[.;] ))((?:(?:{name}), )*(?:{name})): ", text)
-        for names, meaning in zip(parts[::2], parts[1::2], strict=True):
-            meanings |= dict.fromkeys(names.split(", "), meaning.strip().rstrip(".;"))
-    return prose.strip(), meanings
+    for base in _struct_classes(cls):
+        meanings |= _parse_docstring(base)[1]
+    notes = []
+    if isinstance(tag := cls.__struct_config__.tag, int):
+        notes.append(f"Its tag is {tag}.")
+    notes += [f"Its maximum size is {limit:,} bytes." for limit in sorted(_size_limits(cls))]
+    if count := len(getattr(cls, "later", ())):
+        appended = ", ".join(map(code, cls.__struct_fields__[-count:]))
+        notes.append(f"[Appended fields](formats.md#1-encoding): {appended}.")
+    rows = [
+        (code(name), _describe_type(annotation, module), meanings.get(name, ""))
+        for name, annotation, module in _fields(cls)
+    ]
+    parts = [f"### {cls.__name__}", _parse_docstring(cls)[0], " ".join(notes)]
+    if rows:
+        parts.append(table(("Field", "Type", "Meaning"), rows))
+    return "\n\n".join(filter(None, parts))
 
 
-def bytes_max(form: type) -> set[int]:
-    """Return the limits with which the format's module decodes it."""
-    found = vars(import_module(form.__module__)).values()
-    decoders = [each for each in found if isinstance(each, Decoder)]
-    return {each._bytes_max for each in decoders if each._decoder.type is form}
+def _parse_docstring(cls: type) -> tuple[str, dict[str, str]]:
+    """Return a class's description, and the meaning of each field under `Attributes:`.
+
+    One entry may describe several fields: "height, term: …".
+    """
+    null = "null" if cls.__module__.endswith(".format") else "nil"  # JSON or MessagePack
+    docstring = re.sub(r"\bNone\b", null, inspect.cleandoc(cls.__doc__ or ""))
+    meanings: dict[str, str] = {}
+    if section := ATTRIBUTES.search(docstring):
+        for entry in re.sub(r"\n +", " ", textwrap.dedent(section[1])).splitlines():
+            names, meaning = entry.split(": ", 1)
+            meanings |= dict.fromkeys(names.split(", "), meaning)
+    paragraphs = ATTRIBUTES.sub("", docstring).strip().split("\n\n")
+    return "\n\n".join(" ".join(paragraph.split()) for paragraph in paragraphs), meanings
 
 
-def fields(form: type) -> Iterator[tuple[str, ast.expr, ModuleType]]:
-    """Yield name, annotation and module of each field, also of inherited ones."""
-    found = {}
-    for each in reversed(form.__mro__):
-        module = import_module(each.__module__)
-        if is_struct(each) and each.__name__ in classes(module):
-            for line in classes(module)[each.__name__].body:
-                if isinstance(line, ast.AnnAssign) and isinstance(line.target, ast.Name):
-                    found[line.target.id] = (line.annotation, module)
-    for name in form.__struct_fields__:  # type: ignore[attr-defined]
-        yield name, *found[name]
+def _size_limits(cls: type) -> set[int]:
+    """Return the size limits of the decoders that the format's module defines for it."""
+    values = vars(import_module(cls.__module__)).values()
+    decoders = [value for value in values if isinstance(value, Decoder)]
+    return {decoder._bytes_max for decoder in decoders if decoder._decoder.type is cls}
 
 
-def is_struct(form: type) -> bool:
-    """Return True if a class may define fields."""
-    return issubclass(form, msgspec.Struct) and form is not msgspec.Struct
+def _fields(cls: Any) -> Iterator[tuple[str, ast.expr, ModuleType]]:
+    """Yield the name, annotation and defining module of each field, including inherited ones."""
+    annotations = {}
+    for base in _struct_classes(cls):
+        module = import_module(base.__module__)
+        for statement in _class_definitions(module)[base.__name__].body:
+            if isinstance(statement, ast.AnnAssign) and isinstance(statement.target, ast.Name):
+                annotations[statement.target.id] = (statement.annotation, module)
+    for name in cls.__struct_fields__:
+        yield name, *annotations[name]
+
+
+def _struct_classes(cls: type) -> list[type]:
+    """Return the class and those of its bases that can define fields, bases first."""
+    structs = (base for base in reversed(cls.__mro__) if issubclass(base, msgspec.Struct))
+    return [base for base in structs if base is not msgspec.Struct]
 
 
 @cache
-def source(module: ModuleType) -> ast.Module:
-    """Parse a module's source."""
+def _parse_module(module: ModuleType) -> ast.Module:
     return ast.parse(inspect.getsource(module))
 
 
 @cache
-def classes(module: ModuleType) -> Mapping[str, ast.ClassDef]:
-    """Return the classes that a module defines, in order."""
-    return {each.name: each for each in source(module).body if isinstance(each, ast.ClassDef)}
+def _class_definitions(module: ModuleType) -> Mapping[str, ast.ClassDef]:
+    body = _parse_module(module).body
+    return {node.name: node for node in body if isinstance(node, ast.ClassDef)}
 
 
-def defined(name: str, module: ModuleType) -> tuple[ast.expr, ModuleType]:
-    """Find a type's definition, and the module with it."""
-    for line in source(module).body:
-        match line:
-            case ast.Assign(targets=[ast.Name(id=found)], value=value) if found == name:
+def _find_definition(name: str, module: ModuleType) -> tuple[ast.expr, ModuleType]:
+    """Return the expression that defines a type alias and its module, following imports."""
+    for statement in _parse_module(module).body:
+        match statement:
+            case (
+                ast.Assign(targets=[ast.Name(id=target)], value=value)
+                | ast.AnnAssign(target=ast.Name(id=target), value=ast.expr() as value)
+            ) if target == name:
                 return value, module
-            case ast.AnnAssign(target=ast.Name(id=found), value=ast.expr() as value) if (
-                found == name
+            case ast.ImportFrom(module=str(source), names=aliases) if any(
+                alias.name == name for alias in aliases
             ):
-                return value, module
-            case ast.ImportFrom(module=str(place), names=names) if any(
-                each.name == name for each in names
-            ):
-                return defined(name, import_module(place))
+                return _find_definition(name, import_module(source))
     raise LookupError(f"{module.__name__} does not define {name}")
 
 
-def told_below(name: str, module: ModuleType) -> str:
-    """Return the docstring below a name's definition, or ""."""
-    body = source(module).body
-    for line, after in pairwise(body):
-        targets = getattr(line, "targets", None) or [getattr(line, "target", None)]
+def _variable_docstring(name: str, module: ModuleType) -> str:
+    """Return the docstring that follows a module-level assignment, or ""."""
+    for statement, following in pairwise(_parse_module(module).body):
+        targets = getattr(statement, "targets", None) or [getattr(statement, "target", None)]
         if isinstance(targets[0], ast.Name) and targets[0].id == name:
-            match after:
+            match following:
                 case ast.Expr(value=ast.Constant(value=str(text))):
-                    return " ".join(text.split()).removesuffix(".")
+                    return " ".join(text.split())
     return ""
 
 
-def shown(value: ast.expr, module: ModuleType) -> str:
-    """Describe a type in words."""
-    match value:
+def _describe_type(annotation: ast.expr, module: ModuleType) -> str:
+    match annotation:
         case ast.Constant(value=None):
             return "nil"
         case ast.Name(id=name) | ast.Attribute(attr=name):
-            return named(name, module)
+            return _describe_named_type(name, module)
         case ast.BinOp(left=left, right=right):
-            return f"{shown(left, module)} or {shown(right, module)}"
+            return f"{_describe_type(left, module)} or {_describe_type(right, module)}"
         case ast.Subscript(
             value=ast.Name(id="tuple"), slice=ast.Tuple(elts=[item, ast.Constant()])
         ):
-            return f"array of {shown(item, module)}"
+            return f"array of {_describe_type(item, module)}"
         case ast.Subscript(value=ast.Name(id="tuple"), slice=ast.Tuple(elts=items)):
-            return f"[{', '.join(shown(item, module) for item in items)}]"
+            return f"[{', '.join(_describe_type(item, module) for item in items)}]"
         case ast.Subscript(value=ast.Name(id="Literal")):
-            return " or ".join(code(str(each)) for each in evaluated(value, module).__args__)
+            choices = _evaluate(annotation, module).__args__
+            return " or ".join(code(str(choice)) for choice in choices)
         case ast.Subscript(value=ast.Name(id="Annotated"), slice=ast.Tuple(elts=[item, meta])):
-            return limited(shown(item, module), evaluated(meta, module))
-    raise TypeError(ast.dump(value))
+            return _add_constraints(_describe_type(item, module), _evaluate(meta, module))
+    raise TypeError(ast.dump(annotation))
 
 
-def named(name: str, module: ModuleType) -> str:
-    """Describe a named type, by its name or its definition."""
-    name = SAME.get(name, name)
-    if name in TYPES or name in PLAIN:
-        return PLAIN.get(name, name)
-    form = getattr(module, name)
-    if inspect.isclass(form) and name.startswith("_"):
-        parts = (f"{field}: {shown(each, place)}" for field, each, place in fields(form))
-        return f"[{', '.join(parts)}]"
-    if inspect.isclass(form):
-        return f"[{title(form)}](#{title(form).lower()})"
-    return shown(*defined(name, module))
+def _describe_named_type(name: str, module: ModuleType) -> str:
+    """Name a listed type, link to a public format, and expand anything else inline."""
+    name = ALIASES.get(name, name)
+    if name in TYPES or name in PRIMITIVES:
+        return PRIMITIVES.get(name, name)
+    value = getattr(module, name)
+    if not inspect.isclass(value):
+        return _describe_type(*_find_definition(name, module))
+    if not name.startswith("_"):
+        return _link(value)
+    parts = (
+        f"{field}: {_describe_type(annotation, source)}"
+        for field, annotation, source in _fields(value)
+    )
+    return f"[{', '.join(parts)}]"
 
 
-def evaluated(value: ast.expr, module: ModuleType) -> Any:
-    """Evaluate an expression of a module."""
-    return eval(compile(ast.Expression(value), module.__name__, "eval"), vars(module))
+def _link(cls: type) -> str:
+    return f"[{cls.__name__}](#{cls.__name__.lower()})"
 
 
-def limited(what: str, meta: msgspec.Meta) -> str:
-    """Add limits to a type: of a number, or of its code points, bytes or items."""
+def _evaluate(expression: ast.expr, module: ModuleType) -> Any:
+    return eval(compile(ast.Expression(expression), module.__name__, "eval"), vars(module))
+
+
+def _add_constraints(description: str, meta: msgspec.Meta) -> str:
+    """Add a pattern, a value range or a length range to a type's description."""
     if meta.pattern is not None:
-        return (
-            f"{what} {code(meta.pattern.removeprefix(chr(92) + 'A').removesuffix(chr(92) + 'Z'))}"
-        )
-    least = meta.ge if meta.min_length is None else meta.min_length
-    most = meta.le if meta.max_length is None else meta.max_length
-    most = most if meta.lt is None else meta.lt - 1
-    limits = number(most) if least == most else f"{number(least or 0)} to {number(most)}"
-    kind, _, rest = what.partition(" ")
+        pattern = meta.pattern.removeprefix(r"\A").removesuffix(r"\Z")
+        return f"{description} {code(pattern)}"
+    minimum = meta.ge if meta.min_length is None else meta.min_length
+    maximum = meta.le if meta.max_length is None else meta.max_length
+    maximum = maximum if meta.lt is None else meta.lt - 1
+    limits = _format_limit(maximum)
+    if minimum != maximum:
+        limits = f"{_format_limit(minimum or 0)} to {limits}"
+    kind, _, rest = description.partition(" ")
     return " ".join(filter(None, (kind, f"({limits})", rest)))
 
 
-def number(value: float | None) -> str:
-    """Format a limit for people."""
-    assert value is not None, "a type has a lower limit and no upper one"
+def _format_limit(value: float | None) -> str:
+    assert value is not None, "a constrained type has no upper limit"
     return "2⁶³ − 1" if value == 2**63 - 1 else f"{value:,}"
 
 
-# Tables that are none of a format.
+def record_kinds_table() -> str:
+    """Return the table of record kinds with their body and attachment types."""
+    rows = (
+        (
+            code(kind),
+            _link(contract.body._decoder.type),
+            contract.attachment_type or "none",
+            "yes" if contract.while_suspended else "no",
+        )
+        for kind, contract in CONTRACTS.items()
+    )
+    return table(("Kind", "Body", "Attachment", "Allowed while suspended"), rows)
 
 
-def kinds() -> str:
-    """Make a table of the kinds of record, with their content."""
-    rows = []
-    for name, contract in CONTRACTS.items():
-        body = contract.body._decoder.type.__name__
-        suspended = "yes" if contract.while_suspended else ""
-        link = f"[{body}](#{body.lower()})"
-        rows.append((code(name), link, contract.attachment_type or "nothing", suspended))
-    return table(("kind", "body", "attached", "also while suspended"), rows)
-
-
-def settings() -> str:
-    """Make a table of the consortium's settings."""
+def settings_table() -> str:
+    """Return the table of the consortium's settings."""
     rows = (
         (code(name), f"{rule.default:,}", f"{rule.minimum:,}", f"{rule.maximum:,}", rule.meaning)
         for name, rule in SETTINGS.items()
     )
-    return table(("setting", "default", "least", "greatest", "meaning"), rows)
+    return table(("Setting", "Default", "Minimum", "Maximum", "Meaning"), rows)
 
 
-def table_of(place: str) -> str:
-    """Return the first table in a module's docstring."""
-    lines = (import_module(place).__doc__ or "").splitlines()
+def docstring_table(module_name: str) -> str:
+    """Return the table in a module's docstring. A row without a first cell continues the last."""
     rows: list[list[str]] = []
-    for line in lines:
+    for line in (import_module(module_name).__doc__ or "").splitlines():
         if cells := re.split(r"\s*\|\s*", line)[1:-1]:
             if cells[0]:
                 rows.append(cells)
             else:
-                rows[-1] = [
-                    " ".join(filter(None, both)) for both in zip(rows[-1], cells, strict=True)
-                ]
-    return table(rows[0], rows[2:])
+                pairs = zip(rows[-1], cells, strict=True)
+                rows[-1] = [" ".join(filter(None, pair)) for pair in pairs]
+    return table(map(str.capitalize, rows[0]), rows[2:])
 
 
-def marks() -> str:
-    """Make a table of a store's marks, with the docstrings of their constants."""
-    rows = []
-    for name in vars(store_keys):
-        if name.endswith("_MARK"):
-            mark = vars(store_keys)[name].removeprefix(store_keys.MARK).decode()
-            rows.append((code(mark), told_below(name, store_keys)))
-    return table(("mark", "value"), rows)
-
-
-def actions() -> str:
-    """Make a table of the actions that ballots decide, with the settings for their thresholds."""
+def store_metadata_table() -> str:
+    """Return the table of a store's metadata keys."""
     rows = (
-        (
-            form.__struct_config__.tag,
-            f"[{form.__name__}](#{form.__name__.lower()})",
-            rule.name,
-            code(rule.threshold),
-        )
-        for form, rule in ACTIONS.items()
+        (code(key.removeprefix(store_keys.MARK).decode()), _variable_docstring(name, store_keys))
+        for name, key in vars(store_keys).items()
+        if name.endswith("_MARK")
     )
-    return table(("tag", "action", "name", "percentage"), rows)
+    return table(("Name", "Value"), rows)
 
 
-PARTS: dict[str, Callable[[], str]] = {
-    "types": types,
-    "statements": partial(table_of, "ledger.statements"),
-    "commitments": partial(table_of, "contracts.exchanges"),
-    "subject tags": partial(table_of, "contracts.subjects"),
-    "store keys": partial(table_of, "ledger.store_keys"),
-    "marks": marks,
-    "formats of blocks": partial(formats, "ledger.records", "ledger.blocks"),
-    "formats of genesis": partial(
-        formats,
+def actions_table() -> str:
+    """Return the table of governance actions with the settings that hold their thresholds."""
+    rows = (
+        (action.__struct_config__.tag, _link(action), code(rule.name), code(rule.threshold))
+        for action, rule in ACTIONS.items()
+    )
+    return table(("Tag", "Format", "Name", "Threshold setting"), rows)
+
+
+GENERATORS: dict[str, Callable[[], str]] = {
+    "types": types_table,
+    "signed statements": partial(docstring_table, "ledger.statements"),
+    "commitments": partial(docstring_table, "contracts.exchanges"),
+    "subject tags": partial(docstring_table, "contracts.subjects"),
+    "store keys": partial(docstring_table, "ledger.store_keys"),
+    "store metadata": store_metadata_table,
+    "block formats": partial(describe_formats, "ledger.records", "ledger.blocks"),
+    "genesis formats": partial(
+        describe_formats,
         "ledger.genesis:Genesis EnrolledDepartment RecordKey NodeDescription Setting "
-        "Continued Enrolment",
+        "Predecessor Enrolment",
     ),
-    "formats of proofs": partial(formats, "ledger.checkpoints", "ledger.state_tree", "ledger.tree"),
-    "kinds of record": kinds,
-    "formats of bodies": partial(
-        formats,
+    "certificate formats": partial(
+        describe_formats, "ledger.checkpoints", "ledger.state_tree", "ledger.tree"
+    ),
+    "record kinds": record_kinds_table,
+    "body formats": partial(
+        describe_formats,
         "contracts.governance:Propose Ballot Withdraw",
         "contracts.keys",
         "contracts.consortium:NodeSupports",
@@ -340,14 +354,19 @@ PARTS: dict[str, Callable[[], str]] = {
         "contracts.usage_index:SubjectsIndex SubjectsRecount",
         "contracts.exchanges:Receipts ReceiptLine Acknowledgements Voids Denials Line",
     ),
-    "actions": actions,
-    "formats of actions": partial(
-        formats, "contracts.membership", "contracts.issuers", "ledger.genesis:SignedEnrolment"
+    "actions": actions_table,
+    "action formats": partial(
+        describe_formats,
+        "contracts.membership",
+        "contracts.issuers",
+        "ledger.genesis:SignedEnrolment",
     ),
-    "formats of items": partial(formats, "contracts.exchanges:Receipt Acknowledgement Void Denial"),
-    "state keys": partial(table_of, "contracts.state"),
-    "formats of the state": partial(
-        formats,
+    "item formats": partial(
+        describe_formats, "contracts.exchanges:Receipt Acknowledgement Void Denial"
+    ),
+    "state keys": partial(docstring_table, "contracts.state"),
+    "state formats": partial(
+        describe_formats,
         "contracts.consortium:Member Host KeyState NodeState NextRules",
         "contracts.governance:Proposal CastVote",
         "contracts.catalogue:Dataset",
@@ -361,27 +380,27 @@ PARTS: dict[str, Callable[[], str]] = {
         "contracts.vocabularies:Terms",
         "contracts.state_machine:Tip",
     ),
-    "settings": settings,
-    "formats of exchanges": partial(
-        formats,
+    "consortium settings": settings_table,
+    "exchange formats": partial(
+        describe_formats,
         "contracts.exchanges:SignedRequest ExchangeRequest",
         "node.exchange.spool",
         "node.exchange.subject_tags",
         "audit.usage_index:OpenedTags",
-        "node.privacy.access_log:AccessDetailsRequest Told",
+        "node.privacy.access_log:AccessDetailsRequest AccessDetails",
         "audit.usage_index:VerifiableAccessLog GrantAccesses SubjectAccessProof AccessListProof",
     ),
-    "frames": partial(table_of, "node.peers.frames"),
-    "formats of peers": partial(
-        formats,
+    "frames": partial(docstring_table, "node.peers.frames"),
+    "peer formats": partial(
+        describe_formats,
         "node.peers.frames",
         "consensus.messages",
         "consensus.types:LogEntry",
         "node.replica.messages",
         "node.replica.state_sync",
     ),
-    "formats of kept evidence": partial(formats, "ledger.evidence"),
-    "formats of proof files": partial(formats, "audit.proofs.format"),
-    "formats of evidence files": partial(formats, "audit.evidence.format"),
+    "stored evidence formats": partial(describe_formats, "ledger.evidence"),
+    "proof file formats": partial(describe_formats, "audit.proofs.format"),
+    "evidence file formats": partial(describe_formats, "audit.evidence.format"),
 }
-"""Generators by the names of parts in the documents."""
+"""The generator of each block, by block name."""

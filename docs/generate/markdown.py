@@ -1,15 +1,15 @@
-"""Tables in Markdown."""
+"""Markdown formatting."""
 
 from collections.abc import Iterable
 
 
-def table(columns: Iterable[str], rows: Iterable[Iterable[object]]) -> str:
-    """Make a table in Markdown."""
-    lines = [list(columns), *([str(cell) for cell in row] for row in rows)]
-    texts = ["| " + " | ".join(cell.replace("|", "\\|") for cell in line) + " |" for line in lines]
-    return "\n".join([texts[0], "|---" * len(lines[0]) + "|", *texts[1:]])
+def table(headers: Iterable[str], rows: Iterable[Iterable[object]]) -> str:
+    """Format a table, escaping the pipe characters in its cells."""
+    cells = [list(headers), *([str(cell) for cell in row] for row in rows)]
+    lines = ["| " + " | ".join(cell.replace("|", "\\|") for cell in row) + " |" for row in cells]
+    return "\n".join([lines[0], "|---" * len(cells[0]) + "|", *lines[1:]])
 
 
 def code(text: str) -> str:
-    """Format a name as code."""
+    """Format a string as inline code."""
     return f"`{text}`"

@@ -1,7 +1,7 @@
-"""Generator for the parts of the documents that come from the code: `make docs`.
+"""Fills the generated blocks of the documentation.
 
-In a page, a part is between `<!-- made by make docs: NAME -->` and `<!-- end -->`. `PARTS` names
-its generator. The rest of the page is written by hand.
+A block lies between `<!-- made by make docs: NAME -->` and `<!-- end -->`, and `GENERATORS` maps
+its name to the function that generates it. The rest of each page is written by hand.
 """
 
 import ast
@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, cast
 
 import click
-from attacks.catalogue import UNSEEN, attacks
+from attacks.catalogue import UNDETECTABLE, list_attacks
 from concordat_client.errors import CODES as CLIENT_CODES
 from fastapi.dependencies.models import Dependant
 from fastapi.routing import APIRoute, iter_route_contexts
@@ -30,6 +30,7 @@ from docs.generate import formats, python_client, settings
 from docs.generate.markdown import code, table
 from node.exchange.bulk import CODES
 from node.exchange.error_codes import FAILURES
+from node.http.authorization import require_role
 from node.http.problems import PROBLEMS
 from node.peers.frames import PEER_ERRORS
 from node.replica.alarms import ALARMS
@@ -37,58 +38,42 @@ from node.roles import READER_ROLES
 
 ROOT = Path(__file__).resolve().parents[2]
 
-PART = re.compile(r"(<!-- made by make docs: (.+?) -->\n).*?(<!-- end -->)", re.DOTALL)
+BLOCK = re.compile(r"(<!-- made by make docs: (.+?) -->\n).*?(<!-- end -->)", re.DOTALL)
 
 
-# Codes.
+# Error codes and alerts.
 
 
-def explained(codes: Mapping[str, Explanation]) -> str:
-    """Make a table of codes with meanings and remedies."""
-    rows = ((code(name), each.meaning, each.remedy) for name, each in codes.items())
-    return table(("code", "meaning", "what to do"), rows)
+def codes_table(codes: Mapping[str, Explanation]) -> str:
+    """Return a table of error codes with their meanings and remedies."""
+    rows = ((code(name), entry.meaning, entry.remedy) for name, entry in codes.items())
+    return table(("Code", "Meaning", "Remedy"), rows)
 
 
-def problems() -> str:
-    """Make a table of HTTP problems with their status."""
-    rows = ((code(name), each.status, each.meaning, each.remedy) for name, each in PROBLEMS.items())
-    return table(("code", "status", "meaning", "what to do"), rows)
+def problems_table() -> str:
+    """Return the table of HTTP problem types with their status codes."""
+    rows = (
+        (code(name), problem.status, problem.meaning, problem.remedy)
+        for name, problem in PROBLEMS.items()
+    )
+    return table(("Type", "Status", "Meaning", "Remedy"), rows)
 
 
-def client_codes() -> str:
-    """Make a table of the codes of the client for apps, which imports nothing of the node."""
-    rows = ((code(name), *words) for name, words in CLIENT_CODES.items())
-    return table(("code", "meaning", "what to do"), rows)
+def client_codes_table() -> str:
+    """Return the table of the Python client's error codes."""
+    rows = ((code(name), *explanation) for name, explanation in CLIENT_CODES.items())
+    return table(("Code", "Meaning", "Remedy"), rows)
 
 
-def stands_out() -> str:
-    """Make a table of the rules for alerts, with their reasons."""
-    return table(("topic", "when", "why"), ((code(name), *rule) for name, rule in RULES.items()))
-
-
-def attempted() -> str:
-    """Make a table of attacks by members, operators and strangers, with the auditor's findings."""
-    rows = ((each.who, each.name, each.says, each.proves) for each in attacks())
-    return table(("who", "attack", "the auditor says", "what she can show"), rows)
-
-
-def pitfalls(letter: str) -> str:
-    """Make a table of known mistakes, each from the docstring of the test that shows it."""
-    found = {}
-    for path in (ROOT / "tests").rglob("test_*.py"):
-        for test in ast.parse(path.read_text(encoding="utf-8")).body:
-            if not isinstance(test, ast.FunctionDef):
-                continue
-            told = ast.get_docstring(test) or ""
-            if mistake := re.match(rf"{letter}([0-9]+)\. (.+)\.$", told, re.M):
-                row = f"**{letter}{mistake[1]}** {mistake[2]}", code(test.name)
-                found[int(mistake[1])] = row
-    return table(("pitfall", "shown by"), (row for _, row in sorted(found.items())))
+def alerts_table() -> str:
+    """Return the table of alert rules."""
+    rows = ((code(topic), *rule) for topic, rule in RULES.items())
+    return table(("Topic", "Condition", "Rationale"), rows)
 
 
 # Commands.
 
-COMMON = (
+COMMON_OPTIONS = (
     "--genesis",
     "--config",
     "--url",
@@ -98,175 +83,208 @@ COMMON = (
     "--dry-run",
     "--idempotency-key",
 )
-"""Options with the same meaning everywhere. The page explains them once."""
+"""Options that mean the same for every command. The page explains them once."""
 
 
 @cache
 def commands() -> dict[str, click.Command]:
-    """Return every command and group of both command lines, by full name."""
+    """Return every command and command group of both programs, by full name."""
 
     def walk(command: click.Command, name: str) -> Iterator[tuple[str, click.Command]]:
         yield name, command
         if isinstance(command, click.Group):
-            for each in command.commands.values():
-                yield from walk(each, f"{name} {each.name}")
+            for subcommand in command.commands.values():
+                yield from walk(subcommand, f"{name} {subcommand.name}")
 
-    ours = walk(cli.main.main, "concordat")
-    return dict(ours) | dict(walk(node.admin.commands.main, "concordat-node"))
-
-
-def command_line(program: str) -> str:
-    """Describe all commands of a program: usage, help and options."""
-    found = (each for each in commands().items() if each[0].split()[0] == program)
-    return "\n\n".join(described(name, command) for name, command in found)
+    return dict(walk(cli.main.main, "concordat")) | dict(
+        walk(node.admin.commands.main, "concordat-node")
+    )
 
 
-def described(name: str, command: click.Command) -> str:
-    """Describe one command or group as a section."""
-    told = paragraphs(command.help or "") + paragraphs(command.epilog or "")
+def describe_program(program: str) -> str:
+    """Return a section with usage, help and options for each command of a program."""
+    return "\n\n".join(
+        _describe_command(name, command)
+        for name, command in commands().items()
+        if name.split()[0] == program
+    )
+
+
+def _describe_command(name: str, command: click.Command) -> str:
+    description = _help_paragraphs(command.help or "") + _help_paragraphs(command.epilog or "")
     if isinstance(command, click.Group):
-        return "\n\n".join((f"{'###' if ' ' in name else '##'} `{name}`", *told))
-    options = {each.opts[-1]: each for each in command.params if isinstance(each, click.Option)}
-    pieces = command.collect_usage_pieces(click.Context(command, info_name=name))
-    needed = [f"{name} …" for name, each in options.items() if each.required]
-    usage = " ".join((name, *pieces, *needed)).replace(" [OPTIONS]", "")
-    parts = [f"### `{name}`", f"    {usage}", *told]
-    if own := [each for name, each in options.items() if name not in COMMON]:
-        parts.append(table(("option", "meaning"), map(option, own)))
-    if common := [code(name) for name in COMMON if name in options]:
-        parts.append(f"{'Also' if own else 'Options:'} {', '.join(common)}.")
+        return "\n\n".join((f"{'###' if ' ' in name else '##'} `{name}`", *description))
+    options = {param.opts[-1]: param for param in command.params if isinstance(param, click.Option)}
+    arguments = command.collect_usage_pieces(click.Context(command, info_name=name))
+    required = [f"{flag} …" for flag, option in options.items() if option.required]
+    usage = " ".join((name, *arguments, *required)).replace(" [OPTIONS]", "")
+    parts = [f"### `{name}`", f"    {usage}", *description]
+    if specific := [option for flag, option in options.items() if flag not in COMMON_OPTIONS]:
+        parts.append(table(("Option", "Description"), map(_option_row, specific)))
+    if common := [code(flag) for flag in COMMON_OPTIONS if flag in options]:
+        parts.append(f"[Common options](#common-options): {', '.join(common)}.")
     return "\n\n".join(parts)
 
 
-def paragraphs(text: str) -> list[str]:
-    r"""Turn a help text into Markdown. Text under \b keeps its lines."""
-    found = []
-    for each in inspect.cleandoc(text).split("\n\n"):
-        if each.startswith("\b\n"):
-            found.append("\n".join(f"    {line}" for line in each.splitlines()[1:]))
-        elif each:
-            found.append(" ".join(each.split()))
-    return found
+def _help_paragraphs(text: str) -> list[str]:
+    r"""Convert Click help to Markdown. A paragraph marked with \b becomes a code block."""
+    paragraphs = []
+    for paragraph in inspect.cleandoc(text).split("\n\n"):
+        if paragraph.startswith("\b\n"):
+            paragraphs.append("\n".join(f"    {line}" for line in paragraph.splitlines()[1:]))
+        elif paragraph:
+            paragraphs.append(" ".join(paragraph.split()))
+    return paragraphs
 
 
-def option(each: click.Option) -> tuple[str, str]:
-    """Return an option's names and meaning."""
-    assert each.help, f"{each.opts} has no help"
-    notes = ["required"] if each.required else []
-    notes += ["repeatable"] if each.multiple else []
-    if isinstance(each.type, click.Choice):
-        notes.append("one of " + ", ".join(map(str, each.type.choices)))
-    if each.show_default:
-        notes.append(f"default {each.default}")
-    return ", ".join(map(code, each.opts)), each.help + (f" ({'; '.join(notes)})" if notes else "")
+def _option_row(option: click.Option) -> tuple[str, str]:
+    assert option.help, f"{option.opts} has no help"
+    sentences = [option.help]
+    if option.required:
+        sentences.append("Required.")
+    if option.multiple:
+        sentences.append("Repeatable.")
+    if isinstance(option.type, click.Choice):
+        sentences.append(f"One of {', '.join(code(str(name)) for name in option.type.choices)}.")
+    if option.show_default:
+        sentences.append(f"Default: {code(str(option.default))}.")
+    return ", ".join(map(code, option.opts)), " ".join(sentences)
 
 
 # Routes.
 
-EVERYWHERE = ("wait", "dry_run", "consistent", "cursor", "limit")
-"""Queries with the same meaning everywhere. The page explains them once."""
+COMMON_PARAMETERS = ("wait", "dry_run", "consistent", "cursor", "limit")
+"""Query parameters that mean the same for every route. The page explains them once."""
 
 
-def routes(*tags: str) -> str:
-    """Make a table of the routes with one of these tags: roles, purpose and parameters."""
+def routes_table(*tags: str) -> str:
+    """Return a table of the routes that have one of these OpenAPI tags."""
     document = APP.openapi()
     schemas = document["components"]["schemas"]
     rows = []
     for path, operations in document["paths"].items():
-        for verb, operation in operations.items():
+        for method, operation in operations.items():
             if set(tags) & set(operation["tags"]):
-                does = " ".join(operation["description"].split())
-                name = f"{verb.upper()} {path}"
-                rows.append((code(name), roles()[name], does, takes(operation, schemas)))
-    return table(("route", "role", "what it does", "takes"), rows)
+                route = f"{method.upper()} {path}"
+                description = " ".join(operation["description"].split())
+                parameters = _list_parameters(operation, schemas)
+                rows.append((code(route), route_roles()[route], description, parameters))
+    return table(("Route", "Roles", "Description", "Parameters"), rows)
 
 
 @cache
-def roles() -> dict[str, str]:
-    """Return the roles that may call each route."""
-    found: dict[str, str] = {}
-    for each in iter_route_contexts(APP.routes):
-        if isinstance(each.original_route, APIRoute):
-            allowed = allowed_roles(each.original_route.dependant)
+def route_roles() -> dict[str, str]:
+    """Return the roles that may call each route, by "METHOD path"."""
+    roles: dict[str, str] = {}
+    for route in iter_route_contexts(APP.routes):
+        if isinstance(route.original_route, APIRoute):
+            allowed = _allowed_roles(route.original_route.dependant)
             if set(READER_ROLES) <= set(allowed):
                 allowed = ("any", *(role for role in allowed if role not in READER_ROLES))
-            words = ", ".join(allowed) or "none"
-            found |= {f"{verb} {each.path_format}": words for verb in each.methods or ()}
-    return found
+            for method in route.methods or ():
+                roles[f"{method} {route.path_format}"] = ", ".join(allowed) or "public"
+    return roles
 
 
-def allowed_roles(dependant: Dependant) -> tuple[str, ...]:
-    """Return the roles that a route passes to `node.http.authorization.require_role`."""
-    for each in dependant.dependencies:
-        if each.call is not None and "needs.<locals>" in each.call.__qualname__:
-            return cast("tuple[str, ...]", inspect.getclosurevars(each.call).nonlocals["roles"])
+def _allowed_roles(dependant: Dependant) -> tuple[str, ...]:
+    """Return the roles that a route passes to `require_role`."""
+    for dependency in dependant.dependencies:
+        check = dependency.call
+        if check is not None and check.__qualname__.startswith(f"{require_role.__name__}."):
+            return cast("tuple[str, ...]", inspect.getclosurevars(check).nonlocals["roles"])
     return ()
 
 
-def takes(operation: Mapping[str, Any], schemas: Mapping[str, Any]) -> str:
-    """List queries and members of the body. Optional members are in brackets."""
-    words = [
-        f"`?{each['name']}=`"
-        for each in operation.get("parameters", ())
-        if each["in"] == "query" and each["name"] not in EVERYWHERE
+def _list_parameters(operation: Mapping[str, Any], schemas: Mapping[str, Any]) -> str:
+    """List an operation's query parameters and body fields, with optional fields in brackets."""
+    names = [
+        f"`?{parameter['name']}=`"
+        for parameter in operation.get("parameters", ())
+        if parameter["in"] == "query" and parameter["name"] not in COMMON_PARAMETERS
     ]
     for content in operation.get("requestBody", {}).get("content", {}).values():
         schema = content["schema"]
         schema = schemas[schema["$ref"].rpartition("/")[2]] if "$ref" in schema else schema
-        needed = schema.get("required", ())
+        required = schema.get("required", ())
         for name in schema.get("properties", {}):
-            words.append(code(name) if name in needed else f"[{code(name)}]")
-    return ", ".join(words)
+            names.append(code(name) if name in required else f"[{code(name)}]")
+    return ", ".join(names)
 
 
-def decisions() -> str:
-    """List the decision records by their titles."""
+# Internals.
+
+
+def attacks_table() -> str:
+    """Return the table of tested attacks, each with the audit's result."""
+    rows = (
+        (attack.attacker, attack.name, attack.expected, attack.evidence)
+        for attack in list_attacks()
+    )
+    return table(("Attacker", "Attack", "Audit result", "Evidence"), rows)
+
+
+def pitfalls_table(prefix: str) -> str:
+    """Return a table of pitfalls, from test docstrings that begin with a number such as "R7."."""
+    rows = {}
+    for path in (ROOT / "tests").rglob("test_*.py"):
+        for test in ast.parse(path.read_text(encoding="utf-8")).body:
+            if not isinstance(test, ast.FunctionDef):
+                continue
+            docstring = ast.get_docstring(test) or ""
+            if match := re.match(rf"{prefix}([0-9]+)\. (.+)\.$", docstring, re.M):
+                rows[int(match[1])] = f"**{prefix}{match[1]}** {match[2]}", code(test.name)
+    return table(("Pitfall", "Test"), (row for _, row in sorted(rows.items())))
+
+
+def decisions_table() -> str:
+    """Return the table of decision records."""
     rows = []
     for path in sorted((ROOT / "docs" / "internals" / "decisions").glob("[0-9]*.md")):
         number, title = path.read_text(encoding="utf-8").splitlines()[0][2:].split(". ", 1)
         rows.append((f"[{number}]({path.name})", title))
-    return table(("record", "decision"), rows)
+    return table(("Record", "Decision"), rows)
 
 
-PARTS: dict[str, Callable[[], str]] = {
-    "decisions": decisions,
-    "attacks": attempted,
-    "unseen attacks": lambda: table(("what they do", "why nobody sees it"), UNSEEN),
-    "concordat": partial(command_line, "concordat"),
-    "concordat-node": partial(command_line, "concordat-node"),
-    "refusals": partial(explained, REFUSALS),
-    "problems": problems,
-    "exchanges": partial(explained, FAILURES),
-    "bulk streams": partial(explained, CODES),
-    "findings": partial(explained, FINDINGS),
-    "gaps": partial(explained, DISCREPANCIES),
-    "subjects": partial(explained, SUBJECT_VIOLATIONS),
-    "peers": partial(explained, PEER_ERRORS),
-    "alarms": partial(explained, ALARMS),
-    "the client": client_codes,
-    "routes of the consortium": partial(routes, "consortium"),
-    "routes of the catalogue": partial(routes, "catalogue"),
-    "routes of grants": partial(routes, "grants", "policies", "emergencies"),
-    "routes of exchanges": partial(routes, "exchanges"),
-    "routes of the ledger": partial(routes, "ledger", "transparency", "proofs", "events"),
-    "routes of audits": partial(routes, "audit"),
-    "routes of operations": partial(routes, "operations"),
-    "routes of people": partial(routes, "people"),
-    "alerts": stands_out,
-    "pitfalls of Raft": partial(pitfalls, "R"),
-    "pitfalls of signatures": partial(pitfalls, "A"),
+GENERATORS: dict[str, Callable[[], str]] = {
+    "decisions": decisions_table,
+    "attacks": attacks_table,
+    "unseen attacks": partial(table, ("Attack", "Why it is not detected"), UNDETECTABLE),
+    "pitfalls of Raft": partial(pitfalls_table, "R"),
+    "pitfalls of signatures": partial(pitfalls_table, "A"),
+    "concordat": partial(describe_program, "concordat"),
+    "concordat-node": partial(describe_program, "concordat-node"),
+    "refusals": partial(codes_table, REFUSALS),
+    "problems": problems_table,
+    "exchanges": partial(codes_table, FAILURES),
+    "bulk streams": partial(codes_table, CODES),
+    "findings": partial(codes_table, FINDINGS),
+    "discrepancies": partial(codes_table, DISCREPANCIES),
+    "subject violations": partial(codes_table, SUBJECT_VIOLATIONS),
+    "peers": partial(codes_table, PEER_ERRORS),
+    "alarms": partial(codes_table, ALARMS),
+    "client errors": client_codes_table,
+    "consortium routes": partial(routes_table, "consortium"),
+    "catalogue routes": partial(routes_table, "catalogue"),
+    "grant routes": partial(routes_table, "grants", "policies", "emergencies"),
+    "exchange routes": partial(routes_table, "exchanges"),
+    "ledger routes": partial(routes_table, "ledger", "transparency", "proofs", "events"),
+    "audit routes": partial(routes_table, "audit"),
+    "operations routes": partial(routes_table, "operations"),
+    "data subject routes": partial(routes_table, "people"),
+    "alerts": alerts_table,
     "node settings": settings.render,
     "python client": python_client.render,
-    **formats.PARTS,
+    **formats.GENERATORS,
 }
+"""The generator of each block, by block name."""
 
 
-def made(text: str) -> str:
-    """Return a page with its parts made again."""
-    return PART.sub(lambda found: f"{found[1]}\n{PARTS[found[2]]()}\n\n{found[3]}", text)
+def regenerate(text: str) -> str:
+    """Return a page with all of its blocks regenerated."""
+    return BLOCK.sub(lambda block: f"{block[1]}\n{GENERATORS[block[2]]()}\n\n{block[3]}", text)
 
 
-def pages() -> list[Path]:
-    """Return the pages with generated parts."""
-    every = [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")]
-    return [path for path in sorted(every) if PART.search(path.read_text(encoding="utf-8"))]
+def generated_pages() -> list[Path]:
+    """Return the pages that contain generated blocks."""
+    pages = [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")]
+    return [path for path in sorted(pages) if BLOCK.search(path.read_text(encoding="utf-8"))]

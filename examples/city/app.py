@@ -78,7 +78,7 @@ def render(request: Request, template: str, status: int = 200, **context: Any) -
         "languages": LANGUAGES,
         "person": read_session_cookie(request.cookies.get("person", "")),
         "official": OFFICIAL,
-        "offices": services.DEPARTMENTS | journeys.OPERATORS,
+        "departments": services.DEPARTMENTS | journeys.OPERATORS,
         "services": services.SERVICES,
         "my_data": MY_DATA_URL,
     }
@@ -119,18 +119,18 @@ async def _handle_sign_in_required(request: Request, _: Exception) -> Response:
 
 @app.exception_handler(404)
 async def _handle_not_found(request: Request, _: Exception) -> Response:
-    return render(request, "problem.html", 404, problem="There is no such page.")
+    return render(request, "problem.html", 404, problem="Page not found.")
 
 
 @app.exception_handler(RequestValidationError)
 async def _handle_invalid_form(request: Request, _: Exception) -> Response:
-    problem = "Something is missing in the form. Go back, and send it again."
+    problem = "The form is incomplete. Please go back, complete it and submit it again."
     return render(request, "problem.html", 400, problem=problem)
 
 
 @app.exception_handler(NoGrant)
 async def _handle_no_grant(request: Request, _: Exception) -> Response:
-    problem = "This service is closed now: the offices have not allowed it."
+    problem = "This service is unavailable because a department has not granted access to its data."
     return render(request, "problem.html", 503, problem=problem)
 
 
@@ -138,7 +138,7 @@ async def _handle_no_grant(request: Request, _: Exception) -> Response:
 @app.exception_handler(httpx2.HTTPError)
 async def _handle_upstream_error(request: Request, error: Exception) -> Response:
     """Show an error page when a request to a department or an operator fails."""
-    problem = "An office does not answer now. Nothing is lost: try again in a minute."
+    problem = "A department is not responding. Your data is safe. Please try again in a minute."
     code = getattr(error, "code", "unreachable")
     return render(request, "problem.html", 503, problem=problem, code=code)
 
@@ -181,15 +181,14 @@ async def sign_out() -> Response:
 
 @app.get("/identity")
 async def authorize(request: Request, person: Person) -> Response:
-    """OpenID Connect authorization endpoint: redirect to "My data" with an authorization code."""
+    """OpenID Connect authorization endpoint: redirect to "My data" with a code."""
     params = request.query_params
     redirect_uri = f"{MY_DATA_URL}/sign-in/callback"
     is_complete = {"state", "nonce", "code_challenge"} <= params.keys()
     if not MY_DATA_URL or params.get("redirect_uri") != redirect_uri or not is_complete:
         raise HTTPException(404)
-    return redirect(
-        f"{redirect_uri}?{urlencode({'code': issue_code(person, params), 'state': params['state']})}"
-    )
+    query = urlencode({"code": issue_code(person, params), "state": params["state"]})
+    return redirect(f"{redirect_uri}?{query}")
 
 
 @app.get("/language/{tag}")
@@ -202,7 +201,7 @@ async def set_language(tag: str) -> Response:
     return response
 
 
-# Public services: the form is prefilled, the applicant confirms it, and published rules decide.
+# Public services: the applicant confirms a prefilled form, and published rules decide.
 
 
 def get_service(name: str) -> services.Service:
@@ -214,9 +213,9 @@ def get_service(name: str) -> services.Service:
 
 def get_application(request: Request, number: str, person: str) -> dict[str, Any]:
     """Return an application if the user is its applicant or an official, or respond with 404."""
-    for found in request.app.state.store.find("applications", number=number):
-        if person in (found["person"], OFFICIAL):
-            return dict(found)
+    for application in request.app.state.store.find("applications", number=number):
+        if person in (application["person"], OFFICIAL):
+            return dict(application)
     raise HTTPException(404)
 
 
@@ -225,7 +224,7 @@ async def show_service(request: Request, person: Person, name: str) -> Response:
     """Show which fields each department will provide, before any data is requested."""
     service, sharing = get_service(name), request.app.state.sharing
     grants = [
-        await sharing.grant(dataset, service.grant_description) for dataset in service.datasets
+        await sharing.get_grant(dataset, service.grant_description) for dataset in service.datasets
     ]
     return render(
         request, "service.html", name=name, service=service, grants=grants, fields=services.FIELDS
@@ -240,7 +239,7 @@ async def apply(request: Request, person: Person, name: str) -> Response:
     where, start_s = {"id_number": person}, time.monotonic()
     results = await asyncio.gather(
         *(
-            sharing.ask(dataset_name, service.grant_description, case=number, where=where)
+            sharing.query(dataset_name, service.grant_description, case=number, where=where)
             for dataset_name in service.datasets
         )
     )
@@ -248,7 +247,7 @@ async def apply(request: Request, person: Person, name: str) -> Response:
         {
             "field": field,
             "value": first_row(result).get(field),
-            "office": dataset.partition("/")[0],
+            "department": dataset.partition("/")[0],
             "height": result.height,
         }
         for dataset, result in zip(service.datasets, results, strict=True)
@@ -257,7 +256,7 @@ async def apply(request: Request, person: Person, name: str) -> Response:
     ]
     if not facts:
         raise NoGrant(f"no form field is granted for {service.grant_description}")
-    request.app.state.store.add(
+    request.app.state.store.insert(
         "applications",
         number=number,
         person=person,
@@ -273,40 +272,40 @@ async def apply(request: Request, person: Person, name: str) -> Response:
 @app.get("/applications/{number}")
 async def show_application(request: Request, person: Person, number: str) -> Response:
     """Show the prefilled form, or the decision once it has been submitted."""
-    found = get_application(request, number, person)
-    service = services.SERVICES[found["service"]]
-    page = "form.html" if found["status"] == "draft" else "decision.html"
-    return render(request, page, application=found, service=service, fields=services.FIELDS)
+    application = get_application(request, number, person)
+    service = services.SERVICES[application["service"]]
+    page = "form.html" if application["status"] == "draft" else "decision.html"
+    return render(request, page, application=application, service=service, fields=services.FIELDS)
 
 
 @app.post("/applications/{number}")
 async def submit_application(
-    request: Request, person: Person, number: str, wrong: FormField = ""
+    request: Request, person: Person, number: str, correction: FormField = ""
 ) -> Response:
     """Submit a draft. The rules decide it, unless a `correction` requires manual review."""
-    found = get_application(request, number, person)
-    if found["status"] == "draft":
-        service = services.SERVICES[found["service"]]
-        facts = {fact["field"]: fact["value"] for fact in found["facts"]}
+    application = get_application(request, number, person)
+    if application["status"] == "draft":
+        service = services.SERVICES[application["service"]]
+        facts = {fact["field"]: fact["value"] for fact in application["facts"]}
         status, rules = service.decide(facts)
-        if wrong:
-            status = "waits"
-        outcome = found["outcome"] | {
+        if correction:
+            status = "pending"
+        outcome = application["outcome"] | {
             "rules": rules,
-            "correction": wrong[:500],
-            "offices": sorted({fact["office"] for fact in found["facts"]}),
-            "height": max(fact["height"] for fact in found["facts"]),
+            "correction": correction[:500],
+            "departments": sorted({fact["department"] for fact in application["facts"]}),
+            "height": max(fact["height"] for fact in application["facts"]),
         }
-        retained = found["facts"] if status == "waits" else []  # data minimization
+        retained = application["facts"] if status == "pending" else []  # data minimization
         store = request.app.state.store
-        store.change("applications", number, status=status, outcome=outcome, facts=retained)
+        store.update("applications", number, status=status, outcome=outcome, facts=retained)
     return redirect(f"/applications/{number}")
 
 
 @app.get("/desk", dependencies=[Depends(require_official)])
 async def show_desk(request: Request) -> Response:
     """List the applications that need manual review."""
-    pending = request.app.state.store.find("applications", status="waits")
+    pending = request.app.state.store.find("applications", status="pending")
     return render(request, "desk.html", pending=pending, fields=services.FIELDS)
 
 
@@ -315,11 +314,11 @@ async def decide_application(
     request: Request, number: str, status: FormField, reason: FormField = ""
 ) -> Response:
     """Record an official's decision, with a reason that is shown to the applicant."""
-    found = get_application(request, number, OFFICIAL)
-    if found["status"] == "waits" and status in ("granted", "refused"):
-        outcome = found["outcome"] | {"reason": reason[:500]}
+    application = get_application(request, number, OFFICIAL)
+    if application["status"] == "pending" and status in ("granted", "refused"):
+        outcome = application["outcome"] | {"reason": reason[:500]}
         store = request.app.state.store
-        store.change("applications", number, status=status, outcome=outcome, facts=[])
+        store.update("applications", number, status=status, outcome=outcome, facts=[])
     return redirect("/desk")
 
 
@@ -328,8 +327,8 @@ async def decide_application(
 
 def get_journey(request: Request, number: str, person: str) -> dict[str, Any]:
     """Return one of the user's journeys, or respond with 404."""
-    for found in request.app.state.store.find("journeys", journey=number, traveller=person):
-        return dict(found)
+    for journey in request.app.state.store.find("journeys", journey=number, traveller=person):
+        return dict(journey)
     raise HTTPException(404)
 
 
@@ -338,7 +337,11 @@ async def show_journey_form(request: Request, person: Person) -> Response:
     """Show the form for planning a journey."""
     tomorrow = date.today() + timedelta(days=1)  # noqa: DTZ011 - a local day
     return render(
-        request, "wish.html", tomorrow=tomorrow, parts=journeys.PARTS, travel=journeys.TRAVEL
+        request,
+        "journey-form.html",
+        tomorrow=tomorrow,
+        parts=journeys.PARTS,
+        travel=journeys.TRAVEL,
     )
 
 
@@ -357,7 +360,7 @@ async def plan_journey(
     """Create a journey from the operators' offers, with its number as the case number."""
     sharing, number = request.app.state.sharing, f"J-{secrets.token_hex(4).upper()}"
     where = {"id_number": person}
-    resident = await sharing.ask(
+    resident = await sharing.query(
         "civil-affairs/residents", journeys.GRANT_DESCRIPTION, case=number, where=where
     )
     journey = {
@@ -372,20 +375,20 @@ async def plan_journey(
         "plate": plate or None,
     }
     offers = await journeys.fetch_offers(sharing, journey, journeys.PARTS.keys() & set(parts))
-    request.app.state.store.add("journeys", **journey, plan=offers)
+    request.app.state.store.insert("journeys", **journey, plan=offers)
     return redirect(f"/journeys/{number}")
 
 
 @app.get("/journeys/{number}")
 async def show_journey(request: Request, person: Person, number: str) -> Response:
     """Show the itinerary, and which fields each operator can see."""
-    found = get_journey(request, number, person)
+    journey = get_journey(request, number, person)
     visible_fields = await journeys.get_visible_fields(request.app.state.sharing, DEPARTMENT)
-    prices = [journeys.total_price(found, offer) for offer in found["plan"]]
+    prices = [journeys.total_price(journey, offer) for offer in journey["plan"]]
     return render(
         request,
         "journey.html",
-        journey=found,
+        journey=journey,
         prices=prices,
         visible_fields=visible_fields,
         fields=journeys.FIELDS,
@@ -396,10 +399,10 @@ async def show_journey(request: Request, person: Person, number: str) -> Respons
 @app.post("/journeys/{number}")
 async def book_journey(request: Request, person: Person, number: str) -> Response:
     """Book the journey with all its operators."""
-    found = get_journey(request, number, person)
-    if not any("booked" in offer for offer in found["plan"]):
-        booked = await journeys.book(request.app.state.http, os.environ["OPERATORS"], found)
-        request.app.state.store.change("journeys", number, plan=booked)
+    journey = get_journey(request, number, person)
+    if not any("booked" in offer for offer in journey["plan"]):
+        booked = await journeys.book(request.app.state.http, os.environ["OPERATORS"], journey)
+        request.app.state.store.update("journeys", number, plan=booked)
     return redirect(f"/journeys/{number}")
 
 

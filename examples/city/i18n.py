@@ -38,7 +38,7 @@ class Translator:
     def format_value(self, value: object) -> str:
         """Format a field's value for display."""
         if value is None:
-            return self("not known")
+            return self("unknown")
         if isinstance(value, bool):
             return self("yes") if value else self("no")
         if isinstance(value, int):

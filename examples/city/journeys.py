@@ -33,11 +33,11 @@ class Part:
 
 TRAVEL = {
     "tourist-line": Part("Tourist line from the station", "mountain-bus"),
-    "airport-bus": Part("Bus from the airport", "mountain-bus"),
+    "airport-bus": Part("Airport bus", "mountain-bus"),
     "shuttle": Part("Shuttle between the sights", "mountain-bus"),
     "charter": Part("Minibus with a driver", "mountain-bus", per_person=False),
     "cable-car": Part("Cable car", "scenic-park"),
-    "car": Part("Rented car", "south-gate", per_person=False, per_night=True),
+    "car": Part("Rental car", "south-gate", per_person=False, per_night=True),
     "taxi": Part("Taxi to the hotel", "south-gate", per_person=False),
     "bicycle": Part("Bicycle", "south-gate", per_night=True),
 }
@@ -46,16 +46,16 @@ TRAVEL = {
 PARTS = TRAVEL | {
     "ticket": Part("Ticket for the park", "scenic-park"),
     "room": Part("Room with breakfast", "cloud-hotel", per_night=True),
-    "parking": Part("Place in the car park", "south-gate", per_person=False, per_night=True),
+    "parking": Part("Parking space", "south-gate", per_person=False, per_night=True),
     "tea": Part("Tea from the valley, sent to your room", "tea-shop", per_person=False),
 }
 """All bookable parts."""
 
 FIELDS = {
-    "day": "Day of arrival",
+    "day": "Arrival date",
     "nights": "Nights",
-    "people": "How many travel",
-    "children": "Children among them",
+    "people": "Travellers",
+    "children": "Of which children",
     "name": "Name",
     "phone": "Telephone",
     "plate": "Number plate",

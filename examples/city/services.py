@@ -50,7 +50,7 @@ class Service:
         results = [rule.evaluate(facts) for rule in self.rules]
         if False in results:
             return "refused", results
-        return ("waits" if None in results else "granted"), results
+        return ("pending" if None in results else "granted"), results
 
 
 def _is_65_or_older(facts: Facts) -> bool | None:
@@ -76,14 +76,14 @@ RESIDENT = Rule("You live in the city", lambda facts: facts["registered"])
 SERVICES = {
     "bus-pass": Service(
         "Free bus pass",
-        "For everybody from 65 on",
+        "For everyone aged 65 or over",
         "bus pass",
         {"civil-affairs/residents": "certificate of residence"},
         (RESIDENT, Rule("You are 65 or older", _is_65_or_older)),
     ),
     "rent-allowance": Service(
         "Rent allowance",
-        "If the rent takes too much of your income",
+        "For tenants on a low income",
         "rent allowance",
         {
             "civil-affairs/residents": "certificate of residence",

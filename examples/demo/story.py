@@ -364,7 +364,7 @@ def stop_and_audit(story: Story) -> None:
         copy = cluster.folder / "copies" / name
         shutil.copytree(cluster[name].folder / "data", copy)
         code, report = _audit_copy(story, copy)
-        _expect(code == 0 and report["holds"], f"the ledger of {name} to verify: {report}")
+        _expect(code == 0 and report["valid"], f"the ledger of {name} to verify: {report}")
         return report
 
     with ThreadPoolExecutor(len(cluster.departments)) as pool:
@@ -395,7 +395,7 @@ def tamper_with_copy(story: Story) -> None:
     code, report = _audit_copy(story, tampered)
     _expect(code != 0 and bool(report["findings"]), "the auditor to detect the modified byte")
     finding = report["findings"][0]
-    story.summary.tampered = f"{finding['code']} at {finding['place']}"
+    story.summary.tampered = f"{finding['code']} at {finding['location']}"
     echo(f"       modified byte {offset} of {path.name}; detected: {story.summary.tampered}")
     echo("       the reported location is the start of the chunk whose checksum fails")
 

@@ -60,7 +60,7 @@ def print_summary(summary: Summary) -> None:
         f"leader failover            {summary.killed} was killed; writes paused "
         f"{summary.failover_s:.2f} s; no acknowledged write was lost"
     )
-    echo("audit                      five ledgers, nine checks each; all are valid and consistent")
+    echo("audit                      five ledgers, nine steps each; all are valid and consistent")
     echo(f"one modified byte          {summary.tampered}")
     echo(
         f"latest block               height {report['height']}, {report['records']} records, root "

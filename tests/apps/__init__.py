@@ -1,1 +1,1 @@
-"""The client: its verifier beside the auditor's, and its calls to real nodes."""
+"""Tests of the Python client, the browser verifier and the example applications."""

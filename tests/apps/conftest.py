@@ -1,14 +1,13 @@
-"""One consortium for all tests that call a running node."""
+"""Shared development consortium for tests that need a running node."""
 
 from collections.abc import Iterator
 
 import pytest
 
-from apps.developing import Developing, developing
+from apps.dev_consortium import DevConsortium, run_dev_consortium
 
 
 @pytest.fixture(scope="session")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Developing]:
-    """A developer's consortium that runs."""
-    with developing(tmp_path_factory.mktemp("developing")) as found:
-        yield found
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevConsortium]:
+    with run_dev_consortium(tmp_path_factory.mktemp("developing")) as consortium:
+        yield consortium

@@ -1,4 +1,4 @@
-"""The example city: people live a short day, and the auditor counts it again."""
+"""Simulates a short day in the example city and audits the resulting ledger."""
 
 import asyncio
 import json
@@ -42,14 +42,14 @@ EPIDEMIC = """
 
 @pytest.fixture
 def folder() -> Iterator[Path]:
-    """A folder that also the user of PostgreSQL can reach."""
+    """A directory that the PostgreSQL user can access."""
     made = Path(tempfile.mkdtemp(prefix="city-test-"))
     yield made
     shutil.rmtree(made)
 
 
-def counted(town: Town, query: str) -> list[dict[str, Any]]:
-    """The answer to a question that the auditor asks one copy of the ledger, without any node."""
+def run_audit_query(town: Town, query: str) -> list[dict[str, Any]]:
+    """Run an audit query offline against one copy of the ledger."""
     ledger = (str(town["health"].folder / "data"), "--genesis", str(town.genesis))
     run_command("concordat", "audit", "verify", *ledger)
     answer = run_command("concordat", "audit", "sql", query, *ledger, "--as", "json")
@@ -57,8 +57,8 @@ def counted(town: Town, query: str) -> list[dict[str, Any]]:
     return found
 
 
-def uses(town: Town) -> list[dict[str, Any]]:
-    """The counts of the console's pages about the city, once the node has counted everything."""
+def get_usage(town: Town) -> list[dict[str, Any]]:
+    """Return the usage statistics shown in the console, once they are up to date."""
     auditor = town["health"].client("auditor")
     while True:
         counted = auditor.get("/v1/usage/summary")
@@ -68,8 +68,8 @@ def uses(town: Town) -> list[dict[str, Any]]:
         time.sleep(0.1)
 
 
-def look_at_own_data(town: Town) -> None:
-    """Go from the app to the page My data, as a browser does."""
+def open_my_data(town: Town) -> None:
+    """Follow the application's link to the My data page, like a browser."""
     with httpx2.Client(follow_redirects=True, trust_env=False, timeout=60) as browser:
         browser.post(f"{town.app}/sign-in", data={"card": VISITOR}).raise_for_status()
         pages = f"{town['city-services'].url}/my-data"
@@ -79,21 +79,21 @@ def look_at_own_data(town: Town) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(1200)
-def test_the_auditor_counts_a_day_again_from_the_ledger_alone(folder: Path) -> None:
+def test_auditor_reproduces_usage_counts_from_ledger_alone(folder: Path) -> None:
     town, residents = Town(folder, 12), generate_people(100)
     try:
         town.launch(residents, print)
         day = SimulatedDay(town.app, DESK_PASSWORD, residents, town.steward)
         asyncio.run(day.run(60, print))
-        shown = sum(use["counts"]["exchanges"] for use in uses(town))
-        look_at_own_data(town)
+        shown = sum(use["counts"]["exchanges"] for use in get_usage(town))
+        open_my_data(town)
     finally:
         town.close()
     served = day.served
-    assert day.failures == {} and served["no places"] == 0
+    assert day.failures == {} and served["sold out"] == 0
     assert served["rent-allowance"] and served["journey"] and served["code"]
     assert served["no code"] >= 3, "the offices' permission has ended"
-    counts = counted(town, EXCHANGES)
+    counts = run_audit_query(town, EXCHANGES)
     assert shown == sum(each["exchanges"] for each in counts), "the console shows the same"
     found = {(each["consumer"], each["dataset"]): each["exchanges"] for each in counts}
     rents, students, journeys = served["rent-allowance"], served["student-card"], served["journey"]
@@ -113,7 +113,7 @@ def test_the_auditor_counts_a_day_again_from_the_ledger_alone(folder: Path) -> N
         asked = found.pop(("city-services", dataset))
         assert served["code"] <= asked <= served["code"] + served["no code"]
     assert found == {}
-    [epidemic] = counted(town, EPIDEMIC)
+    [epidemic] = run_audit_query(town, EPIDEMIC)
     print(epidemic)
     assert [epidemic[name] for name in ("after_the_end", "confirmed", "reviewed")] == [0, 2, 2]
 
@@ -124,27 +124,27 @@ def test_the_auditor_counts_a_day_again_from_the_ledger_alone(folder: Path) -> N
         ({"registered": True, "rent": 700, "income": 40_000}, "granted"),
         ({"registered": True, "rent": 700, "income": 44_001}, "refused"),
         ({"registered": False, "rent": 700, "income": None}, "refused"),
-        ({"registered": True, "rent": 700, "income": 40_001}, "waits"),
-        ({"registered": True, "rent": 700, "income": None}, "waits"),
-        ({"registered": True, "rent": None, "income": 9_000}, "waits"),
+        ({"registered": True, "rent": 700, "income": 40_001}, "pending"),
+        ({"registered": True, "rent": 700, "income": None}, "pending"),
+        ({"registered": True, "rent": None, "income": 9_000}, "pending"),
     ],
 )
-def test_officials_see_only_what_the_rules_leave_open(facts: Facts, decision: str) -> None:
+def test_officials_see_only_cases_that_rules_leave_undecided(facts: Facts, decision: str) -> None:
     assert SERVICES["rent-allowance"].decide(facts)[0] == decision
 
 
-def test_nobody_gets_anything_because_the_registers_know_nothing() -> None:
+def test_missing_register_data_grants_no_benefit() -> None:
     for service in SERVICES.values():
         assert service.decide(dict.fromkeys(FIELDS))[0] != "granted"
 
 
 @pytest.mark.parametrize(("years", "decision"), [(66, "granted"), (64, "refused")])
-def test_a_bus_pass_is_for_people_from_65_on(years: int, decision: str) -> None:
+def test_bus_pass_requires_age_65(years: int, decision: str) -> None:
     facts = {"registered": True, "born": str(days_ago(years * 365 + 20))}
     assert SERVICES["bus-pass"].decide(facts)[0] == decision
 
 
-def test_each_text_of_the_app_is_there_in_chinese() -> None:
+def test_every_application_string_has_chinese_translation() -> None:
     texts = {*FIELDS.values(), *DEPARTMENTS.values(), *OPERATORS.values()}
     texts |= {part.title for part in PARTS.values()}
     for service in SERVICES.values():

@@ -1,4 +1,4 @@
-"""No action of a visitor ends the city's simulation or causes a server error."""
+"""Visitors cannot stop the city simulation or cause a server error."""
 
 import asyncio
 import shutil
@@ -24,22 +24,22 @@ JOURNEY = {"day": "2030-05-03", "nights": "2", "adults": "2", "parts": "room"}
 
 
 @pytest.mark.parametrize("language", LANGUAGES)
-def test_a_placeholder_may_be_called_text(language: str) -> None:
+def test_placeholder_can_be_named_text(language: str) -> None:
     assert "{moved}" in Translator(language)("You wrote: “{text}”", text="{moved}")
 
 
-def test_card_numbers_have_only_ascii_digits() -> None:
+def test_card_numbers_accept_only_ascii_digits() -> None:
     assert create_session_cookie("SYN-٠٠٠٠٠٩") is None
 
 
 @pytest.mark.parametrize("facts", [{}, {"registered": "yes", "born": 7, "income": "low"}])
-def test_an_official_decides_if_facts_are_withheld_or_malformed(facts: dict[str, Any]) -> None:
-    assert {service.decide(facts)[0] for service in SERVICES.values()} == {"waits"}
+def test_official_decides_if_facts_are_withheld_or_malformed(facts: dict[str, Any]) -> None:
+    assert {service.decide(facts)[0] for service in SERVICES.values()} == {"pending"}
 
 
 @pytest.fixture(scope="module")
 def town() -> Iterator[Town]:
-    """A running city, in a folder that the PostgreSQL user can reach."""
+    """A running city in a directory that the PostgreSQL user can access."""
     folder = Path(tempfile.mkdtemp(prefix="city-test-"))
     town = Town(folder, 12)
     try:
@@ -60,7 +60,7 @@ def signed_in(town: Town, card: str) -> Iterator[httpx2.Client]:
 
 
 def post_as_steward(town: Town, department: str, path: str, body: Any = None) -> Any:
-    """Do what a visitor can do in a department's console."""
+    """Perform an action that a visitor can take in a department's console."""
     return town[department].client("steward").post(path, body)
 
 
@@ -75,10 +75,10 @@ def revoke_grants(town: Town, provider: str) -> None:
 class TestRunningCity:
     """The tests share one city. The last one closes most of its services."""
 
-    def test_a_correction_is_shown_to_the_resident_and_the_desk(self, town: Town) -> None:
+    def test_correction_is_shown_to_resident_and_desk(self, town: Town) -> None:
         with signed_in(town, VISITOR) as resident, signed_in(town, DESK_PASSWORD) as desk:
             path = resident.post("/services/rent-allowance").url.path
-            assert "I moved." in resident.post(path, data={"wrong": "I moved."}).text
+            assert "I moved." in resident.post(path, data={"correction": "I moved."}).text
             assert "I moved." in desk.get("/desk").text
             for status in ("refused", "granted"):  # the second decision comes too late
                 form = {"status": status, "reason": "{no}"}
@@ -106,7 +106,7 @@ class TestRunningCity:
                 ]
             assert [each.url.path for each in responses if each.is_server_error] == [], card
 
-    def test_officials_skip_an_emergency_that_a_visitor_has_reviewed(self, town: Town) -> None:
+    def test_officials_skip_emergency_already_reviewed_by_visitor(self, town: Town) -> None:
         day = SimulatedDay(town.app, DESK_PASSWORD, RESIDENTS, town.steward)
         asyncio.run(day.declare_emergency(600))
         review = {"verdict": "unjustified", "findings": "By a visitor."}
@@ -116,11 +116,11 @@ class TestRunningCity:
         rides = town["transport"].client("steward").get(f"/v1/grants/{day.emergencies[EXPOSURES]}")
         assert rides["emergency"]["verdict"] == "justified"
 
-    def test_the_day_continues_after_revocations_and_withdrawals(self, town: Town) -> None:
+    def test_simulation_continues_after_revocations_and_withdrawals(self, town: Town) -> None:
         revoke_grants(town, PORTAL)
         with signed_in(town, VISITOR) as browser:
             booking = browser.post(browser.post("/journeys", data=JOURNEY).url.path)
-        assert "the offices have not allowed it" in booking.text
+        assert "has not granted access" in booking.text
         revoke_grants(town, "housing")
         post_as_steward(town, "health", "/v1/datasets/tests/withdraw", {"reason": "By a visitor."})
         day = SimulatedDay(town.app, DESK_PASSWORD, RESIDENTS, town.steward)

@@ -1,4 +1,4 @@
-"""The client against running nodes, over lines that break and with nodes that lie."""
+"""The client against running nodes, including broken connections and malicious nodes."""
 
 import asyncio
 import base64
@@ -29,37 +29,49 @@ from concordat_client import (
 from concordat_client.checkpoint_store import CheckpointStore
 from concordat_client.trust import Checkpoint
 
-from apps.developing import ADA, PURPOSE, Changing, Cutting, Developing, Leaderless, Losing
-from apps.verdicts import Comparison, flipped
+from apps.dev_consortium import (
+    ADA,
+    PURPOSE,
+    DevConsortium,
+    DroppingTransport,
+    LeaderlessTransport,
+    TamperingTransport,
+    TruncatingTransport,
+)
+from apps.differential import VerifierComparison, flip_bits
 from cli.main import main
 from contracts.catalogue import QueryRefused
 from ledger.genesis import parse_genesis_file
 
 
-def client_of(
-    node: Developing, memory: Path | None = None, line: httpx2.BaseTransport | None = None
+def create_client(
+    node: DevConsortium,
+    checkpoint_file: Path | None = None,
+    transport: httpx2.BaseTransport | None = None,
 ) -> Client:
-    """A client; with a memory it checks what the node says."""
-    http = httpx2.Client(transport=line or httpx2.HTTPTransport())
-    genesis = node.genesis if memory else None
+    """Create a client. Given a checkpoint file, it verifies the node's responses."""
+    http = httpx2.Client(transport=transport or httpx2.HTTPTransport())
+    genesis = node.genesis if checkpoint_file else None
     return Client(
-        node.url, node.token, genesis=genesis, checkpoint_file=memory, http_factory=lambda: http
+        node.url,
+        node.token,
+        genesis=genesis,
+        checkpoint_file=checkpoint_file,
+        http_factory=lambda: http,
     )
 
 
-def wanted(node: Developing) -> GrantRequest:
-    """A grant like the one that is there."""
-    with client_of(node) as client:
+def build_grant_request(node: DevConsortium) -> GrantRequest:
+    """Build a grant request that matches the existing grant."""
+    with create_client(node) as client:
         known = client.get_grant(node.grant_id)
     names = ("provider", "dataset", "fields", "purpose", "legal_basis")
     times = ("valid_from_ms", "valid_until_ms")
     return GrantRequest(**{name: known[name] for name in (*names, *times)})  # type: ignore[typeddict-item,literal-required]
 
 
-def test_an_exchange_comes_with_a_receipt_that_the_client_has_checked(
-    node: Developing, tmp_path: Path
-) -> None:
-    with client_of(node, tmp_path / "seen") as client:
+def test_exchange_returns_verified_receipt(node: DevConsortium, tmp_path: Path) -> None:
+    with create_client(node, tmp_path / "seen") as client:
         answer = client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
         (row,) = client.iter_rows(answer)
         assert row["name"] == "Ada Example"
@@ -69,7 +81,7 @@ def test_an_exchange_comes_with_a_receipt_that_the_client_has_checked(
     assert json.loads((tmp_path / "seen").read_text())["root"] == seen.root.hex()
 
 
-def test_the_same_works_with_asyncio(node: Developing, tmp_path: Path) -> None:
+def test_async_client_returns_verified_receipt(node: DevConsortium, tmp_path: Path) -> None:
     async def ask() -> list[object]:
         seen = tmp_path / "seen"
         async with AsyncClient(
@@ -88,8 +100,8 @@ def test_the_same_works_with_asyncio(node: Developing, tmp_path: Path) -> None:
     assert asyncio.run(ask()) == ["Ada Example"]
 
 
-def test_a_department_finds_its_exchanges_by_case_and_who_acted(node: Developing) -> None:
-    with client_of(node) as client:
+def test_exchanges_are_found_by_case_and_actor(node: DevConsortium) -> None:
+    with create_client(node) as client:
         answer = client.exchange(
             node.grant_id, purpose=PURPOSE, case="C-3", query=ADA, actor="official-17"
         )
@@ -97,71 +109,77 @@ def test_a_department_finds_its_exchanges_by_case_and_who_acted(node: Developing
     assert (found["exchange_id"], found["actor"]) == (answer.exchange_id, "official-17")
 
 
-def test_a_refusal_has_a_code_and_a_remedy(node: Developing) -> None:
-    with client_of(node) as client, pytest.raises(Problem) as caught:
+def test_refusal_has_code_and_remedy(node: DevConsortium) -> None:
+    with create_client(node) as client, pytest.raises(Problem) as caught:
         client.exchange(node.grant_id, purpose="dpv:Marketing", case="A-1", query=ADA)
     assert caught.value.code == "purpose-mismatch" and caught.value.remedy in str(caught.value)
     born = {"where": {"born": "1990-01-31"}}
-    with client_of(node) as client, pytest.raises(Problem, match="does not include") as caught:
+    with create_client(node) as client, pytest.raises(Problem, match="does not include") as caught:
         client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=born)
     assert (caught.value.code, caught.value.remedy) == ("query-refused", QueryRefused.remedy)
-    with client_of(node) as client, pytest.raises(ConcordatError, match="genesis"):
+    with create_client(node) as client, pytest.raises(ConcordatError, match="genesis"):
         client.get_checkpoint()
 
 
-def test_a_lost_answer_is_asked_for_again_and_nothing_happens_twice(node: Developing) -> None:
-    line, request = Losing(2), wanted(node)
-    with client_of(node) as client:
+def test_lost_response_is_retried_idempotently(node: DevConsortium) -> None:
+    transport, request = DroppingTransport(2), build_grant_request(node)
+    with create_client(node) as client:
         before = [each["grant_id"] for each in client.list_grants(consumer="service-desk")]
-    with client_of(node, line=line) as client:
+    with create_client(node, transport=transport) as client:
         written = client.request_grant(request)
-        assert len(line.keys) == 3 and len(set(line.keys)) == 1 and line.keys[0]
+        assert len(transport.keys) == 3 and len(set(transport.keys)) == 1 and transport.keys[0]
         found = [each["grant_id"] for each in client.list_grants(consumer="service-desk")]
     assert sorted(found) == sorted([*before, written.record_id])
 
 
 @pytest.mark.parametrize("status", [None, 502, 503, 504])
-def test_a_lost_exchange_is_one_exchange_also_behind_a_proxy(
-    node: Developing, status: int | None
+def test_exchange_retried_behind_proxy_is_recorded_once(
+    node: DevConsortium, status: int | None
 ) -> None:
-    with client_of(node) as client:
+    with create_client(node) as client:
         before = client.get_grant(node.grant_id)["exchanges"]
-    line = Losing(2, status=status)
-    with client_of(node, line=line) as client:
+    transport = DroppingTransport(2, status=status)
+    with create_client(node, transport=transport) as client:
         answer = client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
-        assert len(line.keys) == 3 and len(set(line.keys)) == 1 and line.keys[0]
+        assert len(transport.keys) == 3 and len(set(transport.keys)) == 1 and transport.keys[0]
         assert [row["name"] for row in client.iter_rows(answer)] == ["Ada Example"]
         assert client.get_grant(node.grant_id)["exchanges"] == before + 1
 
 
-def test_a_node_may_restart_for_15_seconds_before_it_is_given_up(
-    node: Developing, monkeypatch: pytest.MonkeyPatch
+def test_client_retries_for_15_seconds_while_node_restarts(
+    node: DevConsortium, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pauses: list[float] = []
     monkeypatch.setattr(synchronous, "sleep", pauses.append)
-    with client_of(node, line=Losing(99)) as client, pytest.raises(NodeUnreachable) as caught:
+    with (
+        create_client(node, transport=DroppingTransport(99)) as client,
+        pytest.raises(NodeUnreachable) as caught,
+    ):
         client.get_grant(node.grant_id)
-    assert "the answer was lost" in str(caught.value)
+    assert "the response was lost" in str(caught.value)
     assert pauses == sorted(pauses) and 15 <= sum(pauses) < 17
-    with client_of(node, line=Losing(99, status=502)) as client, pytest.raises(Problem) as told:
+    with (
+        create_client(node, transport=DroppingTransport(99, status=502)) as client,
+        pytest.raises(Problem) as told,
+    ):
         client.get_grant(node.grant_id)
-    assert told.value.code == "unreachable" and "whether the node runs" in told.value.remedy
+    assert told.value.code == "unreachable" and "the node is running" in told.value.remedy
 
 
-def test_events_wait_for_a_node_behind_a_proxy(
-    node: Developing, monkeypatch: pytest.MonkeyPatch
+def test_event_stream_waits_for_node_behind_proxy(
+    node: DevConsortium, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(synchronous, "sleep", lambda _: None)
-    with client_of(node, line=Losing(2, status=502)) as client:
+    with create_client(node, transport=DroppingTransport(2, status=502)) as client:
         assert next(iter(client.stream_events())).id
 
 
-def test_an_address_with_v1_is_the_nodes_too(node: Developing) -> None:
+def test_base_url_may_end_with_v1(node: DevConsortium) -> None:
     with Client(f"{node.url}/v1/", node.token) as client:
         assert client.get_grant(node.grant_id)["allows_exchange"]
 
 
-def test_an_address_without_a_scheme_is_refused_at_once() -> None:
+def test_url_without_scheme_is_rejected_immediately() -> None:
     with pytest.raises(ConcordatError, match="does not begin with http://"):
         Client("127.0.0.1:8400", "cct_any")
 
@@ -174,46 +192,46 @@ def test_an_address_without_a_scheme_is_refused_at_once() -> None:
         ("cct_secret", "http://x:1"),
     ],
 )
-def test_what_is_no_token_is_refused_at_once_and_never_repeated(given: tuple[str, str]) -> None:
+def test_malformed_token_is_rejected_and_not_echoed(given: tuple[str, str]) -> None:
     with pytest.raises(ConcordatError) as caught:
         Client(*given)
     assert "cret" not in str(caught.value) and caught.value.remedy
 
 
-def test_a_token_is_taken_as_its_file_has_it(node: Developing) -> None:
+def test_token_is_accepted_as_read_from_file(node: DevConsortium) -> None:
     with Client(node.url, f" {node.token}\r\n") as client:
         assert client.get_grant(node.grant_id)["allows_exchange"]
         with pytest.raises(ConcordatError, match="Correct the key"):
             client.decide(node.grant_id, "accept", idempotency_key="a\nb")
 
 
-def test_grants_and_catalogue_are_read_without_a_leader(
-    node: Developing, monkeypatch: pytest.MonkeyPatch
+def test_grants_and_catalogue_are_readable_without_leader(
+    node: DevConsortium, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(synchronous, "_pause_s", lambda _: 0)
-    with client_of(node, line=Leaderless()) as client:
+    monkeypatch.setattr(synchronous, "_backoff_s", lambda _: 0)
+    with create_client(node, transport=LeaderlessTransport()) as client:
         assert client.get_grant(node.grant_id)["allows_exchange"]
         assert "residents" in {each["name"] for each in client.list_datasets("registry")}
 
 
-def test_an_id_that_nobody_knows_is_asked_for_once(node: Developing) -> None:
-    line = Losing(0)
-    with client_of(node, line=line) as client:
+def test_unknown_id_is_not_retried(node: DevConsortium) -> None:
+    transport = DroppingTransport(0)
+    with create_client(node, transport=transport) as client:
         for number, prove in enumerate((client.prove_record, client.prove_grant), start=1):
             with pytest.raises(Problem) as caught:
                 prove("00" * 32)
-            assert (caught.value.kind, len(line.keys)) == ("not-found", number)
+            assert (caught.value.kind, len(transport.keys)) == ("not-found", number)
 
 
-def test_a_mistyped_decision_is_named(node: Developing) -> None:
-    with client_of(node) as client, pytest.raises(Problem, match=r"no address .*/approved\. "):
+def test_misspelled_decision_is_reported(node: DevConsortium) -> None:
+    with create_client(node) as client, pytest.raises(Problem, match=r"no route .*/approved\. "):
         client.decide(node.grant_id, "approved")
 
 
-def test_a_grant_is_asked_for_without_a_validity_and_decided(node: Developing) -> None:
-    asked = wanted(node)
+def test_grant_is_requested_without_validity_period_and_decided(node: DevConsortium) -> None:
+    asked = build_grant_request(node)
     del asked["valid_from_ms"], asked["valid_until_ms"]
-    with client_of(node) as client:
+    with create_client(node) as client:
         grant_id = client.request_grant(asked, idempotency_key="a year").record_id
         assert client.request_grant(asked, idempotency_key="a year").record_id == grant_id
         with pytest.raises(Problem, match=r"body\.reason: Field required"):
@@ -223,26 +241,26 @@ def test_a_grant_is_asked_for_without_a_validity_and_decided(node: Developing) -
     assert known["valid_until_ms"] - known["valid_from_ms"] == 365 * 86_400_000
 
 
-def test_events_go_on_after_each_break_without_gap_or_repeat(node: Developing) -> None:
-    with client_of(node) as client:
+def test_event_stream_resumes_without_gaps_or_duplicates(node: DevConsortium) -> None:
+    with create_client(node) as client:
         events = list(islice(client.stream_events(), 3))
         whole = [each.id for each in events]
         (later,) = islice(client.stream_events(after=whole[0], kind="grant.approve"), 1)
     assert later.record["kind"] == "grant.approve"
-    line = Cutting(100 + max(len(json.dumps(each.record)) for each in events))
-    with client_of(node, line=line) as client:
+    transport = TruncatingTransport(100 + max(len(json.dumps(each.record)) for each in events))
+    with create_client(node, transport=transport) as client:
         assert [each.id for each in islice(client.stream_events(), 3)] == whole
-    assert line.cuts > 0
+    assert transport.cuts > 0
 
 
 @pytest.mark.parametrize("lasting_s", [3_600.0, 1.0])
-def test_connections_that_bring_heartbeats_for_a_while_are_no_failed_tries(
+def test_connections_with_heartbeats_do_not_count_as_failed_attempts(
     lasting_s: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = count(step=lasting_s)
     monkeypatch.setattr(synchronous, "monotonic", lambda: next(clock))
     monkeypatch.setattr(synchronous, "sleep", lambda _: None)
-    answers = chain([b":\n\n"] * 2 * synchronous.STREAM_TRIES_MAX, [b"id: 7/0\ndata: {}\n\n"])
+    answers = chain([b":\n\n"] * 2 * synchronous.STREAM_ATTEMPTS_MAX, [b"id: 7/0\ndata: {}\n\n"])
 
     def answer(request: httpx2.Request) -> httpx2.Response:
         headers = {"Content-Type": "text/event-stream"}
@@ -251,7 +269,7 @@ def test_connections_that_bring_heartbeats_for_a_while_are_no_failed_tries(
 
     http = httpx2.Client(transport=httpx2.MockTransport(answer))
     with Client("http://node", "cct_any", http_factory=lambda: http) as client:
-        if lasting_s > synchronous.STREAM_HEARD_S:
+        if lasting_s > synchronous.STREAM_HEALTHY_S:
             assert next(iter(client.stream_events(kind="grant.revoke"))).id == "7/0"
         else:
             with pytest.raises(NodeUnreachable):
@@ -259,14 +277,14 @@ def test_connections_that_bring_heartbeats_for_a_while_are_no_failed_tries(
 
 
 def flip(content: bytes) -> bytes:
-    """Some byte near the middle is another."""
+    """Change one byte near the middle."""
     changed = bytearray(content)
     changed[len(changed) // 2] ^= 1
     return bytes(changed)
 
 
 def flip_record(content: bytes) -> bytes:
-    """The record's bytes are others."""
+    """Change the bytes of the record."""
     found = json.loads(content)
     found["raw"] = base64.b64encode(flip(base64.b64decode(found["raw"]))).decode()
     return json.dumps(found).encode()
@@ -280,42 +298,44 @@ def flip_path(content: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("ending", ["/inclusion", "/checkpoint", "a record"])
-def test_a_node_that_changes_what_proves_a_receipt_is_not_believed(
-    ending: str, node: Developing, tmp_path: Path
+def test_tampered_receipt_proof_is_rejected(
+    ending: str, node: DevConsortium, tmp_path: Path
 ) -> None:
-    with client_of(node) as client:
+    with create_client(node) as client:
         answer = client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
     change = {"a record": flip_record, "/inclusion": flip_path}.get(ending, flip)
-    line = Changing(answer.receipt_record if ending == "a record" else ending, change)
-    with client_of(node, tmp_path / "seen") as client:
+    transport = TamperingTransport(
+        answer.receipt_record if ending == "a record" else ending, change
+    )
+    with create_client(node, tmp_path / "seen") as client:
         client.verify_receipt(answer)
-    with client_of(node, tmp_path / "seen", line) as client, pytest.raises(ConcordatError):
+    with create_client(node, tmp_path / "seen", transport) as client, pytest.raises(ConcordatError):
         client.verify_receipt(answer)
 
 
-def test_a_node_that_is_a_moment_behind_is_waited_for(node: Developing, tmp_path: Path) -> None:
+def test_client_waits_for_lagging_node(node: DevConsortium, tmp_path: Path) -> None:
     notes: list[bytes] = []
 
     def late(note: bytes) -> bytes:
         notes.append(note)
         return notes[0] if len(notes) < 4 else note
 
-    with client_of(node, tmp_path / "seen", Changing("/checkpoint", late)) as client:
+    with create_client(node, tmp_path / "seen", TamperingTransport("/checkpoint", late)) as client:
         client.get_checkpoint()
         answer = client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
         assert answer.receipt and len(notes) >= 4
 
 
-def test_a_node_with_another_history_is_refused(
-    node: Developing, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_node_with_forked_history_is_rejected(
+    node: DevConsortium, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(synchronous, "ELSEWHERE_PAUSE_S", 0)
-    memory = tmp_path / "seen"
-    with client_of(node, memory) as client:
+    monkeypatch.setattr(synchronous, "LAG_DELAY_S", 0)
+    checkpoint_file = tmp_path / "seen"
+    with create_client(node, checkpoint_file) as client:
         newest = client.get_checkpoint()
         client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
         client.get_checkpoint()
-    true = json.loads(memory.read_text())
+    true = json.loads(checkpoint_file.read_text())
     smaller = {"height": newest.height, "tree_size": newest.tree_size}
     lies = {
         "an older tree that is none of this one's": (smaller, LedgerForked),
@@ -325,30 +345,28 @@ def test_a_node_with_another_history_is_refused(
         "nothing": ({"more": 1}, ConcordatError),
     }
     for name, (change, refusal) in lies.items():
-        memory.write_text(json.dumps(true | change))
-        with pytest.raises(refusal), client_of(node, memory) as client:
+        checkpoint_file.write_text(json.dumps(true | change))
+        with pytest.raises(refusal), create_client(node, checkpoint_file) as client:
             pytest.fail(f"{name}: {client.get_checkpoint()}")
-    memory.write_text(json.dumps(true | smaller | {"root": newest.root.hex()}))
-    with client_of(node, memory) as client:
+    checkpoint_file.write_text(json.dumps(true | smaller | {"root": newest.root.hex()}))
+    with create_client(node, checkpoint_file) as client:
         assert client.get_checkpoint().tree_size >= true["tree_size"]
 
 
-def test_a_checkpoint_that_cannot_be_kept_is_no_silent_loss(
-    node: Developing, tmp_path: Path
-) -> None:
-    with client_of(node, tmp_path / "missing" / "seen") as client:
-        with pytest.raises(ConcordatError, match="Name a file") as caught:
+def test_failure_to_persist_checkpoint_is_reported(node: DevConsortium, tmp_path: Path) -> None:
+    with create_client(node, tmp_path / "missing" / "seen") as client:
+        with pytest.raises(ConcordatError, match="can write to") as caught:
             client.get_checkpoint()
         assert caught.value.code == "checkpoint-file-unusable"
 
 
 @pytest.mark.parametrize(
-    ("kind", "remedy"), [("blocks-missing", "Try again"), ("another ledger", "present ledger")]
+    ("kind", "remedy"), [("blocks-missing", "Try again"), ("another ledger", "current ledger")]
 )
-def test_a_client_requests_no_data_whose_receipt_it_could_not_check(
+def test_client_requests_no_data_if_it_cannot_verify_receipt(
     kind: str, remedy: str, project: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(synchronous, "ELSEWHERE_PAUSE_S", 0)
+    monkeypatch.setattr(synchronous, "LAG_DELAY_S", 0)
     genesis = (project / "tests" / "vectors" / "proofs" / "genesis.json").read_bytes()
     methods = set()
 
@@ -370,28 +388,28 @@ def test_a_client_requests_no_data_whose_receipt_it_could_not_check(
     assert methods == {"GET"}
 
 
-def test_another_genesis_refuses_the_node(node: Developing, tmp_path: Path, project: Path) -> None:
+def test_node_with_different_genesis_is_rejected(
+    node: DevConsortium, tmp_path: Path, project: Path
+) -> None:
     genesis = project / "tests" / "vectors" / "proofs" / "genesis.json"
-    memory = tmp_path / "seen"
+    checkpoint_file = tmp_path / "seen"
     with (
-        Client(node.url, node.token, genesis=genesis, checkpoint_file=memory) as client,
+        Client(node.url, node.token, genesis=genesis, checkpoint_file=checkpoint_file) as client,
         pytest.raises(InvalidProof, match="another ledger"),
     ):
         client.get_checkpoint()
 
 
-def test_rows_that_the_receipt_does_not_commit_to_are_refused(
-    node: Developing, tmp_path: Path
-) -> None:
-    line = Changing("/exchanges", lambda content: content.replace(b"Ada", b"Eva"))
+def test_rows_not_committed_to_by_receipt_are_rejected(node: DevConsortium, tmp_path: Path) -> None:
+    transport = TamperingTransport("/exchanges", lambda content: content.replace(b"Ada", b"Eva"))
     with (
-        client_of(node, tmp_path / "seen", line) as client,
-        pytest.raises(InvalidProof, match="the rows are not those"),
+        create_client(node, tmp_path / "seen", transport) as client,
+        pytest.raises(InvalidProof, match="the rows do not match"),
     ):
         client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
 
 
-def test_an_old_answer_is_no_answer_to_a_later_question(node: Developing, tmp_path: Path) -> None:
+def test_replayed_response_is_rejected(node: DevConsortium, tmp_path: Path) -> None:
     answers: list[bytes] = []
 
     def first(content: bytes) -> bytes:
@@ -399,19 +417,21 @@ def test_an_old_answer_is_no_answer_to_a_later_question(node: Developing, tmp_pa
         return answers[0]
 
     bob = {"where": {"id_number": "SYN-0002"}}
-    with client_of(node, tmp_path / "seen", Changing("/exchanges", first)) as client:
+    with create_client(node, tmp_path / "seen", TamperingTransport("/exchanges", first)) as client:
         ask = partial(client.exchange, node.grant_id, purpose=PURPOSE, case="A-1")
         assert ask(query=ADA).receipt
-        with pytest.raises(InvalidProof, match="another question"):
+        with pytest.raises(InvalidProof, match="another query"):
             ask(query=bob)
-        with pytest.raises(InvalidProof, match="another question"):
+        with pytest.raises(InvalidProof, match="another query"):
             ask(query=ADA, fields=["name"])
-        with pytest.raises(InvalidProof, match="older than the question"):
+        with pytest.raises(InvalidProof, match="predates the request"):
             ask(query=ADA)
 
 
-def test_a_retry_with_a_key_gets_the_old_answer(node: Developing, tmp_path: Path) -> None:
-    with client_of(node, tmp_path / "seen") as client:
+def test_retry_with_idempotency_key_returns_original_response(
+    node: DevConsortium, tmp_path: Path
+) -> None:
+    with create_client(node, tmp_path / "seen") as client:
         ask = partial(
             client.exchange, node.grant_id, purpose=PURPOSE, case="A-1", idempotency_key="mine"
         )
@@ -419,7 +439,7 @@ def test_a_retry_with_a_key_gets_the_old_answer(node: Developing, tmp_path: Path
 
 
 @pytest.mark.parametrize("damage", ["another file", "a changed fingerprint"])
-def test_a_wrong_genesis_file_is_named_and_the_proof_is_not_blamed(
+def test_wrong_genesis_file_is_reported_instead_of_invalid_proof(
     damage: str, project: Path, tmp_path: Path
 ) -> None:
     proofs = project / "tests" / "vectors" / "proofs"
@@ -432,8 +452,8 @@ def test_a_wrong_genesis_file_is_named_and_the_proof_is_not_blamed(
     assert "another proof" not in str(caught.value)
 
 
-def status(node: Developing, exchange_id: str, **parameters: str) -> int:
-    """How the node answers a question for one exchange."""
+def get_exchange_status(node: DevConsortium, exchange_id: str, **parameters: str) -> int:
+    """Return the HTTP status of a lookup of one exchange."""
     return httpx2.get(
         f"{node.url}/v1/exchanges/{exchange_id}",
         params=parameters,
@@ -443,20 +463,20 @@ def status(node: Developing, exchange_id: str, **parameters: str) -> int:
     ).status_code
 
 
-def test_an_app_is_shown_its_own_exchanges_alone(node: Developing) -> None:
+def test_application_sees_only_its_own_exchanges(node: DevConsortium) -> None:
     as_app = replace(node, token="cct_dev-service-desk-app")
     shown = {}
     for each in (node, as_app):
-        with client_of(each) as client:
+        with create_client(each) as client:
             answer = client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
-        shown[each.token] = status(as_app, answer.exchange_id)
+        shown[each.token] = get_exchange_status(as_app, answer.exchange_id)
     assert shown == {node.token: 404, as_app.token: 200}
-    assert status(node, answer.exchange_id, reason="a complaint") == 200
+    assert get_exchange_status(node, answer.exchange_id, reason="a complaint") == 200
 
 
-def test_files_are_given_as_paths_or_bytes(node: Developing, tmp_path: Path) -> None:
+def test_files_are_accepted_as_paths_or_bytes(node: DevConsortium, tmp_path: Path) -> None:
     content = node.genesis.read_bytes()
-    with client_of(node, tmp_path / "seen") as client:
+    with create_client(node, tmp_path / "seen") as client:
         answer = client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
         proof, voters = (
             client.prove_receipt(answer.receipt_record, answer.exchange_id),
@@ -477,10 +497,10 @@ def test_files_are_given_as_paths_or_bytes(node: Developing, tmp_path: Path) -> 
     assert caught.value.code == "file-unreadable" and "as bytes" in caught.value.remedy
 
 
-def test_both_verifiers_agree_on_what_a_node_proves(node: Developing, tmp_path: Path) -> None:
-    with client_of(node) as client:
+def test_verifiers_agree_on_proofs_served_by_node(node: DevConsortium, tmp_path: Path) -> None:
+    with create_client(node) as client:
         client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
-    comparison = Comparison(parse_genesis_file(node.genesis.read_bytes()))
+    comparison = VerifierComparison(parse_genesis_file(node.genesis.read_bytes()))
     target = [node.url, "--token", node.token, "--genesis", str(node.genesis)]
     questions = {"readers": "--dataset=registry/residents", "timeline": f"--grant={node.grant_id}"}
     for question, option in questions.items():
@@ -489,13 +509,13 @@ def test_both_verifiers_agree_on_what_a_node_proves(node: Developing, tmp_path: 
         done = CliRunner().invoke(main, command)
         assert done.exit_code == 0, done.output
         for path in sorted(set(folder.iterdir()) - {folder / "voters.json"}):
-            assert comparison.judge(path.read_bytes())
-            for changed in flipped(path.read_bytes(), random.Random(1), 200):
-                assert not comparison.judge(changed)
+            assert comparison.compare_verdicts(path.read_bytes())
+            for changed in flip_bits(path.read_bytes(), random.Random(1), 200):
+                assert not comparison.compare_verdicts(changed)
     assert comparison.counts["accepted"] >= 4
 
 
-def test_processes_that_share_a_memory_agree_on_one_history(tmp_path: Path) -> None:
+def test_processes_sharing_checkpoint_file_agree_on_history(tmp_path: Path) -> None:
     one, other = (CheckpointStore(tmp_path / "seen", bytes(32)) for _ in "12")
     first, left, right = (Checkpoint(*numbers, bytes(32)) for numbers in ((1, 1), (2, 3), (2, 4)))
     assert one.read() is None
@@ -507,7 +527,7 @@ def test_processes_that_share_a_memory_agree_on_one_history(tmp_path: Path) -> N
     assert one.read() == left
 
 
-def test_a_memory_begins_anew_with_the_ledger_that_continues_its_own(tmp_path: Path) -> None:
+def test_checkpoint_file_is_reset_for_successor_ledger(tmp_path: Path) -> None:
     old, new = bytes(32), b"n" * 32
     CheckpointStore(tmp_path / "seen", old).compare_and_swap(
         Checkpoint(3, 5, bytes(32)), expected=None

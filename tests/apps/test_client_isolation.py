@@ -1,4 +1,4 @@
-"""A caller of the client only gets responses to its own requests, even after a fork."""
+"""Callers of the client only receive responses to their own requests, even after a fork."""
 
 import asyncio
 import fcntl
@@ -23,7 +23,7 @@ from concordat_client import (
 )
 from concordat_client.checkpoint_store import _locked
 
-from apps.developing import PURPOSE, Changing, Developing
+from apps.dev_consortium import PURPOSE, DevConsortium, TamperingTransport
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 
@@ -57,7 +57,7 @@ def recording_ports(ports: list[int]) -> Callable[[], httpx2.Client]:
     return lambda: httpx2.Client(trust_env=False, timeout=60, event_hooks={"response": [record]})
 
 
-def test_forked_workers_get_their_own_rows_on_their_own_connections(node: Developing) -> None:
+def test_forked_workers_get_own_rows_on_own_connections(node: DevConsortium) -> None:
     ports: list[int] = []
     with Client(node.url, node.token, http_factory=recording_ports(ports)) as client:
 
@@ -78,7 +78,7 @@ def test_forked_workers_get_their_own_rows_on_their_own_connections(node: Develo
         fetch("SYN-0003")
 
 
-def test_a_forked_child_does_not_close_the_parents_async_connection(node: Developing) -> None:
+def test_forked_child_does_not_close_parent_async_connection(node: DevConsortium) -> None:
     streams = []
 
     async def record(response: httpx2.Response) -> None:
@@ -105,7 +105,7 @@ def test_a_forked_child_does_not_close_the_parents_async_connection(node: Develo
     assert streams[1] is streams[0]
 
 
-def test_an_event_stream_resumes_in_both_processes(node: Developing) -> None:
+def test_event_stream_resumes_in_both_processes(node: DevConsortium) -> None:
     ports: list[int] = []
     with Client(node.url, node.token, http_factory=recording_ports(ports)) as client:
         expected = [event.id for event in islice(client.stream_events(), 3)]
@@ -123,8 +123,8 @@ def test_an_event_stream_resumes_in_both_processes(node: Developing) -> None:
             read_on()
 
 
-def test_a_fork_during_another_threads_call_does_not_deadlock(
-    node: Developing, tmp_path: Path
+def test_fork_during_call_in_another_thread_does_not_deadlock(
+    node: DevConsortium, tmp_path: Path
 ) -> None:
     parent, in_call, resume = os.getpid(), threading.Event(), threading.Event()
 
@@ -139,7 +139,9 @@ def test_a_fork_during_another_threads_call_does_not_deadlock(
         node.token,
         genesis=node.genesis,
         checkpoint_file=tmp_path / "seen",
-        http_factory=lambda: httpx2.Client(transport=Changing("/checkpoint", pause_in_parent)),
+        http_factory=lambda: httpx2.Client(
+            transport=TamperingTransport("/checkpoint", pause_in_parent)
+        ),
     )
     with client, ThreadPoolExecutor(1) as pool:
         call = pool.submit(client.get_checkpoint)
@@ -152,7 +154,7 @@ def test_a_fork_during_another_threads_call_does_not_deadlock(
         assert call.result().height > 0
 
 
-def test_a_child_does_not_keep_the_lock_of_the_checkpoint_file(tmp_path: Path) -> None:
+def test_child_does_not_retain_checkpoint_file_lock(tmp_path: Path) -> None:
     done = FORK.Event()
     child = FORK.Process(target=done.wait)
     with _locked(tmp_path):
@@ -167,7 +169,7 @@ def test_a_child_does_not_keep_the_lock_of_the_checkpoint_file(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("status", [200, 403])
-def test_a_response_to_another_request_is_discarded(
+def test_response_to_another_request_is_discarded(
     status: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(synchronous, "sleep", lambda _: None)
@@ -185,7 +187,7 @@ def test_a_response_to_another_request_is_discarded(
             client.exchange("00" * 32, purpose=PURPOSE, case="A-1")
 
 
-def test_a_successful_response_without_a_request_id_is_rejected() -> None:
+def test_successful_response_without_request_id_is_rejected() -> None:
     http = httpx2.Client(transport=httpx2.MockTransport(lambda _: httpx2.Response(200, json={})))
     with Client("http://node", "cct_any", http_factory=lambda: http) as client:
         with pytest.raises(Problem, match="X-Request-Id"):
@@ -194,12 +196,12 @@ def test_a_successful_response_without_a_request_id_is_rejected() -> None:
             next(client.stream_events())
 
 
-def test_a_valid_proof_of_something_else_is_rejected(node: Developing) -> None:
+def test_valid_proof_of_different_statement_is_rejected(node: DevConsortium) -> None:
     with Client(node.url, node.token, genesis=node.genesis.read_bytes()) as client:
         proof = client.prove_record(node.grant_id)
         assert client.prove_grant(node.grant_id)
         other = next(client.stream_events(kind="grant.approve")).record["record_id"]
-    http = httpx2.Client(transport=Changing("/proof", lambda _: proof))
+    http = httpx2.Client(transport=TamperingTransport("/proof", lambda _: proof))
     genesis = node.genesis.read_bytes()
     with Client(node.url, node.token, genesis=genesis, http_factory=lambda: http) as client:
         with pytest.raises(InvalidProof, match="requested record"):
@@ -209,8 +211,8 @@ def test_a_valid_proof_of_something_else_is_rejected(node: Developing) -> None:
 
 
 @pytest.mark.parametrize(("sent", "echoed"), [("a-1", True), ("a 1", False), ("a" * 65, False)])
-def test_the_node_echoes_valid_request_ids_even_in_errors(
-    node: Developing, sent: str, echoed: bool
+def test_node_echoes_valid_request_ids_even_in_errors(
+    node: DevConsortium, sent: str, echoed: bool
 ) -> None:
     response = httpx2.get(f"{node.url}/v1/grants", headers={"X-Request-Id": sent}, trust_env=False)
     assert (response.status_code, response.headers["X-Request-Id"] == sent) == (401, echoed)

@@ -1,4 +1,4 @@
-"""`concordat-client` as somebody gets it who has this folder and nothing else of the project."""
+"""`concordat-client` works as a standalone distribution."""
 
 import runpy
 import subprocess
@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 
 
-def test_what_has_no_asyncio_is_made_from_what_has(project: Path) -> None:
+def test_generated_sync_client_is_up_to_date(project: Path) -> None:
     made = runpy.run_path(str(project / "client" / "generate.py"))
-    text = made["synchronous"](made["SOURCE"].read_text(encoding="utf-8"))
+    text = made["to_synchronous"](made["SOURCE"].read_text(encoding="utf-8"))
     assert made["TARGET"].read_text(encoding="utf-8") == text, "run `python client/generate.py`"
 
 
 @pytest.mark.slow
-def test_it_is_installed_from_its_folder_and_needs_no_node(project: Path, tmp_path: Path) -> None:
+def test_client_installs_and_imports_without_node_packages(project: Path, tmp_path: Path) -> None:
     install = ("install", "--no-deps", "--no-build-isolation", "--no-index", "--target", tmp_path)
     command = (sys.executable, "-m", "pip", "--disable-pip-version-check", *install)
     done = subprocess.run(

@@ -14,7 +14,7 @@ import pytest
 from faults.load import wait_for
 from support.requirements import needs_tool
 
-from apps.developing import Developing
+from apps.dev_consortium import DevConsortium
 
 DECISIONS = [
     "SYN-0001 gets a pass",
@@ -25,9 +25,9 @@ APPLICANTS = [each.partition(" ")[0] for each in DECISIONS]
 
 
 def run(
-    node: Developing, project: Path, command: Sequence[str | Path]
+    node: DevConsortium, project: Path, command: Sequence[str | Path]
 ) -> subprocess.CompletedProcess[str]:
-    """Runs an example with what `concordat-node dev` prints."""
+    """Run an example with the settings that `concordat-node dev` prints."""
     given = {"URL": node.url, "TOKEN": node.token, "GRANT": node.grant_id}
     given |= {"GENESIS": str(node.genesis), "PYTHONPATH": str(project / "client")}
     return subprocess.run(
@@ -36,30 +36,32 @@ def run(
 
 
 def check(done: subprocess.CompletedProcess[str]) -> list[str]:
-    """Every applicant has the right decision; the receipts."""
+    """Assert that every applicant got the right decision, and return the receipts."""
     assert done.returncode == 0, done.stderr
     found = re.findall(r"^(.*) \(receipt ([0-9a-f]{16})…\)$", done.stdout, re.MULTILINE)
     assert [decision for decision, _ in found] == DECISIONS, done.stdout
     return [receipt for _, receipt in found]
 
 
-def test_the_app_in_python_decides(node: Developing, project: Path) -> None:
+def test_python_example_decides_applications(node: DevConsortium, project: Path) -> None:
     program = (sys.executable, project / "examples" / "bus_pass.py")
     first = check(run(node, project, (*program, *APPLICANTS)))
     assert check(run(node, project, (*program, *APPLICANTS))) == first, "one exchange, one receipt"
 
 
-def test_the_lines_for_python_in_the_guide_work(node: Developing, project: Path) -> None:
+def test_python_snippet_in_guide_runs(node: DevConsortium, project: Path) -> None:
     guide = (project / "docs/guides/building-an-application.md").read_text(encoding="utf-8")
     token = re.search(r"TOKEN=(\S+)", guide)
     assert token
     as_app = replace(node, token=token[1])
-    done = run(as_app, project, (sys.executable, "-c", lines_of(project, "## In Python", node)))
+    done = run(
+        as_app, project, (sys.executable, "-c", get_guide_snippet(project, "## In Python", node))
+    )
     assert (done.returncode, done.stdout) == (0, "Ada Example\n"), done.stderr
 
 
-def lines_of(project: Path, heading: str, node: Developing) -> str:
-    """The first indented lines of the guide below this text, for the node of these tests."""
+def get_guide_snippet(project: Path, heading: str, node: DevConsortium) -> str:
+    """Return the guide's first code block after the given text, adapted to the test node."""
     guide = (
         (project / "docs/guides/building-an-application.md")
         .read_text(encoding="utf-8")
@@ -72,21 +74,22 @@ def lines_of(project: Path, heading: str, node: Developing) -> str:
     return re.sub(r"127\.0\.0\.1:84(\d\d)", lambda it: f"127.0.0.1:{port + int(it[1])}", text)
 
 
-def test_a_steward_asks_and_another_decides_as_in_the_guide(
-    node: Developing, project: Path
-) -> None:
-    program = lines_of(project, "**Grants.**", node) + "    print(office.grant(grant_id)['status'])"
+def test_guide_commands_request_and_decide_grant(node: DevConsortium, project: Path) -> None:
+    program = (
+        get_guide_snippet(project, "**Grants.**", node)
+        + "    print(office.grant(grant_id)['status'])"
+    )
     done = run(node, project, (sys.executable, "-c", program))
     assert done.stdout == "approved\n", done.stderr
 
 
-def test_a_department_offers_its_own_data_as_in_the_guide(
-    node: Developing, project: Path, tmp_path: Path
+def test_guide_commands_publish_own_dataset(
+    node: DevConsortium, project: Path, tmp_path: Path
 ) -> None:
     reload = re.search(r"kill -HUP \d+", (node.genesis.parents[2] / "log").read_text())
     assert reload
     concordat = str(Path(sys.executable).with_name("concordat"))
-    lines = lines_of(project, "## Your own data", node).replace("kill -HUP …", reload[0])
+    lines = get_guide_snippet(project, "## Your own data", node).replace("kill -HUP …", reload[0])
     lines = lines.replace(".venv/bin/concordat", concordat).replace(
         "trees.json", str(tmp_path / "o")
     )
@@ -104,7 +107,9 @@ def test_a_department_offers_its_own_data_as_in_the_guide(
 
 
 @pytest.mark.slow
-def test_the_app_in_typescript_decides(node: Developing, project: Path, tmp_path: Path) -> None:
+def test_typescript_example_decides_applications(
+    node: DevConsortium, project: Path, tmp_path: Path
+) -> None:
     needs_tool("node", "tsc")
     source = project / "examples" / "bus-pass.ts"
     options = re.search(r"tsc (.*) --outDir", source.read_text(encoding="utf-8"))
@@ -119,5 +124,5 @@ def test_the_app_in_typescript_decides(node: Developing, project: Path, tmp_path
     (tmp_path / "package.json").write_text('{"type": "module"}')
     program = ("node", tmp_path / "bus-pass.js")
     check(run(node, project, (*program, *APPLICANTS)))
-    wrong = run(Developing(node.url, "cct_no", node.grant_id, node.genesis), project, program)
+    wrong = run(DevConsortium(node.url, "cct_no", node.grant_id, node.genesis), project, program)
     assert wrong.returncode == 1 and "Ask the node's operator for a token." in wrong.stderr

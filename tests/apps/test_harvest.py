@@ -1,13 +1,13 @@
-"""Portals harvest the catalogue from a running node."""
+"""Data portals harvest the catalogue from a running node."""
 
 import httpx2
 from rdflib import DCAT, RDF, Graph
 
-from apps.developing import Developing
+from apps.dev_consortium import DevConsortium
 
 
-def datasets(node: Developing, headers: dict[str, str]) -> int:
-    """Return how many datasets the node shows to such a request."""
+def count_datasets(node: DevConsortium, headers: dict[str, str]) -> int:
+    """Return the number of datasets that the node lists for this request."""
     asked = {"Accept": "text/turtle", **headers}
     answer = httpx2.get(f"{node.url}/catalogue", headers=asked)
     assert answer.headers["Content-Type"].startswith("text/turtle")
@@ -19,17 +19,17 @@ def datasets(node: Developing, headers: dict[str, str]) -> int:
     return len(list(found.subjects(RDF.type, DCAT.Dataset)))
 
 
-def test_strangers_see_only_what_is_public(node: Developing) -> None:
+def test_anonymous_clients_see_only_public_datasets(node: DevConsortium) -> None:
     token = {"Authorization": f"Bearer {node.token}"}
     every = httpx2.get(f"{node.url}/v1/datasets", headers=token).json()["items"]
     every = [each for each in every if each["status"] != "withdrawn"]
     public = [each for each in every if each["classification"] == "public"]
     assert 0 < len(public) < len(every)
-    assert datasets(node, {}) == datasets(node, {"Host": "data.example"}) == len(public)
-    assert datasets(node, token) == len(every)
+    assert count_datasets(node, {}) == count_datasets(node, {"Host": "data.example"}) == len(public)
+    assert count_datasets(node, token) == len(every)
 
 
-def test_a_wrong_host_or_token_is_refused(node: Developing) -> None:
+def test_wrong_host_or_token_is_rejected(node: DevConsortium) -> None:
     for headers, status in (
         ({"Host": "a>b"}, 422),
         ({"Host": "a" * 256}, 422),

@@ -1,14 +1,14 @@
-// Reads lines of JSON with the texts of files, and answers each with what verify.js shows or null.
+// Reads JSON lines of file contents and prints the result of verify.js for each, or null.
 
 import { createInterface } from "node:readline";
 
 globalThis.crypto ??= (await import("node:crypto")).webcrypto; // Node.js 18
-const { Refused, verify } = await import(process.argv[2]);
+const { InvalidProof, verify } = await import(process.argv[2]);
 
 for await (const line of createInterface({ input: process.stdin })) {
   const { proof, genesis, voters } = JSON.parse(line);
   const shown = await verify(proof, genesis, voters).catch((error) => {
-    if (!(error instanceof Refused)) throw error;
+    if (!(error instanceof InvalidProof)) throw error;
     return null;
   });
   console.log(JSON.stringify(shown));

@@ -1,54 +1,54 @@
-"""The attack catalogue: what somebody does to real bytes, and what the auditor then says.
+"""The attack catalogue: manipulations of real ledger data, and how an auditor detects them.
 
-Each attack is a function that does it to a copy of a certified ledger and returns everything that
-an auditor sees of it: codes of findings and refusals, gaps, names. They stand in `operators`,
-`departments`, `powers` and `outsiders`, by who does them. `make docs` writes
-docs/internals/attacks.md.
+Each attack is a function that manipulates a copy of a certified ledger and returns what an auditor
+observes: finding, refusal and discrepancy codes, or accused departments. Attacks are grouped by
+attacker in `operators`, `departments`, `voters` and `outsiders`. `make docs` generates
+docs/internals/attacks.md from them.
 """
 
-from attacks import departments, operators, outsiders, powers
-from attacks.listing import ATTACKS, Attack
+from attacks import departments, operators, outsiders, voters
+from attacks.registry import ATTACKS, Attack
 
-BY = {
+MODULES_BY_ATTACKER = {
     "operator": operators,
     "department": departments,
-    "leader": powers,
-    "majority": powers,
+    "leader": voters,
+    "majority": voters,
     "outsider": outsiders,
 }
-"""Where the attacks of each stand, in the order of the page."""
+"""The module of each attacker's attacks, in the order of the generated page."""
 
-UNSEEN = (
+UNDETECTABLE = (
     (
-        "A provider hands over false data",
-        "The ledger says what was handed over, not whether it was true.",
+        "A provider serves false data",
+        "The ledger records what was served, not whether it was true.",
     ),
     (
-        "Provider and consumer exchange without any receipt",
-        "Both sides together need no ledger. One honest side prevents it.",
+        "Provider and consumer exchange data without a receipt",
+        "Colluding parties can bypass the ledger. One honest party prevents this.",
     ),
     (
-        "A leader or a majority leaves a department's records out",
-        "They leave no trace in the ledger. The department sees that nothing is certified, and "
-        "keeps its signed record.",
+        "A leader or a majority censors a department's records",
+        "Censorship leaves no trace in the ledger. The department sees that its signed record is "
+        "never certified.",
     ),
     (
-        "An app passes on what it received",
-        "Nobody can follow rows that an app has. The receipts say who may have seen a field.",
+        "An application passes on data that it received",
+        "Delivered rows cannot be tracked. The receipts show who may have seen a field.",
     ),
     (
-        "Somebody shows an old proof as if it were of today",
-        "The proof is true for the height and time that it names. Ask for one under a newer "
+        "An old proof is presented as current",
+        "The proof is valid for the height and time that it states. Request one under a newer "
         "checkpoint.",
     ),
     (
-        "A majority forks the ledger and nobody ever sees both sides",
-        "Each side alone is whole. Auditors who compare checkpoints with each other find it.",
+        "A majority forks the ledger and nobody sees both branches",
+        "Each branch is valid on its own. Auditors detect the fork by comparing checkpoints.",
     ),
 )
-"""What no auditor of this ledger can see, and why."""
+"""Attacks that no auditor of the ledger can detect, and why."""
 
 
-def attacks() -> list[Attack]:
-    """All attacks, by who does them."""
-    return sorted(ATTACKS, key=lambda each: list(BY).index(each.who))
+def list_attacks() -> list[Attack]:
+    """Return all attacks, ordered by attacker."""
+    return sorted(ATTACKS, key=lambda each: list(MODULES_BY_ATTACKER).index(each.attacker))

@@ -1,12 +1,12 @@
-"""Every attack of the catalogue is done, and the auditor says what the page says."""
+"""Runs every attack in the catalogue and checks that it is detected as documented."""
 
 from collections import Counter
 
 import pytest
 
-from attacks.catalogue import attacks
-from attacks.listing import HOLDERS, Attack
-from attacks.world import World, make_world, verified
+from attacks.catalogue import list_attacks
+from attacks.registry import KEY_HOLDERS, Attack
+from attacks.world import World, finding_codes, make_world
 
 
 @pytest.fixture(scope="module")
@@ -14,24 +14,24 @@ def world() -> World:
     return make_world()
 
 
-def test_the_ledger_holds_before_it_is_attacked(world: World) -> None:
-    assert verified(world.branch) == set()
+def test_ledger_is_valid_before_attacks(world: World) -> None:
+    assert finding_codes(world.branch) == set()
 
 
-@pytest.mark.parametrize("attack", attacks(), ids=lambda attack: attack.do.__name__)
-def test_the_attack_is_seen_as_the_page_says(attack: Attack, world: World) -> None:
-    seen = attack.do(world.copy())
-    assert attack.says in seen
-    named = {each for each in seen if each.startswith(("names ", "nobody"))}
-    assert named <= {attack.says}, "nobody else is accused"
+@pytest.mark.parametrize("attack", list_attacks(), ids=lambda attack: attack.run.__name__)
+def test_attack_is_detected_as_documented(attack: Attack, world: World) -> None:
+    seen = attack.run(world.copy())
+    assert attack.expected in seen
+    named = {each for each in seen if each.startswith(("accuses ", "nobody"))}
+    assert named <= {attack.expected}, "nobody else is accused"
 
 
-def test_the_ledger_still_holds_after_all_attacks(world: World) -> None:
-    assert verified(world.branch) == set()
+def test_attacks_do_not_modify_shared_ledger(world: World) -> None:
+    assert finding_codes(world.branch) == set()
 
 
-def test_there_are_forty_attacks_and_they_are_of_many_kinds() -> None:
-    assert len(attacks()) >= 40
-    assert len({attack.name for attack in attacks()}) == len(attacks())
-    assert max(Counter(attack.mechanism for attack in attacks()).values()) <= 3
-    assert sum(attack.who in HOLDERS for attack in attacks()) >= 10
+def test_catalogue_has_at_least_40_diverse_attacks() -> None:
+    assert len(list_attacks()) >= 40
+    assert len({attack.name for attack in list_attacks()}) == len(list_attacks())
+    assert max(Counter(attack.mechanism for attack in list_attacks()).values()) <= 3
+    assert sum(attack.attacker in KEY_HOLDERS for attack in list_attacks()) >= 10

@@ -1,4 +1,4 @@
-"""The ledger that is attacked, and what an auditor sees of what was done to it."""
+"""The ledger under attack, with helpers that tamper with it and audit it."""
 
 import re
 from collections.abc import Callable
@@ -36,10 +36,12 @@ HOUR_MS = 3_600_000
 
 @dataclass
 class World:
-    """A certified ledger of five departments; attacks work on copies of it.
+    """A certified ledger of five departments. Attacks operate on copies of it.
 
-    used: housing's grant on health's data, with ten exchanges. limited: tourism's, three at most.
-    revoked: transport's.
+    Attributes:
+        used: Id of housing's grant on health's data, which has ten exchanges.
+        limited: Id of tourism's grant, which allows three exchanges.
+        revoked: Id of transport's revoked grant.
     """
 
     consortium: Consortium
@@ -76,8 +78,8 @@ def make_world() -> World:
         )
     )
     branch.block(receipts(consortium, "health", used.record_id, range(10)))
-    given = last_record_id(branch)
-    acknowledge(world, given, range(10))
+    receipt_record = last_record_id(branch)
+    acknowledge(world, receipt_record, range(10))
     branch.block(
         world.record("health", "grant.revoke", GrantDecision(revoked.record_id, "a breach"))
     )
@@ -86,13 +88,13 @@ def make_world() -> World:
 
 
 def last_record_id(branch: Branch) -> bytes:
-    """The id of the record before the last block's header."""
-    places = {value: key[1:] for key, value in branch.values.items() if key[:1] == b"r"}
-    return places[max(places)]
+    """Return the id of the newest record."""
+    ids_by_position = {value: key[1:] for key, value in branch.values.items() if key[:1] == b"r"}
+    return ids_by_position[max(ids_by_position)]
 
 
 def acknowledge(world: World, receipt_record: bytes, numbers: range, **changes: bytes) -> None:
-    """Housing's half of exchanges under the used grant, as its receipts say, or changed."""
+    """Add housing's acknowledgements under the used grant. `changes` overrides their fields."""
     items = []
     for number in numbers:
         fields = {
@@ -113,12 +115,12 @@ def acknowledge(world: World, receipt_record: bytes, numbers: range, **changes: 
     )
 
 
-# What an auditor sees.
+# What an auditor observes.
 
 
-def verified(branch: Branch, seen: Checkpoint | None = None) -> set[str]:
-    """Codes of findings, with the refusal's code where a record was refused."""
-    report = Verifier(branch.genesis, branch, trusted_checkpoint=seen).run()
+def finding_codes(branch: Branch, trusted_checkpoint: Checkpoint | None = None) -> set[str]:
+    """Verify a ledger and return the finding codes, plus the refusal codes of refused records."""
+    report = Verifier(branch.genesis, branch, trusted_checkpoint=trusted_checkpoint).run()
     codes = {finding.code for finding in report.findings}
     for finding in report.findings:
         if finding.code == "record-refused":
@@ -126,47 +128,48 @@ def verified(branch: Branch, seen: Checkpoint | None = None) -> set[str]:
     return codes
 
 
-def blamed(*branches: Branch, more: Statements | None = None) -> set[str]:
-    """Departments named by an evidence file that stands alone."""
+def accused_departments(*branches: Branch, more: Statements | None = None) -> set[str]:
+    """Return the departments accused by a verified evidence file built from these branches."""
     genesis = branches[0].genesis
-    found = find_equivocations(
+    equivocations = find_equivocations(
         genesis_signatories(genesis.genesis), genesis.ledger_id, branches, extra=more
     )
-    if not found:
+    if not equivocations:
         return set()
-    return set(check_evidence(build_evidence_file(found, genesis), genesis).departments)
+    return set(check_evidence(build_evidence_file(equivocations, genesis), genesis).departments)
 
 
-def gaps(world: World) -> set[str]:
-    """Codes of gaps two hours later."""
+def discrepancy_codes(world: World) -> set[str]:
+    """Reconcile two hours later and return the discrepancy codes."""
     world.branch.block(time_ms=START_MS + 2 * HOUR_MS)
     return {gap.code for gap in reconcile(world.branch).discrepancies}
 
 
-def refused(check: Callable[[], object]) -> set[str]:
-    """Why a checker refuses the file, ids left out; nothing if it does not."""
+def rejection(check: Callable[[], object]) -> set[str]:
+    """Return the reason why `check` rejects a file, with ids elided, or an empty set."""
     try:
         check()
     except LedgerError as error:
-        return {f"refused: {re.sub('[0-9a-f]{64}', '…', error.why)}"}
+        return {f"rejected: {re.sub('[0-9a-f]{64}', '…', error.why)}"}
     return set()
 
 
-def proof_refused(data: bytes, world: World, voters: bytes | None = None) -> set[str]:
-    return refused(lambda: check_proof(data, world.branch.genesis, voters))
+def proof_rejection(data: bytes, world: World, voters: bytes | None = None) -> set[str]:
+    return rejection(lambda: check_proof(data, world.branch.genesis, voters))
 
 
 def prover(world: World) -> Prover:
     return Prover(world.branch.genesis, world.branch)
 
 
-# What the powerful can do.
+# What a Byzantine quorum can do.
 
 
-def force(world: World, *records: Record, **changes: object) -> None:
-    """A block that the contracts would not make, certified by everybody.
+def force_block(world: World, *records: Record, **changes: object) -> None:
+    """Append a block without executing the contracts, certified by all voters.
 
-    changes: other fields of its header than follow from what stands before it.
+    Args:
+        changes: Overrides for fields of the block header.
     """
     branch = world.branch
     tip = branch.replay.tip
@@ -201,8 +204,8 @@ def force(world: World, *records: Record, **changes: object) -> None:
     branch.certify(world.consortium.departments)
 
 
-def at_leaf(branch: Branch, kind: str) -> bytes:
-    """The store's key of the first record of a kind."""
+def find_leaf_key(branch: Branch, kind: str) -> bytes:
+    """Return the store key of the first record of a kind."""
     for key, value in sorted(branch.values.items()):
         if key[:1] == store_keys.LEAF and kind.encode() in value:
             return key

@@ -1,6 +1,6 @@
-"""`python -m bench`: runs workloads and reports their figures. See the package.
+"""Command line of the benchmarks: `python -m bench`.
 
-If a workload fails, it is reported, the others go on, and the exit code is 1. The JSON file is
+A failing workload is reported, the others still run, and the exit code is 1. The JSON file is
 updated after each workload.
 """
 
@@ -16,12 +16,12 @@ from pathlib import Path
 
 import click
 
-from bench import bulk, exchanges, growth, ledgers, members, others, reading, records
-from bench.machine import Primitives, primitives
-from bench.report import Figure, Report
+from bench import baselines, bulk, exchanges, growth, ledgers, members, reads, records
+from bench.machine import Primitives, measure_primitives
+from bench.report import Report, Result
 from bench.settings import QUICK, Settings
 
-Workload = Callable[[Path, Settings, Primitives], list[Figure]]
+Workload = Callable[[Path, Settings, Primitives], list[Result]]
 
 WORKLOADS: dict[str, Workload] = {
     "a": records.latency,
@@ -30,10 +30,10 @@ WORKLOADS: dict[str, Workload] = {
     "d": bulk.receipts,
     "e": exchanges.exchanges,
     "f": exchanges.approvals,
-    "g": reading.reads,
-    "etcd": others.etcd,
-    "nats": others.nats,
-    "pysyncobj": others.pysyncobj,
+    "g": reads.reads,
+    "etcd": baselines.etcd,
+    "nats": baselines.nats,
+    "pysyncobj": baselines.pysyncobj,
     "h": ledgers.verification,
     "i": ledgers.restarts,
     "j": growth.growth,
@@ -44,10 +44,10 @@ WORKLOADS: dict[str, Workload] = {
 
 @click.command()
 @click.option("--quick", is_flag=True, help="Shorter and fewer runs.")
-@click.option("--workload", type=click.Choice(sorted(WORKLOADS)), help="Only this one.")
+@click.option("--workload", type=click.Choice(sorted(WORKLOADS)), help="Run only this workload.")
 @click.option("--json", "json_path", type=click.Path(path_type=Path), help="Also write JSON here.")
-@click.option("--profile", type=click.Path(path_type=Path), help="Folder for nodes' profiles.")
-@click.option("--flames", type=click.Path(path_type=Path), help="Folder for flame graphs.")
+@click.option("--profile", type=click.Path(path_type=Path), help="Directory for node profiles.")
+@click.option("--flames", type=click.Path(path_type=Path), help="Directory for flame graphs.")
 def main(
     quick: bool,
     workload: str | None,
@@ -55,12 +55,12 @@ def main(
     profile: Path | None,
     flames: Path | None,
 ) -> None:
-    """Measure, print a table, and write JSON if requested."""
+    """Run the workloads, print a table and optionally write JSON."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by a signal"))
     settings = replace(QUICK if quick else Settings(), profile=profile, flames=flames)
-    with tempfile.TemporaryDirectory(prefix="concordat-bench-") as folder:
-        base = Path(folder)
-        report = Report(primitives(base / "primitives"))
+    with tempfile.TemporaryDirectory(prefix="concordat-bench-") as directory:
+        base = Path(directory)
+        report = Report(measure_primitives(base / "primitives"))
         for name in sorted(WORKLOADS) if workload is None else [workload]:
             _run(name, base / name, settings, report)
             if json_path is not None:
@@ -70,19 +70,19 @@ def main(
         sys.exit(1)
 
 
-def _run(name: str, folder: Path, settings: Settings, report: Report) -> None:
+def _run(name: str, directory: Path, settings: Settings, report: Report) -> None:
     click.echo(f"workload {name}: {(WORKLOADS[name].__doc__ or '').strip()}")
-    began = time.monotonic()
+    started = time.monotonic()
     try:
-        report.figures += WORKLOADS[name](folder, settings, report.primitives)
-    except Exception as error:  # noqa: BLE001 - the others are worth having all the same
+        report.results += WORKLOADS[name](directory, settings, report.primitives)
+    except Exception as error:  # noqa: BLE001 - the remaining workloads should still run
         traceback.print_exc()
-        first = error
-        while isinstance(first, ExceptionGroup):
-            first = first.exceptions[0]
-        report.failures[name] = f"{type(first).__name__}: {first}"
-    shutil.rmtree(folder, ignore_errors=True)
-    click.echo(f"workload {name} took {time.monotonic() - began:.0f} s")
+        cause = error
+        while isinstance(cause, ExceptionGroup):
+            cause = cause.exceptions[0]
+        report.failures[name] = f"{type(cause).__name__}: {cause}"
+    shutil.rmtree(directory, ignore_errors=True)
+    click.echo(f"workload {name} took {time.monotonic() - started:.0f} s")
 
 
 if __name__ == "__main__":

@@ -1,7 +1,6 @@
-"""A city of 46 departments that have shared data for three weeks. Three of them run a node.
+"""A city of 46 departments with three weeks of data sharing. Three departments run a node.
 
-The history is put into the nodes' stores (`bench.grown`), with the times at which it would have
-come. The nodes then go on with it.
+The backdated history is written directly to the nodes' stores (`bench.prefill`) before they start.
 """
 
 import os
@@ -16,8 +15,8 @@ import msgspec
 from demo.cluster import Cluster, Department
 from support.in_process_cluster import bootstrap_cluster
 
-from bench.cluster import Authors
-from bench.grown import Block, extend
+from bench.cluster import RecordSigner
+from bench.prefill import Block, extend
 from cli.output import CommandError
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.exchanges import (
@@ -39,7 +38,7 @@ from ledger.genesis import parse_genesis_file
 from ledger.records import parse_record
 from node.http.routes.record_batches import MSGPACK
 
-READS_FOR = {
+PURPOSES = {
     "Agriculture": "subsidies for farmers",
     "Airport": "passes for staff",
     "Ambulance": "transport of patients",
@@ -87,9 +86,9 @@ READS_FOR = {
     "Veterans": "veterans' allowances",
     "Water": "connections of new houses",
 }
-"""Each department, and for what it reads data."""
+"""The purpose for which each department consumes data."""
 
-REGISTERS = {
+PROVIDERS = {
     "Civil Affairs": ("Residents", 41, 26),
     "Business Register": ("Companies", 26, 13),
     "Social Security": ("Insured people", 22, 12),
@@ -102,17 +101,17 @@ REGISTERS = {
     "Transport": ("Passes", 11, 12),
     "Education": ("Enrolments", 9, 4),
 }
-"""Departments that others read: title of the dataset, number of readers, and how much they read."""
+"""For each provider: dataset title, number of consumers and relative traffic."""
 
 VOTERS = ("Civil Affairs", "Education", "Land Registry")
 
-STUCK = ("Land Registry", "Trade Licences")
-BEGAN = ("Education", "Sports")
+FAILING = ("Land Registry", "Trade Licences")
+STARTED = ("Education", "Sports")
 ENDED = ("Housing", "Parks")
-"""Lines that stand still, began this week, and ended the week before."""
+"""Provider-consumer pairs that are failing, started this week and ended last week."""
 
-WAITS = (("Civil Affairs", "Energy"), ("Civil Affairs", "Culture"), ("Education", "Libraries"))
-"""Providers and consumers of requests that nobody has decided."""
+PENDING = (("Civil Affairs", "Energy"), ("Civil Affairs", "Culture"), ("Education", "Libraries"))
+"""Provider-consumer pairs with a pending grant request."""
 
 DAY_MS = 86_400_000
 LIVE_MS = 240_000
@@ -121,56 +120,60 @@ PURPOSE, LEGAL_BASIS = "dpv:RequestedServiceProvision", "dpv:LegalObligation"
 
 
 START_S = 300
-"""Limit of the time in which a node has to be ready, in seconds."""
+"""Maximum time for a node to become ready, in seconds."""
 
 
-def short(title: str) -> str:
-    """Return the name of a department or a dataset by its title."""
+def slugify(title: str) -> str:
+    """Derive a department or dataset name from its title."""
     return title.lower().replace(" ", "-")
 
 
-class Life:
-    """All that the departments write. Only ids and keys differ from one time to the next."""
+class ActivityGenerator:
+    """Generates the departments' records. Deterministic except for IDs and keys."""
 
-    def __init__(self, authors: Authors) -> None:
+    def __init__(self, authors: RecordSigner) -> None:
         self._authors = authors
-        self._dice = random.Random(46)
+        self._rng = random.Random(46)
         self._grants: dict[tuple[str, str], tuple[bytes, float]] = {}
-        self._given: dict[str, list[tuple[bytes, Acknowledgement]]] = {}
+        self._unacknowledged: dict[str, list[tuple[bytes, Acknowledgement]]] = {}
         self._rounds = 0
 
-    def begin(self, now_ms: int) -> Iterator[Block]:
-        """Publish the datasets, and grant who may read them."""
-        published, asked, approved = [], [], []
-        for register, (title, readers, much) in REGISTERS.items():
-            about = Description(title, "", (Field("state", "text", "the present state"),), None)
-            offer = DatasetOffer(short(title), "internal", "conditional", authoritative=True)
+    def setup_blocks(self, now_ms: int) -> Iterator[Block]:
+        """Yield the blocks that publish the datasets and request and approve the grants."""
+        published, requested, approved = [], [], []
+        for provider, (title, consumers, traffic) in PROVIDERS.items():
+            description = Description(
+                title, "", (Field("state", "text", "the present state"),), None
+            )
+            offer = DatasetOffer(slugify(title), "internal", "conditional", authoritative=True)
             record = self._authors.record(
-                *(short(register), "dataset.publish", offer),
-                document=encode(about),
+                *(slugify(provider), "dataset.publish", offer),
+                document=encode(description),
                 now_ms=now_ms,
             )
             published.append(record)
-            always = [other for one, other in (STUCK, BEGAN, ENDED) if one == register]
-            others = sorted(READS_FOR.keys() - {register, *always})
-            for reader in always + self._dice.sample(others, readers - len(always)):
-                asked.append(self.request(register, reader, now_ms))
-                grant_id = parse_record(asked[-1]).record_id
-                self._grants[register, reader] = grant_id, much * self._dice.random() ** 2.6
+            required = [other for source, other in (FAILING, STARTED, ENDED) if source == provider]
+            others = sorted(PURPOSES.keys() - {provider, *required})
+            for consumer in required + self._rng.sample(others, consumers - len(required)):
+                requested.append(self.request(provider, consumer, now_ms))
+                grant_id = parse_record(requested[-1]).record_id
+                self._grants[provider, consumer] = grant_id, traffic * self._rng.random() ** 2.6
                 decision = GrantApprove(grant_id)
                 approved.append(
-                    self._authors.record(short(register), "grant.approve", decision, now_ms=now_ms)
+                    self._authors.record(
+                        slugify(provider), "grant.approve", decision, now_ms=now_ms
+                    )
                 )
-        yield from ((now_ms, records) for records in (published, asked, approved))
+        yield from ((now_ms, records) for records in (published, requested, approved))
 
-    def request(self, register: str, reader: str, now_ms: int) -> bytes:
-        """Ask for a register's data."""
-        wanted = GrantRequest(
-            provider=short(register),
-            dataset=short(REGISTERS[register][0]),
+    def request(self, provider: str, consumer: str, now_ms: int) -> bytes:
+        """Build a grant request for a provider's dataset."""
+        body = GrantRequest(
+            provider=slugify(provider),
+            dataset=slugify(PROVIDERS[provider][0]),
             fields=("state",),
             purpose=PURPOSE,
-            description=READS_FOR[reader],
+            description=PURPOSES[consumer],
             legal_basis=LEGAL_BASIS,
             legal_reference="City Services Act §4",
             valid_from_ms=now_ms,
@@ -178,120 +181,127 @@ class Life:
             limits=Limits(),
             onward=False,
         )
-        return self._authors.record(short(reader), "grant.request", wanted, now_ms=now_ms)
+        return self._authors.record(slugify(consumer), "grant.request", body, now_ms=now_ms)
 
     def block(self, now_ms: int, ago_ms: int) -> Block:
-        """Make receipts of every register, and acknowledge those of the block before.
+        """Build receipts for every provider and acknowledgements for the previous block.
 
-        ago_ms: how long before the end of the history this is.
+        `ago_ms` is the time remaining until the end of the history.
         """
         records = [
             self._authors.record(
-                short(reader), "exchange.acknowledgements", body, items, now_ms=now_ms
+                slugify(consumer), "exchange.acknowledgements", body, items, now_ms=now_ms
             )
-            for reader, given in sorted(self._given.items())
-            for body, items in [_acknowledged(given)]
+            for consumer, pending in sorted(self._unacknowledged.items())
+            for body, items in [_build_acknowledgements(pending)]
         ]
-        self._given = {}
+        self._unacknowledged = {}
         self._rounds += 1
-        for register in REGISTERS:
-            readers = [
-                (grant_id, reader, much)
-                for (one, reader), (grant_id, much) in self._grants.items()
-                if one == register and _reads((one, reader), ago_ms)
+        for provider in PROVIDERS:
+            consumers = [
+                (grant_id, consumer, traffic)
+                for (source, consumer), (grant_id, traffic) in self._grants.items()
+                if source == provider and _is_active((source, consumer), ago_ms)
             ]
-            busy = 2.0 if ago_ms < LIVE_MS else 0.3
+            load_factor = 2.0 if ago_ms < LIVE_MS else 0.3
             if ago_ms >= LIVE_MS:
-                readers = readers[self._rounds % 3 :: 3]
-            readers.sort()
-            for at in range(0, len(readers), LINES_MAX):
-                part = readers[at : at + LINES_MAX]
-                records.append(self._receipts(register, part, now_ms, busy))
+                consumers = consumers[self._rounds % 3 :: 3]
+            consumers.sort()
+            for at in range(0, len(consumers), LINES_MAX):
+                part = consumers[at : at + LINES_MAX]
+                records.append(self._receipts(provider, part, now_ms, load_factor))
         if ago_ms < LIVE_MS:
-            records.append(self._unanswered(now_ms))
+            records.append(self._build_denial(now_ms))
         return now_ms, records
 
     def _receipts(
-        self, register: str, readers: list[tuple[bytes, str, float]], now_ms: int, busy: float
+        self,
+        provider: str,
+        consumers: list[tuple[bytes, str, float]],
+        now_ms: int,
+        load_factor: float,
     ) -> bytes:
-        lines, items, made = [], [], []
-        for grant_id, reader, much in readers:
-            own = []
-            for _ in range(int(busy * much * self._dice.random()) + 1):
-                drawn = [os.urandom(32) for _ in range(5)]
-                own.append(Receipt(*drawn[:4], 1, 200, 0, bytes(32), None, drawn[4]))
-                made.append((reader, grant_id, own[-1]))
-            written = [encode(each) for each in own]
-            items += written
-            count, root = len(own), items_root(written)
+        lines, items, issued = [], [], []
+        for grant_id, consumer, traffic in consumers:
+            receipts = []
+            for _ in range(int(load_factor * traffic * self._rng.random()) + 1):
+                hashes = [os.urandom(32) for _ in range(4)]
+                receipts.append(Receipt(*hashes, 1, 200, 0, bytes(32)))
+                issued.append((consumer, grant_id, receipts[-1]))
+            encoded = [encode(each) for each in receipts]
+            items += encoded
+            count, root = len(receipts), items_root(encoded)
             lines.append(
                 ReceiptLine(grant_id, 1, PURPOSE, LEGAL_BASIS, count, count, 200 * count, root)
             )
         body = Receipts(tuple(lines))
         record = self._authors.record(
-            short(register), "exchange.receipts", body, tuple(items), now_ms=now_ms
+            slugify(provider), "exchange.receipts", body, tuple(items), now_ms=now_ms
         )
         record_id = parse_record(record).record_id
-        for reader, grant_id, each in made:
-            got = Acknowledgement(each.exchange_id, record_id, each.request, each.response)
-            self._given.setdefault(reader, []).append((grant_id, got))
+        for consumer, grant_id, each in issued:
+            acknowledgement = Acknowledgement(
+                each.exchange_id, record_id, each.request, each.response
+            )
+            self._unacknowledged.setdefault(consumer, []).append((grant_id, acknowledgement))
         return record
 
-    def _unanswered(self, now_ms: int) -> bytes:
-        """Make the denials of a source that does not answer."""
-        register, reader = STUCK
-        grant_id, _ = self._grants[STUCK]
-        item = Denial(os.urandom(32), short(reader), os.urandom(32), "source-unavailable", 7)
+    def _build_denial(self, now_ms: int) -> bytes:
+        """Build a denial caused by an unavailable source."""
+        provider, consumer = FAILING
+        grant_id, _ = self._grants[FAILING]
+        item = Denial(os.urandom(32), slugify(consumer), os.urandom(32), "source-unavailable", 7)
         line = Line(grant_id, 1, items_root([encode(item)]))
         return self._authors.record(
-            short(register), "exchange.denials", Denials((line,)), (encode(item),), now_ms=now_ms
+            slugify(provider), "exchange.denials", Denials((line,)), (encode(item),), now_ms=now_ms
         )
 
 
-def _reads(line: tuple[str, str], ago_ms: int) -> bool:
-    """Return True if a line was in use so long ago."""
-    if line == STUCK:
+def _is_active(pair: tuple[str, str], ago_ms: int) -> bool:
+    """Return whether a provider-consumer pair was active `ago_ms` ago."""
+    if pair == FAILING:
         return ago_ms > LIVE_MS
-    return (line != BEGAN or ago_ms < 3 * DAY_MS) and (line != ENDED or ago_ms > 8 * DAY_MS)
+    return (pair != STARTED or ago_ms < 3 * DAY_MS) and (pair != ENDED or ago_ms > 8 * DAY_MS)
 
 
-def _acknowledged(
-    given: list[tuple[bytes, Acknowledgement]],
+def _build_acknowledgements(
+    pending: list[tuple[bytes, Acknowledgement]],
 ) -> tuple[Acknowledgements, tuple[bytes, ...]]:
     by_grant: dict[bytes, list[bytes]] = {}
-    for grant_id, each in given:
+    for grant_id, each in pending:
         by_grant.setdefault(grant_id, []).append(encode(each))
     lines = (
-        Line(grant_id, len(own), items_root(own)) for grant_id, own in sorted(by_grant.items())
+        Line(grant_id, len(encoded), items_root(encoded))
+        for grant_id, encoded in sorted(by_grant.items())
     )
-    items = (each for _, own in sorted(by_grant.items()) for each in own)
+    items = (each for _, encoded in sorted(by_grant.items()) for each in encoded)
     return Acknowledgements(tuple(lines)), tuple(items)
 
 
-def history(life: Life, records: int, now_ms: int) -> Iterator[Block]:
-    """Live for three weeks, until now. records: how many there are in all, at least."""
-    began_ms = now_ms - HISTORY_MS
+def generate_history(activity: ActivityGenerator, records: int, now_ms: int) -> Iterator[Block]:
+    """Yield three weeks of blocks, ending at `now_ms`, with at least `records` records."""
+    start_ms = now_ms - HISTORY_MS
     written = 0
-    for block in life.begin(began_ms):
+    for block in activity.setup_blocks(start_ms):
         written += len(block[1])
         yield block
     yield (
-        began_ms + DAY_MS,
-        [life.request(register, reader, began_ms + DAY_MS) for register, reader in WAITS],
+        start_ms + DAY_MS,
+        [activity.request(provider, consumer, start_ms + DAY_MS) for provider, consumer in PENDING],
     )
     live = 8
     rounds = max(40, (records - written) // 40)
     step_ms = (HISTORY_MS - 2 * DAY_MS) // (rounds - live)
     for number in range(rounds - live):
         ago_ms = HISTORY_MS - 2 * DAY_MS - number * step_ms
-        yield life.block(now_ms - ago_ms, ago_ms)
+        yield activity.block(now_ms - ago_ms, ago_ms)
     for number in range(live):
         ago_ms = (live - number) * LIVE_MS // (live + 1)
-        yield life.block(now_ms - ago_ms, ago_ms)
+        yield activity.block(now_ms - ago_ms, ago_ms)
 
 
-def _counted(department: Department) -> bool:
-    """Return True if a node has counted all exchanges on its ledger."""
+def _is_counted(department: Department) -> bool:
+    """Return whether a node's usage statistics cover its whole ledger."""
     client = department.client("auditor")
     try:
         reached: int = client.get("/v1/usage/summary")["height"]
@@ -302,46 +312,48 @@ def _counted(department: Department) -> bool:
 
 @dataclass(frozen=True)
 class LargeCity:
-    """The running nodes, and the life of all departments."""
+    """The running nodes and the generator of their records."""
 
     cluster: Cluster
-    life: Life
+    activity: ActivityGenerator
 
-    def go_on(self) -> None:
-        """Let everybody read again from those departments, and wait until that is counted."""
-        _, records = self.life.block(time.time_ns() // 1_000_000, 0)
+    def add_recent_exchanges(self) -> None:
+        """Submit new exchanges for the running departments and wait until they are counted."""
+        _, records = self.activity.block(time.time_ns() // 1_000_000, 0)
         for name, department in self.cluster.departments.items():
-            own = [each for each in records if parse_record(each).header.department == name]
+            authored = [each for each in records if parse_record(each).header.department == name]
             department.client("app").request(
                 "POST",
                 "/v1/records/batch",
-                content=msgspec.msgpack.encode(own),
+                content=msgspec.msgpack.encode(authored),
                 headers={"Content-Type": MSGPACK},
             )
         self.wait_until_counted()
 
     def wait_until_counted(self) -> None:
-        """Wait until each node has counted all exchanges on its ledger.
+        """Wait until every node's usage statistics are up to date.
 
-        A node counts from the first question on. So all are asked before any is waited for.
+        A node starts counting on the first request, so each round polls all nodes.
         """
-        while {_counted(each) for each in self.cluster.departments.values()} != {True}:
+        while {_is_counted(each) for each in self.cluster.departments.values()} != {True}:
             time.sleep(0.5)
 
 
 @contextmanager
-def large_city(folder: Path, records: int = 2_000) -> Iterator[LargeCity]:
-    """Run the nodes of the voting departments. records: on the ledger, at least."""
-    titles = {short(title): title for title in sorted(READS_FOR)}
-    cluster = Cluster(folder, titles)
+def large_city(directory: Path, records: int = 2_000) -> Iterator[LargeCity]:
+    """Run the voters' nodes on a ledger with at least `records` records."""
+    titles = {slugify(title): title for title in sorted(PURPOSES)}
+    cluster = Cluster(directory, titles)
     now_ms = time.time_ns() // 1_000_000
-    bootstrap_cluster(cluster, voters=tuple(map(short, VOTERS)), created_ms=now_ms - HISTORY_MS)
+    bootstrap_cluster(cluster, voters=tuple(map(slugify, VOTERS)), created_ms=now_ms - HISTORY_MS)
     folders = {name: each.folder for name, each in cluster.departments.items()}
-    life = Life(Authors(parse_genesis_file(cluster.genesis.read_bytes()).ledger_id, folders))
-    cluster.departments = {short(title): cluster[short(title)] for title in VOTERS}
+    activity = ActivityGenerator(
+        RecordSigner(parse_genesis_file(cluster.genesis.read_bytes()).ledger_id, folders)
+    )
+    cluster.departments = {slugify(title): cluster[slugify(title)] for title in VOTERS}
     running = cluster.departments.values()
-    extend([each.folder for each in running], history(life, records, now_ms))
-    city = LargeCity(cluster, life)
+    extend([each.folder for each in running], generate_history(activity, records, now_ms))
+    city = LargeCity(cluster, activity)
     try:
         for each in running:
             each.start()

@@ -1,4 +1,4 @@
-"""Real node processes on loopback for a workload, with clients and records."""
+"""A benchmark cluster of real node processes on loopback."""
 
 import itertools
 import os
@@ -15,11 +15,11 @@ import msgspec
 from demo.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 
-from bench.flames import Flames
+from bench.flames import FlameGraphSampler
+from bench.http_client import Connection
 from bench.machine import Usage, usage
 from bench.settings import Settings
 from bench.traffic import sent_bytes
-from bench.wire import Connection
 from ledger.attachments import attach_document, attach_items
 from ledger.codec import encode
 from ledger.genesis import Setting
@@ -32,10 +32,10 @@ NAMES = ("housing", "tourism", "transport", "health", "schools", "taxes", "polic
 DAY_MS = 86_400_000
 
 
-class Authors:
-    """Signer of records with departments' own keys, like an app that has such a key.
+class RecordSigner:
+    """Signs records with the departments' record keys, as an application with its own key would.
 
-    folders: of each department's node, by name.
+    `folders` maps each department to its node's directory.
     """
 
     def __init__(self, ledger_id: bytes, folders: Mapping[str, Path]) -> None:
@@ -57,9 +57,10 @@ class Authors:
         document: bytes | None = None,
         now_ms: int | None = None,
     ) -> bytes:
-        """Make a signed record of the department.
+        """Build a signed record.
 
-        items, document: attached to it. now_ms: Unix time of its creation, now if it is None.
+        `items` or `document` becomes the attachment. `now_ms` is the creation time in Unix
+        milliseconds and defaults to the current time.
         """
         attached = data = None
         if items:
@@ -86,30 +87,30 @@ class Authors:
         return record.to_bytes()
 
 
-class Nodes:
-    """A running cluster with one voting node for each department."""
+class BenchCluster:
+    """A running cluster with one voter per department."""
 
     def __init__(self, cluster: Cluster, *, flames: Path | None = None) -> None:
-        """Wrap a cluster. flames: a folder for a flame graph of each node."""
+        """Wrap a cluster. If `flames` is given, flame graphs are written to that directory."""
         self.cluster = cluster
         self._flames_folder = flames
-        self._flames: Flames | None = None
+        self._flames: FlameGraphSampler | None = None
         self.names = tuple(cluster.departments)
-        genesis = cluster.departments[self.names[0]].client("operator").get("/v1/status")
-        self.ledger_id = bytes.fromhex(genesis["ledger_id"])
+        status = cluster.departments[self.names[0]].client("operator").get("/v1/status")
+        self.ledger_id = bytes.fromhex(status["ledger_id"])
         self.folders = {name: each.folder for name, each in cluster.departments.items()}
-        self.authors = Authors(self.ledger_id, self.folders)
+        self.authors = RecordSigner(self.ledger_id, self.folders)
 
     def connection(self, number: int, role: str = "steward") -> Connection:
-        """Connect a client to a node. Clients spread over the nodes, in the order of `names`."""
+        """Create the connection for client `number`. Clients are assigned to nodes round-robin."""
         department = self.cluster[self.names[number % len(self.names)]]
         return Connection(department.host, department.http_port, department.tokens[role])
 
     def begin(self) -> None:
-        """Start the measurement, with the nodes' profiles or flame graphs if requested."""
+        """Start profiling or flame graph sampling, if enabled."""
         if self._flames_folder is not None and self._flames is None:
             running = {name: each.pid for name, each in self._processes()}
-            self._flames = Flames(self._flames_folder, running)
+            self._flames = FlameGraphSampler(self._flames_folder, running)
         for name, process in self._processes():
             if self.cluster[name].launcher:
                 process.send_signal(signal.SIGUSR1)
@@ -120,24 +121,24 @@ class Nodes:
                 yield name, each.process
 
     def end(self) -> None:
-        """End the measurement."""
+        """Stop sampling and write the flame graphs."""
         if self._flames is not None:
             self._flames.end()
 
     def usage(self) -> Usage:
-        """Return the resources that all node processes have used so far."""
+        """Return the total resource usage of the node processes."""
         return usage(self.cluster.pids())
 
     def syncs(self) -> float | None:
-        """Return the number of synced writes of all nodes so far."""
+        """Return the total number of synced writes on all nodes."""
         return sum(self.metrics(name)["concordat_store_batches_total"] for name in self.names)
 
     def wire_bytes(self) -> int | None:
-        """Return the bytes between the nodes so far, TLS included, or None if unknown."""
+        """Return the total bytes sent between nodes, including TLS, or None if unknown."""
         return sent_bytes({each.rpc_port for each in self.cluster.departments.values()})
 
     def stored_bytes(self) -> int:
-        """Return the bytes in the largest node's store."""
+        """Return the size of the largest store in bytes."""
         return max(
             sum(map(_size_bytes, (each.folder / "data").rglob("*")))
             for each in self.cluster.departments.values()
@@ -152,7 +153,7 @@ class Nodes:
 
 
 def _size_bytes(file: Path) -> int:
-    """Return a file's size, or 0 if the store has just removed it."""
+    """Return a file's size, or 0 if the store has just deleted it."""
     try:
         return file.stat().st_size
     except FileNotFoundError:
@@ -160,14 +161,14 @@ def _size_bytes(file: Path) -> int:
 
 
 @contextmanager
-def nodes(
+def run_cluster(
     folder: Path,
     settings: Settings,
     *,
     before_start: Callable[[Cluster], None] = lambda _: None,
     genesis: Sequence[Setting] = (),
-) -> Iterator[Nodes]:
-    """Found and start a cluster, and end everything afterwards. genesis: the ledger's settings."""
+) -> Iterator[BenchCluster]:
+    """Bootstrap and run a cluster for the block. `genesis` lists the ledger's settings."""
     titles = {name: f"Bureau of {name.title()}" for name in NAMES[: settings.nodes]}
     cluster = Cluster(folder, titles)
     if settings.profile is not None:
@@ -180,7 +181,7 @@ def nodes(
         before_start(cluster)
         cluster.start()
         flames = None if settings.flames is None else settings.flames / folder.name
-        running = Nodes(cluster, flames=flames)
+        running = BenchCluster(cluster, flames=flames)
         yield running
         running.end()
     finally:

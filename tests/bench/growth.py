@@ -1,11 +1,12 @@
-"""Workloads j and k: the same work on longer ledgers, and with more nodes.
+"""Workloads j and k: scaling with ledger length and cluster size.
 
-j: one cluster's ledger grows to the sizes in the settings, first by signed records (`bench.grown`),
-then by bulk receipts. At each size every node restarts, so that its memory is that of the size, not
-of the growth. After the stores have come to rest, it measures 256 clients, reads by id, proofs and
-memory. A machine's speed changes. So the clients work in turn on this ledger and on a new one of
-the first size, and the notes compare the two. k: one client and 64 clients at 3, 5 and 7 nodes, all
-of them voters.
+j: One cluster's ledger grows to each configured size, first with signed records (`bench.prefill`)
+and then with bulk receipts. At each size all nodes restart, so that memory reflects the size and
+not the growth. Once the stores are idle, the workload measures 256 clients, reads by ID, proofs and
+memory. Because machine speed drifts, runs alternate between this ledger and a new one of the
+smallest size, and the notes compare the two.
+
+k: One client and 64 clients on 3, 5 and 7 voters.
 """
 
 import asyncio
@@ -15,12 +16,12 @@ from dataclasses import replace
 from pathlib import Path
 
 from bench import bulk, ledgers, records
-from bench.cluster import Nodes, nodes
-from bench.drive import Run, drive
-from bench.grown import grow
+from bench.cluster import BenchCluster, run_cluster
+from bench.driver import Run, drive
 from bench.machine import Primitives
-from bench.measure import measured
-from bench.report import Figure, joined, summary
+from bench.measure import measure
+from bench.prefill import grow
+from bench.report import Result, merge_results, summarize
 from bench.settings import Settings
 from ledger.records import parse_record
 
@@ -29,84 +30,88 @@ CLIENTS = 64
 
 COMPARED_CLIENTS = 256
 
-CALM_S_MAX = 120.0
+IDLE_TIMEOUT_S = 120.0
 
 
-def growth(folder: Path, settings: Settings, primitives: Primitives) -> list[Figure]:
-    """j: 256 clients, reads and proofs on ledgers of growing length."""
-    figures: list[Figure] = []
-    with nodes(folder / "j", settings) as cluster:
+def growth(directory: Path, settings: Settings, primitives: Primitives) -> list[Result]:
+    """j: 256 clients, reads and proofs as the ledger grows."""
+    results: list[Result] = []
+    with run_cluster(directory / "j", settings) as cluster:
         records.publish(cluster)
-        grant_id = bulk.granted(cluster)
+        grant_id = bulk.create_grant(cluster)
         written = 0
         for size in settings.sizes:
             grow(cluster, size - written)
             written = size
-            figures += _at(cluster, folder, settings, primitives, f"{size:,} records")
+            results += _measure_size(cluster, directory, settings, primitives, f"{size:,} records")
         receipts = 0
         for size in settings.receipts:
-            figures.append(asyncio.run(_add_receipts(cluster, grant_id, size - receipts)))
+            results.append(asyncio.run(_add_receipts(cluster, grant_id, size - receipts)))
             receipts = size
-            what = f"{written:,} records and {size:,} receipts"
-            figures += _at(cluster, folder, settings, primitives, what)
-    return figures
+            label = f"{written:,} records and {size:,} receipts"
+            results += _measure_size(cluster, directory, settings, primitives, label)
+    return results
 
 
-async def _add_receipts(cluster: Nodes, grant_id: str, count: int) -> Figure:
-    began = time.perf_counter()
+async def _add_receipts(cluster: BenchCluster, grant_id: str, count: int) -> Result:
+    started = time.perf_counter()
     await bulk.post_receipts(cluster, grant_id, count)
-    seconds = time.perf_counter() - began
+    seconds = time.perf_counter() - started
     run = Run(count, seconds, [seconds * 1e3])
-    return Figure("j", f"adding {count:,} receipts", **summary([run]))
+    return Result("j", f"adding {count:,} receipts", **summarize([run]))
 
 
-def _calm(cluster: Nodes) -> None:
-    """Wait until no node writes to the disk."""
-    written, end = -1, time.monotonic() + CALM_S_MAX
+def _wait_until_idle(cluster: BenchCluster) -> None:
+    """Wait until no node is writing to disk."""
+    written, end = -1, time.monotonic() + IDLE_TIMEOUT_S
     while written != (written := cluster.usage().written_bytes) and time.monotonic() < end:
         time.sleep(1)
 
 
-def _at(
-    cluster: Nodes, folder: Path, settings: Settings, primitives: Primitives, what: str
-) -> list[Figure]:
+def _measure_size(
+    cluster: BenchCluster, directory: Path, settings: Settings, primitives: Primitives, label: str
+) -> list[Result]:
     departments = cluster.cluster.departments.values()
-    ready_s = statistics.median([ledgers.restarted(cluster, each) for each in departments])
-    with nodes(folder / f"short beside {what}", settings) as short:
+    ready_s = statistics.median([ledgers.time_restart(cluster, each) for each in departments])
+    with run_cluster(directory / f"short beside {label}", settings) as short:
         records.publish(short)
         grow(short, settings.sizes[0])
-        _calm(cluster)
-        busy = _compared(cluster, short, settings, primitives, what)
-    looked_up = asyncio.run(_looked_up(cluster, settings, what))
-    return [busy, *looked_up, ledgers.taken("j", f"{what}: restart", 1, ready_s)]
+        _wait_until_idle(cluster)
+        loaded = _compare_with_short(cluster, short, settings, primitives, label)
+    lookups = asyncio.run(_measure_lookups(cluster, settings, label))
+    return [loaded, *lookups, ledgers.result_from_duration("j", f"{label}: restart", 1, ready_s)]
 
 
-def _compared(
-    cluster: Nodes, short: Nodes, settings: Settings, primitives: Primitives, what: str
-) -> Figure:
-    """Measure many clients on `cluster`, in turn with as many on a short ledger."""
-    held = f"{cluster.stored_bytes() / 1e6:,.0f} MB stored a node"
-    once = replace(settings, runs=1)
-    found: dict[Nodes, list[Figure]] = {cluster: [], short: []}
+def _compare_with_short(
+    cluster: BenchCluster,
+    short: BenchCluster,
+    settings: Settings,
+    primitives: Primitives,
+    label: str,
+) -> Result:
+    """Measure many clients, alternating between `cluster` and a short ledger."""
+    stored = f"{cluster.stored_bytes() / 1e6:,.0f} MB stored a node"
+    single_run = replace(settings, runs=1)
+    results: dict[BenchCluster, list[Result]] = {cluster: [], short: []}
     for number in range(settings.compared_runs):
         for each in (short, cluster) if number % 2 else (cluster, short):
-            run = records.clients_at(each, once, primitives, "j", COMPARED_CLIENTS)
-            found[each].append(asyncio.run(run))
-    busy, beside = joined(found[cluster]), joined(found[short])
-    assert busy.cpu_s_per_1000 and beside.cpu_s_per_1000
+            run = records.measure_clients(each, single_run, primitives, "j", COMPARED_CLIENTS)
+            results[each].append(asyncio.run(run))
+    loaded, baseline = merge_results(results[cluster]), merge_results(results[short])
+    assert loaded.cpu_s_per_1000 and baseline.cpu_s_per_1000
     notes = (
-        f"{held}; {busy.rate / beside.rate:.2f} × the rate and "
-        f"{busy.cpu_s_per_1000 / beside.cpu_s_per_1000:.2f} × the CPU time of a ledger that began "
-        f"with {settings.sizes[0]:,} records ({beside.rate:,.0f}/s, "
-        f"{beside.cpu_s_per_1000:.2f} s for 1,000)"
+        f"{stored}; {loaded.rate / baseline.rate:.2f} × the rate and "
+        f"{loaded.cpu_s_per_1000 / baseline.cpu_s_per_1000:.2f} × the CPU time of a ledger "
+        f"that began with {settings.sizes[0]:,} records ({baseline.rate:,.0f}/s, "
+        f"{baseline.cpu_s_per_1000:.2f} s for 1,000)"
     )
-    return replace(busy, setting=f"{what}: {COMPARED_CLIENTS} clients", notes=notes)
+    return replace(loaded, setting=f"{label}: {COMPARED_CLIENTS} clients", notes=notes)
 
 
-async def _looked_up(cluster: Nodes, settings: Settings, what: str) -> list[Figure]:
-    """Measure one client's reads of records by id, and of their proofs."""
-    found: list[Figure] = []
-    raws = [records.request_of(cluster.authors, 0) for _ in range(100)]
+async def _measure_lookups(cluster: BenchCluster, settings: Settings, label: str) -> list[Result]:
+    """Measure one client reading records and inclusion proofs by ID."""
+    results: list[Result] = []
+    raws = [records.build_grant_request(cluster.authors, 0) for _ in range(100)]
     connection = cluster.connection(0)
     for raw in raws:
         await records.post_record(connection, raw)
@@ -117,32 +122,34 @@ async def _looked_up(cluster: Nodes, settings: Settings, what: str) -> list[Figu
         async def one(_: int, path: str = path) -> int:
             nonlocal number
             number += 1
-            answer = await connection.request("GET", path.format(ids[number % len(ids)]))
-            if answer.status != 200:
-                raise RuntimeError(f"{answer.status}: {answer.body[:300]!r}")
+            response = await connection.request("GET", path.format(ids[number % len(ids)]))
+            if response.status != 200:
+                raise RuntimeError(f"{response.status}: {response.body[:300]!r}")
             return 1
 
-        figure = await measured(
+        result = await measure(
             cluster,
             replace(settings, runs=1, warm_up_s=0.2, seconds=min(settings.seconds, 3.0)),
             workload="j",
-            setting=f"{what}: {name}",
+            setting=f"{label}: {name}",
             run=lambda seconds, one=one: drive(1, one, seconds=seconds),
             connections=[],
         )
-        found.append(replace(figure, syncs_per_s=None))
+        results.append(replace(result, syncs_per_s=None))
     connection.close()
-    return found
+    return results
 
 
-def sizes(folder: Path, settings: Settings, primitives: Primitives) -> list[Figure]:
+def sizes(directory: Path, settings: Settings, primitives: Primitives) -> list[Result]:
     """k: 3, 5 and 7 nodes, with one client and with 64."""
-    figures = []
+    results = []
     for count in (3, 5, 7):
-        with nodes(folder / f"k-{count}", replace(settings, nodes=count)) as cluster:
+        with run_cluster(directory / f"k-{count}", replace(settings, nodes=count)) as cluster:
             records.publish(cluster)
             for clients in (1, CLIENTS):
-                figures.append(
-                    asyncio.run(records.clients_at(cluster, settings, primitives, "k", clients))
+                results.append(
+                    asyncio.run(
+                        records.measure_clients(cluster, settings, primitives, "k", clients)
+                    )
                 )
-    return figures
+    return results

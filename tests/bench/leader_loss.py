@@ -1,9 +1,9 @@
-"""`make leader-loss`: measures how long nobody can write after the leader was killed.
+"""Measures write unavailability after the leader is killed: `make leader-loss`.
 
-Five processes of a system run on this machine, and clients write through all of them without pause.
-The leader gets SIGKILL. The measured time ends with the first acknowledgement, by any of the other
-four, of a write that began after the kill. Then the killed process returns and catches up. etcd is
-measured in the same way with its own defaults, if it is installed (Debian: etcd-server).
+Five local processes serve continuous writes, and the leader is sent SIGKILL. The measurement ends
+when one of the other four acknowledges a write that started after the kill. The killed process then
+restarts and catches up. If etcd is installed (Debian: etcd-server), it is measured the same way
+with its default settings.
 """
 
 import contextlib
@@ -25,17 +25,17 @@ from demo.cluster import TITLES, Cluster
 
 from bench.peers.etcd import Etcd
 
-CLIENTS_A_PROCESS = 3
+CLIENTS_PER_PROCESS = 3
 ATTEMPT_S = 0.6
-"""Time after which a client abandons an attempt and begins another, the same for both systems."""
+"""Client timeout per attempt, the same for both systems."""
 
 RECOVERY_S_MAX = 60.0
 SETTLE_S = 1.0
-"""Time between the return of a killed process and the next kill."""
+"""Delay between restarting a killed process and the next kill."""
 
 
 class System(Protocol):
-    """Processes that replicate. write: writes once through a process; raises if nobody answers."""
+    """A replicated system. `write` performs one write and raises if there is no response."""
 
     names: list[str]
 
@@ -46,7 +46,7 @@ class System(Protocol):
 
 
 class Concordat:
-    """Nodes founded like those of the demonstration, with the default settings."""
+    """Nodes bootstrapped as in the demo, with default settings."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -80,12 +80,12 @@ class Concordat:
 
 
 class Writers:
-    """Clients that write through every process, with the times of their newest writes."""
+    """Clients that write through every process and record when writes are acknowledged."""
 
     def __init__(self, system: System) -> None:
         self._system = system
         self._done = threading.Event()
-        self._news = threading.Condition()
+        self._condition = threading.Condition()
         self._acknowledged: list[tuple[float, float]] = []
 
     def run(self, number: int) -> None:
@@ -95,36 +95,36 @@ class Writers:
         with httpx2.Client(trust_env=False, verify=False, timeout=ATTEMPT_S) as http:
             while not self._done.is_set():
                 count += 1
-                begun = time.monotonic()
+                started = time.monotonic()
                 try:
                     self._system.write(http, name, f"w-{number}-{count}")
                 except httpx2.HTTPError:
                     self._done.wait(0.02)
                     continue
-                with self._news:
-                    self._acknowledged.append((begun, time.monotonic()))
-                    self._news.notify_all()
+                with self._condition:
+                    self._acknowledged.append((started, time.monotonic()))
+                    self._condition.notify_all()
 
-    def first_since(self, moment: float) -> float:
-        """Wait for the first write begun after `moment`. Returns when it was acknowledged."""
-        with self._news:
+    def first_since(self, timestamp: float) -> float:
+        """Wait for a write started after `timestamp` and return when it was acknowledged."""
+        with self._condition:
             while True:
-                for begun, acknowledged in self._acknowledged:
-                    if begun > moment:
+                for started, acknowledged in self._acknowledged:
+                    if started > timestamp:
                         return acknowledged
                 self._acknowledged.clear()
-                if not self._news.wait(RECOVERY_S_MAX):
+                if not self._condition.wait(RECOVERY_S_MAX):
                     raise click.ClickException(f"nothing was acknowledged for {RECOVERY_S_MAX} s")
 
     def stop(self) -> None:
-        """End the clients."""
+        """Stop the clients."""
         self._done.set()
 
 
 def measure(system: System, *, kills: int) -> list[float]:
-    """Return the seconds without writes after each kill."""
+    """Return the duration of the outage after each kill, in seconds."""
     writers = Writers(system)
-    clients = CLIENTS_A_PROCESS * len(system.names)
+    clients = CLIENTS_PER_PROCESS * len(system.names)
     times: list[float] = []
     with ThreadPoolExecutor(clients) as pool:
         running = [pool.submit(writers.run, number) for number in range(clients)]
@@ -145,10 +145,10 @@ def measure(system: System, *, kills: int) -> list[float]:
 
 
 @contextmanager
-def concordat(folder: Path) -> Iterator[System]:
+def concordat(directory: Path) -> Iterator[System]:
     """Run five Concordat nodes."""
-    folder.mkdir()
-    cluster = Cluster(folder, TITLES)
+    directory.mkdir()
+    cluster = Cluster(directory, TITLES)
     try:
         cluster.bootstrap()
         cluster.start()
@@ -158,15 +158,15 @@ def concordat(folder: Path) -> Iterator[System]:
 
 
 @contextmanager
-def etcd(folder: Path) -> Iterator[System]:
+def etcd(directory: Path) -> Iterator[System]:
     """Run five etcd nodes."""
-    folder.mkdir()
-    made = Etcd(folder, len(TITLES))
+    directory.mkdir()
+    system = Etcd(directory, len(TITLES))
     try:
-        made.start()
-        yield made
+        system.start()
+        yield system
     finally:
-        made.close()
+        system.close()
 
 
 @click.command()
@@ -174,7 +174,7 @@ def etcd(folder: Path) -> Iterator[System]:
 @click.option("--only", type=click.Choice(["concordat", "etcd"]), help="Only this one.")
 @click.option("--json", "json_path", type=click.Path(path_type=Path), help="Also write JSON here.")
 def main(kills: int, only: str | None, json_path: Path | None) -> None:
-    """Kill leaders, and print how long no write was acknowledged."""
+    """Kill leaders and print how long writes were unavailable."""
     systems: dict[str, Callable[[Path], contextlib.AbstractContextManager[System]]] = {
         "concordat": concordat,
         "etcd": etcd,
@@ -182,20 +182,20 @@ def main(kills: int, only: str | None, json_path: Path | None) -> None:
     if shutil.which("etcd") is None:
         click.echo("etcd is not installed and not measured")
         del systems["etcd"]
-    found: dict[str, list[float]] = {}
+    results: dict[str, list[float]] = {}
     for name, system in systems.items():
         if only in (None, name):
             with (
-                tempfile.TemporaryDirectory(prefix="concordat-bench-") as folder,
-                system(Path(folder) / name) as running,
+                tempfile.TemporaryDirectory(prefix="concordat-bench-") as directory,
+                system(Path(directory) / name) as running,
             ):
-                times = found[name] = sorted(measure(running, kills=kills))
+                times = results[name] = sorted(measure(running, kills=kills))
             click.echo(
                 f"{name:10} {len(times)} kills: median {statistics.median(times):.2f} s, "
                 f"p90 {times[int(len(times) * 0.9)]:.2f} s, worst {times[-1]:.2f} s"
             )
     if json_path is not None:
-        json_path.write_text(json.dumps(found) + "\n", encoding="utf-8")
+        json_path.write_text(json.dumps(results) + "\n", encoding="utf-8")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Resources of processes, and costs of primitives on this machine in this run."""
+"""Measures the resource usage of processes and the cost of primitives on this machine."""
 
 import os
 import statistics
@@ -18,10 +18,14 @@ _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """Resources of several processes: CPU seconds, bytes written, and the largest one's memory.
+    """Resource usage of a group of processes.
 
-    rss_max_bytes: with mapped files, which are a store's tables; the system frees these when it
-    needs room. own_max_bytes: without them.
+    Attributes:
+        cpu_s: Total CPU time.
+        written_bytes: Total bytes written to disk.
+        rss_max_bytes: Largest resident set, including memory-mapped store tables, which the kernel
+            can evict.
+        own_max_bytes: Largest resident set without mapped files.
     """
 
     cpu_s: float
@@ -31,7 +35,7 @@ class Usage:
 
 
 def usage(pids: Iterable[int]) -> Usage:
-    """Read the resources used by these processes (proc(5): stat fields 14, 15, 24; io; statm)."""
+    """Read the resource usage of processes (proc(5): stat fields 14, 15, 24; io; statm)."""
     cpu_s, written, rss, own = 0.0, 0, 0, 0
     for pid in pids:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
@@ -47,9 +51,7 @@ def usage(pids: Iterable[int]) -> Usage:
 
 @dataclass(frozen=True, slots=True)
 class Primitives:
-    """Microseconds of a signature check, a signature, a SHA-256 of 300 bytes, a synced write of 4
-    KiB.
-    """
+    """Microseconds to verify, to sign, to hash 300 bytes (SHA-256) and to sync a 4 KiB write."""
 
     check_us: float
     sign_us: float
@@ -57,12 +59,12 @@ class Primitives:
     sync_us: float
 
 
-def primitives(folder: Path) -> Primitives:
-    """Measure the primitives, each as the median of many."""
+def measure_primitives(directory: Path) -> Primitives:
+    """Measure the median cost of each primitive."""
     signer = Signer(bytes(32))
     message = bytes(350)
     signature = signer.sign(message)
-    store = LevelStore(folder)
+    store = LevelStore(directory)
     numbers = iter(range(1, 1_000))
 
     def write() -> None:
@@ -81,10 +83,10 @@ def primitives(folder: Path) -> Primitives:
         store.close()
 
 
-def _median_us(action: Callable[[], object], times: int) -> float:
-    taken = []
-    for _ in range(times):
-        began = time.perf_counter()
+def _median_us(action: Callable[[], object], repetitions: int) -> float:
+    durations = []
+    for _ in range(repetitions):
+        started = time.perf_counter()
         action()
-        taken.append(time.perf_counter() - began)
-    return statistics.median(taken) * 1e6
+        durations.append(time.perf_counter() - started)
+    return statistics.median(durations) * 1e6

@@ -1,19 +1,20 @@
-"""Measurement of one figure: warm-up, several runs, and the processes' resources."""
+"""Measures one result: a warm-up, several runs and the resource usage."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
 
-from bench.drive import Run
+from bench.driver import Run
+from bench.http_client import Connection
 from bench.machine import Usage
-from bench.report import Figure, summary
+from bench.report import Result, summarize
 from bench.settings import Settings
-from bench.wire import Connection
 
 
 class System(Protocol):
-    """A measured system. begin: called once, before the first counted run.
+    """A system under test.
 
-    syncs, wire_bytes: totals so far, or None if unknown.
+    `begin` is called once, after the warm-up. `syncs` and `wire_bytes` return running totals, or
+    None if unknown.
     """
 
     def begin(self) -> None: ...
@@ -22,7 +23,7 @@ class System(Protocol):
     def wire_bytes(self) -> int | None: ...
 
 
-async def measured(
+async def measure(
     system: System,
     settings: Settings,
     *,
@@ -32,14 +33,17 @@ async def measured(
     connections: Sequence[Connection],
     before_run: Callable[[], None] = lambda: None,
     limit_rate: float | None = None,
-) -> Figure:
-    """Warm up, then run several times. run(seconds): one run. before_run: makes its requests."""
+) -> Result:
+    """Warm up and measure several runs.
+
+    `run(seconds)` performs one run. `before_run` prepares its requests and is not timed.
+    """
     before_run()
     await run(settings.warm_up_s)
     system.begin()
     runs: list[Run] = []
     cpu_s, written, wire, syncs = 0.0, 0, 0, 0.0
-    counted = system.syncs() is not None
+    has_sync_count = system.syncs() is not None
     for _ in range(settings.runs):
         before_run()
         before, synced, sent = system.usage(), system.syncs(), system.wire_bytes()
@@ -52,16 +56,16 @@ async def measured(
     operations = sum(each.operations for each in runs)
     for connection in connections:
         connection.close()
-    used = system.usage()
-    return Figure(
+    final_usage = system.usage()
+    return Result(
         workload=workload,
         setting=setting,
         cpu_s_per_1000=cpu_s / operations * 1000,
-        rss_max_mb=used.rss_max_bytes / 1e6,
-        own_max_mb=used.own_max_bytes / 1e6,
-        syncs_per_s=syncs / sum(each.seconds for each in runs) if counted else None,
+        rss_max_mb=final_usage.rss_max_bytes / 1e6,
+        own_max_mb=final_usage.own_max_bytes / 1e6,
+        syncs_per_s=syncs / sum(each.seconds for each in runs) if has_sync_count else None,
         disk_bytes_per_operation=written / operations,
         wire_bytes_per_operation=None if sent is None else wire / operations,
         limit_rate=limit_rate,
-        **summary(runs),
+        **summarize(runs),
     )

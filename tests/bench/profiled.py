@@ -1,8 +1,8 @@
-"""A node under a profiler: `python -m bench.profiled FILE concordat-node …`.
+"""Runs a node under cProfile: `python -m bench.profiled FILE concordat-node …`.
 
-The profile begins with the first SIGUSR1, so it leaves out the start. It is written to FILE for
-`pstats` when the node ends. Seconds are processor time of the event loop's thread. So neither
-waiting nor other processes on the core count.
+Profiling starts on the first SIGUSR1, to exclude startup. The `pstats` data is written to FILE when
+the node exits. Times are CPU time of the event loop thread, so waiting and other processes do not
+count.
 """
 
 import cProfile
@@ -13,17 +13,17 @@ import time
 from types import FrameType
 
 
-def main(path: str, program: list[str]) -> None:
-    """Run the program as if it had been called directly."""
+def main(path: str, command: list[str]) -> None:
+    """Run the command as if it had been invoked directly."""
     profile = cProfile.Profile(time.thread_time)
 
-    def begin(_number: int, _frame: FrameType | None) -> None:
+    def start_profiling(_number: int, _frame: FrameType | None) -> None:
         profile.enable()
 
-    signal.signal(signal.SIGUSR1, begin)
-    sys.argv = program
+    signal.signal(signal.SIGUSR1, start_profiling)
+    sys.argv = command
     try:
-        runpy.run_path(program[0], run_name="__main__")
+        runpy.run_path(command[0], run_name="__main__")
     finally:
         profile.disable()
         profile.dump_stats(path)

@@ -1,7 +1,7 @@
-"""Workloads a and b: signed records, one a request, by one client and by many.
+"""Workloads a and b: one signed record per request, from one client and from many.
 
-An operation is a grant request of about 350 bytes, signed in advance by the department's own key.
-It is posted as bytes to the department's node, and answered once its block is certified.
+One operation is a pre-signed grant request of about 350 bytes. It is posted to the author's node,
+which responds once the block is certified.
 """
 
 import asyncio
@@ -9,50 +9,50 @@ from collections import deque
 from pathlib import Path
 
 from bench import limit
-from bench.cluster import DAY_MS, Authors, Nodes, nodes
-from bench.drive import drive
+from bench.cluster import DAY_MS, BenchCluster, RecordSigner, run_cluster
+from bench.driver import drive
+from bench.http_client import Connection
 from bench.machine import Primitives
-from bench.measure import measured
-from bench.report import Figure
+from bench.measure import measure
+from bench.report import Result
 from bench.settings import Settings
-from bench.wire import Connection
 from contracts.grants import GrantRequest
 from contracts.limits import Limits
 
 DATASET = "benchmarked"
 
 RATE_MAX = 3_000
-"""Records a second that are signed before a run. If a run needs more, they are signed meanwhile."""
+"""Records per second of run time to sign in advance. Any more are signed during the run."""
 
 
-def latency(folder: Path, settings: Settings, primitives: Primitives) -> list[Figure]:
+def latency(directory: Path, settings: Settings, primitives: Primitives) -> list[Result]:
     """a: one client, one record at a time."""
-    return _measure(folder, settings, primitives, name="a", clients=(1,))
+    return _measure(directory, settings, primitives, name="a", clients=(1,))
 
 
-def throughput(folder: Path, settings: Settings, primitives: Primitives) -> list[Figure]:
-    """b: 16, 64 and 256 clients, one record a request."""
-    return _measure(folder, settings, primitives, name="b", clients=(16, 64, 256))
+def throughput(directory: Path, settings: Settings, primitives: Primitives) -> list[Result]:
+    """b: 16, 64 and 256 clients, one record per request."""
+    return _measure(directory, settings, primitives, name="b", clients=(16, 64, 256))
 
 
 def _measure(
-    folder: Path,
+    directory: Path,
     settings: Settings,
     primitives: Primitives,
     *,
     name: str,
     clients: tuple[int, ...],
-) -> list[Figure]:
-    figures = []
-    with nodes(folder, settings) as cluster:
+) -> list[Result]:
+    results = []
+    with run_cluster(directory, settings) as cluster:
         publish(cluster)
         for count in clients:
-            figures.append(asyncio.run(clients_at(cluster, settings, primitives, name, count)))
-    return figures
+            results.append(asyncio.run(measure_clients(cluster, settings, primitives, name, count)))
+    return results
 
 
-def publish(cluster: Nodes) -> None:
-    """Publish a dataset of each department, for grant requests."""
+def publish(cluster: BenchCluster) -> None:
+    """Publish one dataset per department as the target of grant requests."""
     for name in cluster.names:
         cluster.cluster[name].client("steward").post(
             "/v1/datasets",
@@ -66,9 +66,9 @@ def publish(cluster: Nodes) -> None:
         )
 
 
-def request_of(authors: Authors, number: int) -> bytes:
-    """Make a grant request of the department whose node `Nodes.connection(number)` uses."""
-    author, provider = (authors.names[at % len(authors.names)] for at in (number, number + 1))
+def build_grant_request(authors: RecordSigner, number: int) -> bytes:
+    """Build a grant request signed by the department of client `number`."""
+    author, provider = (authors.names[index % len(authors.names)] for index in (number, number + 1))
     body = GrantRequest(
         provider=provider,
         dataset=DATASET,
@@ -85,29 +85,33 @@ def request_of(authors: Authors, number: int) -> bytes:
     return authors.record(author, "grant.request", body)
 
 
-async def clients_at(
-    cluster: Nodes, settings: Settings, primitives: Primitives, name: str, clients: int
-) -> Figure:
-    """Measure workload `name` with this many clients, one record a request."""
+async def measure_clients(
+    cluster: BenchCluster, settings: Settings, primitives: Primitives, name: str, clients: int
+) -> Result:
+    """Measure workload `name` with this many clients, one record per request."""
     connections = [cluster.connection(number) for number in range(clients)]
-    stock: list[deque[bytes]] = [deque() for _ in range(clients)]
+    prepared: list[deque[bytes]] = [deque() for _ in range(clients)]
 
     def refill() -> None:
         for number in range(clients):
-            while len(stock[number]) < RATE_MAX * settings.seconds / clients:
-                stock[number].append(request_of(cluster.authors, number))
+            while len(prepared[number]) < RATE_MAX * settings.seconds / clients:
+                prepared[number].append(build_grant_request(cluster.authors, number))
 
-    async def one(number: int) -> int:
-        raw = stock[number].popleft() if stock[number] else request_of(cluster.authors, number)
+    async def operation(number: int) -> int:
+        raw = (
+            prepared[number].popleft()
+            if prepared[number]
+            else build_grant_request(cluster.authors, number)
+        )
         await post_record(connections[number], raw)
         return 1
 
-    return await measured(
+    return await measure(
         cluster,
         settings,
         workload=name,
         setting=f"{len(cluster.names)} nodes, {clients} client{'s' if clients > 1 else ''}",
-        run=lambda seconds: drive(clients, one, seconds=seconds),
+        run=lambda seconds: drive(clients, operation, seconds=seconds),
         before_run=refill,
         connections=connections,
         limit_rate=limit.records(len(cluster.names), clients).rate_max(
@@ -117,9 +121,9 @@ async def clients_at(
 
 
 async def post_record(connection: Connection, raw: bytes) -> None:
-    """Post one signed record. Any answer but "certified" ends the bench."""
-    answer = await connection.request(
+    """Post one signed record. Raises RuntimeError unless it is certified."""
+    response = await connection.request(
         "POST", "/v1/records", raw, content_type="application/octet-stream"
     )
-    if answer.status != 201:
-        raise RuntimeError(f"{answer.status}: {answer.body[:300]!r}")
+    if response.status != 201:
+        raise RuntimeError(f"{response.status}: {response.body[:300]!r}")

@@ -1,4 +1,4 @@
-"""Figures of workloads: medians of several runs with their spread, as a table and as JSON."""
+"""Benchmark results, reported as a table and as JSON."""
 
 import json
 import platform
@@ -12,18 +12,22 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from bench.drive import Run
+from bench.driver import Run
 from bench.machine import Primitives
 
 
 @dataclass(frozen=True, slots=True)
-class Figure:
-    """One row: a workload with one setting, measured several times.
+class Result:
+    """One table row: a workload with one setting, measured several times.
 
-    rates: operations a second of each run. p50_ms … max_ms: medians over the runs. cpu_s_per_1000:
-    of all node processes, for 1,000 operations. rss_max_mb, own_max_mb: of the largest process,
-    with and without mapped files. limit_rate: the rate that the primitives alone allow on this
-    machine's cores, or None if undefined.
+    Attributes:
+        rates: Operations per second of each run.
+        p50_ms: Median over the runs of this percentile, as are `p90_ms` and `p99_ms`.
+        max_ms: Highest latency in any run.
+        cpu_s_per_1000: CPU time of all nodes per 1,000 operations.
+        rss_max_mb: Resident memory of the largest process, including mapped files.
+        own_max_mb: The same without mapped files.
+        limit_rate: Theoretical limit on this machine (`bench.limit`), or None if undefined.
     """
 
     workload: str
@@ -50,13 +54,14 @@ class Figure:
 
 @dataclass(slots=True)
 class Report:
-    """All rows of a run of the bench, and the machine's primitives.
+    """All results of one benchmark invocation, and the measured primitives.
 
-    failures: the reason why a workload has no figures, by its name.
+    Attributes:
+        failures: Error message of each failed workload, by name.
     """
 
     primitives: Primitives
-    figures: list[Figure] = field(default_factory=list)
+    results: list[Result] = field(default_factory=list)
     failures: dict[str, str] = field(default_factory=dict)
 
     def show(self) -> None:
@@ -74,32 +79,32 @@ class Report:
             "of limit",
         ):
             table.add_column(name, justify="right")
-        for each in self.figures:
-            spread = f"{each.rate:,.0f} ({min(each.rates):,.0f}–{max(each.rates):,.0f})"
-            limit = None if each.limit_rate is None else each.rate / each.limit_rate
+        for result in self.results:
+            spread = f"{result.rate:,.0f} ({min(result.rates):,.0f}–{max(result.rates):,.0f})"
+            limit = None if result.limit_rate is None else result.rate / result.limit_rate
             table.add_row(
-                each.workload,
-                each.setting,
+                result.workload,
+                result.setting,
                 spread,
-                f"{each.p50_ms:.1f}",
-                f"{each.p90_ms:.1f}",
-                f"{each.p99_ms:.1f}",
-                f"{each.max_ms:.0f}",
-                _cell(each.cpu_s_per_1000, ".2f"),
-                _cell(each.rss_max_mb, ".0f"),
-                _cell(each.own_max_mb, ".0f"),
-                _cell(each.syncs_per_s, ".0f"),
-                _cell(each.disk_bytes_per_operation, ",.0f"),
-                _cell(each.wire_bytes_per_operation, ",.0f"),
-                _cell(limit, ".0%"),
+                f"{result.p50_ms:.1f}",
+                f"{result.p90_ms:.1f}",
+                f"{result.p99_ms:.1f}",
+                f"{result.max_ms:.0f}",
+                _format_cell(result.cpu_s_per_1000, ".2f"),
+                _format_cell(result.rss_max_mb, ".0f"),
+                _format_cell(result.own_max_mb, ".0f"),
+                _format_cell(result.syncs_per_s, ".0f"),
+                _format_cell(result.disk_bytes_per_operation, ",.0f"),
+                _format_cell(result.wire_bytes_per_operation, ",.0f"),
+                _format_cell(limit, ".0%"),
             )
         console = Console(width=180)
         console.print(table)
-        for each in self.figures:
-            if each.notes:
-                console.print(f"{each.workload}, {each.setting}: {each.notes}")
-        for name, why in self.failures.items():
-            console.print(f"FAILED: workload {name}: {why}", markup=False)
+        for result in self.results:
+            if result.notes:
+                console.print(f"{result.workload}, {result.setting}: {result.notes}")
+        for name, reason in self.failures.items():
+            console.print(f"FAILED: workload {name}: {reason}", markup=False)
         basis = self.primitives
         console.print(
             f"signature check {basis.check_us:.0f} µs, signature {basis.sign_us:.0f} µs, "
@@ -113,41 +118,41 @@ class Report:
             "when": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
             "machine": {"python": platform.python_version(), "system": platform.platform()},
             "primitives": asdict(self.primitives),
-            "figures": [asdict(each) for each in self.figures],
+            "results": [asdict(result) for result in self.results],
             "failures": self.failures,
         }
         path.write_text(json.dumps(content, indent=2) + "\n", encoding="utf-8")
 
 
-def summary(runs: Sequence[Run]) -> dict[str, Any]:
-    """Compute rates and times of several runs, as arguments of a `Figure`."""
+def summarize(runs: Sequence[Run]) -> dict[str, Any]:
+    """Return the rates and latencies of several runs as keyword arguments for `Result`."""
 
-    def middle(share: float) -> float:
-        return statistics.median(run.percentile_ms(share) for run in runs)
+    def median_percentile(quantile: float) -> float:
+        return statistics.median(run.percentile_ms(quantile) for run in runs)
 
     return {
         "rates": [run.rate for run in runs],
-        "p50_ms": middle(0.5),
-        "p90_ms": middle(0.9),
-        "p99_ms": middle(0.99),
+        "p50_ms": median_percentile(0.5),
+        "p90_ms": median_percentile(0.9),
+        "p99_ms": median_percentile(0.99),
         "max_ms": max(run.times_ms[-1] for run in runs),
     }
 
 
-def joined(figures: Sequence[Figure]) -> Figure:
-    """Join separately measured figures of the same setting."""
-    middles = {
-        name: statistics.median(getattr(each, name) for each in figures)
-        for name, value in asdict(figures[0]).items()
+def merge_results(results: Sequence[Result]) -> Result:
+    """Merge separately measured results of the same setting."""
+    medians = {
+        name: statistics.median(getattr(result, name) for result in results)
+        for name, value in asdict(results[0]).items()
         if isinstance(value, float) and name != "max_ms"
     }
     return replace(
-        figures[0],
-        rates=[rate for each in figures for rate in each.rates],
-        max_ms=max(each.max_ms for each in figures),
-        **middles,
+        results[0],
+        rates=[rate for result in results for rate in result.rates],
+        max_ms=max(result.max_ms for result in results),
+        **medians,
     )
 
 
-def _cell(value: float | None, form: str) -> str:
-    return "" if value is None else format(value, form)
+def _format_cell(value: float | None, spec: str) -> str:
+    return "" if value is None else format(value, spec)

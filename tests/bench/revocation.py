@@ -1,11 +1,10 @@
-"""Measurement of how long data still arrives after a revocation, while the provider is paused.
+"""Measures how long data keeps arriving after a revocation when the provider is paused.
 
-The provider's and an approver's nodes are separate processes. The consumer's node is in this
-process, so that each chunk's arrival is seen. In every round a large result streams under its own
-grant. The approver's steward revokes the grant in the middle. Around that moment the provider's
-process is stopped for a short time (SIGSTOP). The time runs from when the consumer's node first
-holds the revocation certified until the last chunk arrives. Chunks that the provider wrote before
-may still be in buffers.
+The provider and an approver run as separate processes. The consumer runs in this process, so each
+chunk's arrival can be timed. Every round streams a large result under a new grant, which the
+approver revokes mid-stream. Around that time the provider is briefly stopped with SIGSTOP. The
+delay runs from when the consumer sees the certified revocation until the last chunk arrives. Chunks
+sent earlier may still be in buffers.
 
     PYTHONPATH=tests:examples .venv/bin/python -m bench.revocation --rounds 10
 """
@@ -42,7 +41,7 @@ PURPOSE = "dpv:ResearchAndDevelopment"
 
 
 def prepare(cluster: Cluster) -> None:
-    """Publish the provider's table, and start both processes, but not the consumer's node."""
+    """Start the provider and the approver, and publish the provider's table."""
     cluster.bootstrap()
     source = cluster[PROVIDER].folder / "flats.db"
     with closing(sqlite3.connect(source)) as database, database:
@@ -65,8 +64,8 @@ def prepare(cluster: Cluster) -> None:
     cluster[PROVIDER].client("steward").post("/v1/datasets", offer)
 
 
-class Watched:
-    """The consumer's network. arrivals: the time of each chunk of the last call."""
+class ArrivalRecorder:
+    """Wraps the consumer's RPC calls and records each chunk's arrival time in `arrivals`."""
 
     def __init__(self, department: Department) -> None:
         network = department.node.network
@@ -75,15 +74,14 @@ class Watched:
         self.arrivals: list[float] = []
         network.call = self.call  # type: ignore[method-assign,assignment]
 
-    async def call(self, *given: Any, **named: Any) -> AsyncIterator[bytes]:
-        """Make the network's own call, and note the arrivals."""
-        async for chunk in self._call(*given, **named):
+    async def call(self, *args: Any, **kwargs: Any) -> AsyncIterator[bytes]:
+        async for chunk in self._call(*args, **kwargs):
             self.arrivals.append(time.monotonic())
             yield chunk
 
 
-async def granted(cluster: Cluster, department: Department, number: int) -> bytes:
-    """Get a grant that both deciders have approved, and wait until the consumer's node knows."""
+async def create_grant(cluster: Cluster, department: Department, number: int) -> bytes:
+    """Create a grant with both approvals and wait until the consumer's node sees it."""
     now_ms = department.node.clock.now_ms()
     body = GrantRequest(
         provider=PROVIDER,
@@ -102,65 +100,70 @@ async def granted(cluster: Cluster, department: Department, number: int) -> byte
     for name in (PROVIDER, APPROVER):
         steward = cluster[name].client("steward")
         await asyncio.to_thread(steward.post, f"/v1/grants/{grant_id.hex()}/approve")
-    await until(department, grant_id, "approved")
+    await wait_for_status(department, grant_id, "approved")
     return grant_id
 
 
-async def until(department: Department, grant_id: bytes, status: str) -> float:
-    """Wait until the consumer's node holds that status certified. Returns the monotonic time."""
+async def wait_for_status(department: Department, grant_id: bytes, status: str) -> float:
+    """Wait until the consumer sees `status` certified, and return the monotonic time."""
     async for _ in department.node.events.heights(-1, certified=True):
-        known = get_grant(department.node.view(), grant_id)
-        if known is None or known.status != status:
+        grant = get_grant(department.node.view(), grant_id)
+        if grant is None or grant.status != status:
             continue
-        if known.decided.height <= department.node.events.certified_height:
+        if grant.decided.height <= department.node.events.certified_height:
             return time.monotonic()
     raise AssertionError("the node stopped")
 
 
-async def one(
-    cluster: Cluster, department: Department, watched: Watched, number: int, pause_s_max: float
+async def run_round(
+    cluster: Cluster,
+    department: Department,
+    recorder: ArrivalRecorder,
+    number: int,
+    pause_s_max: float,
 ) -> float:
-    """Run one round. Returns the milliseconds from certificate to last chunk, at least 0."""
-    chance = random.Random(number)
-    grant_id = await granted(cluster, department, number)
-    watched.arrivals.clear()
-    wanted = DataRequest(grant_id, PURPOSE, "case", {"all": True}, None, "bench")
-    exchange = asyncio.ensure_future(department.consumer.exchange(wanted, timeout_s=60.0))
-    while len(watched.arrivals) < 2 + chance.randrange(30) and not exchange.done():
+    """Run one round. Returns the milliseconds from certificate to last chunk, or 0 if negative."""
+    rng = random.Random(number)
+    grant_id = await create_grant(cluster, department, number)
+    recorder.arrivals.clear()
+    request = DataRequest(grant_id, PURPOSE, "case", {"all": True}, None, "bench")
+    exchange = asyncio.ensure_future(department.consumer.exchange(request, timeout_s=60.0))
+    while len(recorder.arrivals) < 2 + rng.randrange(30) and not exchange.done():
         await asyncio.sleep(0.001)
     provider = cluster[PROVIDER].process
     assert provider is not None
     pauses = pause_s_max > 0
-    before = pauses and chance.random() < 0.5
+    pause_first = pauses and rng.random() < 0.5
     steward = cluster[APPROVER].client("steward")
     path = f"/v1/grants/{grant_id.hex()}/revoke?wait=committed"
-    if before:
+    if pause_first:
         os.kill(provider.pid, signal.SIGSTOP)
     revoking = asyncio.ensure_future(asyncio.to_thread(steward.post, path, {"reason": "over"}))
-    if pauses and not before:
-        await asyncio.sleep(chance.uniform(0, 0.03))
+    if pauses and not pause_first:
+        await asyncio.sleep(rng.uniform(0, 0.03))
         os.kill(provider.pid, signal.SIGSTOP)
-    pause_s = chance.uniform(0, pause_s_max)
+    pause_s = rng.uniform(0, pause_s_max)
     asyncio.get_running_loop().call_later(pause_s, os.kill, provider.pid, signal.SIGCONT)
-    certified = await until(department, grant_id, "revoked")
+    certified = await wait_for_status(department, grant_id, "revoked")
     await revoking
     outcome = "complete"
     try:
         (await exchange).close()
     except ExchangeRefused as refused:
         outcome = refused.code
-    late_ms = max(0.0, watched.arrivals[-1] - certified) * 1_000
-    came = len(watched.arrivals)
-    print(f"{number:3} paused {pause_s:4.2f} s, {came:3} chunks, {outcome}, {late_ms:6.1f} ms")
-    return late_ms
+    delay_ms = max(0.0, recorder.arrivals[-1] - certified) * 1_000
+    chunks = len(recorder.arrivals)
+    print(f"{number:3} paused {pause_s:4.2f} s, {chunks:3} chunks, {outcome}, {delay_ms:6.1f} ms")
+    return delay_ms
 
 
-async def rounds(cluster: Cluster, count: int, pause_s_max: float) -> list[float]:
-    """Run the consumer's node in this process. Returns every round's milliseconds."""
+async def run_rounds(cluster: Cluster, count: int, pause_s_max: float) -> list[float]:
+    """Run the consumer's node in this process and return each round's delay in milliseconds."""
     async with run_node(load_config(cluster[CONSUMER].folder / "node.toml")) as department:
-        watched = Watched(department)
+        recorder = ArrivalRecorder(department)
         return [
-            await one(cluster, department, watched, number, pause_s_max) for number in range(count)
+            await run_round(cluster, department, recorder, number, pause_s_max)
+            for number in range(count)
         ]
 
 
@@ -168,15 +171,15 @@ async def rounds(cluster: Cluster, count: int, pause_s_max: float) -> list[float
 @click.option("--rounds", "count", default=10, help="How many grants.")
 @click.option("--pause", default=2.0, help="Longest stop of the provider, seconds.")
 def main(count: int, pause: float) -> None:
-    """Measure, and print each round and the longest."""
+    """Print the delay of each round and the maximum."""
     with tempfile.TemporaryDirectory(prefix="concordat-bench-") as folder:
         cluster = Cluster(Path(folder), {name: f"Bureau of {name.title()}" for name in NAMES[:3]})
         try:
             prepare(cluster)
-            late = asyncio.run(rounds(cluster, count, pause))
+            delays_ms = asyncio.run(run_rounds(cluster, count, pause))
         finally:
             cluster.close()
-    print(f"longest from the certificate to the last chunk: {max(late):.1f} ms")
+    print(f"longest from the certificate to the last chunk: {max(delays_ms):.1f} ms")
 
 
 if __name__ == "__main__":

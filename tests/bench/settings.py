@@ -1,4 +1,4 @@
-"""Durations and repetitions of the bench."""
+"""Durations, sizes and repetitions of the benchmarks."""
 
 import os
 from dataclasses import dataclass
@@ -7,18 +7,24 @@ from pathlib import Path
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """The settings of a bench.
+    """Benchmark settings.
 
-    runs: counted runs of each setting. seconds, warm_up_s: of each. nodes: in a cluster.
-    ledger_records: in the ledgers of workloads h and i; there are ten times as many bulk receipts.
-    sizes: of the ledger of workload j, in signed records. receipts: added to it after that.
-    compared_runs: on each of two ledgers that j compares; an even number, because the order
-    changes. LevelDB merges tables once it has four of 16 MB, which are some 40,000 records. That
-    takes a quarter of the processor time for seconds. To include it, the runs have to add more than
-    this to each ledger. members: nodes of workload m, of which five vote.
-    profile: a folder for a profile of each node, which makes nodes several
-    times slower. flames: a folder for flame graphs, with a folder for each workload
-    (`bench.flames`).
+    Attributes:
+        runs: Measured runs per setting.
+        seconds: Duration of each run.
+        warm_up_s: Duration of the warm-up.
+        nodes: Cluster size.
+        ledger_records: Signed records in workloads h and i, which use ten times as many bulk
+            receipts.
+        sizes: Ledger sizes in workload j, in signed records.
+        receipts: Bulk receipt totals that workload j adds afterwards.
+        compared_runs: Runs on each of the two ledgers in workload j. Must be even because the order
+            alternates. LevelDB compacts at four 16 MB tables (about 40,000 records), using a
+            quarter of the CPU for several seconds; the runs must add more than that to each ledger
+            to include this cost.
+        members: Cluster sizes in workload m, each with five voters.
+        profile: Directory for node profiles. Profiling makes nodes several times slower.
+        flames: Directory for flame graphs, with a subdirectory per workload (`bench.flames`).
     """
 
     runs: int = 5
@@ -35,7 +41,7 @@ class Settings:
 
     @property
     def cores(self) -> int:
-        """Number of processors that this process may use."""
+        """Number of CPU cores available to this process."""
         return len(os.sched_getaffinity(0))
 
 

@@ -1,4 +1,4 @@
-"""Bytes between processes, as the system counts them for each TCP connection (`ss`, iproute2)."""
+"""Reads the kernel's per-connection TCP byte counters with `ss` (iproute2)."""
 
 import re
 import shutil
@@ -10,20 +10,20 @@ _SENT = re.compile(r"\bbytes_sent:(\d+)")
 
 
 def sent_bytes(ports: Collection[int]) -> int | None:
-    """Return the bytes that both ends of open connections to these ports have sent, TLS included.
+    """Return the bytes sent in both directions on open connections to these ports.
 
-    Returns None if `ss` is not installed. Closed connections no longer count.
+    Includes TLS overhead and excludes closed connections. Returns None if `ss` is not installed.
     """
     if shutil.which("ss") is None:
         return None
-    shown = subprocess.run(
+    result = subprocess.run(
         ["ss", "--tcp", "--info", "--no-header", "--numeric", "--oneline"],
         capture_output=True,
         text=True,
         check=True,
     )
     total = 0
-    for line in shown.stdout.splitlines():
+    for line in result.stdout.splitlines():
         addresses, sent = _ADDRESSES.search(line), _SENT.search(line)
         if addresses and sent and not set(map(int, addresses.groups())).isdisjoint(ports):
             total += int(sent[1])

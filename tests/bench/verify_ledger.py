@@ -1,18 +1,17 @@
-"""The cost of verifying a ledger beside its signatures, in CPU time of one run.
+"""Measures the CPU cost of ledger verification beyond signature checks.
 
     python tests/bench/verify_ledger.py [RECORDS] [BULK_RECEIPTS] [PROCESSES]
 
-This makes a ledger of individually signed records on disk, with leaves and attachments as in an
-export. It makes another one of bulk receipts, 5,000 in a record. Each is verified as by `concordat
-audit verify`, by one process for each available core or by the given number. Right before and
-after, the same processes only check the same signatures. CPU time is of all processes, with the
-reading one. Memory is the largest of each. The second table shows where the time beside the
-signatures goes, in one process. The third shows the contracts' time for each kind of record.
+Builds two ledgers on disk, with leaves and attachments as in a ledger export: one of individually
+signed records and one of bulk receipts, 5,000 per record. Each is verified as by
+`concordat audit verify`, by default with one process per core. As a baseline, the same number of
+processes check only the signatures immediately before and after. CPU time covers all processes,
+including the reader, and memory is the peak per process. The second table breaks down the remaining
+time in a single process, and the third shows contract time per record kind.
 
-The records (`mix`): of 100, 46 are receipts of one exchange and 45 acknowledgements of one, as from
-exchanges that are signed one by one. There are 3 denials, 2 voids, 2 grant requests and 2
-approvals. They are among 40 departments, 200 datasets and at first 500 grants. Blocks hold 500
-records.
+Of every 100 signed records (`mix`), 46 are single receipts, 45 single acknowledgements, 3 denials,
+2 voids, 2 grant requests and 2 approvals. There are 40 departments, 200 datasets and initially 500
+grants. Each block has 500 records.
 """
 
 import json
@@ -69,7 +68,7 @@ def batched(numbers: range, size: int) -> Iterator[range]:
 
 
 class Disk:
-    """A ledger's leaves, attachments and certificate in LevelDB: a source, but no whole store."""
+    """A ledger source in LevelDB with only leaves, attachments and a certificate."""
 
     is_full_store = False
 
@@ -86,8 +85,8 @@ class Disk:
         return ()
 
 
-class Maker:
-    """Maker of blocks for a certified ledger."""
+class LedgerWriter:
+    """Writes the blocks and the certificate of a ledger."""
 
     def __init__(self, consortium: Consortium, disk: Disk) -> None:
         self.consortium, self._disk = consortium, disk
@@ -110,10 +109,10 @@ class Maker:
             voters=tip.voters,
             record_count=len(records),
         )
-        made = self._replay.execute(header, records)
-        assert not made.block.refused, made.block.refused[:3]
+        result = self._replay.execute(header, records)
+        assert not result.block.refused, result.block.refused[:3]
         with self._disk.db.write_batch() as writes:
-            for key, value in made.derived:
+            for key, value in result.derived:
                 if key[:1] in (store_keys.LEAF, store_keys.ATTACHED):
                     writes.put(key, value)
         self.records += len(records)
@@ -129,14 +128,14 @@ class Maker:
         self._disk.db.put(key, certificate.to_bytes())
 
 
-class Mix:
-    """Maker of records in the proportions that the module names."""
+class RecordMix:
+    """Generates records in the proportions given in the module docstring."""
 
     def __init__(self, consortium: Consortium) -> None:
         self._consortium = consortium
         self._names = consortium.departments
         self._numbers = iter(range(1, 1 << 40))
-        self._places = iter(range(1 << 40))
+        self._positions = iter(range(1 << 40))
         self._grants: list[tuple[bytes, str, str]] = []
         self._open: list[tuple[bytes, str, str]] = []
         self._received: list[tuple[bytes, str, str, bytes]] = []
@@ -153,35 +152,37 @@ class Mix:
             yield [self._approval() for _ in range(250)]
 
     def block(self, count: int) -> list[Record]:
-        """Make `count` records."""
-        return [self._record(next(self._places)) for _ in range(count)]
+        """Generate `count` records."""
+        return [self._record(next(self._positions)) for _ in range(count)]
 
     def _record(self, number: int) -> Record:
-        place = number % 100
-        if place < 2:
+        position = number % 100
+        if position < 2:
             return self._request()
-        if place < 4 and self._open:
+        if position < 4 and self._open:
             return self._approval()
         grant_id, consumer, provider = self._grants[number * 7919 % len(self._grants)]
-        if place < 7:
+        if position < 7:
             denial = exchanges.Denial(self._id(), consumer, self._id(), "rows-exhausted", 1)
             return self._lines(provider, "denials", exchanges.Denials, grant_id, denial)
-        if place >= 53 and self._received:
+        if position >= 53 and self._received:
             grant_id, consumer, provider, receipt = self._received.pop(0)
-            half = exchanges.Acknowledgement(self._id(), receipt, self._id(), self._id())
-            if place < 55:
+            acknowledgement = exchanges.Acknowledgement(self._id(), receipt, self._id(), self._id())
+            if position < 55:
                 void = exchanges.Void(self._id(), receipt, 0, "the line went down")
                 return self._lines(provider, "voids", exchanges.Voids, grant_id, void)
             kind = exchanges.Acknowledgements
-            return self._lines(consumer, "acknowledgements", kind, grant_id, half)
+            return self._lines(consumer, "acknowledgements", kind, grant_id, acknowledgement)
         at = next(self._numbers)
-        made = receipts(self._consortium, provider, grant_id, range(at, at + 1))
-        self._received.append((grant_id, consumer, provider, made.record_id))
-        return made
+        result = receipts(self._consortium, provider, grant_id, range(at, at + 1))
+        self._received.append((grant_id, consumer, provider, result.record_id))
+        return result
 
-    def _lines(self, author: str, kind: str, form: type, grant_id: bytes, item: object) -> Record:
+    def _lines(
+        self, author: str, kind: str, body_type: type, grant_id: bytes, item: object
+    ) -> Record:
         items = (encode(item),)
-        body = form((exchanges.Line(grant_id, 1, items_root(items)),))
+        body = body_type((exchanges.Line(grant_id, 1, items_root(items)),))
         return self._consortium.record(
             author, f"exchange.{kind}", body, items=items, created_ms=START_MS + 9_000
         )
@@ -190,11 +191,11 @@ class Mix:
         number = next(self._numbers)
         provider = self._names[number % DATASETS % DEPARTMENTS]
         consumer = self._names[(number % DATASETS + 1 + number % 7) % DEPARTMENTS]
-        asked = grant_request(
+        request = grant_request(
             self._consortium, consumer, provider, f"table-{number % DATASETS}", self._nonce()
         )
-        self._open.append((asked.record_id, consumer, provider))
-        return asked
+        self._open.append((request.record_id, consumer, provider))
+        return request
 
     def _approval(self) -> Record:
         grant_id, consumer, provider = self._open.pop(0)
@@ -209,35 +210,35 @@ class Mix:
         return next(self._numbers).to_bytes(16, "big")
 
 
-def make(folder: str, what: str, count: int) -> None:
-    """Make a ledger in a folder, with `count` records of the mix or bulk receipts."""
+def build_ledger(folder: str, ledger_type: str, count: int) -> None:
+    """Build a ledger with `count` mixed records or bulk receipts."""
     consortium = bench_consortium()
-    maker = Maker(consortium, Disk(Path(folder)))
-    mix = Mix(consortium)
+    writer = LedgerWriter(consortium, Disk(Path(folder)))
+    mix = RecordMix(consortium)
     for block in mix.founding():
-        maker.block(block)
-    if what == "mix":
-        while maker.records < count:
-            maker.block(mix.block(min(BLOCK_RECORDS, count - maker.records)))
+        writer.block(block)
+    if ledger_type == "mix":
+        while writer.records < count:
+            writer.block(mix.block(min(BLOCK_RECORDS, count - writer.records)))
     else:
         grant_id, _, provider = mix._grants[0]
         starts = range(1 << 32, (1 << 32) + count, BULK_RECORD)
         for block in batched(starts, BULK_BLOCK):
-            maker.block(
+            writer.block(
                 [
                     receipts(consortium, provider, grant_id, range(at, at + BULK_RECORD))
                     for at in block
                 ]
             )
-    maker.certify()
+    writer.certify()
 
 
 def bench_consortium() -> Consortium:
     return Consortium(tuple(f"department-{at:02}" for at in range(DEPARTMENTS)), voter_count=1)
 
 
-class Used:
-    """CPU and wall seconds since its creation, of this process and its ended children."""
+class Stopwatch:
+    """Measures the CPU and wall time of this process and its terminated children."""
 
     def __init__(self) -> None:
         self._cpu, self._wall = self._now(), time.monotonic()
@@ -252,25 +253,25 @@ class Used:
         return self._now() - self._cpu, time.monotonic() - self._wall
 
 
-def verified(disk: Disk, level: Level, processes: int) -> tuple[float, float]:
+def time_verification(disk: Disk, level: Level, processes: int) -> tuple[float, float]:
     """Verify a ledger. Returns CPU and wall seconds."""
-    used = Used()
-    with LocalWorkerPool(processes) as judge, LevelDbScratchStore() as scratch:
+    stopwatch = Stopwatch()
+    with LocalWorkerPool(processes) as pool, LevelDbScratchStore() as scratch:
         genesis = bench_consortium().genesis_file
-        report = Verifier(genesis, disk, level=level, submit=judge, scratch=scratch).run()
+        report = Verifier(genesis, disk, level=level, submit=pool, scratch=scratch).run()
     assert report.is_valid, report.findings[:3]
-    return used.since()
+    return stopwatch.since()
 
 
-def signatures(disk: Disk, processes: int) -> tuple[float, float]:
-    """Check only the signatures, with several processes at once. Returns CPU and wall seconds."""
+def time_signatures(disk: Disk, processes: int) -> tuple[float, float]:
+    """Check only the signatures, in parallel. Returns CPU and wall seconds."""
     jobs = []
     for _, data in disk.scan(store_keys.LEAF, bytes([store_keys.LEAF[0] + 1])):
         if not isinstance(parse_any_leaf(data), BlockHeader):
             record = parse_leaf(data)
             jobs.append((record.header.key, record.statement(), record.signature))
     cpu = wall = 0.0
-    context = get_context("fork")  # so that the jobs need no pickling
+    context = get_context("fork")  # avoids pickling the jobs
     shares = [jobs[at::processes] for at in range(processes)]
     barrier = context.Barrier(processes)
     results = context.SimpleQueue()
@@ -285,41 +286,41 @@ def signatures(disk: Disk, processes: int) -> tuple[float, float]:
     for worker in workers:
         worker.start()
     for _ in workers:
-        its_cpu, its_wall = results.get()
-        cpu, wall = cpu + its_cpu, max(wall, its_wall)
+        worker_cpu, worker_wall = results.get()
+        cpu, wall = cpu + worker_cpu, max(wall, worker_wall)
     for worker in workers:
         worker.join()
     return cpu, wall
 
 
-def kinds(disk: Disk) -> dict[str, tuple[int, float]]:
-    """Return the number of records of each kind, and the contracts' median seconds for one."""
+def time_contracts(disk: Disk) -> dict[str, tuple[int, float]]:
+    """Return the count and median contract time in seconds for each record kind."""
     spent: dict[str, list[float]] = {}
-    judge = BlockExecution.execute_record
+    original = BlockExecution.execute_record
 
     def timed(execution: BlockExecution, entry: Candidate) -> Refusal | None:
         began = time.perf_counter()
-        refusal = judge(execution, entry)
+        refusal = original(execution, entry)
         assert entry.record is not None
         spent.setdefault(entry.record.header.kind, []).append(time.perf_counter() - began)
         return refusal
 
     BlockExecution.execute_record = timed
     Verifier(bench_consortium().genesis_file, disk).run()
-    BlockExecution.execute_record = judge
+    BlockExecution.execute_record = original
     return {kind: (len(times), sorted(times)[len(times) // 2]) for kind, times in spent.items()}
 
 
-def parts(disk: Disk) -> dict[str, float]:
-    """Return the CPU seconds of each part of a full verification except signatures, run here."""
+def time_phases(disk: Disk) -> dict[str, float]:
+    """Return the CPU seconds of each verification phase except signatures, in one process."""
     spent: Counter[str] = Counter()
 
-    def timed(label: str, work: Callable[..., Any]) -> Callable[..., Any]:
-        def run(*given: Any, **named: Any) -> Any:
+    def timed(label: str, function: Callable[..., Any]) -> Callable[..., Any]:
+        def run(*args: Any, **kwargs: Any) -> Any:
             began = time.process_time()
-            made = work(*given, **named)
+            result = function(*args, **kwargs)
             spent[label] += time.process_time() - began
-            return made
+            return result
 
         return run
 
@@ -328,16 +329,16 @@ def parts(disk: Disk) -> dict[str, float]:
     StateTree.update = timed("state tree", StateTree.update)
     segments = _read_segments(disk, 0, signatures=False, attachments=True)
     read = timed("reading leaves and what is attached", partial(next, segments, None))
-    judge = timed("canonical bytes, hashes, attachments", verify_segment)
-    again = timed("decoding again", lambda *given: list(parse_verified_leaves(*given)))
+    check = timed("canonical bytes, hashes, attachments", verify_segment)
+    decode = timed("decoding again", lambda *args: list(parse_verified_leaves(*args)))
     execute = timed("execution", replay.execute_candidates)
     block: list[Leaf] = []
     while (segment := read()) is not None:
-        for leaf in again(segment, judge(segment)):
+        for leaf in decode(segment, check(segment)):
             if isinstance(leaf.parsed, BlockHeader):
                 records = [Candidate(each.parsed, "", True, each.leaf_hash) for each in block]
-                made = execute(leaf.parsed, records, attachments_judged=True)
-                assert made.block.header_bytes == leaf.data
+                result = execute(leaf.parsed, records, attachments_verified=True)
+                assert result.block.header_bytes == leaf.data
                 block = []
             else:
                 block.append(leaf)
@@ -346,72 +347,74 @@ def parts(disk: Disk) -> dict[str, float]:
     return dict(spent)
 
 
-def peaks() -> tuple[int, int]:
-    """Return the peak memory in MiB of this process, and of its largest ended child."""
+def peak_memory_mib() -> tuple[int, int]:
+    """Return the peak memory in MiB of this process and of its largest terminated child."""
     return (
         resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // 1024,
         resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss // 1024,
     )
 
 
-def step(name: str, folder: str, *numbers: int, what: str = "mix") -> Any:
-    """Run a step in a separate process, so that its memory is measured alone."""
-    command = [sys.executable, __file__, "step", name, folder, what, *map(str, numbers)]
+def run_in_subprocess(name: str, folder: str, *numbers: int, ledger_type: str = "mix") -> Any:
+    """Run a step in a subprocess, to measure its memory in isolation."""
+    command = [sys.executable, __file__, "step", name, folder, ledger_type, *map(str, numbers)]
     return json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)
 
 
-def carry_out(name: str, folder: str, what: str, *numbers: int) -> Any:
+def run_step(name: str, folder: str, ledger_type: str, *numbers: int) -> Any:
     """Run a step in this process."""
     match name:
         case "make":
-            return make(folder, what, *numbers)
+            return build_ledger(folder, ledger_type, *numbers)
         case "alone":
-            return signatures(Disk(Path(folder)), *numbers)
+            return time_signatures(Disk(Path(folder)), *numbers)
         case "kinds":
-            return kinds(Disk(Path(folder)))
+            return time_contracts(Disk(Path(folder)))
         case "parts":
-            return parts(Disk(Path(folder)))
+            return time_phases(Disk(Path(folder)))
         case level:
-            return (*verified(Disk(Path(folder)), level, *numbers), *peaks())
+            return (*time_verification(Disk(Path(folder)), level, *numbers), *peak_memory_mib())
 
 
 def main(arguments: list[str]) -> None:
-    """Make both ledgers, measure, and print the results."""
+    """Build both ledgers, measure them and print the results."""
     if arguments and arguments[0] == "step":
-        name, folder, what, *numbers = arguments[1:]
-        print(json.dumps(carry_out(name, folder, what, *map(int, numbers))))
+        name, folder, ledger_type, *numbers = arguments[1:]
+        print(json.dumps(run_step(name, folder, ledger_type, *map(int, numbers))))
         return
-    given = [int(each) for each in arguments]
+    values = [int(each) for each in arguments]
     cores = len(os.sched_getaffinity(0))
-    count, bulk, processes = given + [20_000, 200_000, cores][len(given) :]
+    count, bulk, processes = values + [20_000, 200_000, cores][len(values) :]
     with tempfile.TemporaryDirectory(prefix="concordat-bench-") as parent:
         mixed, batches = f"{parent}/mix", f"{parent}/bulk"
-        step("make", mixed, count)
-        before = step("alone", mixed, processes)
-        costs = [(level, *step(level, mixed, processes)) for level in LEVELS]
-        after = step("alone", mixed, processes)
-        alone, wall_alone = ((one + other) / 2 for one, other in zip(before, after, strict=True))
+        run_in_subprocess("make", mixed, count)
+        before = run_in_subprocess("alone", mixed, processes)
+        costs = [(level, *run_in_subprocess(level, mixed, processes)) for level in LEVELS]
+        after = run_in_subprocess("alone", mixed, processes)
+        baseline, baseline_wall = (
+            (one + other) / 2 for one, other in zip(before, after, strict=True)
+        )
         print(
             f"{count} records, {processes} processes, load {os.getloadavg()[0]:.1f}; "
-            f"signatures alone {alone / count * 1e6:.1f} us of CPU each "
+            f"signatures alone {baseline / count * 1e6:.1f} us of CPU each "
             f"({before[0] / count * 1e6:.1f} before, {after[0] / count * 1e6:.1f} after), "
-            f"{wall_alone:.1f} s\n"
+            f"{baseline_wall:.1f} s\n"
         )
         print("                CPU us     beside   signatures' share            MiB at the peak")
-        print("level           a record  signatures  of CPU  of wall    wall s  reading  judging")
+        print("level           a record  signatures  of CPU  of wall    wall s   reader   worker")
         for level, cpu, wall, own, child in costs:
             print(
-                f"{level:14} {cpu / count * 1e6:9.1f} {(cpu - alone) / count * 1e6:11.1f}"
-                f" {alone / cpu:7.0%} {wall_alone / wall:8.0%} {wall:9.1f} {own:8} {child:8}"
+                f"{level:14} {cpu / count * 1e6:9.1f} {(cpu - baseline) / count * 1e6:11.1f}"
+                f" {baseline / cpu:7.0%} {baseline_wall / wall:8.0%} {wall:9.1f} {own:8} {child:8}"
             )
-        step("make", batches, bulk, what="bulk")
-        cpu, wall, own, child = step("full", batches, processes, what="bulk")
+        run_in_subprocess("make", batches, bulk, ledger_type="bulk")
+        cpu, wall, own, child = run_in_subprocess("full", batches, processes, ledger_type="bulk")
         name = f"{bulk} bulk"
         print(f"{name:14} {cpu / bulk * 1e6:9.2f} {wall:38.1f} {own:8} {child:8}\n")
-        for part, spent in step("parts", mixed).items():
+        for part, spent in run_in_subprocess("parts", mixed).items():
             print(f"  {part:38} {spent / count * 1e6:5.1f} us a record")
         print()
-        for kind, (number, median) in sorted(step("kinds", mixed).items()):
+        for kind, (number, median) in sorted(run_in_subprocess("kinds", mixed).items()):
             print(
                 f"  {kind:26} {number / count:6.1%} of the records, contract {median * 1e6:.1f} us"
             )

@@ -1,27 +1,26 @@
-"""One consortium and one browser for tests that change nothing that others look at."""
+"""A shared consortium and browser for tests that do not affect each other's state."""
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 import pytest
-from apps.developing import Developing, developing
+from apps.dev_consortium import DevConsortium, run_dev_consortium
 
-from browser.browsing import chromium, needs_browser
+from browser.helpers import chromium, needs_browser
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser
 
 
 @pytest.fixture(scope="session")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Developing]:
-    """A developer's consortium that runs."""
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevConsortium]:
     needs_browser()
-    with developing(tmp_path_factory.mktemp("pages")) as found:
-        yield found
+    with run_dev_consortium(tmp_path_factory.mktemp("pages")) as consortium:
+        yield consortium
 
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator["Browser"]:
-    """Chromium. Playwright has an event loop, which must not run during other modules' tests."""
-    with chromium() as found:
-        yield found
+    """Module-scoped, because Playwright's event loop must not run during other modules' tests."""
+    with chromium() as instance:
+        yield instance

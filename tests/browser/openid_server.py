@@ -1,4 +1,4 @@
-"""An OpenID Connect provider on Authlib's server. It has one person."""
+"""An OpenID Connect provider with a single user, built on Authlib."""
 
 import json
 import os
@@ -29,9 +29,12 @@ SECRET = "a secret of the node and the provider"
 
 
 @dataclass
-class ServedPerson:
-    """The person who signs in, and her provider's URL and public keys. claims: what it says of her
-    besides."""
+class ProviderUser:
+    """The provider's user, with the provider's URL and public keys.
+
+    Attributes:
+        claims: Additional ID token claims.
+    """
 
     subject: str = "u-17"
     name: str = "Lin Gao"
@@ -129,7 +132,7 @@ class _Request(OAuth2Request):
 
 
 class _Server(AuthorizationServer):
-    def __init__(self, issuer: str, redirect_uri: str, person: ServedPerson) -> None:
+    def __init__(self, issuer: str, redirect_uri: str, person: ProviderUser) -> None:
         super().__init__()
         self.issuer, self.person = issuer, person
         self.key = RSAKey.generate_key(2048, {"use": "sig", "kid": "1"}, auto_kid=True)
@@ -160,14 +163,14 @@ def _grant(server: _Server) -> type[AuthorizationCodeGrant]:
         TOKEN_ENDPOINT_AUTH_METHODS = ["client_secret_basic"]
 
         def save_authorization_code(self, code: str, request: Any) -> None:
-            asked = request.payload.data
+            params = request.payload.data
             server.codes[code] = _Code(
                 code,
-                asked["redirect_uri"],
-                asked["scope"],
-                asked["nonce"],
-                asked["code_challenge"],
-                asked["code_challenge_method"],
+                params["redirect_uri"],
+                params["scope"],
+                params["nonce"],
+                params["code_challenge"],
+                params["code_challenge_method"],
             )
 
         def query_authorization_code(self, code: str, client: Any) -> _Code | None:
@@ -176,7 +179,7 @@ def _grant(server: _Server) -> type[AuthorizationCodeGrant]:
         def delete_authorization_code(self, authorization_code: _Code) -> None:
             del server.codes[authorization_code.code]
 
-        def authenticate_user(self, authorization_code: _Code) -> ServedPerson:
+        def authenticate_user(self, authorization_code: _Code) -> ProviderUser:
             return server.person
 
     return Grant
@@ -199,9 +202,9 @@ def _openid(server: _Server) -> OpenIDCode:
         def get_encode_header(self, client: Any) -> dict[str, str]:
             return {"alg": "RS256", "kid": server.key.kid}
 
-        def generate_user_info(self, user: ServedPerson, scope: str) -> UserInfo:
-            said = {"sub": user.subject, "name": user.name, "groups": user.groups}
-            return UserInfo(said | user.claims)
+        def generate_user_info(self, user: ProviderUser, scope: str) -> UserInfo:
+            claims = {"sub": user.subject, "name": user.name, "groups": user.groups}
+            return UserInfo(claims | user.claims)
 
     return OpenId(require_nonce=True)
 
@@ -216,7 +219,7 @@ class _Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         issuer, path = self.issuer, urlsplit(self.path).path
         if path == "/.well-known/openid-configuration":
-            described = {
+            metadata = {
                 "issuer": issuer,
                 "authorization_endpoint": f"{issuer}/authorize",
                 "token_endpoint": f"{issuer}/token",
@@ -224,34 +227,34 @@ class _Handler(BaseHTTPRequestHandler):
                 "end_session_endpoint": f"{issuer}/end",
                 "token_endpoint_auth_methods_supported": ["client_secret_basic"],
             }
-            self._answer(200, described)
+            self._respond(200, metadata)
         elif path == "/keys":
-            self._answer(200, self.server_.person.keys)
+            self._respond(200, self.server_.person.keys)
         elif path == "/authorize":
             self.server_.get_consent_grant(_Request(self, {}), self.server_.person)
             name = self.server_.person.name
             form = f"<form method=post><button>I am {name}</button></form>"
-            self._answer(200, f"<!doctype html><title>Department</title>{form}")
+            self._respond(200, f"<!doctype html><title>Department</title>{form}")
         elif path == "/end":
             self.server_.person.signed_out = True
-            to = dict(parse_qsl(urlsplit(self.path).query))["post_logout_redirect_uri"]
-            self._answer(302, "", [("Location", to)])
+            location = dict(parse_qsl(urlsplit(self.path).query))["post_logout_redirect_uri"]
+            self._respond(302, "", [("Location", location)])
         else:
-            self._answer(404, "")
+            self._respond(404, "")
 
     def do_POST(self) -> None:
         length = int(self.headers.get("Content-Length", 0))
         request = _Request(self, dict(parse_qsl(self.rfile.read(length).decode())))
         if urlsplit(self.path).path == "/token":
-            self._answer(*self.server_.create_token_response(request))
+            self._respond(*self.server_.create_token_response(request))
         else:
             grant = self.server_.get_consent_grant(request, self.server_.person)
-            answer = self.server_.create_authorization_response(
+            response = self.server_.create_authorization_response(
                 request, grant_user=self.server_.person, grant=grant
             )
-            self._answer(*answer)
+            self._respond(*response)
 
-    def _answer(self, status: int, body: Any, headers: Any = ()) -> None:
+    def _respond(self, status: int, body: Any, headers: Any = ()) -> None:
         content = (json.dumps(body) if isinstance(body, dict) else str(body or "")).encode()
         self.send_response(status)
         for name, value in headers:
@@ -270,17 +273,17 @@ class _Handler(BaseHTTPRequestHandler):
 @contextmanager
 def openid_provider(
     port: int, redirect_uri: str, certificate: Path | None = None
-) -> Iterator[ServedPerson]:
-    """Run a provider at http://localhost:port. Yields its person, who may change.
+) -> Iterator[ProviderUser]:
+    """Run a provider on localhost and yield its user, which the test may modify.
 
-    certificate: a file with a key and its certificate, for HTTPS.
+    If `certificate` is given, it is a PEM file with a key and certificate, and HTTPS is used.
     """
-    before = os.environ.get("AUTHLIB_INSECURE_TRANSPORT")
-    os.environ["AUTHLIB_INSECURE_TRANSPORT"] = "1"  # the test's own machine alone
-    person = ServedPerson()
+    previous = os.environ.get("AUTHLIB_INSECURE_TRANSPORT")
+    os.environ["AUTHLIB_INSECURE_TRANSPORT"] = "1"  # localhost only
+    person = ProviderUser()
     scheme = "http" if certificate is None else "https"
-    made = _Server(f"{scheme}://localhost:{port}", redirect_uri, person)
-    handler = type("Handler", (_Handler,), {"server_": made})
+    server = _Server(f"{scheme}://localhost:{port}", redirect_uri, person)
+    handler = type("Handler", (_Handler,), {"server_": server})
     http = ThreadingHTTPServer(("127.0.0.1", port), handler)
     if certificate is not None:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -294,5 +297,5 @@ def openid_provider(
         http.shutdown()
         thread.join()
         http.server_close()
-        if before is None:
+        if previous is None:
             del os.environ["AUTHLIB_INSECURE_TRANSPORT"]

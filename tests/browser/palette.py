@@ -1,30 +1,32 @@
-"""Makes a browser's pictures smaller: 256 colours are enough for letters and lines."""
+"""Shrinks screenshots by reducing them to a 256-colour palette."""
 
 import struct
 import zlib
 from collections import Counter
 
 COLOURS = 256
-HEADER = 8
-"""Bytes before the first chunk of a PNG."""
+SIGNATURE_BYTES = 8
+"""Length of the PNG signature in bytes."""
 
 
-def with_palette(picture: bytes) -> bytes:
-    """Return a picture with the commonest of its colours. picture: a PNG with 8-bit RGB."""
-    width, height, depth, kind = struct.unpack_from(">IIBB", picture, HEADER + 8)
+def quantize(png: bytes) -> bytes:
+    """Convert an 8-bit RGB PNG to a palette of its most common colours."""
+    width, height, depth, kind = struct.unpack_from(">IIBB", png, SIGNATURE_BYTES + 8)
     assert (depth, kind) == (8, 2), "Chromium writes no others"
     rows = [
         [row[at : at + 3] for at in range(0, 3 * width, 3)]
-        for row in _rows(zlib.decompress(_data(picture)), 3 * width)
+        for row in _unfilter_rows(zlib.decompress(_read_idat(png)), 3 * width)
     ]
-    counted = Counter(colour for row in rows for colour in row)
-    palette = [colour for colour, _ in counted.most_common(COLOURS)]
-    places = {colour: place for place, colour in enumerate(palette)}
-    for colour in counted:
-        if colour not in places:
-            places[colour] = min(range(len(palette)), key=lambda at: _apart(palette[at], colour))
-    content = b"".join(b"\0" + bytes(map(places.__getitem__, row)) for row in rows)
-    return picture[:HEADER] + b"".join(
+    counts = Counter(colour for row in rows for colour in row)
+    palette = [colour for colour, _ in counts.most_common(COLOURS)]
+    indexes = {colour: index for index, colour in enumerate(palette)}
+    for colour in counts:
+        if colour not in indexes:
+            indexes[colour] = min(
+                range(len(palette)), key=lambda at: _squared_distance(palette[at], colour)
+            )
+    content = b"".join(b"\0" + bytes(map(indexes.__getitem__, row)) for row in rows)
+    return png[:SIGNATURE_BYTES] + b"".join(
         struct.pack(">I", len(data)) + name + data + struct.pack(">I", zlib.crc32(name + data))
         for name, data in (
             (b"IHDR", struct.pack(">IIBBBBB", width, height, 8, 3, 0, 0, 0)),
@@ -35,23 +37,23 @@ def with_palette(picture: bytes) -> bytes:
     )
 
 
-def _apart(one: bytes, other: bytes) -> int:
+def _squared_distance(one: bytes, other: bytes) -> int:
     return sum((a - b) ** 2 for a, b in zip(one, other, strict=True))
 
 
-def _data(picture: bytes) -> bytes:
-    """Join the data of a PNG's chunks IDAT."""
-    found, place = b"", HEADER
-    while place < len(picture):
-        size, name = struct.unpack_from(">I4s", picture, place)
+def _read_idat(png: bytes) -> bytes:
+    """Concatenate the data of a PNG's IDAT chunks."""
+    data, offset = b"", SIGNATURE_BYTES
+    while offset < len(png):
+        size, name = struct.unpack_from(">I4s", png, offset)
         if name == b"IDAT":
-            found += picture[place + 8 : place + 8 + size]
-        place += size + 12
-    return found
+            data += png[offset + 8 : offset + 8 + size]
+        offset += size + 12
+    return data
 
 
-def _rows(data: bytes, length: int) -> list[bytes]:
-    """Undo the filters of PNG (RFC 2083 §6). length: of a row in bytes."""
+def _unfilter_rows(data: bytes, length: int) -> list[bytes]:
+    """Reverse the PNG filters (RFC 2083 §6). `length` is the row length in bytes."""
     rows, above = [], bytearray(length)
     for start in range(0, len(data), length + 1):
         kind, row = data[start], bytearray(data[start + 1 : start + 1 + length])
@@ -59,10 +61,10 @@ def _rows(data: bytes, length: int) -> list[bytes]:
             left, up = row[at - 3] if at >= 3 else 0, above[at]
             if kind == 4:
                 corner = above[at - 3] if at >= 3 else 0
-                guess = min((left, up, corner), key=lambda each: abs(left + up - corner - each))
+                predictor = min((left, up, corner), key=lambda each: abs(left + up - corner - each))
             else:
-                guess = (left, up, (left + up) // 2)[kind - 1]
-            row[at] = (row[at] + guess) & 255
+                predictor = (left, up, (left + up) // 2)[kind - 1]
+            row[at] = (row[at] + predictor) & 255
         above = row
         rows.append(bytes(row))
     return rows

@@ -1,4 +1,4 @@
-"""The console in a real browser, on real nodes: people sign in, see, decide and publish."""
+"""End-to-end tests of the console in a real browser against real nodes."""
 
 import re
 import subprocess
@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any
 
 import httpx2
 import pytest
-from apps.developing import developing
+from apps.dev_consortium import run_dev_consortium
 from demo.cluster import build_command
 from demo.datasets import build_offer
 from faults.load import wait_for
 
-from browser.browsing import PAGE_BYTES_MAX, chromium, faults, visitor
+from browser.helpers import PAGE_BYTES_MAX, chromium, find_accessibility_violations, open_session
 from node.console.i18n import Translator
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ ATTACK = "<script>document.title = 'owned'</script>"
 
 @dataclass
 class City:
-    """Three departments that run, and a browser."""
+    """Three running departments and a browser."""
 
     port: int
     browser: "Browser"
@@ -43,10 +43,10 @@ class City:
 
     def person(self, department: str, role: str = "steward", **options: Any) -> "Page":
         token = f"cct_dev-{department}-{role}"
-        return visitor(self.browser, self.url(department), token, **options).new_page()
+        return open_session(self.browser, self.url(department), token, **options).new_page()
 
     def ask(self, department: str, path: str, **body: Any) -> Any:
-        """Write by HTTP, as a steward's program does."""
+        """Write through the HTTP API as a steward."""
         answer = httpx2.post(
             f"{self.url(department)}/v1/{path}",
             headers={"Authorization": f"Bearer cct_dev-{department}-steward"},
@@ -58,7 +58,7 @@ class City:
         return answer.json()
 
     def request(self, **more: Any) -> str:
-        """Request companies of the tax office, which a person decides. Returns the grant's id."""
+        """Request the tax office's companies, which needs manual approval. Returns the grant ID."""
         wanted = {"provider": "tax-office", "dataset": "companies", "fields": ["name"]}
         written = self.ask("service-desk", "grants", **(wanted | ASKED | more))
         grant_id: str = written["record_id"]
@@ -67,7 +67,7 @@ class City:
 
 @pytest.fixture(scope="module")
 def city(tmp_path_factory: pytest.TempPathFactory) -> Iterator[City]:
-    with chromium() as browser, developing(tmp_path_factory.mktemp("city")) as made:
+    with chromium() as browser, run_dev_consortium(tmp_path_factory.mktemp("city")) as made:
         yield City(int(made.url.rpartition(":")[2]), browser)
 
 
@@ -78,7 +78,7 @@ def decide(page: "Page", decision: str, text: str = "") -> None:
     page.get_by_role("button", name="Sign the decision").click()
 
 
-def test_a_steward_approves_a_request_and_sees_that_it_is_in_force(city: City) -> None:
+def test_steward_approves_request_and_sees_active_grant(city: City) -> None:
     grant_id = city.request(description="pupils' bus passes")
     page = city.person("tax-office")
     page.goto("/console/inbox")
@@ -89,7 +89,7 @@ def test_a_steward_approves_a_request_and_sees_that_it_is_in_force(city: City) -
 
 
 @pytest.mark.slow
-def test_from_the_request_to_the_data_without_javascript(city: City) -> None:
+def test_request_to_data_flow_works_without_javascript(city: City) -> None:
     desk = city.person("service-desk", java_script_enabled=False)
     desk.goto("/console/catalogue?q=companies")
     desk.get_by_role("link", name="Companies").click()
@@ -111,7 +111,7 @@ def test_from_the_request_to_the_data_without_javascript(city: City) -> None:
 
 
 @pytest.mark.slow
-def test_of_two_stewards_at_the_same_moment_the_second_sees_what_the_first_did(city: City) -> None:
+def test_second_steward_sees_decision_of_first(city: City) -> None:
     grant_id = city.request()
     first, second = city.person("tax-office"), city.person("tax-office")
     for page in (first, second):
@@ -124,11 +124,11 @@ def test_of_two_stewards_at_the_same_moment_the_second_sees_what_the_first_did(c
     assert "Service Desk has access to name" in second.locator("h1").inner_text()
     assert "Tax Office approved developer-steward" in second.locator("main").inner_text()
     assert second.get_by_label("Your unsent text").input_value() == "no legal basis"
-    assert faults(second) == []
+    assert find_accessibility_violations(second) == []
 
 
 @pytest.mark.slow
-def test_of_two_decisions_sent_at_once_one_counts_and_the_other_is_explained(city: City) -> None:
+def test_only_one_of_two_concurrent_decisions_is_applied(city: City) -> None:
     grant_id = city.request()
     pages = city.person("tax-office"), city.person("tax-office")
     for page, decision in zip(pages, ("Approve", "Refuse"), strict=True):
@@ -146,7 +146,7 @@ def test_of_two_decisions_sent_at_once_one_counts_and_the_other_is_explained(cit
 
 
 @pytest.mark.slow
-def test_a_grant_ends_from_a_page_that_is_out_of_date(city: City) -> None:
+def test_grant_can_be_ended_from_stale_page(city: City) -> None:
     grant_id = city.request()
     page = city.person("tax-office")
     page.goto(f"/console/requests/{grant_id}")
@@ -162,7 +162,7 @@ def test_a_grant_ends_from_a_page_that_is_out_of_date(city: City) -> None:
 
 
 @pytest.mark.slow
-def test_a_question_is_asked_and_answered_and_a_request_refused(city: City) -> None:
+def test_request_is_questioned_answered_and_refused(city: City) -> None:
     grant_id = city.request()
     office, desk = city.person("tax-office"), city.person("service-desk")
     office.goto(f"/console/requests/{grant_id}")
@@ -182,7 +182,7 @@ def test_a_question_is_asked_and_answered_and_a_request_refused(city: City) -> N
 
 
 @pytest.mark.slow
-def test_a_question_without_a_deadline_does_not_hide_when_a_decision_is_due(city: City) -> None:
+def test_question_without_deadline_does_not_hide_decision_deadline(city: City) -> None:
     city.request()
     wanted = {"provider": "registry", "dataset": "residents", "fields": ["name"]}
     grant_id = city.ask("tax-office", "grants", **wanted, **ASKED)["record_id"]
@@ -194,7 +194,7 @@ def test_a_question_without_a_deadline_does_not_hide_when_a_decision_is_due(city
 
 
 @pytest.mark.slow
-def test_a_refusal_names_the_other_grants_and_a_long_reason_is_not_cut(city: City) -> None:
+def test_refusal_lists_other_grants_and_shows_full_reason(city: City) -> None:
     page = city.person("tax-office")
     page.goto(f"/console/requests/{city.request(fields=['district'])}")
     decide(page, "Approve")
@@ -208,7 +208,7 @@ def test_a_refusal_names_the_other_grants_and_a_long_reason_is_not_cut(city: Cit
 
 
 @pytest.mark.slow
-def test_a_reader_asks_for_more_time_and_for_nothing_else(city: City) -> None:
+def test_consumer_requests_extension_without_other_changes(city: City) -> None:
     grant_id = city.request(valid_for_ms=40 * 86_400_000)
     provider, reader = city.person("tax-office"), city.person("service-desk")
     provider.goto(f"/console/requests/{grant_id}")
@@ -230,7 +230,7 @@ def test_a_reader_asks_for_more_time_and_for_nothing_else(city: City) -> None:
 
 
 @pytest.mark.slow
-def test_a_reason_has_lines_and_accents_and_a_sign_too_new_is_named(city: City) -> None:
+def test_reason_accepts_newlines_and_accents_and_reports_unknown_character(city: City) -> None:
     page = city.person("tax-office")
     page.goto(f"/console/requests/{city.request()}")
     decide(page, "Refuse", "No law allows it \U0001fae9")
@@ -243,7 +243,7 @@ def test_a_reason_has_lines_and_accents_and_a_sign_too_new_is_named(city: City) 
 
 
 @pytest.mark.slow
-def test_a_steward_approves_fewer_fields_than_were_asked_for(city: City) -> None:
+def test_steward_approves_subset_of_requested_fields(city: City) -> None:
     grant_id = city.request(fields=["district", "employees", "name"])
     page = city.person("tax-office")
     page.goto(f"/console/requests/{grant_id}")
@@ -256,7 +256,7 @@ def test_a_steward_approves_fewer_fields_than_were_asked_for(city: City) -> None
 
 
 @pytest.mark.slow
-def test_an_approval_without_a_change_opens_all_fields_however_many(city: City) -> None:
+def test_unmodified_approval_grants_all_of_many_fields(city: City) -> None:
     names = [f"field_{number:02}" for number in range(80)]
     fields = [{"name": name, "type": "text", "meaning": ""} for name in [*names, "last"]]
     terms = {"classification": "internal", "sharing": "conditional"}
@@ -273,7 +273,7 @@ def test_an_approval_without_a_change_opens_all_fields_however_many(city: City) 
 
 
 @pytest.mark.slow
-def test_a_steward_approves_less_time_and_lower_amounts(city: City) -> None:
+def test_steward_approves_shorter_period_and_lower_limits(city: City) -> None:
     grant_id = city.request()
     page = city.person("tax-office", java_script_enabled=False)
     page.goto(f"/console/requests/{grant_id}")
@@ -300,7 +300,7 @@ def test_a_steward_approves_less_time_and_lower_amounts(city: City) -> None:
 
 
 @pytest.mark.slow
-def test_a_bad_value_of_a_narrower_approval_keeps_the_page_accessible(city: City) -> None:
+def test_invalid_partial_approval_keeps_page_accessible(city: City) -> None:
     grant_id = city.request()
     for language in ("en", "zh-Hans"):
         page = city.person("tax-office")
@@ -311,11 +311,11 @@ def test_a_bad_value_of_a_narrower_approval_keeps_the_page_accessible(city: City
         page.locator("#rate").fill("0")
         page.locator("button.first").click()
         page.locator("#rate-error").wait_for()
-        assert faults(page) == []
+        assert find_accessibility_violations(page) == []
 
 
 @pytest.mark.slow
-def test_each_form_says_at_the_field_what_is_wrong(city: City) -> None:
+def test_forms_show_errors_next_to_fields(city: City) -> None:
     desk = city.person("service-desk")
     desk.set_viewport_size({"width": 390, "height": 900})
     desk.goto("/console/catalogue/tax-office/companies")
@@ -333,7 +333,7 @@ def test_each_form_says_at_the_field_what_is_wrong(city: City) -> None:
         "rows": "at least 10",
     }.items():
         assert word in desk.locator(f"#{name}-error").inner_text()
-    assert faults(desk) == []
+    assert find_accessibility_violations(desk) == []
     for day in ("9999-12-31", "2400-01-01"):
         desk.locator("form").evaluate_all("forms => forms.forEach(form => form.noValidate = true)")
         desk.get_by_label("Valid until").fill(day)
@@ -348,12 +348,12 @@ def test_each_form_says_at_the_field_what_is_wrong(city: City) -> None:
     assert "about individuals" in owner.locator("#subject-error").inner_text()
     assert owner.get_by_label("personal data").is_checked()
     assert owner.get_by_label("Meaning of name").input_value() == ""
-    assert faults(owner) == []
+    assert find_accessibility_violations(owner) == []
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("scripts", [True, False])
-def test_the_back_button_leads_to_a_form_that_was_refused(city: City, scripts: bool) -> None:
+def test_back_button_returns_to_rejected_form(city: City, scripts: bool) -> None:
     page = city.person("tax-office", java_script_enabled=scripts)
     page.goto(f"/console/requests/{city.request()}")
     decide(page, "Refuse")
@@ -365,7 +365,7 @@ def test_the_back_button_leads_to_a_form_that_was_refused(city: City, scripts: b
 
 
 @pytest.mark.slow
-def test_the_last_day_is_the_same_on_each_page(city: City) -> None:
+def test_expiry_date_is_consistent_across_pages(city: City) -> None:
     last = datetime.now(UTC).date() + timedelta(days=20)
     desk = city.person("service-desk", java_script_enabled=False)
     desk.goto("/console/catalogue/tax-office/companies")
@@ -386,7 +386,7 @@ def test_the_last_day_is_the_same_on_each_page(city: City) -> None:
 
 
 @pytest.mark.slow
-def test_a_session_ends_in_the_middle_of_a_form_and_nothing_typed_is_lost(city: City) -> None:
+def test_form_input_survives_session_expiry(city: City) -> None:
     grant_id = city.request()
     page = city.person("tax-office")
     page.goto(f"/console/requests/{grant_id}")
@@ -402,7 +402,7 @@ def test_a_session_ends_in_the_middle_of_a_form_and_nothing_typed_is_lost(city: 
 
 
 @pytest.mark.slow
-def test_a_wrong_token_a_signed_out_session_and_another_site_get_nothing(city: City) -> None:
+def test_wrong_token_ended_session_and_cross_site_request_are_rejected(city: City) -> None:
     url = city.url("tax-office")
     page = city.person("tax-office")
     stolen = page.context.cookies()
@@ -440,7 +440,7 @@ def test_a_wrong_token_a_signed_out_session_and_another_site_get_nothing(city: C
 
 
 @pytest.mark.slow
-def test_a_table_is_published_and_names_that_attack_are_only_text(city: City) -> None:
+def test_table_is_published_and_malicious_names_are_escaped(city: City) -> None:
     page = city.person("tax-office")
     page.goto("/console/publish/companies")
     title = ATTACK + "y" * 100
@@ -454,16 +454,16 @@ def test_a_table_is_published_and_names_that_attack_are_only_text(city: City) ->
     for path in ("catalogue", "catalogue/tax-office/companies", "inbox", f"requests/{grant_id}"):
         page.goto(f"/console/{path}")
         assert "owned" not in page.title().replace(ATTACK, "")
-        assert faults(page) == []
+        assert find_accessibility_violations(page) == []
     page.goto("/console/form-check")
     page.locator("textarea").fill("z" * 200)
     page.get_by_role("button", name="Check").click()
     page.get_by_text("Your form").wait_for()
-    assert faults(page) == []
+    assert find_accessibility_violations(page) == []
 
 
 @pytest.mark.slow
-def test_a_dataset_with_a_field_that_its_source_lacks_can_be_changed(city: City) -> None:
+def test_dataset_with_field_missing_from_source_can_be_changed(city: City) -> None:
     headers = {"Authorization": "Bearer cct_dev-tax-office-steward"}
     url = f"{city.url('tax-office')}/v1/datasets"
     with httpx2.Client(headers=headers, trust_env=False, timeout=30) as client:
@@ -486,7 +486,7 @@ def test_a_dataset_with_a_field_that_its_source_lacks_can_be_changed(city: City)
 
 
 @pytest.mark.slow
-def test_among_5000_datasets_of_a_department_people_find_theirs(city: City) -> None:
+def test_catalogue_search_finds_dataset_among_5000(city: City) -> None:
     offers = [build_offer(f"sheet-{number}", description="x" * 100) for number in range(5_000)]
     headers = {"Authorization": "Bearer cct_dev-registry-steward"}
     url = city.url("registry")
@@ -514,10 +514,10 @@ def test_among_5000_datasets_of_a_department_people_find_theirs(city: City) -> N
 
 
 @pytest.mark.slow
-def test_without_a_majority_pages_say_that_nothing_can_be_signed(
+def test_pages_report_that_signing_is_unavailable_without_quorum(
     city: City, tmp_path: Path
 ) -> None:
-    with developing(tmp_path):
+    with run_dev_consortium(tmp_path):
         pass
     settings = tmp_path / "dev" / "tax-office" / "node.toml"
     found = re.search(r'\[http\]\nlisten = "(.+)"', settings.read_text(encoding="utf-8"))
@@ -528,14 +528,14 @@ def test_without_a_majority_pages_say_that_nothing_can_be_signed(
         process = subprocess.Popen(command, stdout=log, stderr=log)
         try:
             wait_for(lambda: "ready" in (tmp_path / "alone").read_text("utf-8"), "the node")
-            page = visitor(city.browser, url, "cct_dev-tax-office-steward").new_page()
+            page = open_session(city.browser, url, "cct_dev-tax-office-steward").new_page()
             page.goto("/console/inbox")
             assert "Signing is currently unavailable" in page.get_by_role("status").inner_text()
             head, notice = page.locator("header").bounding_box(), page.locator("p.notice")
             said = notice.bounding_box()
             assert head is not None and said is not None
             assert said["y"] > head["y"] + head["height"] + 8
-            assert faults(page) == []
+            assert find_accessibility_violations(page) == []
             page.get_by_role("link", name="View node status").click()
             page.get_by_text("No decisions can be recorded").wait_for()
         finally:
@@ -544,7 +544,7 @@ def test_without_a_majority_pages_say_that_nothing_can_be_signed(
 
 
 @pytest.mark.slow
-def test_pages_forbid_foreign_and_inline_code_and_name_their_files_by_content(city: City) -> None:
+def test_pages_forbid_external_and_inline_code_and_use_hashed_asset_names(city: City) -> None:
     answer = httpx2.get(f"{city.url('registry')}/console", trust_env=False)
     rules = answer.headers["content-security-policy"]
     assert "default-src 'none'" in rules

@@ -1,4 +1,4 @@
-"""People sign in at their department's OpenID Connect provider, which runs on another site."""
+"""Sign-in through a department's OpenID Connect provider on another origin."""
 
 import json
 from collections.abc import Iterator
@@ -10,8 +10,8 @@ import pytest
 from demo.cluster import Cluster, free_ports
 from support.in_process_cluster import bootstrap_cluster
 
-from browser.browsing import chromium
-from browser.openid_server import CLIENT_ID, SECRET, ServedPerson, openid_provider
+from browser.helpers import chromium
+from browser.openid_server import CLIENT_ID, SECRET, ProviderUser, openid_provider
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
@@ -21,12 +21,12 @@ pytestmark = pytest.mark.slow
 
 @dataclass
 class Office:
-    """A department with a provider."""
+    """A department with an OpenID provider."""
 
     url: str
     folder: Path
     browser: "Browser"
-    person: ServedPerson
+    person: ProviderUser
 
     def open(self, path: str) -> "Page":
         page = self.browser.new_context(base_url=self.url, locale="en-GB").new_page()
@@ -62,7 +62,7 @@ def sign_in(page: "Page") -> None:
     page.get_by_role("button", name="Sign out").wait_for()
 
 
-def test_a_person_comes_back_to_the_page_with_the_roles_of_her_groups(office: Office) -> None:
+def test_user_returns_to_original_page_with_roles_from_groups(office: Office) -> None:
     page = office.open("/console/catalogue")
     sign_in(page)
     assert page.url == f"{office.url}/console/catalogue"
@@ -76,7 +76,7 @@ def test_a_person_comes_back_to_the_page_with_the_roles_of_her_groups(office: Of
     assert office.person.signed_out
 
 
-def test_without_a_role_a_person_learns_whom_to_ask(office: Office) -> None:
+def test_user_without_role_is_told_whom_to_contact(office: Office) -> None:
     groups, office.person.groups = office.person.groups, ["canteen"]
     try:
         page = office.open("/console")
@@ -88,7 +88,7 @@ def test_without_a_role_a_person_learns_whom_to_ask(office: Office) -> None:
         office.person.groups = groups
 
 
-def test_an_answer_that_this_browser_did_not_ask_for_signs_nobody_in(office: Office) -> None:
+def test_unsolicited_callback_does_not_sign_in(office: Office) -> None:
     page = office.open("/console/sign-in/callback?code=abc&state=def")
     assert "did not confirm your identity" in page.locator("main").inner_text()
     assert page.get_by_role("button", name="Sign out").count() == 0

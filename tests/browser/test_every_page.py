@@ -1,4 +1,4 @@
-"""Every page in every state: people with disabilities can use it, it is light, and translated."""
+"""Every page in every state is accessible, small and translated."""
 
 from collections.abc import Iterator
 from itertools import product
@@ -6,8 +6,16 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from browser.browsing import PAGE_BYTES_MAX, english, faults
-from browser.example import HALTED, PLACES, STATES, WRITTEN, LivingCity, Place, living_city
+from browser.helpers import PAGE_BYTES_MAX, find_accessibility_violations, find_untranslated
+from browser.page_states import (
+    MAIN_PAGES,
+    NO_QUORUM_PAGES,
+    OTHER_STATES,
+    USER_CONTENT,
+    PageState,
+    RunningCity,
+    run_city,
+)
 from node.console.i18n import LANGUAGES
 
 if TYPE_CHECKING:
@@ -19,31 +27,31 @@ SCREENS = tuple(product((1440, 390), ("light", "dark")))
 
 
 @pytest.fixture(scope="module")
-def city(browser: "Browser", tmp_path_factory: pytest.TempPathFactory) -> Iterator[LivingCity]:
-    with living_city(tmp_path_factory.mktemp("city"), browser) as made:
+def city(browser: "Browser", tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCity]:
+    with run_city(tmp_path_factory.mktemp("city"), browser) as made:
         yield made
 
 
 @pytest.fixture(scope="module")
 def findings() -> Iterator[dict[tuple[str, str], list[str]]]:
-    """The faults, by page and language. Prints at the end how much was looked at."""
+    """Problems by page and language. Prints a coverage summary at the end."""
     found: dict[tuple[str, str], list[str]] = {}
     yield found
     pages, looks = len({name for name, _ in found}), len(SCREENS) * len(found)
     print(f"\n{looks} looks at {pages} pages: {sum(map(len, found.values()))} findings")
 
 
-def wrong(city: LivingCity, place: Place, language: str) -> list[str]:
-    """Return what is wrong with a place on any screen, and print its weight."""
+def find_problems(city: RunningCity, place: PageState, language: str) -> list[str]:
+    """Return a page state's problems at all screen sizes, and print its size in bytes."""
     page = city.person(place)
     size = city.open(page, place, language)
     found = [] if size < PAGE_BYTES_MAX else [f"{size} bytes"]
     if language != "en":
-        found += english(page, WRITTEN)
+        found += find_untranslated(page, USER_CONTENT)
     for width, scheme in SCREENS:
         page.set_viewport_size({"width": width, "height": 900})
         page.emulate_media(color_scheme=scheme)  # type: ignore[arg-type]
-        found += [f"{width} px, {scheme}: {each}" for each in faults(page)]
+        found += [f"{width} px, {scheme}: {each}" for each in find_accessibility_violations(page)]
     page.context.close()
     print(f"{place.name}, {language}: {size / 1000:.0f} kB, {len(found)} findings")
     return found
@@ -51,26 +59,26 @@ def wrong(city: LivingCity, place: Place, language: str) -> list[str]:
 
 @pytest.mark.parametrize(
     "language",
-    # A translated page goes through every check that its English version does.
+    # A translated page gets all the checks of its English version.
     [pytest.param(each, marks=pytest.mark.extended if each == "en" else ()) for each in LANGUAGES],
 )
-@pytest.mark.parametrize("place", PLACES + STATES, ids=lambda place: place.name)
-def test_every_page_is_light_translated_and_accessible(
-    city: LivingCity, findings: dict[tuple[str, str], list[str]], place: Place, language: str
+@pytest.mark.parametrize("place", MAIN_PAGES + OTHER_STATES, ids=lambda place: place.name)
+def test_every_page_is_small_translated_and_accessible(
+    city: RunningCity, findings: dict[tuple[str, str], list[str]], place: PageState, language: str
 ) -> None:
-    findings[place.name, language] = wrong(city, place, language)
+    findings[place.name, language] = find_problems(city, place, language)
     assert findings[place.name, language] == []
 
 
 @pytest.mark.timeout(900)
-def test_pages_of_a_node_without_a_majority_are_accessible(
-    city: LivingCity, findings: dict[tuple[str, str], list[str]]
+def test_pages_are_accessible_without_quorum(
+    city: RunningCity, findings: dict[tuple[str, str], list[str]]
 ) -> None:
     others = ("health", "tourism", "transport")
     for name in others:
         city.cluster[name].stop()
-    for place, language in product(HALTED, LANGUAGES):
-        findings[place.name, language] = wrong(city, place, language)
+    for place, language in product(NO_QUORUM_PAGES, LANGUAGES):
+        findings[place.name, language] = find_problems(city, place, language)
     city.cluster.start()
-    halted = {place.name for place in HALTED}
+    halted = {place.name for place in NO_QUORUM_PAGES}
     assert [found for (name, _), found in findings.items() if name in halted and found] == []

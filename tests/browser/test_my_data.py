@@ -1,4 +1,4 @@
-"""People see the uses of their data, have them checked and ask why. Nobody sees others' data."""
+"""Data subjects view, verify and inquire about their own access log, and no one else's."""
 
 import json
 from collections.abc import Iterator
@@ -12,18 +12,18 @@ from demo.cluster import TITLES, Cluster
 from demo.datasets import DATASETS
 from support.in_process_cluster import bootstrap_cluster
 
-from browser.browsing import chromium, expect, faults, visitor
-from browser.openid_server import ServedPerson
+from browser.helpers import chromium, expect, find_accessibility_violations, open_session
+from browser.openid_server import ProviderUser
 from browser.portal import (
-    OFTEN,
+    FREQUENT_INDEXING,
     PERSON,
     PORTAL,
-    be,
-    issuer,
-    open_portal,
+    register_issuer,
+    run_issuer,
     sign_in,
-    until_complete,
-    until_listed,
+    sign_in_until_complete,
+    switch_user,
+    wait_until_indexed,
 )
 
 if TYPE_CHECKING:
@@ -37,20 +37,20 @@ WHY = "allocation of social housing"
 
 @dataclass
 class City:
-    """Three departments, one of which has the portal. person: who signs in there."""
+    """Three departments, one of which hosts the portal. `person` is the user who signs in."""
 
     cluster: Cluster
     browser: "Browser"
-    person: ServedPerson
+    person: ProviderUser
     grant_id: str
 
     def open(self, **options: Any) -> "Page":
-        """Open a browser of its own."""
+        """Open a new browser context."""
         options |= {"base_url": self.cluster[PORTAL].url, "ignore_https_errors": True}
         return self.browser.new_context(locale="en-GB", **options).new_page()
 
     def use(self, who: sources.Person, case: str) -> None:
-        """Let housing read about a person."""
+        """Have housing access a person's data."""
         wanted = {
             "grant_id": self.grant_id,
             "purpose": story.PURPOSES[WHY],
@@ -66,21 +66,21 @@ def city(tmp_path_factory: pytest.TempPathFactory) -> Iterator[City]:
     with chromium() as browser:
         cluster = Cluster(tmp_path_factory.mktemp("city"), {name: TITLES[name] for name in names})
         try:
-            bootstrap_cluster(cluster, OFTEN)
+            bootstrap_cluster(cluster, FREQUENT_INDEXING)
             sources.write_residents(cluster[PORTAL].folder / "residents.db")
             table = {"kind": "sql", "dataset": "residents", "table": "residents"}
             cluster.add_source(PORTAL, table | {"url": "sqlite:///residents.db"})
-            with issuer(cluster) as person:
+            with run_issuer(cluster) as person:
                 cluster.start()
                 cluster[PORTAL].client("steward").post("/v1/datasets", DATASETS[PORTAL])
                 told = story.Story(cluster, story.Summary())
                 story.approve_grant(told)
-                open_portal(cluster, person)
+                register_issuer(cluster, person)
                 made = City(cluster, browser, person, told.grants["housing"])
                 made.use(PERSON, "H-17")
                 made.use(PERSON, "H-18")
                 made.use(NEIGHBOUR, "H-19")
-                until_listed(cluster, PORTAL)
+                wait_until_indexed(cluster, PORTAL)
                 yield made
         finally:
             cluster.close()
@@ -88,52 +88,50 @@ def city(tmp_path_factory: pytest.TempPathFactory) -> Iterator[City]:
 
 @pytest.fixture(autouse=True)
 def ada(city: City) -> None:
-    """The person signs in, unless a test says otherwise."""
-    be(city.person, PERSON.name, PERSON.id_number)
+    """The default user."""
+    switch_user(city.person, PERSON.name, PERSON.id_number)
 
 
-def test_a_person_sees_a_use_checks_it_asks_why_and_gets_an_answer(city: City) -> None:
+def test_subject_verifies_access_opens_inquiry_and_receives_reply(city: City) -> None:
     page = city.open()
-    until_complete(page, lambda: sign_in(page, city.person))
+    sign_in_until_complete(page, lambda: sign_in(page, city.person))
     expect(page.locator("h1")).to_contain_text("1 department accessed your data 2 times")
-    assert faults(page) == []
+    assert find_accessibility_violations(page) == []
 
     page.get_by_role("link", name="full name").first.click()
     page.get_by_label("This access seems wrong.").check()
     page.get_by_label("Your question").fill("I have a flat. Why did you look?")
-    assert faults(page) == []
+    assert find_accessibility_violations(page) == []
     page.get_by_role("button", name="Send inquiry").click()
     expect(page.locator("#inquiries")).to_contain_text("must reply by")
 
     housing = city.cluster["housing"]
-    office = visitor(city.browser, housing.url, housing.tokens["steward"]).new_page()
+    office = open_session(city.browser, housing.url, housing.tokens["steward"]).new_page()
     office.goto("/console/inbox")
     office.get_by_role("link", name="Reply").click()
     expect(office.locator("main")).to_contain_text("I have a flat")
     expect(office.locator("main")).to_contain_text("H-18")
-    assert faults(office) == []
+    assert find_accessibility_violations(office) == []
     office.get_by_label("Explain in plain language").fill("You are on the list for a larger one.")
     office.get_by_role("button", name="Send reply").click()
     expect(office.locator("h1")).to_contain_text("has replied")
 
     sign_in(page, city.person)
     expect(page.locator("#inquiries")).to_contain_text("a larger one")
-    until_listed(city.cluster, PORTAL)
+    wait_until_indexed(city.cluster, PORTAL)
     sign_in(page, city.person)
     expect(page.get_by_text("viewed this log on")).to_contain_text(
         "times)"
-    )  # also if somebody else did
+    )  # even if someone else did
     records = city.cluster["transport"].client("auditor").get("/v1/records", limit=500)["items"]
     assert "inquiry.reply" in {each["kind"] for each in records}
     ledger = json.dumps(records)
     assert not [each for each in (PERSON.id_number, "a flat", "a larger one") if each in ledger]
 
 
-def test_the_file_that_a_person_takes_away_holds_at_another_department(
-    city: City, tmp_path: Path
-) -> None:
+def test_downloaded_access_log_verifies_at_another_department(city: City, tmp_path: Path) -> None:
     page = city.open()
-    until_listed(city.cluster, PORTAL)
+    wait_until_indexed(city.cluster, PORTAL)
     sign_in(page, city.person)
     with page.expect_download() as download:
         page.get_by_role("link", name="Download with proofs").click()
@@ -156,7 +154,7 @@ def test_the_file_that_a_person_takes_away_holds_at_another_department(
     )
 
 
-def test_a_list_that_lacks_a_use_is_never_called_complete(city: City) -> None:
+def test_log_with_missing_entry_is_never_shown_as_complete(city: City) -> None:
     page = city.open()
 
     def shorten(route: "Route") -> None:
@@ -170,7 +168,7 @@ def test_a_list_that_lacks_a_use_is_never_called_complete(city: City) -> None:
     expect(page.locator("#complete")).to_be_hidden()
 
 
-def test_a_list_is_not_called_complete_if_offices_cannot_show_whom_uses_were_about(
+def test_log_is_incomplete_if_providers_cannot_prove_data_subjects(
     city: City,
 ) -> None:
     page = city.open()
@@ -179,7 +177,7 @@ def test_a_list_is_not_called_complete_if_offices_cannot_show_whom_uses_were_abo
         answer = route.fetch()
         route.fulfill(response=answer, body=answer.text().replace("unopened = ", "unopened = 3 + "))
 
-    page.route("**/uses.js*", lose)
+    page.route("**/access-log.js*", lose)
     sign_in(page, city.person)
     expect(page.locator("#check")).to_contain_text("cannot attribute to a person: 3.")
     expect(page.locator("#complete")).to_be_hidden()
@@ -191,14 +189,14 @@ def test_a_list_is_not_called_complete_if_offices_cannot_show_whom_uses_were_abo
     assert "complete" not in page.locator("#result").inner_text()
 
 
-def test_a_person_with_a_long_name_finds_the_way_out_on_a_phone(city: City) -> None:
-    be(city.person, "A" * 100, PERSON.id_number)
+def test_sign_out_is_reachable_on_phone_with_long_name(city: City) -> None:
+    switch_user(city.person, "A" * 100, PERSON.id_number)
     page = city.open(viewport={"width": 360, "height": 640})
     sign_in(page, city.person)
     expect(page.get_by_role("button", name="Sign out")).to_be_in_viewport(ratio=1)
 
 
-def test_without_scripts_a_person_sees_all_and_that_nothing_was_checked(city: City) -> None:
+def test_log_is_shown_as_unverified_without_javascript(city: City) -> None:
     page = city.open(java_script_enabled=False)
     sign_in(page, city.person)
     expect(page.locator("#check")).to_contain_text("has not verified")
@@ -207,7 +205,7 @@ def test_without_scripts_a_person_sees_all_and_that_nothing_was_checked(city: Ci
     expect(page.get_by_label("Your question")).to_be_visible()
 
 
-def test_the_next_person_at_a_browser_sees_nothing_of_the_one_before(city: City) -> None:
+def test_next_user_of_browser_sees_nothing_of_previous_user(city: City) -> None:
     first = city.open()
     sign_in(first, city.person)
     address = first.get_by_role("link", name="full name").first.get_attribute("href")
@@ -215,7 +213,7 @@ def test_the_next_person_at_a_browser_sees_nothing_of_the_one_before(city: City)
     csrf_token = first.locator("[name=csrf_token]").first.get_attribute("value")
     assert address and listed and csrf_token
 
-    be(city.person, NEIGHBOUR.name, NEIGHBOUR.id_number)
+    switch_user(city.person, NEIGHBOUR.name, NEIGHBOUR.id_number)
     second = first.context.new_page()
     sign_in(second, city.person)
     expect(second.locator("h1")).to_contain_text("1 department accessed your data once")
@@ -239,7 +237,7 @@ def test_the_next_person_at_a_browser_sees_nothing_of_the_one_before(city: City)
     expect(second.get_by_role("link", name="full name")).to_have_count(0)
 
 
-def test_no_browser_and_no_proxy_keeps_a_page_about_a_person(city: City) -> None:
+def test_personal_pages_are_not_cacheable(city: City) -> None:
     page = city.open()
     sign_in(page, city.person)
     use = page.get_by_role("link", name="full name").first.get_attribute("href")
@@ -257,10 +255,10 @@ def test_no_browser_and_no_proxy_keeps_a_page_about_a_person(city: City) -> None
     assert (cookie["httpOnly"], cookie["sameSite"], cookie["path"]) == (True, "Strict", "/my-data")
 
 
-def test_a_steward_at_the_same_browser_gets_no_persons_page(city: City) -> None:
+def test_steward_in_same_browser_cannot_open_personal_pages(city: City) -> None:
     portal = city.cluster[PORTAL]
     options: dict[str, Any] = {"ignore_https_errors": True}
-    context = visitor(city.browser, portal.url, portal.tokens["steward"], **options)
+    context = open_session(city.browser, portal.url, portal.tokens["steward"], **options)
     page = context.new_page()
     page.goto("/my-data")
     expect(page.get_by_role("link", name="Sign in")).to_be_visible()
@@ -271,10 +269,10 @@ def test_a_steward_at_the_same_browser_gets_no_persons_page(city: City) -> None:
     assert PERSON.name not in page.content()
 
 
-def test_a_parent_sees_the_list_of_a_child_and_until_when(city: City) -> None:
+def test_parent_sees_child_log_and_end_of_representation(city: City) -> None:
     until_s = 2**33
     represented = {"number": NEIGHBOUR.id_number, "until": until_s}
-    be(city.person, PERSON.name, PERSON.id_number, represents=represented)
+    switch_user(city.person, PERSON.name, PERSON.id_number, represents=represented)
     page = city.open()
     sign_in(page, city.person)
     expect(page.locator("h1")).to_contain_text("once")

@@ -1,4 +1,4 @@
-"""Oversight, as people see it: something odd happens, an auditor asks, a department answers."""
+"""The oversight page in a browser: an anomaly, an auditor's inquiry and the reply."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING
 
 import httpx2
 import pytest
-from apps.developing import ADA, PURPOSE, Developing, developing
+from apps.dev_consortium import ADA, PURPOSE, DevConsortium, run_dev_consortium
 from concordat_client import Client
 
 from audit.reports.anomalies import BASELINE_EXCHANGES_MIN
-from browser.browsing import expect, faults
-from browser.people import signed_in
+from browser.helpers import expect, find_accessibility_violations
+from browser.sessions import open_signed_in
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
@@ -22,15 +22,15 @@ PHONE = {"viewport": {"width": 390, "height": 844}, "color_scheme": "dark", "loc
 
 
 @pytest.fixture(scope="module")
-def desk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Developing]:
-    """The service desk of a consortium of its own, in which nobody has read anything yet."""
-    with developing(tmp_path_factory.mktemp("oversight")) as node:
+def desk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevConsortium]:
+    """The service desk of a fresh consortium with no exchanges yet."""
+    with run_dev_consortium(tmp_path_factory.mktemp("oversight")) as node:
         yield node
 
 
 @pytest.fixture(scope="module")
-def registry(desk: Developing) -> Developing:
-    """The registry, whose data the service desk reads."""
+def registry(desk: DevConsortium) -> DevConsortium:
+    """The registry that provides data to the service desk."""
     host, _, port = desk.url.rpartition(":")
     return replace(desk, url=f"{host}:{int(port) + 4}", token="cct_dev-registry-steward")
 
@@ -40,39 +40,40 @@ def title(page: "Page") -> str:
     return page.get_by_role("heading", level=1).inner_text()
 
 
-def asked(node: Developing, path: str, **body: str) -> httpx2.Response:
-    """Ask a node as a program does."""
+def call_api(node: DevConsortium, path: str, **body: str) -> httpx2.Response:
+    """Call a node's HTTP API."""
     headers = {"Authorization": f"Bearer {node.token}"}
     with httpx2.Client(base_url=f"{node.url}/v1/", headers=headers, trust_env=False) as client:
         return client.post(path, json=body) if body else client.get(path)
 
 
-def test_an_odd_exchange_is_noticed_asked_about_and_explained(
-    browser: "Browser", desk: Developing, registry: Developing
+def test_anomalous_exchange_triggers_alert_inquiry_and_reply(
+    browser: "Browser", desk: DevConsortium, registry: DevConsortium
 ) -> None:
-    auditor = signed_in(browser, registry, "auditor", java_script_enabled=False)
+    auditor = open_signed_in(browser, registry, "auditor", java_script_enabled=False)
     assert "No alerts" in title(auditor)
     with Client(desk.url, desk.token, genesis=desk.genesis) as client:
         for fields in [["registered"]] * BASELINE_EXCHANGES_MIN + [["registered", "name"]]:
             client.exchange(desk.grant_id, purpose=PURPOSE, case="C-1", query=ADA, fields=fields)
-    while "1 department triggered alerts" not in title(auditor):  # the node counts a moment later
+    # usage statistics are updated asynchronously
+    while "1 department triggered alerts" not in title(auditor):
         pass
     alert = auditor.get_by_role("listitem").filter(has_text="requested name of Residents")
     expect(alert).to_contain_text(f"previous {BASELINE_EXCHANGES_MIN} requests did not use")
     for settings in ({}, PHONE):
-        page = signed_in(browser, registry, "auditor", **settings)
+        page = open_signed_in(browser, registry, "auditor", **settings)
         page.goto("/console/oversight")
         page.locator(".asking summary").click()
-        assert faults(page) == []
+        assert find_accessibility_violations(page) == []
     alert.get_by_text("Ask Service Desk").click()
     alert.get_by_role("button", name="Request an explanation").click()
     heading = auditor.get_by_role("heading", level=1)
     expect(heading).to_contain_text("No other alerts")
     expect(heading).to_contain_text("1 inquiry is awaiting a reply")
-    steward = signed_in(browser, desk, "steward", java_script_enabled=False)
+    steward = open_signed_in(browser, desk, "steward", java_script_enabled=False)
     steward.goto("/console/inbox")
     steward.get_by_role("link", name="Registry requests an explanation").click()
-    assert faults(signed_in(browser, desk, "steward", **PHONE)) == []
+    assert find_accessibility_violations(open_signed_in(browser, desk, "steward", **PHONE)) == []
     steward.get_by_label("Your explanation").fill("The new form prints the name.")
     steward.get_by_role("button", name="Sign the reply").click()
     expect(steward.get_by_role("heading", level=1)).to_have_text(
@@ -80,16 +81,16 @@ def test_an_odd_exchange_is_noticed_asked_about_and_explained(
     )
     assert "inquiry" not in title(auditor)
     expect(auditor.get_by_text("The new form prints the name.")).to_be_visible()
-    (known,) = asked(registry, "inquiries?answered=true").json()["items"]
+    (known,) = call_api(registry, "inquiries?answered=true").json()["items"]
     assert (known["department"], known["topic"]) == ("service-desk", "new-field")
     assert known["reply"]["reason"] == "The new form prints the name."
-    (same,) = asked(registry, "alerts").json()
+    (same,) = call_api(registry, "alerts").json()
     assert same["fields"] == ["name"]
-    again = asked(registry, f"inquiries/{known['inquiry_id'][:16]}/reply", reason="No.")
+    again = call_api(registry, f"inquiries/{known['inquiry_id'][:16]}/reply", reason="No.")
     assert again.json()["code"] == "not-the-addressee"
 
 
-def test_an_operator_learns_who_may_see_it(browser: "Browser", desk: Developing) -> None:
-    page = signed_in(browser, desk, "operator")
+def test_operator_is_told_which_roles_have_access(browser: "Browser", desk: DevConsortium) -> None:
+    page = open_signed_in(browser, desk, "operator")
     page.goto("/console/oversight")
     expect(page.get_by_text("Permitted roles: auditor, steward")).to_be_visible()

@@ -1,22 +1,22 @@
-"""People check proofs in the browser: at a node, from a file, and beside the facts of a page."""
+"""Proof verification in the browser: on a node, from a local file and in page seals."""
 
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-from apps.developing import ADA, PURPOSE, Developing
+from apps.dev_consortium import ADA, PURPOSE, DevConsortium
 from concordat_client import Client
 
-from browser.browsing import expect, faults
-from browser.people import signed_in, visitor
+from browser.helpers import expect, find_accessibility_violations
+from browser.sessions import open_anonymous, open_signed_in
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page, Route
 
 
 @pytest.fixture(scope="module")
-def proofs(node: Developing) -> dict[str, bytes]:
-    """Proofs of each kind that a page checks."""
+def proofs(node: DevConsortium) -> dict[str, bytes]:
+    """One proof of each kind that the browser verifies."""
     with Client(node.url, node.token, genesis=node.genesis) as client:
         answer = client.exchange(node.grant_id, purpose=PURPOSE, case="P-1", query=ADA)
         return {
@@ -33,10 +33,10 @@ def drop(page: "Page", proof: bytes) -> None:
 
 
 @pytest.mark.slow
-def test_everybody_checks_proofs_without_sending_them(
-    browser: "Browser", node: Developing, proofs: dict[str, bytes], tmp_path: Path
+def test_proofs_are_verified_locally_without_upload(
+    browser: "Browser", node: DevConsortium, proofs: dict[str, bytes], tmp_path: Path
 ) -> None:
-    page = visitor(browser, node)
+    page = open_anonymous(browser, node)
     sent: list[str] = []
     page.on("request", lambda request: sent.append(f"{request.method} {request.url}"))
     page.goto("/verify")
@@ -56,23 +56,23 @@ def test_everybody_checks_proofs_without_sending_them(
             expect(result).to_contain_text("This proof is invalid")
         drop(page, b"a letter")
         expect(result).to_contain_text("The file is damaged.")
-        assert faults(page) == []
+        assert find_accessibility_violations(page) == []
     assert not [each for each in sent if not each.startswith("GET ")]
 
 
 @pytest.mark.slow
-def test_without_scripts_the_page_names_the_command(browser: "Browser", node: Developing) -> None:
-    page = visitor(browser, node, java_script_enabled=False)
+def test_page_shows_cli_command_without_javascript(browser: "Browser", node: DevConsortium) -> None:
+    page = open_anonymous(browser, node, java_script_enabled=False)
     page.goto("/verify")
     expect(page.get_by_text("concordat audit check proof.json")).to_be_visible()
     expect(page.get_by_label("Drop a proof file here")).to_be_hidden()
 
 
 @pytest.mark.slow
-def test_a_seal_fills_only_for_what_the_ledger_proves(
-    browser: "Browser", node: Developing, proofs: dict[str, bytes]
+def test_seal_is_filled_only_for_proven_facts(
+    browser: "Browser", node: DevConsortium, proofs: dict[str, bytes]
 ) -> None:
-    page = signed_in(browser, node, "steward")
+    page = open_signed_in(browser, node, "steward")
     page.goto("/console/exchange")
 
     def look() -> None:
@@ -85,7 +85,7 @@ def test_a_seal_fills_only_for_what_the_ledger_proves(
     expect(seal.locator(".checked")).to_be_visible()
     seal.click()
     expect(page.get_by_role("dialog")).to_contain_text("Your browser has verified this proof")
-    assert faults(page) == []
+    assert find_accessibility_violations(page) == []
 
     def lie(route: object) -> None:
         answer = route.fetch()  # type: ignore[attr-defined]
@@ -99,12 +99,12 @@ def test_a_seal_fills_only_for_what_the_ledger_proves(
 
 
 @pytest.mark.slow
-def test_a_seal_does_not_take_the_proof_of_another_exchange(
-    browser: "Browser", node: Developing, proofs: dict[str, bytes]
+def test_seal_rejects_proof_of_another_exchange(
+    browser: "Browser", node: DevConsortium, proofs: dict[str, bytes]
 ) -> None:
     with Client(node.url, node.token, genesis=node.genesis) as client:
         client.exchange(node.grant_id, purpose=PURPOSE, case="P-2", query=ADA)
-    page = signed_in(browser, node, "steward")
+    page = open_signed_in(browser, node, "steward")
     other = proofs["recorded a receipt"]
     page.route("**/v1/records/*/proof*", lambda route: route.fulfill(body=other))
     page.goto("/console/exchange")
@@ -114,10 +114,10 @@ def test_a_seal_does_not_take_the_proof_of_another_exchange(
 
 
 @pytest.mark.slow
-def test_a_seal_that_is_opened_early_tells_when_its_proof_is_checked(
-    browser: "Browser", node: Developing
+def test_seal_opened_early_updates_after_verification(
+    browser: "Browser", node: DevConsortium
 ) -> None:
-    page = signed_in(browser, node, "auditor")
+    page = open_signed_in(browser, node, "auditor")
     held: list[Route] = []
     page.route("**/v1/grants/*/proof", held.append)
     with page.expect_request("**/v1/grants/*/proof"):

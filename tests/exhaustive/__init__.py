@@ -1,1 +1,1 @@
-"""Every interleaving of the consensus core within stated bounds."""
+"""A bounded model checker that explores every interleaving of the real consensus core."""

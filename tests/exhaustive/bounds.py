@@ -1,25 +1,30 @@
-"""How far an exploration goes. Within these bounds it leaves nothing out."""
+"""The bounds within which an exploration is exhaustive."""
 
 from dataclasses import dataclass, field
 
 from consensus import Configuration, NodeId, Settings
 
 NODES: tuple[NodeId, ...] = (b"n1", b"n2", b"n3")
-WHOLE = Configuration(NODES)
+THREE_VOTERS = Configuration(NODES)
 
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """Each number is of the whole run, over all nodes, unless it says otherwise.
+    """Limits of one exploration. Counts are totals over the run and all nodes.
 
-    terms: no node ever has one above it. entries: proposed by clients, beside the empty entry with
-    which each term opens. crashes: each with a restart, at any moment. late_writes: how often a
-    write is still under way when its node goes on; otherwise it lands at once. beats: rounds of
-    heartbeats. lapses: how often a leader finds that it hears no quorum, or, where that matters, a
-    follower that it hears no leader. timeouts: campaigns begun, those for a vote before the vote
-    among them. compactions: of a node's log. transfers: of leadership, beside that of a leader that
-    votes no more. reads: that a leader is asked for. target: the voters that a leader may change
-    to, jointly; empty: no change.
+    Attributes:
+        terms: Highest term of any node.
+        entries: Client proposals, not counting the empty entry that starts each term.
+        crashes: Crashes at any point, each followed by a restart.
+        late_writes: Writes that stay in flight while their node continues. Others complete at once.
+        beats: Heartbeat rounds.
+        lapses: Times that a leader loses its quorum or, where it matters, a follower its leader.
+        timeouts: Campaigns started, including pre-vote campaigns.
+        compactions: Log compactions.
+        transfers: Leadership transfers, not counting that of a removed leader.
+        reads: Linearizable reads requested from a leader.
+        founding: The initial configuration.
+        target: The voters that a leader may change to by joint consensus. Empty for no change.
     """
 
     terms: int = 2
@@ -32,25 +37,25 @@ class Bounds:
     compactions: int = 0
     transfers: int = 0
     reads: int = 0
-    founding: Configuration = WHOLE
+    founding: Configuration = THREE_VOTERS
     target: tuple[NodeId, ...] = ()
     settings: Settings = field(default_factory=Settings)
 
     def __str__(self) -> str:
         numbers = [name for name in self.__slots__ if isinstance(getattr(self, name), int)]
-        said = [f"{getattr(self, name)} {name.replace('_', ' ')}" for name in numbers]
-        return ", ".join(said) + (", one change of voters" if self.target else "")
+        parts = [f"{getattr(self, name)} {name.replace('_', ' ')}" for name in numbers]
+        return ", ".join(parts) + (", one change of voters" if self.target else "")
 
 
 PLAIN = Settings(pre_vote=False, check_quorum=False)
-"""Without the two rules that only forbid: what is safe without them is the more so with them."""
+"""Disables PreVote and CheckQuorum. They only restrict behaviour, so safety carries over."""
 
-ALONE = Configuration((b"n1",), (), (b"n2", b"n3"))
-PAIR = Configuration((b"n1", b"n2"), (), (b"n3",))
-"""Two voters, and a learner that is to be the third."""
+ONE_VOTER = Configuration((b"n1",), (), (b"n2", b"n3"))
+TWO_VOTERS = Configuration((b"n1", b"n2"), (), (b"n3",))
+"""Two voters, and a learner to be promoted."""
 
 SMALL = {
-    "asked first, one term": Bounds(terms=1, entries=0, timeouts=1),
+    "pre-vote, one term": Bounds(terms=1, entries=0, timeouts=1),
     "one entry": Bounds(terms=1, entries=1, timeouts=1, beats=1, settings=PLAIN),
     "other voter, one crash": Bounds(
         terms=2,
@@ -62,15 +67,15 @@ SMALL = {
         settings=PLAIN,
     ),
     "promoted in one term": Bounds(
-        terms=1, entries=0, timeouts=1, founding=PAIR, target=NODES, settings=PLAIN
+        terms=1, entries=0, timeouts=1, founding=TWO_VOTERS, target=NODES, settings=PLAIN
     ),
 }
 """Explored by `make test`."""
 
 LARGE = {
-    "asked first": Bounds(terms=2, entries=0, timeouts=2),
-    "asked and unheard": Bounds(terms=1, entries=0, timeouts=3, lapses=1),
-    "handed over": Bounds(terms=2, entries=0, timeouts=1, transfers=1),
+    "pre-vote": Bounds(terms=2, entries=0, timeouts=2),
+    "pre-vote, lost contact": Bounds(terms=1, entries=0, timeouts=3, lapses=1),
+    "leadership transfer": Bounds(terms=2, entries=0, timeouts=1, transfers=1),
 }
 """Explored by `make test-all`."""
 
@@ -87,7 +92,7 @@ DEEP = {
     "late writes": Bounds(terms=2, entries=0, timeouts=2, crashes=1, late_writes=1, settings=PLAIN),
     "three terms": Bounds(terms=3, entries=0, timeouts=3, settings=PLAIN),
     "other voters": Bounds(
-        terms=2, entries=0, timeouts=2, founding=ALONE, target=(b"n2", b"n3"), settings=PLAIN
+        terms=2, entries=0, timeouts=2, founding=ONE_VOTER, target=(b"n2", b"n3"), settings=PLAIN
     ),
     "compacted": Bounds(terms=2, entries=0, timeouts=2, compactions=1, settings=PLAIN),
     "two entries": Bounds(terms=1, entries=2, timeouts=1, settings=PLAIN),
@@ -96,14 +101,16 @@ DEEP = {
         entries=0,
         timeouts=2,
         crashes=1,
-        founding=ALONE,
+        founding=ONE_VOTER,
         target=(b"n2", b"n3"),
         settings=PLAIN,
     ),
-    "promoted": Bounds(terms=2, entries=0, timeouts=2, founding=PAIR, target=NODES, settings=PLAIN),
+    "promoted": Bounds(
+        terms=2, entries=0, timeouts=2, founding=TWO_VOTERS, target=NODES, settings=PLAIN
+    ),
     "promoted, one crash": Bounds(
-        terms=1, entries=0, timeouts=1, crashes=1, founding=PAIR, target=NODES, settings=PLAIN
+        terms=1, entries=0, timeouts=1, crashes=1, founding=TWO_VOTERS, target=NODES, settings=PLAIN
     ),
     "three terms and heartbeats": Bounds(terms=3, entries=0, timeouts=3, beats=1, settings=PLAIN),
 }
-"""Bounds that take from minutes to hours. Seeded bugs show in them within seconds."""
+"""Bounds that take minutes to hours to exhaust. Seeded bugs are found in them within seconds."""

@@ -1,18 +1,18 @@
-"""Through everything a cluster can do within its bounds.
+"""State-space search over everything that a cluster can do within its bounds.
 
-A state of the cluster is the states of its nodes, the letters that were ever sent, what was ever
-decided, and what has been used up of the bounds. Any letter may arrive never, once or many times,
-early or late: loss, duplication and reordering have no bound.
+A cluster state consists of the node states, all messages ever sent, the history of decisions, and
+the budget used so far. A message may be delivered never, once or many times, at any point, so loss,
+duplication and reordering are unbounded.
 
-These states are left out, and nothing is lost:
+These reductions shrink the state space without losing behaviour:
 
-* Of states that differ in names alone, one is explored.
-* A state is skipped that another covers: the same nodes and history, no letter less, and no more
-  used up. Whatever the one can come to, the other can. Hence the order: what has used up least is
-  explored first, and of that what has most letters, so that few states are covered only later.
-* A node that is down behaves like one that gets no letters, so a crash and the restart are one.
-* A letter that can never lead to anything any more is forgotten; `check_spent` proves that it could
-  not, over every step that was met.
+* Symmetry: of states that differ only in node names, one is explored.
+* Subsumption: a state is skipped if another covers it, with the same nodes and history, a
+  superset of its messages and no more budget used. States with the least budget used, and
+  then the most messages, are explored first, so that few are covered only afterwards.
+* A stopped node behaves like one that receives nothing, so crash and restart are one step.
+* Obsolete messages, which can never have an effect again, are dropped. `check_obsolete`
+  verifies this for every step encountered.
 """
 
 from array import array
@@ -26,10 +26,10 @@ from consensus import NodeId
 from consensus.types import LogBroken
 from exhaustive import states as s
 from exhaustive.bounds import NODES, Bounds
-from exhaustive.mail import Mail
-from exhaustive.numbered import Numbers
-from exhaustive.renaming import Renaming, renamed
+from exhaustive.interning import Interner
+from exhaustive.message_sets import MessageClassifier
 from exhaustive.states import bits
+from exhaustive.symmetry import Renaming, renamed
 
 (
     ENTRIES,
@@ -44,235 +44,245 @@ from exhaustive.states import bits
     TRANSFERS,
     READS,
 ) = range(11)
-"""Places in what has been used up of the bounds."""
+"""Indexes into a `Used` tuple, which counts how much of each bound has been consumed."""
 
-PLACES = 11
+COUNTERS = 11
 
 Used = tuple[int, ...]
 Nodes = tuple[int, int, int]
 
 
-class Broken(AssertionError):
-    """An invariant does not hold; its text is the way that leads there."""
+class InvariantViolation(AssertionError):
+    """An invariant was violated. The message contains the counterexample trace."""
 
 
-class TooMany(Exception):
-    """There are more states than were to be explored."""
+class StateLimitExceeded(Exception):
+    """The exploration exceeded its state limit."""
 
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """What was ever decided. leaders: of each term from 0. decided: the longest executed history.
+    """Everything decided so far.
 
-    terms: for each of its entries a term in which it was executed first. asked: how many entries
-    were decided when a read was asked for that has no answer yet; -1: none waits.
+    Attributes:
+        leaders: The leader of each term, from 0.
+        decided: Token of the longest applied log.
+        terms: For each of its entries, the term in which it was first applied.
+        read_floor: Entries decided when the pending read was requested, or -1 if none is pending.
     """
 
     leaders: tuple[NodeId | None, ...]
     decided: bytes
     terms: tuple[int, ...]
-    asked: int = -1
+    read_floor: int = -1
 
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """One step: an input to a node, and whether its write stays under way."""
+    """One step: an input to a node, and whether the resulting write stays in flight."""
 
-    who: int
-    given: int
+    actor: int
+    input_id: int
     late: bool
 
 
 @dataclass(frozen=True, slots=True)
-class Explored:
-    """What an exploration found: nothing broken. states: of clusters, none covering another then.
+class ExplorationStats:
+    """Statistics of an exploration that found no violation.
 
-    leaders, decided: the most that were elected, and the most entries executed, on one way.
+    Attributes:
+        states: Cluster states explored, none of them covered by another at that time.
+        leaders: The most leaders elected on one path.
+        decided: The most entries applied on one path.
     """
 
     states: int
     moves: int
     node_states: int
     core_runs: int
-    letters: int
+    messages: int
     leaders: int
     decided: int
 
 
 class Exploration:
-    """One search. Raises Broken at the first state where an invariant does not hold."""
+    """One search. Raises InvariantViolation at the first state that violates an invariant."""
 
     def __init__(self, bounds: Bounds, *, deep: bool = False) -> None:
-        """deep: the newest state first, which finds what is broken sooner, and more in vain."""
+        """With `deep`, search depth-first, which finds violations sooner but repeats work."""
         self.bounds = bounds
         self._deep = deep
         self.states = s.States(bounds)
-        self.mail = Mail(self.states)
-        self.nodes = Numbers[Nodes]()
-        self.used = Numbers[Used]()
-        self.histories = Numbers[History]()
+        self.classifier = MessageClassifier(self.states)
+        self.nodes = Interner[Nodes]()
+        self.used = Interner[Used]()
+        self.histories = Interner[History]()
         self.history_images: list[tuple[int, ...]] = []
-        self._orders: dict[Nodes, tuple[int, list[int]]] = {}
-        self._worth: dict[Nodes, tuple[int, int]] = {}
-        self._here: set[tuple[Nodes, int, int, int]] = set()
+        self._canonical_cache: dict[Nodes, tuple[int, list[int]]] = {}
+        self._obsolete_cache: dict[Nodes, tuple[int, int]] = {}
+        self._visited: set[tuple[Nodes, int, int, int]] = set()
         self._agreed: set[tuple[int, int]] = set()
-        self._spends: dict[tuple[int, int], bool] = {}
-        self._most = (0, 0)
-        self._found = [array("I") for _ in range(3)]
-        self._letters: list[int] = []
+        self._covers_cache: dict[tuple[int, int], bool] = {}
+        self._maxima = (0, 0)
+        self._columns = [array("I") for _ in range(3)]
+        self._messages: list[int] = []
         self._came_from = array("q")
         self._moves = array("q")
         self._renamings = bytearray()
         self._covered = bytearray()
-        self._waiting: list[tuple[int, int, int]] = []
-        self._trying = Move(0, 0, False)
+        self._frontier: list[tuple[int, int, int]] = []
+        self._current_move = Move(0, 0, False)
         self._covering: dict[tuple[int, int], list[int]] = {}
 
-    def run(self, *, states_max: int = 10**9) -> Explored:
-        """Explores everything; TooMany if that is more than states_max states."""
+    def run(self, *, states_max: int = 10**9) -> ExplorationStats:
+        """Explore all states. Raises StateLimitExceeded beyond `states_max`."""
         empty = History((None,) * (self.bounds.terms + 1), b"", ())
-        used = self.used.of((0,) * PLACES)
-        self._add(self.states.founding(), self._history(empty), used, 0, -1, None)
+        used = self.used.intern((0,) * COUNTERS)
+        self._add(self.states.initial_states(), self._history(empty), used, 0, -1, None)
         explored = moves = 0
-        while self._waiting:
-            *_, state = heappop(self._waiting)
+        while self._frontier:
+            *_, state = heappop(self._frontier)
             if self._covered[state]:
                 continue
             explored += 1
             if explored > states_max:
-                raise TooMany(f"more than {states_max} states: {self.bounds}")
-            for move, nodes, history, used, mail in self._tried(state):
+                raise StateLimitExceeded(f"more than {states_max} states: {self.bounds}")
+            for move, nodes, history, used, in_flight in self._traced_successors(state):
                 moves += 1
-                self._add(nodes, history, used, mail, state, move)
-        return Explored(
+                self._add(nodes, history, used, in_flight, state, move)
+        return ExplorationStats(
             explored,
             moves,
             len(self.states.facts),
             self.states.runs,
-            len(self.states.letters),
-            *self._most,
+            len(self.states.messages),
+            *self._maxima,
         )
 
-    def _tried(self, state: int) -> Iterator[tuple[Move, Nodes, int, int, int]]:
-        """The successors; what breaks, in an invariant or in the core, is told with the way."""
+    def _traced_successors(self, state: int) -> Iterator[tuple[Move, Nodes, int, int, int]]:
+        """Yield the successors, adding the trace to any failure of an invariant or of the core."""
         try:
             yield from self.successors(state)
         except (AssertionError, LogBroken) as broken:
-            raise Broken(f"{broken}\n{self.story(state)}") from broken
+            raise InvariantViolation(f"{broken}\n{self.trace(state)}") from broken
 
-    def story(self, state: int) -> str:
-        """The way from new nodes to a state, and the step that was tried there, in words."""
-        way = []
+    def trace(self, state: int) -> str:
+        """Describe the path from the initial state to `state`, and the step attempted there."""
+        path = []
         while self._came_from[state] >= 0:
-            way.append((unpacked(self._moves[state]), self._renamings[state]))
+            path.append((unpack_move(self._moves[state]), self._renamings[state]))
             state = self._came_from[state]
         lines = []
         names = 0
-        for move, renaming in reversed(way):
-            lines.append(self._told(move, names))
-            names = self.states.product(self.states.inverse[renaming], names)
-        return "\n".join([*lines, self._told(self._trying, names)])
+        for move, renaming in reversed(path):
+            lines.append(self._describe_move(move, names))
+            names = self.states.compose(self.states.inverse[renaming], names)
+        return "\n".join([*lines, self._describe_move(self._current_move, names)])
 
-    def _told(self, move: Move, names: int) -> str:
-        who = self.states.images[names][move.who].decode()
-        late = ", its write under way" if move.late else ""
-        if move.given < 0:
-            return f"{who} {s.named(move.given)}{late}"
-        sender, _, message = self.states.letters[self.states.letter_images[move.given][names]]
-        return f"{sender.decode()} > {who}  {words.message(message)}{late}"
+    def _describe_move(self, move: Move, names: int) -> str:
+        actor = self.states.images[names][move.actor].decode()
+        late = ", write in flight" if move.late else ""
+        if move.input_id < 0:
+            return f"{actor} {s.describe_input(move.input_id)}{late}"
+        sender, _, message = self.states.messages[self.states.message_images[move.input_id][names]]
+        return f"{sender.decode()} > {actor}  {words.message(message)}{late}"
 
     def _add(
         self,
         nodes: Nodes,
         history: int,
         used: int,
-        mail: int,
+        in_flight: int,
         parent: int,
         move: Move | None,
     ) -> None:
-        """A state, unless it was here before or another covers it."""
-        here = (nodes, history, used, mail)
-        if here in self._here:
+        """Queue a state unless it was already visited or is covered by another."""
+        here = (nodes, history, used, in_flight)
+        if here in self._visited:
             return
-        self._here.add(here)
-        mail = self.mail.thinned(nodes, self._saturated(nodes, mail))
-        order = self._orders.get(nodes)
+        self._visited.add(here)
+        in_flight = self.classifier.deduplicate(nodes, self._saturated(nodes, in_flight))
+        order = self._canonical_cache.get(nodes)
         if order is None:
-            order = self._orders[nodes] = self._order(nodes)
-        kept, renamings = order
+            order = self._canonical_cache[nodes] = self._canonicalize(nodes)
+        representative, renamings = order
         images = [
-            (self.history_images[history][each], self.mail.image(mail, each), each)
+            (self.history_images[history][each], self.classifier.image(in_flight, each), each)
             for each in renamings
         ]
-        history, mail, renaming = min(images)
-        covering = self._covering.setdefault((kept, history), [])
-        letters, found_used = self._letters, self._found[2]
+        history, in_flight, renaming = min(images)
+        covering = self._covering.setdefault((representative, history), [])
+        messages, found_used = self._messages, self._columns[2]
         for other in covering:
-            if mail & letters[other] == mail and self._covers(found_used[other], used):
+            if in_flight & messages[other] == in_flight and self._covers(found_used[other], used):
                 return
         new = len(self._came_from)
-        still = []
+        uncovered = []
         for other in covering:
-            theirs = letters[other]
-            if mail & theirs == theirs and self._covers(used, found_used[other]):
+            theirs = messages[other]
+            if in_flight & theirs == theirs and self._covers(used, found_used[other]):
                 self._covered[other] = 1
             else:
-                still.append(other)
-        covering[:] = [*still, new]
+                uncovered.append(other)
+        covering[:] = [*uncovered, new]
         self._covered.append(0)
-        for found, value in zip(self._found, (kept, history, used), strict=True):
+        for found, value in zip(self._columns, (representative, history, used), strict=True):
             found.append(value)
-        self._letters.append(mail)
+        self._messages.append(in_flight)
         self._came_from.append(parent)
-        self._moves.append(0 if move is None else packed(move))
+        self._moves.append(0 if move is None else pack_move(move))
         self._renamings.append(renaming)
-        rank = (0, -new) if self._deep else (sum(self.used.values[used]), -mail.bit_count())
-        heappush(self._waiting, (*rank, new))
+        rank = (0, -new) if self._deep else (sum(self.used.values[used]), -in_flight.bit_count())
+        heappush(self._frontier, (*rank, new))
 
     def _covers(self, one: int, other: int) -> bool:
-        """Whether no more is used up than in the other."""
+        """Return whether budget usage `one` is at most `other` in every component."""
         if one == other:
             return True
-        known = self._spends.get((one, other))
+        known = self._covers_cache.get((one, other))
         if known is None:
             pairs = zip(self.used.values[one], self.used.values[other], strict=True)
-            known = self._spends[(one, other)] = all(mine <= theirs for mine, theirs in pairs)
+            known = self._covers_cache[(one, other)] = all(mine <= theirs for mine, theirs in pairs)
         return known
 
     # Moves.
 
     def successors(self, state: int) -> Iterator[tuple[Move, Nodes, int, int, int]]:
-        """Every state one step away, with the step."""
-        place, history, used_number = (found[state] for found in self._found)
-        nodes, used = self.nodes.values[place], self.used.values[used_number]
-        mail = self._letters[state]
-        for who, node in enumerate(nodes):
-            for letter in bits(self.mail.moving(node, mail)):
-                yield from self._steps(nodes, history, used, mail, who, letter)
-        for who in range(len(NODES)):
-            for given, after in self._inputs(used, self.states.facts[nodes[who]]):
-                yield from self._steps(nodes, history, after, mail, who, given)
+        """Yield every state one step away, with the move that leads to it."""
+        index, history, used_number = (found[state] for found in self._columns)
+        nodes, used = self.nodes.values[index], self.used.values[used_number]
+        in_flight = self._messages[state]
+        for actor, node in enumerate(nodes):
+            for message_id in bits(self.classifier.state_changing(node, in_flight)):
+                yield from self._steps(nodes, history, used, in_flight, actor, message_id)
+        for actor in range(len(NODES)):
+            for input_id, after in self._inputs(used, self.states.facts[nodes[actor]]):
+                yield from self._steps(nodes, history, after, in_flight, actor, input_id)
 
-    def _saturated(self, nodes: Nodes, mail: int) -> int:
-        """The letters, and all that arriving letters lead to without changing a node."""
-        worthless = self._worthless(nodes)
+    def _saturated(self, nodes: Nodes, in_flight: int) -> int:
+        """Add all messages that deliveries can trigger without changing any node's state."""
+        obsolete = self._obsolete_messages(nodes)
         while True:
             sent = 0
             for node in nodes:
-                sent |= self.mail.answers(node, mail)
-            more = (mail | sent) & ~worthless
-            if more == mail:
-                return mail
-            mail = more
-            worthless = self._worthless(nodes)
+                sent |= self.classifier.responses(node, in_flight)
+            more = (in_flight | sent) & ~obsolete
+            if more == in_flight:
+                return in_flight
+            in_flight = more
+            obsolete = self._obsolete_messages(nodes)
 
-    def _worthless(self, nodes: Nodes) -> int:
-        """The letters that can lead to nothing any more, of all that there are by now."""
-        known = self._worth.get(nodes)
-        if known is None or known[0] != len(self.states.letters):
+    def _obsolete_messages(self, nodes: Nodes) -> int:
+        """Return the known messages that can no longer have any effect."""
+        known = self._obsolete_cache.get(nodes)
+        if known is None or known[0] != len(self.states.messages):
             one, other, last = nodes
-            spent = self.mail.spent(one) | self.mail.spent(other) | self.mail.spent(last)
-            known = self._worth[nodes] = (len(self.states.letters), spent)
+            obsolete = (
+                self.classifier.obsolete(one)
+                | self.classifier.obsolete(other)
+                | self.classifier.obsolete(last)
+            )
+            known = self._obsolete_cache[nodes] = (len(self.states.messages), obsolete)
         return known[1]
 
     def _inputs(self, used: Used, facts: s.Facts) -> Iterator[tuple[int, Used]]:
@@ -289,8 +299,8 @@ class Exploration:
             if used[READS] < bounds.reads:
                 yield s.READ, spend(used, READS)
             if used[TRANSFERS] < bounds.transfers:
-                for place in range(len(NODES)):
-                    yield s.TRANSFER - place, spend(used, TRANSFERS)
+                for index in range(len(NODES)):
+                    yield s.TRANSFER - index, spend(used, TRANSFERS)
         elif facts.term < bounds.terms and used[TIMEOUTS] < bounds.timeouts:
             yield s.TIMEOUT, spend(used, TIMEOUTS)
         matters = facts.role == "leader" or bounds.settings.check_quorum
@@ -299,228 +309,242 @@ class Exploration:
         if used[COMPACTIONS] < bounds.compactions:
             yield s.COMPACT, spend(used, COMPACTIONS)
         if facts.writing:
-            yield s.LAND, used
+            yield s.FINISH_WRITE, used
         if used[CRASHES] < bounds.crashes:
             yield s.CRASH, spend(used, CRASHES)
 
     def _steps(
-        self, nodes: Nodes, history: int, used: Used, mail: int, who: int, given: int
+        self, nodes: Nodes, history: int, used: Used, in_flight: int, actor: int, input_id: int
     ) -> Iterator[tuple[Move, Nodes, int, int, int]]:
-        """The step, and the same with the write that it causes still under way."""
-        number = used[ENTRIES] if given == s.PROPOSE else 0
-        before = nodes[who]
-        self._trying = Move(who, given, False)
-        step = self.states.step(before, given, number=number)
-        yield from self._after(nodes, history, used, mail, self._trying, step)
+        """Yield the step, and its variant in which the resulting write stays in flight."""
+        number = used[ENTRIES] if input_id == s.PROPOSE else 0
+        before = nodes[actor]
+        self._current_move = Move(actor, input_id, False)
+        step = self.states.step(before, input_id, number=number)
+        yield from self._after(nodes, history, used, in_flight, self._current_move, step)
         if not self.bounds.late_writes:
             return
-        was_writing = self.states.facts[before].writing and given != s.LAND
+        was_writing = self.states.facts[before].writing and input_id != s.FINISH_WRITE
         if was_writing or used[LATE] < self.bounds.late_writes:
-            self._trying = Move(who, given, True)
-            step = self.states.step(before, given, number=number, late=True)
+            self._current_move = Move(actor, input_id, True)
+            step = self.states.step(before, input_id, number=number, late=True)
             if self.states.facts[step.state].writing:
                 after = used if was_writing else spend(used, LATE)
-                yield from self._after(nodes, history, after, mail, self._trying, step)
+                yield from self._after(nodes, history, after, in_flight, self._current_move, step)
 
     def _after(
-        self, nodes: Nodes, history: int, used: Used, mail: int, move: Move, step: s.Step
+        self, nodes: Nodes, history: int, used: Used, in_flight: int, move: Move, step: s.Step
     ) -> Iterator[tuple[Move, Nodes, int, int, int]]:
-        who = move.who
+        actor = move.actor
         if self.states.facts[step.state].term > self.bounds.terms:
             return
-        if step.state == nodes[who]:
+        if step.state == nodes[actor]:
             after = nodes
         else:
             changed = list(nodes)
-            changed[who] = step.state
+            changed[actor] = step.state
             after = (changed[0], changed[1], changed[2])
-        mail_after = (mail | step.letters) & ~self._worthless(after)
-        if after == nodes and mail_after == mail:
+        in_flight_after = (in_flight | step.sent) & ~self._obsolete_messages(after)
+        if after == nodes and in_flight_after == in_flight:
             return
-        history_after = self._judge(nodes, history, after, move, step)
-        yield move, after, history_after, self.used.of(used), mail_after
+        history_after = self._check_step(nodes, history, after, move, step)
+        yield move, after, history_after, self.used.intern(used), in_flight_after
 
-    # Names.
+    # Symmetry reduction.
 
-    def _order(self, nodes: Nodes) -> tuple[int, list[int]]:
-        """The number of the least image of three nodes, and the renamings that lead to it."""
+    def _canonicalize(self, nodes: Nodes) -> tuple[int, list[int]]:
+        """Return the id of the canonical (least) image of the nodes, and the renamings that give
+        it.
+        """
         found: dict[Nodes, list[int]] = {}
         for renaming, images in enumerate(self.states.images):
             image = [0, 0, 0]
-            for place, state in enumerate(nodes):
-                image[NODES.index(images[place])] = self.states.state_images[state][renaming]
+            for index, state in enumerate(nodes):
+                image[NODES.index(images[index])] = self.states.state_images[state][renaming]
             found.setdefault((image[0], image[1], image[2]), []).append(renaming)
         least = min(found)
-        return self.nodes.of(least), found[least]
+        return self.nodes.intern(least), found[least]
 
     def _history(self, history: History) -> int:
-        """The number of a history; its images are numbered with it."""
-        number = self.histories.of(history)
+        """Intern a history together with its renamed images, and return its id."""
+        number = self.histories.intern(history)
         if number == len(self.history_images):
-            all_words = self.states.histories.renamings
-            orbit = [renamed_history(history, words) for words in all_words]
+            renamings = self.states.histories.renamings
+            orbit = [renamed_history(history, words) for words in renamings]
             for image in orbit:
-                self.histories.of(image)
+                self.histories.intern(image)
             for image in self.histories.values[number:]:
-                images = [renamed_history(image, words) for words in all_words]
-                self.history_images.append(tuple(self.histories.of(each) for each in images))
+                images = [renamed_history(image, words) for words in renamings]
+                self.history_images.append(tuple(self.histories.intern(each) for each in images))
         return number
 
     # Invariants.
 
-    def _judge(self, nodes: Nodes, number: int, after: Nodes, move: Move, step: s.Step) -> int:
-        """Checks what a step led to; the history after it."""
+    def _check_step(self, nodes: Nodes, number: int, after: Nodes, move: Move, step: s.Step) -> int:
+        """Check the invariants after a step, and return the id of the resulting history."""
         all_facts = self.states.facts
-        who = move.who
-        one, other = all_facts[nodes[who]], all_facts[step.state]
+        actor = move.actor
+        one, other = all_facts[nodes[actor]], all_facts[step.state]
         history = changed = self.histories.values[number]
         if other.role == "leader" and history.leaders[other.term] != other.node:
             if history.leaders[other.term] is not None:
-                raise Broken(f"election safety: two leaders in term {other.term}")
+                raise InvariantViolation(f"election safety: two leaders in term {other.term}")
             leaders = list(history.leaders)
             leaders[other.term] = other.node
             changed = replace(history, leaders=tuple(leaders))
         for token in step.executed:
-            changed = self._executed(changed, token, other.term)
-        if move.given == s.READ:
-            changed = replace(changed, asked=len(changed.terms))
+            changed = self._record_applied(changed, token, other.term)
+        if move.input_id == s.READ:
+            changed = replace(changed, read_floor=len(changed.terms))
         for index in step.reads:
-            if 0 <= index < changed.asked:
-                raise Broken(f"a read as of {index} misses what was decided before it was asked")
-            changed = replace(changed, asked=-1)
+            if 0 <= index < changed.read_floor:
+                raise InvariantViolation(
+                    f"a read as of {index} misses entries decided before the request"
+                )
+            changed = replace(changed, read_floor=-1)
         if other.applied != one.applied:
-            self._installed(changed, other.applied)
+            self._check_applied(changed, other.applied)
         facts = [all_facts[each] for each in after]
         if other.role == "leader" == one.role and other.term == one.term:
-            match_rises(one, other)
+            check_match_monotonic(one, other)
         if other.role == "leader" and other.committed > one.committed:
-            committed_on_quorum(one, other, facts)
-        for place, peer in enumerate(after):
-            if place != who and (step.state, peer) not in self._agreed:
-                agree(other, all_facts[peer])
+            check_commit_quorum(one, other, facts)
+        for position, peer in enumerate(after):
+            if position != actor and (step.state, peer) not in self._agreed:
+                check_logs_agree(other, all_facts[peer])
                 self._agreed.add((step.state, peer))
         if changed is history:
             return number
         for each in facts:
             if each.role == "leader":
-                self._complete(changed, each)
+                self._check_leader_completeness(changed, each)
         elected = sum(leader is not None for leader in changed.leaders)
-        self._most = (max(self._most[0], elected), max(self._most[1], len(changed.terms)))
+        self._maxima = (max(self._maxima[0], elected), max(self._maxima[1], len(changed.terms)))
         return self._history(changed)
 
-    def _executed(self, history: History, token: bytes, term: int) -> History:
+    def _record_applied(self, history: History, token: bytes, term: int) -> History:
         extends = self.states.histories.extends
         if history.decided and extends(history.decided, token):
             return history
         if not extends(token, history.decided or NO_TOKEN):
-            raise Broken("state machine safety: two entries are executed at one index")
+            raise InvariantViolation("state machine safety: two entries are executed at one index")
         return replace(history, decided=token, terms=(*history.terms, term))
 
-    def _installed(self, history: History, token: bytes) -> None:
-        """What counts as executed was decided; a state that is installed is no other."""
+    def _check_applied(self, history: History, token: bytes) -> None:
+        """Check that the applied state, including an installed snapshot, was decided."""
         if token and not self.states.histories.extends(history.decided, token):
-            raise Broken("state machine safety: a state was installed that nobody decided")
+            raise InvariantViolation("state machine safety: an undecided snapshot was installed")
 
-    def _complete(self, history: History, leader: s.Facts) -> None:
-        """A leader has every entry that was decided in an earlier term (Raft §5.4)."""
+    def _check_leader_completeness(self, history: History, leader: s.Facts) -> None:
+        """Check that a leader has every entry decided in an earlier term (Raft §5.4)."""
         token = history.decided
         for index in range(len(history.terms), 0, -1):
             if min(history.terms[index - 1 :]) < leader.term and (
                 len(leader.log) < index or (leader.log[index - 1] or (0, token))[1] != token
             ):
-                raise Broken(f"leader completeness: the leader of {leader.term} lacks {index}")
+                raise InvariantViolation(
+                    f"leader completeness: the leader of {leader.term} lacks {index}"
+                )
             token = self.states.histories.previous(token)
 
-    def check_spent(self) -> int:
-        """Proves that letters that were forgotten would have done nothing; the pairs looked at.
+    def check_obsolete(self) -> int:
+        """Verify that dropping obsolete messages was sound, and return the number of pairs checked.
 
-        A letter that is spent in a state changes and answers nothing there, and is spent after
-        every step from it that was met.
+        A message that is obsolete in a state must cause no change and no response there, and must
+        remain obsolete after every step encountered from that state.
         """
         pairs = 0
-        spent: dict[int, int] = {}
+        obsolete: dict[int, int] = {}
         for state, after in list(self.states.edges()):
-            if state not in spent:
-                spent[state] = self.mail.spent(state)
-                for letter in bits(spent[state]):
-                    step = self.mail.arrived(state, letter)
-                    assert step.state == state and not step.letters, self.states.letters[letter]
-            lost = spent[state] & ~self.mail.spent(after)
+            if state not in obsolete:
+                obsolete[state] = self.classifier.obsolete(state)
+                for message_id in bits(obsolete[state]):
+                    step = self.classifier.deliver(state, message_id)
+                    assert step.state == state and not step.sent, self.states.messages[message_id]
+            lost = obsolete[state] & ~self.classifier.obsolete(after)
             assert not lost, (self.states.facts[state], self.states.facts[after])
-            pairs += spent[state].bit_count()
+            pairs += obsolete[state].bit_count()
         return pairs
 
-    def check_same(self) -> int:
-        """Proves that letters of which one was kept for many lead to the same; the pairs looked at.
+    def check_equivalence(self) -> int:
+        """Verify that merging equivalent messages was sound, and return the number of pairs
+        checked.
 
-        After every step that was met from a state in which two letters are the same, they are the
-        same again, or spent. They lead to one state; as long as they are known, each is answered
-        as it was before, which was sent already, and later both are answered alike.
+        Two messages that are equivalent in a state must be equivalent or obsolete after every step
+        encountered from it, and lead to the same state. While they are redundant, each gets the
+        response that was already sent for it. After that, both get the same response.
         """
         pairs = 0
         for state, after in sorted(set(self.states.edges())):
-            for letters in self.mail.classes(state).values():
-                first, *others = letters
-                kept = self._led(state, after, first)
+            for messages in self.classifier.classes(state).values():
+                first, *others = messages
+                representative = self._effect_after(state, after, first)
                 for other in others:
                     pairs += 1
-                    assert kept == self._led(state, after, other), self.states.facts[state]
+                    assert representative == self._effect_after(state, after, other), (
+                        self.states.facts[state]
+                    )
         return pairs
 
-    def _led(self, state: int, after: int, letter: int) -> tuple[object, ...]:
-        """Where a letter leads one step later, and what it is answered beside what it was."""
-        sender, _, message = self.states.letters[letter]
+    def _effect_after(self, state: int, after: int, message_id: int) -> tuple[object, ...]:
+        """Return the state, changed responses and equivalence key of a delivery one step later."""
+        sender, _, message = self.states.messages[message_id]
         facts = self.states.facts[after]
-        step, before = self.mail.arrived(after, letter), self.mail.arrived(state, letter)
-        worth = (
-            None
-            if s.is_spent(facts, message)
-            else s.sameness(facts, message, sender, self.states.histories)
+        step, before = (
+            self.classifier.deliver(after, message_id),
+            self.classifier.deliver(state, message_id),
         )
-        known = worth is not None and worth[0] == s.KNOWN
-        said = step.letters ^ before.letters if known else step.letters
-        return step.state, said, worth
+        key = (
+            None
+            if s.is_obsolete(facts, message)
+            else s.equivalence_key(facts, message, sender, self.states.histories)
+        )
+        known = key is not None and key[0] == s.REDUNDANT
+        responses = step.sent ^ before.sent if known else step.sent
+        return step.state, responses, key
 
 
 NO_TOKEN = bytes(32)
 """The hash before the first entry."""
 
 
-def packed(move: Move) -> int:
-    """A move as a number."""
-    return ((move.given + 16) * 2 + move.late) * 4 + move.who
+def pack_move(move: Move) -> int:
+    """Encode a move as an integer."""
+    return ((move.input_id + 16) * 2 + move.late) * 4 + move.actor
 
 
-def unpacked(number: int) -> Move:
-    """The move of a number."""
+def unpack_move(number: int) -> Move:
+    """Decode a move from an integer."""
     return Move(number % 4, number // 8 - 16, bool(number // 4 % 2))
 
 
-def spend(used: Used, place: int) -> Used:
-    """One more of what the bounds count."""
-    return (*used[:place], used[place] + 1, *used[place + 1 :])
+def spend(used: Used, index: int) -> Used:
+    """Increment one budget counter."""
+    return (*used[:index], used[index] + 1, *used[index + 1 :])
 
 
-def renamed_history(history: History, words: Renaming) -> History:
-    """The history with every name exchanged."""
-    leaders = tuple(None if each is None else words[each] for each in history.leaders)
-    return replace(history, leaders=leaders, decided=renamed(history.decided, words))
+def renamed_history(history: History, renaming: Renaming) -> History:
+    """Apply a renaming to a history."""
+    leaders = tuple(None if each is None else renaming[each] for each in history.leaders)
+    return replace(history, leaders=leaders, decided=renamed(history.decided, renaming))
 
 
-def agree(one: s.Facts, other: s.Facts) -> None:
-    """Log matching (Raft §5.3), and no copy is counted that is not on disk."""
+def check_logs_agree(one: s.Facts, other: s.Facts) -> None:
+    """Check log matching (Raft §5.3), and that leaders count only durable replicas."""
     for mine, theirs in zip(one.log, other.log, strict=False):
         if mine is not None and theirs is not None and mine[0] == theirs[0] and mine != theirs:
-            raise Broken(f"log matching: two entries of term {mine[0]} at one index")
+            raise InvariantViolation(f"log matching: two entries of term {mine[0]} at one index")
     for leader, peer in ((one, other), (other, one)):
         if leader.role == "leader" and peer.durable_term <= leader.term:
             match = dict(leader.match).get(peer.node, 0)
-            if not held(peer, match, leader):
-                raise Broken(f"the leader of {leader.term} counts a copy that is not on disk")
+            if not has_durable_entry(peer, match, leader):
+                raise InvariantViolation(
+                    f"the leader of {leader.term} counts a copy that is not on disk"
+                )
 
 
-def held(peer: s.Facts, index: int, leader: s.Facts) -> bool:
-    """Whether a peer has the leader's entry at an index on disk, or what was decided instead."""
+def has_durable_entry(peer: s.Facts, index: int, leader: s.Facts) -> bool:
+    """Return whether the peer durably stores the leader's entry at `index`, or has compacted it."""
     if not index:
         return True
     if len(peer.durable) < index:
@@ -529,22 +553,26 @@ def held(peer: s.Facts, index: int, leader: s.Facts) -> bool:
     return mine is None or theirs is None or mine == theirs
 
 
-def match_rises(before: s.Facts, after: s.Facts) -> None:
-    """Within a term a leader never takes back what a peer acknowledged (R17)."""
+def check_match_monotonic(before: s.Facts, after: s.Facts) -> None:
+    """Check that a leader never lowers a match index within a term (R17)."""
     known = dict(after.match)
     for peer, match in before.match:
         if known.get(peer, match) < match:
-            raise Broken(f"the leader of {after.term} lowers a match index")
+            raise InvariantViolation(f"the leader of {after.term} lowers a match index")
 
 
-def committed_on_quorum(before: s.Facts, after: s.Facts, nodes: list[s.Facts]) -> None:
-    """What a leader commits is on the disks of a majority of every set in force, and ends with an
-    entry of its own term (Raft §5.4.2)."""
+def check_commit_quorum(before: s.Facts, after: s.Facts, nodes: list[s.Facts]) -> None:
+    """Check that a commit is durable on a majority of each voter set and ends in the leader's term.
+
+    See Raft §5.4.2.
+    """
     last = after.log[after.committed - 1]
     if last is not None and last[0] != after.term:
-        raise Broken(f"the leader of {after.term} commits an entry of {last[0]} by its copies")
-    holders = {each.node for each in nodes if held(each, after.committed, after)}
+        raise InvariantViolation(
+            f"the leader of {after.term} commits an entry of {last[0]} by replicas"
+        )
+    holders = {each.node for each in nodes if has_durable_entry(each, after.committed, after)}
     for sets in (before.sets, after.sets):
         if all(2 * len(voters & holders) > len(voters) for voters in sets):
             return
-    raise Broken("committed by what is on no majority's disks")
+    raise InvariantViolation("a committed entry is not durable on a majority")

@@ -1,4 +1,4 @@
-"""Everything a small cluster can do keeps every invariant; and a broken line is found at once."""
+"""Bounded model checking: invariants hold in every reachable state, and seeded bugs are found."""
 
 from random import Random
 
@@ -7,11 +7,11 @@ from scenarios import words
 from sim.bugs import seeded_by_name
 
 from exhaustive.bounds import DEEP, LARGE, NODES, PLAIN, SMALL, Bounds
-from exhaustive.explore import Broken, Exploration, TooMany
+from exhaustive.explore import Exploration, InvariantViolation, StateLimitExceeded
 from exhaustive.states import PROPOSE, TIMEOUT, Facts, States, bits
 
 STATES_MAX = 60_000
-"""States within which a broken line has to show."""
+"""A seeded bug must be found within this many states."""
 
 BUGS = {
     "an entry of an earlier term is committed by counting replicas": "late writes",
@@ -30,82 +30,82 @@ BUGS = {
     "a read is confirmed by responses to an older round": "a read",
     "a heartbeat commits beyond the follower's match index": "three terms and heartbeats",
 }
-"""Seeded bugs, and the bounds within which the exploration finds each, in seconds."""
+"""Seeded bugs, each with the bounds within which the exploration finds it in seconds."""
 
 
 def explore(name: str, bounds: Bounds) -> None:
-    """Explores everything within bounds, and proves that nothing was left out that matters."""
+    """Explore all states within the bounds, and verify that the reductions were sound."""
     exploration = Exploration(bounds)
     explored = exploration.run()
-    pairs = exploration.check_spent() + exploration.check_same()
+    pairs = exploration.check_obsolete() + exploration.check_equivalence()
     print(
         f"{name}: exhausted within bounds ({bounds}): {explored.states:,} states, {pairs:,} pairs"
     )
-    assert explored.leaders == bounds.terms, "somebody led in every term on some way"
+    assert explored.leaders == bounds.terms, "some path has a leader in every term"
     assert explored.decided >= 1 + bounds.entries
     assert pairs > 0
 
 
 @pytest.mark.parametrize("name", SMALL)
-def test_everything_within_small_bounds_keeps_every_invariant(name: str) -> None:
+def test_invariants_hold_within_small_bounds(name: str) -> None:
     explore(name, SMALL[name])
 
 
 @pytest.mark.extended
 @pytest.mark.timeout(1_200)
 @pytest.mark.parametrize("name", LARGE)
-def test_everything_within_large_bounds_keeps_every_invariant(name: str) -> None:
+def test_invariants_hold_within_large_bounds(name: str) -> None:
     explore(name, LARGE[name])
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("bug", "name"), BUGS.items(), ids=BUGS)
-def test_a_broken_line_is_found(bug: str, name: str) -> None:
-    with seeded_by_name(bug), pytest.raises(Broken) as found:
+def test_seeded_bug_violates_invariant(bug: str, name: str) -> None:
+    with seeded_by_name(bug), pytest.raises(InvariantViolation) as found:
         Exploration((SMALL | LARGE | DEEP)[name], deep=True).run(states_max=STATES_MAX)
-    assert "times out" in str(found.value), "the way that leads there is told"
+    assert "times out" in str(found.value), "the error contains the trace"
 
 
-def test_more_states_than_were_asked_for_are_no_success() -> None:
-    with pytest.raises(TooMany):
+def test_exceeding_state_limit_raises() -> None:
+    with pytest.raises(StateLimitExceeded):
         Exploration(SMALL["one entry"]).run(states_max=10)
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_to_rename_the_nodes_and_to_step_is_to_step_and_to_rename(seed: int) -> None:
+def test_symmetry_reduction_commutes_with_steps(seed: int) -> None:
     bounds = Bounds(terms=3, entries=2, settings=PLAIN)
-    assert walked(States(bounds), seed) == walked(States(bounds, symmetric=False), seed)
+    assert random_walk(States(bounds), seed) == random_walk(States(bounds, symmetric=False), seed)
 
 
-def walked(states: States, seed: int) -> list[tuple[object, ...]]:
-    """A random walk: what each node it moved then looks like, whatever the numbers of states."""
+def random_walk(states: States, seed: int) -> list[tuple[object, ...]]:
+    """Take a random walk and return the stepped node's facts after each step."""
     random = Random(seed)
-    nodes = list(states.founding())
-    mail: set[int] = set()
+    nodes = list(states.initial_states())
+    in_flight: set[int] = set()
     seen = []
     for _ in range(120):
-        ordered = sorted(mail, key=lambda each: told(states, each))
+        ordered = sorted(in_flight, key=lambda each: describe_message(states, each))
         if ordered and random.random() < 0.85:
-            given = random.choice(ordered)
-            who = states.receiver[given]
+            input_id = random.choice(ordered)
+            actor = states.receiver[input_id]
         else:
-            who = random.randrange(len(NODES))
-            leads = states.facts[nodes[who]].role == "leader"
-            given = PROPOSE if leads else TIMEOUT
-        step = states.step(nodes[who], given)
-        nodes[who] = step.state
-        mail |= set(bits(step.letters))
+            actor = random.randrange(len(NODES))
+            leads = states.facts[nodes[actor]].role == "leader"
+            input_id = PROPOSE if leads else TIMEOUT
+        step = states.step(nodes[actor], input_id)
+        nodes[actor] = step.state
+        in_flight |= set(bits(step.sent))
         seen.append(without_tokens(states.facts[step.state]))
     return seen
 
 
-def told(states: States, letter: int) -> str:
-    sender, to, message = states.letters[letter]
+def describe_message(states: States, message_id: int) -> str:
+    sender, to, message = states.messages[message_id]
     return f"{sender!r} {to!r} {words.message(message)}"
 
 
 def without_tokens(facts: Facts) -> tuple[object, ...]:
-    """What can be compared between explorations, whose tokens for histories differ."""
+    """Return the facts without hash tokens, which differ between explorations."""
     terms = tuple(each and each[0] for each in facts.log)
     match = sorted(facts.match)
     return (facts.node, facts.term, facts.role, facts.leader, facts.committed, terms, match)

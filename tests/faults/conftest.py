@@ -1,4 +1,4 @@
-"""Three nodes on hosts of their own, founded once a module and started anew for each test."""
+"""Three nodes on separate hosts, bootstrapped once per module and restarted for each test."""
 
 from collections.abc import Iterator
 
@@ -6,41 +6,43 @@ import pytest
 from demo.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 
-from faults.network import Network, made_network, place_on
+from faults.network import Network, assign_hosts, temporary_network
 
 TITLES = {"housing": "Housing Bureau", "tourism": "Tourism Bureau", "transport": "Transport Bureau"}
 
 
 @pytest.fixture(scope="module")
 def three_hosts() -> Iterator[Network]:
-    """Hosts that every test of a module shares."""
-    yield from made_network(list(TITLES))
+    """Hosts shared by all tests of a module."""
+    yield from temporary_network(list(TITLES))
 
 
 @pytest.fixture(scope="module")
-def founded(three_hosts: Network, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """A consortium on them; none of its nodes runs."""
-    made = Cluster(tmp_path_factory.mktemp("three"), TITLES)
-    place_on(three_hosts, made)
+def bootstrapped(
+    three_hosts: Network, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Cluster]:
+    """A bootstrapped consortium whose nodes are not running."""
+    cluster = Cluster(tmp_path_factory.mktemp("three"), TITLES)
+    assign_hosts(three_hosts, cluster)
     try:
-        bootstrap_cluster(made)
-        yield made
+        bootstrap_cluster(cluster)
+        yield cluster
     finally:
-        made.close()
+        cluster.close()
 
 
 @pytest.fixture
 def network(three_hosts: Network) -> Iterator[Network]:
-    """The hosts, with every link whole before and after the test."""
+    """The network, healed before and after the test."""
     three_hosts.heal()
     yield three_hosts
     three_hosts.heal()
 
 
 @pytest.fixture
-def cluster(network: Network, founded: Cluster) -> Iterator[Cluster]:
-    """The consortium, every node ready; its ledger has what earlier tests wrote."""
-    founded.start()
-    yield founded
-    for department in founded.departments.values():
+def cluster(network: Network, bootstrapped: Cluster) -> Iterator[Cluster]:
+    """The running consortium. Its ledger retains the writes of earlier tests."""
+    bootstrapped.start()
+    yield bootstrapped
+    for department in bootstrapped.departments.values():
         department.stop()

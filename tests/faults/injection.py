@@ -1,4 +1,4 @@
-"""Faults in the system calls of a node, by strace."""
+"""System call fault injection with strace."""
 
 import os
 import signal
@@ -10,8 +10,8 @@ from demo.cluster import Department, build_command
 
 
 @contextmanager
-def injected(node: Department, injection: str) -> Iterator[None]:
-    """A fault in a running node's system calls; the tracer lets go at the end."""
+def inject_fault(node: Department, injection: str) -> Iterator[None]:
+    """Inject a fault into a running node's sync calls for the duration of the block."""
     assert node.process is not None
     tracer = subprocess.Popen(
         [
@@ -30,7 +30,7 @@ def injected(node: Department, injection: str) -> Iterator[None]:
 
 
 def start_traced(department: Department, *injection: str) -> subprocess.Popen[bytes]:
-    """Starts a node under strace with a fault injected into its system calls; the tracer."""
+    """Start a node under strace with fault injection, and return the strace process."""
     with (department.folder / "node.log").open("ab") as log:
         department.process = subprocess.Popen(
             [
@@ -47,8 +47,8 @@ def start_traced(department: Department, *injection: str) -> subprocess.Popen[by
     return department.process
 
 
-def end_with_its_node(tracer: subprocess.Popen[bytes]) -> None:
-    """Ends a tracer and what it traces: alone it would leave the node running."""
+def kill_traced(tracer: subprocess.Popen[bytes]) -> None:
+    """Kill strace and its node. Killing only strace would leave the node running."""
     if tracer.poll() is None:
         os.killpg(tracer.pid, signal.SIGKILL)
     tracer.wait()

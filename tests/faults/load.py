@@ -1,4 +1,4 @@
-"""A write load on a real cluster, and what must be true of it afterwards."""
+"""A write load for a real cluster, and the invariants to check afterwards."""
 
 import subprocess
 import threading
@@ -18,10 +18,10 @@ WAIT_S = 60.0
 _NUMBERS = count(1)
 
 
-class Load:
-    """Clients that publish datasets, each until it is acknowledged, from several threads.
+class WriteLoad:
+    """Client threads that publish datasets, retrying each write until it is acknowledged.
 
-    at: the departments whose nodes they use; all of them by default.
+    `at` lists the departments whose nodes receive the writes. The default is all of them.
     """
 
     def __init__(self, cluster: Cluster, *, clients: int, at: Sequence[str] | None = None) -> None:
@@ -36,31 +36,31 @@ class Load:
         self.acknowledged: list[str] = []
         self._times: list[float] = []
 
-    def begin(self) -> None:
-        """Lets every client write."""
+    def start(self) -> None:
+        """Start all clients."""
         self._run += 1
         self._done.clear()
         self._futures = [self._pool.submit(self._write, number) for number in range(self._clients)]
 
-    def end(self) -> None:
-        """Stops the clients; an error in one of them is raised here."""
+    def stop(self) -> None:
+        """Stop the clients and re-raise the first error among them."""
         self._done.set()
         for future in self._futures:
             future.result()
 
     def close(self) -> None:
-        """Ends the threads."""
+        """Shut down the thread pool."""
         self._done.set()
         self._pool.shutdown()
 
     @property
     def longest_pause_s(self) -> float:
-        """The longest time in which no client got an acknowledgement."""
+        """The longest interval in which no client received an acknowledgement."""
         times = sorted(self._times)
         return max(after - before for before, after in pairwise(times))
 
     def wait_for_more(self, count: int) -> None:
-        """Until so many more records are acknowledged."""
+        """Wait until `count` more records are acknowledged."""
         target = len(self.acknowledged) + count
 
         def reached() -> bool:
@@ -73,10 +73,10 @@ class Load:
 
     def _write(self, number: int) -> None:
         department = self._cluster[self._at[number % len(self._at)]]
-        for turn in count(1):
+        for sequence in count(1):
             if self._done.is_set():
                 return
-            name = f"{self._name}-{self._run}-{number}-{turn}"
+            name = f"{self._name}-{self._run}-{number}-{sequence}"
             key = {"Idempotency-Key": name}
             while True:
                 try:
@@ -84,7 +84,7 @@ class Load:
                         "/v1/datasets", offer(name), headers=key
                     )
                 except CommandError as failure:
-                    if not may_pass(failure):
+                    if not is_retryable(failure):
                         raise
                     if self._done.wait(0.05):
                         return
@@ -94,16 +94,16 @@ class Load:
                 break
 
 
-def may_pass(failure: CommandError) -> bool:
-    """Whether a write can succeed when it is repeated: the node is away, or does not know yet."""
-    passing = ("unknown-outcome:", "busy:", "no-leader:")
-    # Version 0.1.0 answers "out-of-service" to a request that it has not read when it stops.
+def is_retryable(failure: CommandError) -> bool:
+    """Return whether the error is transient: the node is unavailable or the outcome unknown."""
+    transient = ("unknown-outcome:", "busy:", "no-leader:")
+    # Version 0.1.0 responds with "out-of-service" to requests still unread at shutdown.
     unread = ("cannot be reached", "(the node stops)")
-    return failure.message.startswith(passing) or any(part in failure.message for part in unread)
+    return failure.message.startswith(transient) or any(part in failure.message for part in unread)
 
 
 def offer(name: str) -> dict[str, Any]:
-    """A dataset to publish."""
+    """Build the request body that publishes a dataset."""
     return {
         "name": name,
         "title": name,
@@ -113,37 +113,44 @@ def offer(name: str) -> dict[str, Any]:
     }
 
 
-def wait_for(condition: Any, what: str) -> None:
-    """Polls until a condition of other processes holds."""
+def wait_for(condition: Any, description: str) -> None:
+    """Poll until `condition` is true, or fail after WAIT_S."""
     deadline = time.monotonic() + WAIT_S
     while not condition():
-        assert time.monotonic() < deadline, f"waited {WAIT_S} s for {what}"
+        assert time.monotonic() < deadline, f"waited {WAIT_S} s for {description}"
         threading.Event().wait(0.02)
 
 
-def settled(cluster: Cluster) -> bool:
-    """Whether all nodes have executed and certified the same height."""
+def has_converged(cluster: Cluster) -> bool:
+    """Return whether all nodes have executed and certified the same height."""
     try:
-        heads = [each.client("operator").get("/v1/status") for each in cluster.departments.values()]
+        statuses = [
+            each.client("operator").get("/v1/status") for each in cluster.departments.values()
+        ]
     except CommandError:
         return False
-    return len({head["height"] for head in heads} | {h["certified_height"] for h in heads}) == 1
+    return (
+        len({status["height"] for status in statuses} | {h["certified_height"] for h in statuses})
+        == 1
+    )
 
 
-def check_all(cluster: Cluster, acknowledged: list[str], *, launcher: tuple[str, ...] = ()) -> None:
-    """Every acknowledged record is on every node exactly once, and every ledger verifies.
+def assert_consistent(
+    cluster: Cluster, acknowledged: list[str], *, launcher: tuple[str, ...] = ()
+) -> None:
+    """Assert that each node has every acknowledged record exactly once and a valid ledger.
 
-    launcher: a prefix of the auditor's command.
+    Stops the nodes. `launcher` is a prefix for the audit command.
     """
-    wait_for(lambda: settled(cluster), "all nodes to agree")
+    wait_for(lambda: has_converged(cluster), "all nodes to agree")
     assert len(set(acknowledged)) == len(acknowledged)
     ledgers = {name: record_ids(each) for name, each in cluster.departments.items()}
-    shortest = min(ledgers.values(), key=len)  # nodes also write records of their own, meanwhile
-    for name, held in ledgers.items():
-        assert len(set(held)) == len(held), f"a record is in the ledger of {name} twice"
-        missing = set(acknowledged) - set(held)
+    shortest = min(ledgers.values(), key=len)  # nodes keep writing their own records
+    for name, ids in ledgers.items():
+        assert len(set(ids)) == len(ids), f"a record is in the ledger of {name} twice"
+        missing = set(acknowledged) - set(ids)
         assert not missing, f"{len(missing)} acknowledged records are not at {name}"
-        assert held[: len(shortest)] == shortest, f"{name} has the records in another order"
+        assert ids[: len(shortest)] == shortest, f"{name} has the records in another order"
     for department in cluster.departments.values():
         department.stop()
     for department in cluster.departments.values():
@@ -151,17 +158,17 @@ def check_all(cluster: Cluster, acknowledged: list[str], *, launcher: tuple[str,
 
 
 def record_ids(department: Department) -> list[str]:
-    """Every record of a node's ledger, in order."""
+    """Return the IDs of all records in a node's ledger, in order."""
     return [item["record_id"] for item in department.client("auditor").pages("/v1/records")]
 
 
-def verify(genesis: Path, folder: Path, *, launcher: tuple[str, ...] = ()) -> None:
-    """`concordat audit verify` exits with 0."""
-    arguments = ("audit", "verify", str(folder), "--genesis", str(genesis), "--no-state")
-    done = subprocess.run(
+def verify(genesis: Path, directory: Path, *, launcher: tuple[str, ...] = ()) -> None:
+    """Assert that `concordat audit verify` succeeds."""
+    arguments = ("audit", "verify", str(directory), "--genesis", str(genesis), "--no-state")
+    result = subprocess.run(
         [*launcher, *build_command("concordat", *arguments)],
         capture_output=True,
         text=True,
         check=False,
     )
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert result.returncode == 0, result.stdout + result.stderr

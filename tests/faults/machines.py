@@ -1,7 +1,7 @@
-"""Machines with a Debian of their own, which systemd boots beside this one on the same kernel.
+"""Debian containers booted by systemd, used as stand-ins for separate machines.
 
-Each has processes, mounts, a host name and control groups of its own, and the network of a host of
-`faults.network`. `<name>.example` is its address for all of them.
+Each has its own processes, mounts, host name and cgroups, and uses the network namespace of a host
+in `faults.network`. All machines resolve `<name>.example` to that host's address.
 """
 
 import platform
@@ -15,22 +15,22 @@ from pathlib import Path
 from support.requirements import needs_file, needs_root, needs_tool
 
 from faults.load import wait_for
-from faults.network import Network, made_network
+from faults.network import Network, temporary_network
 
 PACKAGES = "age,ca-certificates,dbus,git,make,python3-venv,sudo,systemd-sysv"
-WAYS = ("/etc/resolv.conf", "/etc/pip.conf", "/etc/ssl/certs/ca-certificates.crt")
-"""Files that say how this machine reaches package indexes."""
+HOST_CONFIG_FILES = ("/etc/resolv.conf", "/etc/pip.conf", "/etc/ssl/certs/ca-certificates.crt")
+"""Host files that configure access to package indexes."""
 
-POWER = r"""
+POWER_ON_SCRIPT = r"""
 mount -t cgroup2 cgroup2 "$root/mnt"
 mkdir -p "$root/mnt/$group"
 echo $$ > "$root/mnt/$group/cgroup.procs"
 umount "$root/mnt"
 exec unshare --cgroup --pid --uts --ipc --fork --kill-child bash -euc "$start"
 """
-"""The machine's control group. Then its first process starts."""
+"""Script that creates the machine's cgroup and namespaces, then runs the init script."""
 
-START = r"""
+INIT_SCRIPT = r"""
 mount --bind "$root" "$root"
 cd "$root"
 mount -t proc proc proc
@@ -55,9 +55,12 @@ pivot_root . mnt
 exec chroot . /usr/bin/env -i container=test PATH=/usr/bin:/usr/sbin \
     sh -c 'umount -l /mnt; exec /sbin/init'
 """
-"""Does the work of a boot loader and a kernel. `container` tells systemd to leave the kernel."""
+"""Script that does the work of a boot loader and kernel.
 
-READY = r"""
+`container` keeps systemd from configuring the host's kernel.
+"""
+
+READY_SCRIPT = r"""
 exec 3<>/dev/tcp/127.0.0.1/8400
 printf 'GET /readyz HTTP/1.0\r\n\r\n' >&3
 grep -q '^HTTP/1.1 200' <&3
@@ -65,23 +68,31 @@ grep -q '^HTTP/1.1 200' <&3
 
 
 class Machine:
-    """A machine whose disk is the folder `root`. It is off at first."""
+    """A machine whose root file system is the directory `root`. It starts powered off."""
 
     def __init__(self, name: str, root: Path, network: Network) -> None:
         self.name, self.root = name, root
         self._network = network
-        self._power: subprocess.Popen[bytes] | None = None
-        self._first = ""
+        self._process: subprocess.Popen[bytes] | None = None
+        self._init_pid = ""
 
     def boot(self) -> None:
-        """Start the machine, and wait until systemd has started everything."""
-        space = f"/run/netns/{self._network.spaces[self.name]}"
-        settings = {"root": str(self.root), "start": START}
+        """Start the machine and wait until systemd has finished booting."""
+        namespace = f"/run/netns/{self._network.namespaces[self.name]}"
+        env = {"root": str(self.root), "start": INIT_SCRIPT}
         log = self.root.with_suffix(".console")
         with log.open("ab") as console:
-            self._power = subprocess.Popen(
-                ["nsenter", f"--net={space}", "unshare", "--mount", "bash", "-euc", POWER],
-                env={"PATH": environ["PATH"], "group": self._network.spaces[self.name], **settings},
+            self._process = subprocess.Popen(
+                [
+                    "nsenter",
+                    f"--net={namespace}",
+                    "unshare",
+                    "--mount",
+                    "bash",
+                    "-euc",
+                    POWER_ON_SCRIPT,
+                ],
+                env={"PATH": environ["PATH"], "group": self._network.namespaces[self.name], **env},
                 stdin=subprocess.DEVNULL,
                 stdout=console,
                 stderr=console,
@@ -90,31 +101,37 @@ class Machine:
         wait_for(self._is_up, f"{self.name} to boot: see {log}")
 
     def _is_up(self) -> bool:
-        assert self._power is not None and self._power.poll() is None, f"{self.name} is off"
-        found = subprocess.run(
-            ["pgrep", "--parent", str(self._power.pid)], capture_output=True, text=True, check=False
+        assert self._process is not None and self._process.poll() is None, f"{self.name} is off"
+        children = subprocess.run(
+            ["pgrep", "--parent", str(self._process.pid)],
+            capture_output=True,
+            text=True,
+            check=False,
         )
-        self._first = found.stdout.strip()
-        done = self.try_to("systemctl is-system-running") if self._first else None
-        return done is not None and done.stdout.strip() in ("running", "degraded")
+        self._init_pid = children.stdout.strip()
+        result = self.run_unchecked("systemctl is-system-running") if self._init_pid else None
+        return result is not None and result.stdout.strip() in ("running", "degraded")
 
-    def try_to(
+    def run_unchecked(
         self, command: str, *, typed: str = "", internet: bool = False
     ) -> subprocess.CompletedProcess[str]:
-        """Run a command line as root in root's home.
+        """Run a shell command as root in root's home directory, without checking its status.
 
-        typed: what the person enters. internet: use this machine's network, for package indexes.
+        Args:
+            command: A bash command line.
+            typed: Standard input.
+            internet: Use the host's network, to reach package indexes.
         """
-        settings = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
-        settings |= {"HOME": "/root", "LANG": "C.UTF-8"}
-        spaces = ["--mount", "--uts", "--ipc", "--pid", "--cgroup"]
+        env = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
+        env |= {"HOME": "/root", "LANG": "C.UTF-8"}
+        namespaces = ["--mount", "--uts", "--ipc", "--pid", "--cgroup"]
         if internet:
-            settings |= {key: value for key, value in environ.items() if key.startswith("PIP_")}
+            env |= {key: value for key, value in environ.items() if key.startswith("PIP_")}
         else:
-            spaces.append("--net")
+            namespaces.append("--net")
         return subprocess.run(
-            ["nsenter", "--target", self._first, *spaces]
-            + ["env", "-i", *(f"{key}={value}" for key, value in settings.items())]
+            ["nsenter", "--target", self._init_pid, *namespaces]
+            + ["env", "-i", *(f"{key}={value}" for key, value in env.items())]
             + ["bash", "-uc", f"cd && {command}"],
             input=typed,
             capture_output=True,
@@ -123,56 +140,61 @@ class Machine:
         )
 
     def run(self, command: str, *, typed: str = "", internet: bool = False) -> str:
-        """Run a command as `try_to`, which has to succeed. Returns its output."""
-        done = self.try_to(command, typed=typed, internet=internet)
-        said = f"{self.name}: {command}\n{done.stdout[-4000:]}{done.stderr[-4000:]}"
-        assert done.returncode == 0, said
-        return done.stdout
+        """Like `run_unchecked`, but assert success and return standard output."""
+        result = self.run_unchecked(command, typed=typed, internet=internet)
+        message = f"{self.name}: {command}\n{result.stdout[-4000:]}{result.stderr[-4000:]}"
+        assert result.returncode == 0, message
+        return result.stdout
 
     def ready(self) -> None:
-        """Wait until the node's `/readyz` answers 200."""
-        wait_for(lambda: self.try_to(READY).returncode == 0, f"the node of {self.name}")
+        """Wait until the node's `/readyz` returns 200."""
+        wait_for(
+            lambda: self.run_unchecked(READY_SCRIPT).returncode == 0, f"the node of {self.name}"
+        )
 
     def reboot(self) -> None:
-        """Restart the machine by its own command."""
-        assert self._power is not None
-        self.try_to("systemctl reboot")
-        self._power.wait(60)
+        """Reboot the machine with `systemctl reboot`."""
+        assert self._process is not None
+        self.run_unchecked("systemctl reboot")
+        self._process.wait(60)
         self.boot()
 
     def cut_power(self) -> None:
-        """End every process of the machine at once."""
-        if self._power is not None:
-            self._power.kill()
-            self._power.wait()
-            self._power = None
+        """Kill all of the machine's processes at once."""
+        if self._process is not None:
+            self._process.kill()
+            self._process.wait()
+            self._process = None
 
 
-def make_image(folder: Path) -> None:
-    """Make a small Debian of this machine's release in a new folder."""
+def create_image(directory: Path) -> None:
+    """Create a minimal Debian image of the host's release in a new directory."""
     suite = platform.freedesktop_os_release()["VERSION_CODENAME"]
     include = f"--include={PACKAGES}"
-    subprocess.run(["mmdebstrap", "--quiet", "--variant=apt", include, suite, folder], check=True)
+    subprocess.run(
+        ["mmdebstrap", "--quiet", "--variant=apt", include, suite, directory], check=True
+    )
 
 
 class Site:
-    """Machines in one network, and a disk image for each new one."""
+    """Machines on one network, each created from the same disk image."""
 
-    def __init__(self, folder: Path, network: Network) -> None:
-        self._folder, self._network = folder, network
-        self._image = folder / "image"
+    def __init__(self, directory: Path, network: Network) -> None:
+        self._folder, self._network = directory, network
+        self._image = directory / "image"
         self.machines: dict[str, Machine] = {}
-        make_image(self._image)
+        create_image(self._image)
         hosts = [f"{address} {name}.example\n" for name, address in network.addresses.items()]
         (self._image / "etc/hosts").write_text("127.0.0.1 localhost\n" + "".join(hosts))
-        # These machines need not survive a power loss, and packages install much faster.
+        # These machines need not survive a power loss, and packages install much faster without
+        # fsync.
         (self._image / "etc/dpkg/dpkg.cfg.d/quick").write_text("force-unsafe-io\n")
-        for way in WAYS:
-            if Path(way).exists():
-                shutil.copyfile(way, self._image / way[1:])
+        for path in HOST_CONFIG_FILES:
+            if Path(path).exists():
+                shutil.copyfile(path, self._image / path[1:])
 
     def new(self, name: str) -> Machine:
-        """Boot a new machine at a host's address. The one that was there is off for good."""
+        """Boot a new machine at a host's address, permanently replacing the previous one."""
         if name in self.machines:
             self.machines[name].cut_power()
         root = self._folder / f"{name}-{len(list(self._folder.iterdir()))}"
@@ -183,18 +205,18 @@ class Site:
         return self.machines[name]
 
     def close(self) -> None:
-        """End all machines."""
+        """Power off all machines."""
         for each in self.machines.values():
             each.cut_power()
 
 
-def made_site(folder: Path, names: Sequence[str]) -> Iterator[Site]:
-    """For a fixture: a site for machines of these names. Skips where there can be none."""
+def temporary_site(directory: Path, names: Sequence[str]) -> Iterator[Site]:
+    """Yield a site for use in a fixture. Skips the test if the host cannot run one."""
     needs_root()
     needs_tool("mmdebstrap", "nsenter", "unshare", "pgrep")
     needs_file("/usr/bin/python3")
-    with contextmanager(made_network)(names) as network:
-        site = Site(folder, network)
+    with contextmanager(temporary_network)(names) as network:
+        site = Site(directory, network)
         try:
             yield site
         finally:

@@ -1,8 +1,8 @@
-"""Hosts in network namespaces on one switch that can cut, delay, lose and slow what it carries.
+"""Hosts in network namespaces, joined by a switch that injects partitions, delay and loss.
 
-Every name carries this process's id, so two runs on one machine do not meet, and only what this
-run made is removed. The test itself has a port on the switch; its own links stay whole, so clients
-reach a node that its peers do not.
+All names include the process ID, so concurrent runs do not collide and each removes only what it
+created. The test process has its own switch port, which is never faulted, so clients can reach a
+node that its peers cannot.
 """
 
 import json
@@ -24,141 +24,144 @@ CUT: Fault = {"cut": True}
 
 
 class Network:
-    """Hosts by name. Faults replace each other: each method says all that is wrong from now on."""
+    """Named hosts on one switch. Each fault method replaces all previous faults."""
 
     def __init__(self, names: Sequence[str]) -> None:
-        own = os.getpid()
-        network = f"10.213.{own % 250 + 1}"
+        pid = os.getpid()
+        network = f"10.213.{pid % 250 + 1}"
         self.names = tuple(names)
-        self.spaces = {name: f"concordat-{own}-{name}" for name in names}
+        self.namespaces = {name: f"concordat-{pid}-{name}" for name in names}
         self.addresses = {name: f"{network}.{port + 1}" for port, name in enumerate(names)}
-        self._ports = {name: f"cc{own % 1_000_000}p{port}" for port, name in enumerate(names)}
-        self._own_port, self._own_address = f"cc{own % 1_000_000}t", f"{network}.254"
+        self._ports = {name: f"cc{pid % 1_000_000}p{port}" for port, name in enumerate(names)}
+        self._test_port, self._test_address = f"cc{pid % 1_000_000}t", f"{network}.254"
         self._switch: subprocess.Popen[str] | None = None
 
-    def make(self) -> None:
-        """Switch, namespaces and addresses, also of the link layer: nobody asks for one."""
-        program = [sys.executable, str(Path(__file__).with_name("switch.py"))]
+    def create(self) -> None:
+        """Create the switch, namespaces and addresses, with static ARP entries."""
+        command = [sys.executable, str(Path(__file__).with_name("switch.py"))]
         self._switch = subprocess.Popen(
-            [*program, *self._ports.values(), self._own_port],
+            [*command, *self._ports.values(), self._test_port],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
             start_new_session=True,
         )
-        self._hear("ready")
+        self._expect_reply("ready")
         for port, name in enumerate(self.names):
-            space = self.spaces[name]
-            _ip("netns", "add", space)
-            _ip("link", "set", self._ports[name], "netns", space)
-            self._bring_up(port, self._ports[name], self.addresses[name], space)
-            _ip("-n", space, "link", "set", "lo", "up")
-        self._bring_up(len(self.names), self._own_port, self._own_address, None)
+            namespace = self.namespaces[name]
+            _ip("netns", "add", namespace)
+            _ip("link", "set", self._ports[name], "netns", namespace)
+            self._bring_up(port, self._ports[name], self.addresses[name], namespace)
+            _ip("-n", namespace, "link", "set", "lo", "up")
+        self._bring_up(len(self.names), self._test_port, self._test_address, None)
 
     def remove(self) -> None:
-        """Everything that `make` made."""
+        """Remove the switch and the namespaces."""
         if self._switch is not None:
             assert self._switch.stdin is not None and self._switch.stdout is not None
             self._switch.stdin.close()
             self._switch.wait(10)
             self._switch.stdout.close()
-        for space in self.spaces.values():
-            subprocess.run(["ip", "netns", "del", space], capture_output=True, check=False)
+        for namespace in self.namespaces.values():
+            subprocess.run(["ip", "netns", "del", namespace], capture_output=True, check=False)
 
     def silent_address(self) -> str:
-        """An address that no host has: what is sent there is lost without a word."""
-        address = f"{self._own_address.rpartition('.')[0]}.253"
-        for name, space in self.spaces.items():
+        """Return an unused address whose packets are silently dropped."""
+        address = f"{self._test_address.rpartition('.')[0]}.253"
+        for name, namespace in self.namespaces.items():
             mac = mac_address(len(self.names) + 1).hex(":")
             device = self._ports[name]
-            _ip("-n", space, "neigh", "replace", address, "lladdr", mac, "dev", device)
+            _ip("-n", namespace, "neigh", "replace", address, "lladdr", mac, "dev", device)
         return address
 
     def heal(self) -> None:
-        """Every link is perfect."""
-        self._tell([])
+        """Remove all faults."""
+        self._set_faults([])
 
     def between_all(self, **fault: Any) -> None:
-        """The same fault on every link between hosts."""
-        self._tell([(source, target, fault) for source, target in permutations(self.names, 2)])
+        """Apply a fault to every link between hosts."""
+        self._set_faults(
+            [(source, target, fault) for source, target in permutations(self.names, 2)]
+        )
 
     def on(self, links: Iterable[tuple[str, str]], **fault: Any) -> None:
-        """The same fault on these links, each one way."""
-        self._tell([(source, target, fault) for source, target in links])
+        """Apply a fault to the given one-way links."""
+        self._set_faults([(source, target, fault) for source, target in links])
 
     def isolate(self, name: str) -> None:
-        """Nothing between this host and the others, either way."""
+        """Drop all traffic between this host and the others."""
         self.split([name])
 
-    def deafen(self, name: str) -> None:
-        """The host hears nothing; what it sends arrives."""
+    def drop_inbound(self, name: str) -> None:
+        """Drop the host's inbound traffic only."""
         self.on(((other, name) for other in self._others(name)), **CUT)
 
-    def mute(self, name: str) -> None:
-        """Nothing that the host sends arrives; it hears the others."""
+    def drop_outbound(self, name: str) -> None:
+        """Drop the host's outbound traffic only."""
         self.on(((name, other) for other in self._others(name)), **CUT)
 
     def split(self, side: Sequence[str]) -> None:
-        """Nothing between these hosts and the rest."""
+        """Partition these hosts from the rest."""
         self.on(
             ((a, b) for a, b in permutations(self.names, 2) if (a in side) != (b in side)), **CUT
         )
 
     def keep_only(self, links: Iterable[tuple[str, str]]) -> None:
-        """Of all pairs only these reach each other: no two hosts see the same network."""
-        kept = {frozenset(pair) for pair in links}
+        """Create a partial partition in which only these pairs can communicate."""
+        connected = {frozenset(pair) for pair in links}
         self.on(
-            (pair for pair in permutations(self.names, 2) if frozenset(pair) not in kept), **CUT
+            (pair for pair in permutations(self.names, 2) if frozenset(pair) not in connected),
+            **CUT,
         )
 
     def _others(self, name: str) -> list[str]:
         return [other for other in self.names if other != name]
 
-    def _tell(self, links: Sequence[tuple[str, str, Fault]]) -> None:
+    def _set_faults(self, links: Sequence[tuple[str, str, Fault]]) -> None:
         assert self._switch is not None and self._switch.stdin is not None
-        named = [
+        port_links = [
             (self._ports[source], self._ports[target], fault) for source, target, fault in links
         ]
-        self._switch.stdin.write(json.dumps(named) + "\n")
+        self._switch.stdin.write(json.dumps(port_links) + "\n")
         self._switch.stdin.flush()
-        self._hear("ok")
+        self._expect_reply("ok")
 
-    def _hear(self, word: str) -> None:
+    def _expect_reply(self, expected: str) -> None:
         assert self._switch is not None and self._switch.stdout is not None
-        assert self._switch.stdout.readline().strip() == word, "the switch has ended"
+        assert self._switch.stdout.readline().strip() == expected, "the switch has ended"
 
-    def _bring_up(self, port: int, device: str, address: str, space: str | None) -> None:
-        inside = ("-n", space) if space else ()
+    def _bring_up(self, port: int, device: str, address: str, namespace: str | None) -> None:
+        netns_option = ("-n", namespace) if namespace else ()
         mac = mac_address(port).hex(":")
-        _ip(*inside, "link", "set", device, "address", mac, "up")
-        _ip(*inside, "addr", "add", f"{address}/24", "dev", device)
-        everybody = [*self.addresses.values(), self._own_address]
-        for other, known in enumerate(everybody):
-            if known != address:
+        _ip(*netns_option, "link", "set", device, "address", mac, "up")
+        _ip(*netns_option, "addr", "add", f"{address}/24", "dev", device)
+        all_addresses = [*self.addresses.values(), self._test_address]
+        for other, peer_address in enumerate(all_addresses):
+            if peer_address != address:
                 mac = mac_address(other).hex(":")
-                _ip(*inside, "neigh", "replace", known, "lladdr", mac, "dev", device)
+                _ip(*netns_option, "neigh", "replace", peer_address, "lladdr", mac, "dev", device)
 
 
 def _ip(*arguments: str) -> None:
-    done = subprocess.run(["ip", *arguments], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, f"ip {' '.join(arguments)}: {done.stderr}"
+    result = subprocess.run(["ip", *arguments], capture_output=True, text=True, check=False)
+    assert result.returncode == 0, f"ip {' '.join(arguments)}: {result.stderr}"
 
 
-def made_network(names: Sequence[str]) -> Iterator[Network]:
-    """For a fixture: a network, removed at the end. Skips where this machine cannot make one."""
+def temporary_network(names: Sequence[str]) -> Iterator[Network]:
+    """Yield a network for use in a fixture. Skips the test if the host cannot create one."""
     needs_root()
     needs_tool("ip")
     needs_device("/dev/net/tun")
-    made = Network(names)
+    network = Network(names)
     try:
-        made.make()
-        yield made
+        network.create()
+        yield network
     finally:
-        made.remove()
+        network.remove()
 
 
-def place_on(network: Network, cluster: Cluster) -> None:
-    """Every department's node runs on the host of its name."""
+def assign_hosts(network: Network, cluster: Cluster) -> None:
+    """Run each department's node on the host with the same name."""
     for name, department in cluster.departments.items():
         department.host = network.addresses[name]
-        department.launcher = ("ip", "netns", "exec", network.spaces[name])
+        department.launcher = ("ip", "netns", "exec", network.namespaces[name])

@@ -1,12 +1,16 @@
-"""A switch between TAP devices in user space: cuts, delays, loses and slows what it carries.
+"""A user-space Ethernet switch between TAP devices, with fault injection.
 
-A program of its own (`python switch.py DEVICE …`). It makes the devices, writes a line "ready",
-and then takes one JSON array a line: every link that is not perfect, as `[from, to, fault]`,
-replacing what was there before. It answers "ok" to each. The devices go when its input ends.
+Run it as `python switch.py DEVICE …`. It creates the devices, prints "ready" and then reads one
+JSON array per line. Each array lists all faulty links as `[from, to, fault]`, replaces the previous
+configuration and is confirmed with "ok". The devices are removed when standard input closes.
 
-A fault is an object: `cut` (nothing passes), `loss` (per cent), `delay_ms` and `jitter_ms` (each
-frame waits delay_ms plus up to jitter_ms at random, so frames overtake each other), `bytes_per_s`
-(a slow line, whose queue holds QUEUE_S and drops what comes on top). Links have a direction.
+Links are one-way. A fault is an object with these keys:
+
+    cut          drop all frames
+    loss         drop this percentage of frames
+    delay_ms     delay each frame
+    jitter_ms    add a random delay of up to this much, which reorders frames
+    bytes_per_s  limit the bandwidth; frames that would queue longer than QUEUE_S are dropped
 """
 
 import fcntl
@@ -25,16 +29,16 @@ from itertools import count
 TUNSETIFF = 0x400454CA
 TAP_WITHOUT_HEADER = 0x1002
 FRAME_BYTES_MAX = 2048
-FRAMES_A_WAKE_MAX = 64
+FRAMES_PER_WAKEUP_MAX = 64
 DELAYED_FRAMES_MAX = 50_000
-"""Frames that wait at once; what comes on top is dropped."""
+"""Maximum number of delayed frames. Further frames are dropped."""
 
 QUEUE_S = 0.2
 
 
 @dataclass(slots=True)
 class Link:
-    """What happens from one device to another. free_at_s: when a slow line has sent all it has."""
+    """Faults of a one-way link. `free_at_s` is when a rate-limited link's queue will be empty."""
 
     cut: bool = False
     loss: int = 0
@@ -45,35 +49,35 @@ class Link:
 
 
 def mac_address(port: int) -> bytes:
-    """The address that the device of this number has to be given."""
+    """Return the MAC address that the device on this port must use."""
     return bytes([2, 0, 0, 0, 0xC0, port])
 
 
 class Switch:
-    """The devices, the links between them, and what is on its way."""
+    """Forwards frames between the devices and queues the delayed ones."""
 
     def __init__(self, devices: Sequence[str]) -> None:
-        self._dice = random.Random(20261201)
+        self._rng = random.Random(20261201)
         self._names = {name: port for port, name in enumerate(devices)}
         self._files = [open_device(name) for name in devices]
         self._ports = {mac_address(port): port for port in range(len(devices))}
         self._links: dict[tuple[int, int], Link] = {}
-        self._waiting: list[tuple[float, int, int, bytes]] = []
+        self._delayed: list[tuple[float, int, int, bytes]] = []
         self._order = count()
 
     def run(self) -> None:
-        """Carries frames until standard input ends."""
+        """Forward frames until standard input closes."""
         poll = select.epoll()
-        number = {file: port for port, file in enumerate(self._files)}
+        port_by_fd = {file: port for port, file in enumerate(self._files)}
         for file in self._files:
             poll.register(file, select.EPOLLIN)
         poll.register(sys.stdin, select.EPOLLIN)
         print("ready", flush=True)
         while True:
-            due_s = self._waiting[0][0] - time.monotonic() if self._waiting else 1.0
+            due_s = self._delayed[0][0] - time.monotonic() if self._delayed else 1.0
             for file, _ in poll.poll(max(0.0, due_s)):
                 if file != sys.stdin.fileno():
-                    self._take(number[file])
+                    self._receive(port_by_fd[file])
                     continue
                 line = sys.stdin.readline()
                 if not line:
@@ -84,30 +88,30 @@ class Switch:
                 }
                 print("ok", flush=True)
             now_s = time.monotonic()
-            while self._waiting and self._waiting[0][0] <= now_s:
-                _, _, port, frame = heapq.heappop(self._waiting)
-                self._give(port, frame)
+            while self._delayed and self._delayed[0][0] <= now_s:
+                _, _, port, frame = heapq.heappop(self._delayed)
+                self._deliver(port, frame)
 
-    def _take(self, source: int) -> None:
-        for _ in range(FRAMES_A_WAKE_MAX):
+    def _receive(self, source: int) -> None:
+        for _ in range(FRAMES_PER_WAKEUP_MAX):
             try:
                 frame = os.read(self._files[source], FRAME_BYTES_MAX)
-            except OSError:  # nothing is left, or the device is not up yet
+            except OSError:  # no more frames, or the device is not up yet
                 return
             port = self._ports.get(frame[:6])
             if port is not None:
-                self._carry(source, port, frame)
+                self._forward(source, port, frame)
             elif frame[0] & 1:
-                for each in range(len(self._files)):
-                    if each != source:
-                        self._carry(source, each, frame)
+                for target in range(len(self._files)):
+                    if target != source:
+                        self._forward(source, target, frame)
 
-    def _carry(self, source: int, target: int, frame: bytes) -> None:
+    def _forward(self, source: int, target: int, frame: bytes) -> None:
         link = self._links.get((source, target))
         if link is None:
-            self._give(target, frame)
+            self._deliver(target, frame)
             return
-        if link.cut or self._dice.randrange(100) < link.loss:
+        if link.cut or self._rng.randrange(100) < link.loss:
             return
         now_s = due_s = time.monotonic()
         if link.bytes_per_s:
@@ -115,19 +119,19 @@ class Switch:
             if due_s > now_s + QUEUE_S:
                 return
             link.free_at_s = due_s
-        due_s += (link.delay_ms + self._dice.random() * link.jitter_ms) / 1000
-        if len(self._waiting) < DELAYED_FRAMES_MAX:
-            heapq.heappush(self._waiting, (due_s, next(self._order), target, frame))
+        due_s += (link.delay_ms + self._rng.random() * link.jitter_ms) / 1000
+        if len(self._delayed) < DELAYED_FRAMES_MAX:
+            heapq.heappush(self._delayed, (due_s, next(self._order), target, frame))
 
-    def _give(self, port: int, frame: bytes) -> None:
+    def _deliver(self, port: int, frame: bytes) -> None:
         try:
             os.write(self._files[port], frame)
-        except OSError:  # the device is down, or its host takes no more: a switch drops it
+        except OSError:  # the device is down or its buffer is full: drop the frame
             return
 
 
 def open_device(name: str) -> int:
-    """Makes a TAP device that lives as long as the file."""
+    """Create a TAP device that exists until the returned descriptor is closed."""
     file = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
     fcntl.ioctl(file, TUNSETIFF, struct.pack("16sH22x", name.encode(), TAP_WITHOUT_HEADER))
     return file

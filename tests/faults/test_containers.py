@@ -1,4 +1,4 @@
-"""Five departments in containers: the image of docker/, its restrictions, and a killed leader."""
+"""Five departments in restricted containers built from docker/."""
 
 import os
 import shutil
@@ -18,7 +18,7 @@ from cli.client import Client
 from cli.output import CommandError
 from faults.load import offer, verify, wait_for
 
-pytestmark = pytest.mark.violations
+pytestmark = pytest.mark.faults
 
 SETTINGS = """\
 [containers]
@@ -37,7 +37,7 @@ BUNDLE = Path("/etc/ssl/certs/ca-certificates.crt")
 
 
 class Podman:
-    """Containers, volumes, networks and images under names of this run only."""
+    """Manages containers, volumes, networks and images with names unique to this run."""
 
     def __init__(self, folder: Path) -> None:
         self.run_id = f"concordat-test-{uuid.uuid4().hex[:8]}"
@@ -76,7 +76,7 @@ def podman(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Podman]:
     folder = tmp_path_factory.mktemp("podman")
     made = Podman(folder)
     try:
-        make_base(made, folder)
+        build_base_image(made, folder)
         build(made)
         made("network", "create", made.run_id)
         yield made
@@ -84,8 +84,8 @@ def podman(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Podman]:
         made.remove()
 
 
-def make_base(podman: Podman, folder: Path) -> None:
-    """A Debian with Python, made here: there is no registry to pull one from."""
+def build_base_image(podman: Podman, folder: Path) -> None:
+    """Build a Debian base image with Python locally, so that no registry is needed."""
     archive = folder / "base.tar"
     packages = "python3,python3-venv,ca-certificates"
     run(["mmdebstrap", "--variant=minbase", f"--include={packages}", "trixie", str(archive)])
@@ -105,8 +105,8 @@ def build(podman: Podman) -> None:
     )
 
 
-def restricted(podman: Podman, department: str) -> list[str]:
-    """The options of docker/compose.yaml, with the network and the volumes of this run."""
+def restriction_options(podman: Podman, department: str) -> list[str]:
+    """Return the options from docker/compose.yaml, with this run's network and volumes."""
     service = COMPOSE["services"][department]
     assert service["read_only"]
     volumes = [each.split(":") for each in service["volumes"]]
@@ -120,13 +120,13 @@ def restricted(podman: Podman, department: str) -> list[str]:
     ]
 
 
-def found(podman: Podman, folder: Path) -> Path:
-    """Keys in each volume, made with the image; the genesis signed by all. Its path."""
+def bootstrap(podman: Podman, folder: Path) -> Path:
+    """Generate keys in each volume and return the path of the genesis file signed by all."""
     mounts: dict[str, Path] = {}
     for department, title in TITLES.items():
         podman("volume", "create", podman.name(department))
         podman(
-            *("run", "--rm", *restricted(podman, department), podman.image),
+            *("run", "--rm", *restriction_options(podman, department), podman.image),
             *("init", "/var/lib/concordat", "--department", department, "--title", title),
             *("--rpc-address", f"{department}:7400", "--http-listen", "0.0.0.0:8400"),
         )
@@ -157,7 +157,7 @@ def found(podman: Podman, folder: Path) -> Path:
     return genesis
 
 
-def ready(port: int) -> bool:
+def is_ready(port: int) -> bool:
     try:
         return (
             httpx2.get(f"http://127.0.0.1:{port}/readyz", trust_env=False, verify=False).status_code
@@ -168,13 +168,19 @@ def ready(port: int) -> bool:
 
 
 @pytest.mark.timeout(900)
-def test_five_containers_survive_the_death_of_their_leader(podman: Podman, tmp_path: Path) -> None:
-    genesis = found(podman, tmp_path)
+def test_five_containers_survive_leader_kill(podman: Podman, tmp_path: Path) -> None:
+    genesis = bootstrap(podman, tmp_path)
     ports = dict(zip(TITLES, free_ports(len(TITLES)), strict=True))
     clients: dict[str, Client] = {}
     for department, port in ports.items():
         podman(
-            *("run", "-d", "--name", podman.name(department), *restricted(podman, department)),
+            *(
+                "run",
+                "-d",
+                "--name",
+                podman.name(department),
+                *restriction_options(podman, department),
+            ),
             *("-p", f"127.0.0.1:{port}:8400", podman.image),
         )
         token = podman(
@@ -184,7 +190,7 @@ def test_five_containers_survive_the_death_of_their_leader(podman: Podman, tmp_p
         clients[department] = Client(f"http://127.0.0.1:{port}", token.strip())
     try:
         for port in ports.values():
-            wait_for(lambda port=port: ready(port), "every node to be ready")
+            wait_for(lambda port=port: is_ready(port), "every node to be ready")
         written = [clients["housing"].post("/v1/datasets", offer("first"))["record_id"]]
         leader = next(
             department
@@ -195,10 +201,10 @@ def test_five_containers_survive_the_death_of_their_leader(podman: Podman, tmp_p
         other = next(department for department in TITLES if department != leader)
         written.append(publish(clients[other], "second"))
         podman("start", podman.name(leader))
-        wait_for(lambda: ready(ports[leader]), "the killed node to be ready")
+        wait_for(lambda: is_ready(ports[leader]), "the killed node to be ready")
         for client in clients.values():
             for record_id in written:
-                wait_for(lambda c=client, r=record_id: held(c, r), "every record everywhere")
+                wait_for(lambda c=client, r=record_id: has_record(c, r), "every record everywhere")
     finally:
         for client in clients.values():
             client.close()
@@ -211,7 +217,7 @@ def test_five_containers_survive_the_death_of_their_leader(podman: Podman, tmp_p
 
 
 def publish(client: Client, name: str) -> str:
-    """Until it is acknowledged: the cluster may be without a leader for a moment."""
+    """Publish a dataset, retrying while the cluster has no leader."""
     deadline = time.monotonic() + 60
     while True:
         try:
@@ -223,7 +229,7 @@ def publish(client: Client, name: str) -> str:
         return record_id
 
 
-def held(client: Client, record_id: str) -> bool:
+def has_record(client: Client, record_id: str) -> bool:
     try:
         client.get(f"/v1/records/{record_id}")
     except CommandError:
@@ -231,7 +237,7 @@ def held(client: Client, record_id: str) -> bool:
     return True
 
 
-def test_the_image_runs_as_nobody_and_cannot_write_to_itself(podman: Podman) -> None:
+def test_image_runs_unprivileged_with_read_only_root(podman: Podman) -> None:
     shown = podman(
         *("run", "--rm", "--read-only", "--entrypoint", "sh", podman.image),
         *("-c", "id -u; touch /opt/x 2>&1; command -v pip; true"),

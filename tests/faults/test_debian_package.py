@@ -1,4 +1,4 @@
-"""The Debian package, built here and installed into a fresh system of the same release."""
+"""Builds the Debian package and installs it on a fresh system of the same release."""
 
 import platform
 import subprocess
@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from support.requirements import needs_file, needs_root, needs_tool
 
-pytestmark = [pytest.mark.violations, pytest.mark.extended]
+pytestmark = [pytest.mark.faults, pytest.mark.extended]
 
 PROJECT = Path(__file__).resolve().parents[2]
 
@@ -38,12 +38,12 @@ apt-get remove --yes concordat
 test ! -e /opt/concordat
 test ! -e /etc/systemd/system/multi-user.target.wants/concordat.service
 ls /var/lib/concordat/keys/*.key
-echo "All of it holds."
+echo "All checks passed."
 """
 
 
 @pytest.mark.timeout(900)
-def test_the_package_installs_and_keeps_its_modules_to_itself(tmp_path: Path) -> None:
+def test_package_installs_with_private_modules(tmp_path: Path) -> None:
     needs_root()
     needs_tool("mmdebstrap", "dpkg-deb")
     needs_file("/usr/bin/python3")
@@ -64,4 +64,4 @@ def test_the_package_installs_and_keeps_its_modules_to_itself(tmp_path: Path) ->
         text=True,
         check=False,
     )
-    assert done.returncode == 0 and "All of it holds." in done.stdout, done.stdout[-5000:]
+    assert done.returncode == 0 and "All checks passed." in done.stdout, done.stdout[-5000:]

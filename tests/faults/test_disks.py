@@ -1,4 +1,4 @@
-"""Disks that are full, fail or are slow: the node says so and ends, or lets others lead."""
+"""With a full, failing or slow disk, a node reports the fault and exits or gives up leadership."""
 
 import subprocess
 import time
@@ -12,10 +12,10 @@ from support.in_process_cluster import bootstrap_cluster
 from support.requirements import needs_root, needs_tool
 
 from cli.output import CommandError
-from faults.injection import end_with_its_node, injected, start_traced
-from faults.load import Load, check_all, offer, record_ids, verify, wait_for
+from faults.injection import inject_fault, kill_traced, start_traced
+from faults.load import WriteLoad, assert_consistent, offer, record_ids, verify, wait_for
 
-pytestmark = pytest.mark.violations
+pytestmark = pytest.mark.faults
 
 TITLES = {"housing": "Housing Bureau", "tourism": "Tourism Bureau", "transport": "Transport Bureau"}
 PURPOSE = "dpv:ResearchAndDevelopment"
@@ -32,16 +32,16 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         made.close()
 
 
-def log_of(department: Department) -> str:
+def read_log(department: Department) -> str:
     return (department.folder / "node.log").read_text(encoding="utf-8")
 
 
-def ended(department: Department) -> bool:
+def has_exited(department: Department) -> bool:
     return department.process is not None and department.process.poll() is not None
 
 
 @pytest.mark.timeout(300)
-def test_a_full_disk_ends_the_node_with_a_clear_word_and_the_others_go_on(
+def test_full_disk_stops_node_with_clear_error_and_cluster_continues(
     cluster: Cluster,
 ) -> None:
     needs_root()
@@ -51,21 +51,21 @@ def test_a_full_disk_ends_the_node_with_a_clear_word_and_the_others_go_on(
     data.mkdir()
     mounted = ["mount", "-t", "tmpfs", "-o", f"size={TMPFS_BYTES}", "tmpfs", str(data)]
     subprocess.run(mounted, check=True)
-    load = Load(cluster, clients=6)
+    load = WriteLoad(cluster, clients=6)
     try:
         cluster.start()
-        load.begin()
-        wait_for(lambda: ended(victim), "the node on the full disk to end")
+        load.start()
+        wait_for(lambda: has_exited(victim), "the node on the full disk to end")
         load.wait_for_more(20)
-        load.end()
+        load.stop()
         assert victim.process is not None and victim.process.returncode == 1
-        assert "No space left on device" in log_of(victim)
-        assert "Free disk space or replace the disk" in log_of(victim)
+        assert "No space left on device" in read_log(victim)
+        assert "Free disk space or replace the disk" in read_log(victim)
         subprocess.run(["mount", "-o", f"remount,size={1 << 30}", str(data)], check=True)
         victim.process = None
         victim.start()
         cluster.wait_ready(victim)
-        check_all(cluster, load.acknowledged)
+        assert_consistent(cluster, load.acknowledged)
     finally:
         load.close()
         victim.stop()
@@ -73,39 +73,39 @@ def test_a_full_disk_ends_the_node_with_a_clear_word_and_the_others_go_on(
 
 
 @pytest.mark.timeout(300)
-def test_a_failed_sync_ends_the_node_and_is_never_believed_again(cluster: Cluster) -> None:
-    """R42. A node goes on after a failed write."""
+def test_failed_fsync_stops_node_and_is_not_retried(cluster: Cluster) -> None:
+    """Covers R42: a node continues after a failed write."""
     needs_tool("strace")
     victim = cluster["tourism"]
     tracer = start_traced(
         victim, "-e", "trace=fdatasync,fsync", "-e", "inject=fdatasync,fsync:error=EIO:when=12"
     )
-    load = Load(cluster, clients=6)
+    load = WriteLoad(cluster, clients=6)
     try:
         cluster["housing"].start()
         cluster["transport"].start()
         cluster.wait_ready(cluster["housing"])
         cluster.wait_ready(cluster["transport"])
-        load.begin()
-        wait_for(lambda: ended(victim), "the node whose sync failed to end")
+        load.start()
+        wait_for(lambda: has_exited(victim), "the node whose sync failed to end")
         load.wait_for_more(20)
-        load.end()
-        assert "Input/output error" in log_of(victim)
+        load.stop()
+        assert "Input/output error" in read_log(victim)
         victim.process = None
         victim.start()
         cluster.wait_ready(victim)
-        check_all(cluster, load.acknowledged)
+        assert_consistent(cluster, load.acknowledged)
     finally:
-        end_with_its_node(tracer)
+        kill_traced(tracer)
         load.close()
 
 
 @pytest.mark.timeout(300)
-def test_a_leader_whose_disk_stalls_stops_leading(cluster: Cluster) -> None:
+def test_leader_with_stalled_disk_steps_down(cluster: Cluster) -> None:
     needs_tool("strace")
     cluster.start()
     slow = cluster.leader()
-    load = Load(cluster, clients=6)
+    load = WriteLoad(cluster, clients=6)
 
     def others_lead() -> bool:
         status = cluster[next(n for n in TITLES if cluster[n] is not slow)]
@@ -114,17 +114,17 @@ def test_a_leader_whose_disk_stalls_stops_leading(cluster: Cluster) -> None:
         return leader is not None and leader != own
 
     try:
-        with injected(slow, "inject=fdatasync,fsync:delay_enter=5000000"):
-            load.begin()
+        with inject_fault(slow, "inject=fdatasync,fsync:delay_enter=5000000"):
+            load.start()
             wait_for(others_lead, "another node to lead")
             load.wait_for_more(20)
-        load.end()
+        load.stop()
     finally:
         load.close()
-    check_all(cluster, load.acknowledged)
+    assert_consistent(cluster, load.acknowledged)
 
 
-def test_a_store_in_use_is_refused(cluster: Cluster) -> None:
+def test_store_in_use_is_rejected(cluster: Cluster) -> None:
     cluster.start()
     node = cluster["housing"]
     config = (node.folder / "node.toml").read_text()
@@ -142,28 +142,30 @@ def test_a_store_in_use_is_refused(cluster: Cluster) -> None:
 
 
 @pytest.mark.timeout(300)
-def test_a_node_on_a_store_from_a_backup_takes_no_part_and_the_others_go_on(
+def test_node_with_restored_store_does_not_participate_and_cluster_continues(
     cluster: Cluster,
 ) -> None:
     cluster.start()
     node = cluster["housing"]
-    # A ready node may still lack its first certificate. No auditor accepts a store without one.
+    # A ready node may not have its first certificate yet, and an audit requires one.
     wait_for(lambda: node.client("operator").get("/v1/status")["certified_height"], "a certificate")
     node.stop()
     backup = node.folder / "backup"
     subprocess.run(["cp", "-a", str(node.folder / "data"), str(backup)], check=True)
     node.start()
     cluster.wait_ready(node)
-    load = Load(cluster, clients=3)
+    load = WriteLoad(cluster, clients=3)
     try:
-        load.begin()
+        load.start()
         load.wait_for_more(10)
-        load.end()
+        load.stop()
         node.stop()
         subprocess.run(["rm", "-r", str(node.folder / "data")], check=True)
         backup.rename(node.folder / "data")
         node.start()
-        wait_for(lambda: standing(node) == "rolled-back", "the node to notice its old store")
+        wait_for(
+            lambda: get_replica_status(node) == "rolled-back", "the node to notice its old store"
+        )
         others = ["tourism", "transport"]
         written = [
             cluster[name]
@@ -172,7 +174,7 @@ def test_a_node_on_a_store_from_a_backup_takes_no_part_and_the_others_go_on(
             for name in others
         ]
         assert all(set(written) <= set(record_ids(cluster[name])) for name in others)
-        assert standing(node) == "rolled-back"
+        assert get_replica_status(node) == "rolled-back"
     finally:
         load.close()
     for department in cluster.departments.values():
@@ -180,8 +182,8 @@ def test_a_node_on_a_store_from_a_backup_takes_no_part_and_the_others_go_on(
         verify(cluster.genesis, department.folder / "data")
 
 
-def standing(department: Department) -> str:
-    """What the node says of itself; empty while it does not answer."""
+def get_replica_status(department: Department) -> str:
+    """Return the replica status, or an empty string while it is unreachable."""
     try:
         answer = httpx2.get(f"{department.url}/readyz", trust_env=False, verify=False)
     except httpx2.HTTPError:
@@ -189,8 +191,8 @@ def standing(department: Department) -> str:
     return str(answer.json().get("replica_status", ""))
 
 
-def shared_people(cluster: Cluster) -> str:
-    """Starts the cluster; a grant for housing on the tourism bureau's people, approved."""
+def start_with_grant(cluster: Cluster) -> str:
+    """Start the cluster and approve a grant for housing on tourism's dataset of people."""
     provider = cluster["tourism"]
     rows = "".join(f"SYN-{number:06},Person {number}\n" for number in range(2_000))
     (provider.folder / "people.csv").write_text(f"id_number,name\n{rows}", encoding="utf-8")
@@ -215,8 +217,8 @@ def shared_people(cluster: Cluster) -> str:
     return grant
 
 
-def asked(cluster: Cluster, grant: str, number: int) -> None:
-    """The housing bureau reads about twenty people of whom nobody was asked before."""
+def request_new_subjects(cluster: Cluster, grant: str, number: int) -> None:
+    """Request data on twenty new data subjects as the housing bureau."""
     people = [f"SYN-{each:06}" for each in range(20 * number, 20 * number + 20)]
     query = {"where": {"id_number": {"in": people}}}
     wanted = {"grant_id": grant, "purpose": PURPOSE, "case": "A-1", "query": query}
@@ -225,9 +227,7 @@ def asked(cluster: Cluster, grant: str, number: int) -> None:
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("side", ["tourism", "housing"], ids=["provider", "consumer"])
-def test_a_full_disk_under_the_spool_refuses_exchanges_and_damages_nothing(
-    cluster: Cluster, side: str
-) -> None:
+def test_full_spool_disk_refuses_exchanges_without_corruption(cluster: Cluster, side: str) -> None:
     needs_root()
     needs_tool("mount", "umount")
     victim = cluster[side]
@@ -235,25 +235,25 @@ def test_a_full_disk_under_the_spool_refuses_exchanges_and_damages_nothing(
     spool.mkdir(exist_ok=True)
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=16m", "tmpfs", str(spool)], check=True)
     try:
-        grant = shared_people(cluster)
-        asked(cluster, grant, 0)
+        grant = start_with_grant(cluster)
+        request_new_subjects(cluster, grant, 0)
         other = spool / "other"
         with other.open("wb", 0) as file, pytest.raises(OSError, match="No space left"):
             while True:
                 file.write(bytes(4096))
         with pytest.raises(CommandError, match="disk-unavailable"):
             for number in range(1, 60):
-                asked(cluster, grant, number)
+                request_new_subjects(cluster, grant, number)
         (alarm,) = victim.client("operator").get("/v1/status")["alarms"]
         assert str(spool) in alarm and "Free disk space" in alarm
         other.unlink()
         for number in range(60, 70):
-            asked(cluster, grant, number)
+            request_new_subjects(cluster, grant, number)
         assert victim.client("operator").get("/v1/status")["alarms"] == []
         victim.stop()
         victim.start()
         cluster.wait_ready(victim)
-        asked(cluster, grant, 70)
+        request_new_subjects(cluster, grant, 70)
     finally:
         cluster.close()
         subprocess.run(["umount", str(spool)], check=True)

@@ -1,7 +1,8 @@
-"""Exchanges between real processes of which one is killed, or cut off from the majority, half-way.
+"""Exchanges during which a node is killed or partitioned from the majority.
 
-Five nodes on loopback. A node is killed from within (`dying.py`), so that each time it is exactly
-half-way; it starts again, and the ledger has to say what became of the exchange, once.
+Five nodes run on loopback. A node kills itself at a fixed crash point (`crash_points.py`), so the
+timing is reproducible. After it restarts, the ledger must record the outcome of the exchange
+exactly once.
 """
 
 import json
@@ -24,7 +25,7 @@ from support.in_process_cluster import bootstrap_cluster
 
 from ledger.genesis import Setting
 
-pytestmark = [pytest.mark.violations, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.faults, pytest.mark.timeout(120)]
 
 PROVIDER, CONSUMER = "housing", "tourism"
 PURPOSE, LEGAL_BASIS = "dpv:ResearchAndDevelopment", "dpv:LegalObligation"
@@ -37,7 +38,7 @@ DAY_MS = 86_400_000
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Five nodes; one provides a dataset of a few MiB."""
+    """Five nodes, one of which provides a dataset of a few MiB."""
     made = Cluster(tmp_path_factory.mktemp("exchanges"))
     try:
         bootstrap_cluster(made, [Setting("release-window-ms", WINDOW_MS)])
@@ -65,8 +66,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         made.close()
 
 
-def granted(cluster: Cluster, dataset: str) -> str:
-    """An approved grant, as the consumer's node knows."""
+def create_grant(cluster: Cluster, dataset: str) -> str:
+    """Create a grant and wait until the consumer's node sees it approved."""
     now_ms = time.time_ns() // 1_000_000
     wanted = {
         "provider": PROVIDER,
@@ -80,12 +81,12 @@ def granted(cluster: Cluster, dataset: str) -> str:
     }
     grant_id = str(cluster[CONSUMER].client("steward").post("/v1/grants", wanted)["record_id"])
     cluster[PROVIDER].client("steward").post(f"/v1/grants/{grant_id}/approve")
-    seen(cluster[CONSUMER], grant_id, allows_exchange=True)
+    wait_for_grant(cluster[CONSUMER], grant_id, allows_exchange=True)
     return grant_id
 
 
-def seen(department: Department, grant_id: str, **wanted: Any) -> dict[str, Any]:
-    """The grant at a node, once these fields of it are so."""
+def wait_for_grant(department: Department, grant_id: str, **wanted: Any) -> dict[str, Any]:
+    """Wait until the grant has the given field values at a node, and return it."""
     deadline = time.monotonic() + 40
     while time.monotonic() < deadline:
         found: dict[str, Any] = department.client("steward").get(f"/v1/grants/{grant_id}")
@@ -95,10 +96,10 @@ def seen(department: Department, grant_id: str, **wanted: Any) -> dict[str, Any]
     raise AssertionError(f"{found} is not {wanted}")
 
 
-def asked(
+def request_exchange(
     department: Department, grant_id: str, *, timeout_ms: int, key: str | None = None
 ) -> httpx2.Response:
-    """One exchange of everything, as an app asks for it. key: its Idempotency-Key."""
+    """Request all rows as an application, with `key` as the Idempotency-Key."""
     body = {"grant_id": grant_id, "purpose": PURPOSE, "case": "a case", "query": {"all": True}}
     return httpx2.post(
         f"{department.url}/v1/exchanges",
@@ -112,9 +113,9 @@ def asked(
     )
 
 
-def read(department: Department, grant_id: str) -> int:
-    """Rows of one exchange, all of its pages."""
-    answer = asked(department, grant_id, timeout_ms=20_000)
+def read_rows(department: Department, grant_id: str) -> int:
+    """Return the rows from all pages of an exchange."""
+    answer = request_exchange(department, grant_id, timeout_ms=20_000)
     assert answer.status_code == 200, answer.text
     page = answer.json()
     rows = len(page["rows"])
@@ -125,8 +126,8 @@ def read(department: Department, grant_id: str) -> int:
     return rows
 
 
-def audited(cluster: Cluster, *command: str) -> Any:
-    """What an auditor's command says of a running node that nobody killed."""
+def run_audit(cluster: Cluster, *command: str) -> Any:
+    """Run an audit command against a node that was never killed, and return its output."""
     node = cluster["health"]
     full = ("audit", *command[:-1], node.url, "--token", node.tokens["auditor"])
     done = subprocess.run(
@@ -138,82 +139,87 @@ def audited(cluster: Cluster, *command: str) -> Any:
     return json.loads(done.stdout)
 
 
-def exchanges(cluster: Cluster, grant_id: str) -> list[dict[str, Any]]:
-    """Each exchange under a grant, and how it ended; no exchange has two receipts."""
+def get_outcomes(cluster: Cluster, grant_id: str) -> list[dict[str, Any]]:
+    """Return the outcome of each exchange under a grant, asserting one receipt at most."""
     more = ["--genesis", str(cluster.genesis), "--grant", grant_id, "--as", "json"]
-    rows: list[dict[str, Any]] = audited(cluster, "ask", "exchanges", json.dumps(more))["rows"]
+    rows: list[dict[str, Any]] = run_audit(cluster, "ask", "exchanges", json.dumps(more))["rows"]
     assert len({row["exchange_id"] for row in rows}) == len(rows)
     return rows
 
 
-def gaps(cluster: Cluster, grant_id: str) -> list[str]:
-    """The codes of the gaps under a grant."""
-    found = audited(cluster, "reconcile", json.dumps(["--genesis", str(cluster.genesis), "--json"]))
-    return [gap["code"] for gap in found["gaps"] if gap["grant_id"] == grant_id]
+def get_discrepancies(cluster: Cluster, grant_id: str) -> list[str]:
+    """Return the codes of the reconciliation discrepancies under a grant."""
+    found = run_audit(
+        cluster, "reconcile", json.dumps(["--genesis", str(cluster.genesis), "--json"])
+    )
+    return [gap["code"] for gap in found["discrepancies"] if gap["grant_id"] == grant_id]
 
 
 def restart(cluster: Cluster, department: Department, point: str | None = None) -> None:
-    """Ends a node, if it runs, and starts it again, to die at a point or not at all."""
+    """Restart a node, optionally with a crash point."""
     department.stop()
-    here = str(Path(__file__).with_name("dying.py"))
+    here = str(Path(__file__).with_name("crash_points.py"))
     department.launcher = () if point is None else (sys.executable, here, point)
     department.start()
     cluster.wait_ready(department)
 
 
-def died(department: Department) -> None:
-    """Waits for a node that has been told to kill itself."""
+def wait_for_crash(department: Department) -> None:
+    """Wait until a node has reached its crash point."""
     assert department.process is not None
     assert department.process.wait(30) == -signal.SIGKILL
     department.process = None
 
 
-def test_a_provider_killed_in_the_middle_of_a_stream_voids_it_and_serves_anew(
+def test_provider_killed_mid_stream_voids_exchange_and_serves_retry(
     cluster: Cluster,
 ) -> None:
     provider, consumer = cluster[PROVIDER], cluster[CONSUMER]
-    grant_id = granted(cluster, "flats")
+    grant_id = create_grant(cluster, "flats")
     restart(cluster, provider, "chunk")
-    answer = asked(consumer, grant_id, timeout_ms=4_000)
+    answer = request_exchange(consumer, grant_id, timeout_ms=4_000)
     assert answer.status_code == 502 and "rows" not in answer.json(), answer.text
-    died(provider)
+    wait_for_crash(provider)
     restart(cluster, provider)
-    seen(consumer, grant_id, exchanges=1, voided=1, acknowledged=0)
-    assert read(consumer, grant_id) == ROWS
-    seen(cluster["health"], grant_id, exchanges=2, voided=1, acknowledged=1)
-    first, second = exchanges(cluster, grant_id)
+    wait_for_grant(consumer, grant_id, exchanges=1, voided=1, acknowledged=0)
+    assert read_rows(consumer, grant_id) == ROWS
+    wait_for_grant(cluster["health"], grant_id, exchanges=2, voided=1, acknowledged=1)
+    first, second = get_outcomes(cluster, grant_id)
     assert (first["outcome"], second["outcome"]) == ("voided", "complete")
     assert first["void_reason"] == "provider-restarted"
-    assert gaps(cluster, grant_id) == []
+    assert get_discrepancies(cluster, grant_id) == []
 
 
-def test_a_retry_at_a_killed_consumer_gets_the_answer_under_the_first_receipt(
+def test_retry_after_consumer_crash_is_served_under_original_receipt(
     cluster: Cluster,
 ) -> None:
-    """Killed with the answer in its hands, and again once the app has it."""
+    """The consumer is killed after receiving the result, and again after delivering it."""
     consumer = cluster[CONSUMER]
-    grant_id = granted(cluster, "flats")
+    grant_id = create_grant(cluster, "flats")
     restart(cluster, consumer, "acknowledge")
     with pytest.raises(httpx2.HTTPError):
-        asked(consumer, grant_id, timeout_ms=20_000, key="retried")
-    died(consumer)
+        request_exchange(consumer, grant_id, timeout_ms=20_000, key="retried")
+    wait_for_crash(consumer)
     restart(cluster, consumer)
-    first = asked(consumer, grant_id, timeout_ms=20_000, key="retried")
+    first = request_exchange(consumer, grant_id, timeout_ms=20_000, key="retried")
     assert first.status_code == 200 and len(first.json()["rows"]) == ROWS, first.text[:500]
     consumer.kill()
     restart(cluster, consumer)
-    assert asked(consumer, grant_id, timeout_ms=20_000, key="retried").json() == first.json()
-    seen(cluster["health"], grant_id, exchanges=1, acknowledged=1, voided=0)
-    [only] = exchanges(cluster, grant_id)
+    assert (
+        request_exchange(consumer, grant_id, timeout_ms=20_000, key="retried").json()
+        == first.json()
+    )
+    wait_for_grant(cluster["health"], grant_id, exchanges=1, acknowledged=1, voided=0)
+    [only] = get_outcomes(cluster, grant_id)
     assert (only["exchange_id"], only["outcome"]) == (first.json()["exchange_id"], "complete")
     cluster[PROVIDER].client("steward").post(f"/v1/grants/{grant_id}/revoke", {"reason": "over"})
-    refused = asked(consumer, grant_id, timeout_ms=20_000, key="retried")
+    refused = request_exchange(consumer, grant_id, timeout_ms=20_000, key="retried")
     assert (refused.status_code, refused.json()["code"]) == (403, "grant-revoked")
 
 
-def test_a_provider_without_a_majority_releases_nothing(cluster: Cluster) -> None:
+def test_provider_without_quorum_releases_no_data(cluster: Cluster) -> None:
     consumer = cluster[CONSUMER]
-    grant_id = granted(cluster, "flats")
+    grant_id = create_grant(cluster, "flats")
     others = [
         each for name, each in cluster.departments.items() if name not in (PROVIDER, CONSUMER)
     ]
@@ -221,15 +227,16 @@ def test_a_provider_without_a_majority_releases_nothing(cluster: Cluster) -> Non
         assert each.process is not None
         os.kill(each.process.pid, signal.SIGSTOP)
     try:
-        answer = asked(consumer, grant_id, timeout_ms=WINDOW_MS + 1_000)
+        answer = request_exchange(consumer, grant_id, timeout_ms=WINDOW_MS + 1_000)
     finally:
         for each in others:
             assert each.process is not None
             os.kill(each.process.pid, signal.SIGCONT)
     assert answer.status_code in (502, 503) and "rows" not in answer.json(), answer.text
-    assert read(consumer, grant_id) == ROWS
-    seen(cluster["health"], grant_id, acknowledged=1)
-    ended = [row["outcome"] for row in exchanges(cluster, grant_id)]
-    assert ended.count("complete") == 1  # the other's receipt may come late, and then is void
+    assert read_rows(consumer, grant_id) == ROWS
+    wait_for_grant(cluster["health"], grant_id, acknowledged=1)
+    ended = [row["outcome"] for row in get_outcomes(cluster, grant_id)]
+    # the other receipt may be committed late, in which case it is voided
+    assert ended.count("complete") == 1
     assert set(ended) <= {"complete", "not acknowledged", "voided"}
-    assert gaps(cluster, grant_id) == []
+    assert get_discrepancies(cluster, grant_id) == []

@@ -1,4 +1,4 @@
-"""kill -9 of any node at any moment of a write load: what was acknowledged stays."""
+"""Acknowledged writes survive SIGKILL of any node at any time during a write load."""
 
 import threading
 from collections.abc import Iterator
@@ -9,19 +9,19 @@ import pytest
 from demo.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
 
-from faults.load import Load, check_all
+from faults.load import WriteLoad, assert_consistent
 
-pytestmark = pytest.mark.violations
+pytestmark = pytest.mark.faults
 
 KILLS = 50
 DURING_START = 12
-"""How many of them hit a node that is starting."""
+"""How many of the kills hit a node during startup."""
 
 WRITE_S = 0.1
-"""About what a write takes: kills are spread over it."""
+"""Approximate duration of a write. Kills are spread over this interval."""
 
 START_S = 1.5
-"""About what a start takes, until the node has caught up."""
+"""Approximate time from starting a node until it has caught up."""
 
 TITLES = {"housing": "Housing Bureau", "tourism": "Tourism Bureau", "transport": "Transport Bureau"}
 
@@ -38,11 +38,11 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 @pytest.mark.timeout(900)
-def test_fifty_kills_lose_nothing_that_was_acknowledged(cluster: Cluster) -> None:
+def test_fifty_kills_lose_no_acknowledged_writes(cluster: Cluster) -> None:
     dice = Random(20261123)
-    load = Load(cluster, clients=6)
+    load = WriteLoad(cluster, clients=6)
     try:
-        load.begin()
+        load.start()
         for number in range(KILLS - DURING_START):
             load.wait_for_more(dice.randrange(1, 12))
             by_leader = number % 2 == 0
@@ -57,9 +57,9 @@ def test_fifty_kills_lose_nothing_that_was_acknowledged(cluster: Cluster) -> Non
                 victim.kill()
                 victim.start()
             cluster.wait_ready(victim)
-        load.end()
+        load.stop()
     finally:
         load.close()
     assert len(load.acknowledged) > KILLS
-    check_all(cluster, load.acknowledged)
+    assert_consistent(cluster, load.acknowledged)
     print(f"{KILLS} kills, {len(load.acknowledged)} acknowledged records, none lost")

@@ -1,4 +1,4 @@
-"""Logs that cannot be written: the node goes on, reaches its peers, and says what was lost."""
+"""A node that cannot write its log keeps running, reconnects to peers and reports the loss."""
 
 import os
 import subprocess
@@ -12,7 +12,7 @@ from support.requirements import needs_root, needs_tool
 
 from faults.load import offer, wait_for
 
-pytestmark = pytest.mark.violations
+pytestmark = pytest.mark.faults
 
 TITLES = {"housing": "Housing Bureau", "tourism": "Tourism Bureau", "transport": "Transport Bureau"}
 
@@ -27,25 +27,27 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         made.close()
 
 
-def reaches_all(department: Department) -> bool:
-    """Whether a node is connected with every other one."""
+def is_fully_connected(department: Department) -> bool:
+    """Return whether a node is connected to all other nodes."""
     peers = department.client("operator").get("/v1/status")["peers"]
     return all(peer["connected"] for peer in peers)
 
 
-def others_restart(cluster: Cluster, victim: Department) -> None:
-    """As in a rolling upgrade; the victim has to find each of them again."""
+def restart_others(cluster: Cluster, victim: Department) -> None:
+    """Restart the other nodes as in a rolling upgrade. The victim must reconnect to each."""
     for each in cluster.departments.values():
         if each is not victim:
             each.stop()
             each.start()
             cluster.wait_ready(each)
-            wait_for(lambda: reaches_all(victim), "the node without a log to reach its peer again")
+            wait_for(
+                lambda: is_fully_connected(victim), "the node without a log to reach its peer again"
+            )
     victim.client("steward").post("/v1/datasets", offer("written-without-a-log"))
 
 
 @pytest.mark.timeout(300)
-def test_a_full_log_disk_costs_lines_alone(cluster: Cluster) -> None:
+def test_full_log_disk_only_loses_log_lines(cluster: Cluster) -> None:
     needs_root()
     needs_tool("mount", "umount")
     victim = cluster["tourism"]
@@ -60,7 +62,7 @@ def test_a_full_log_disk_costs_lines_alone(cluster: Cluster) -> None:
             with path.open("ab", 0) as file, pytest.raises(OSError, match="No space left"):
                 while True:
                     file.write(b"x")
-        others_restart(cluster, victim)
+        restart_others(cluster, victim)
         other.unlink()
         wait_for(lambda: "log lines were dropped" in log.read_text(), "the count of lost lines")
     finally:
@@ -70,7 +72,7 @@ def test_a_full_log_disk_costs_lines_alone(cluster: Cluster) -> None:
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("reader", ["ends", "stalls"])
-def test_a_log_that_nobody_reads_stops_nobody(cluster: Cluster, reader: str) -> None:
+def test_unread_log_pipe_does_not_block_node(cluster: Cluster, reader: str) -> None:
     victim = cluster["tourism"]
     heard, said = os.pipe()
     victim.process = subprocess.Popen(
@@ -89,7 +91,7 @@ def test_a_log_that_nobody_reads_stops_nobody(cluster: Cluster, reader: str) -> 
                 while True:
                     os.write(said, b"x" * 512)
             os.set_blocking(said, True)
-        others_restart(cluster, victim)
+        restart_others(cluster, victim)
         victim.stop()
     finally:
         os.close(said)

@@ -1,7 +1,7 @@
-"""operating-a-node.md as an administrator follows it, on empty machines that systemd boots.
+"""Follows operating-a-node.md on fresh machines booted by systemd.
 
-Housing and tourism install the Debian package, health the project's folder. Every command is taken
-from the page and run as it is written there.
+Housing and tourism install the Debian package, and health installs from source. Every command is
+extracted from the guide and run verbatim.
 """
 
 import re
@@ -14,9 +14,9 @@ import pytest
 from support.runbook_commands import commands_in, page_line, page_text
 
 from faults.load import wait_for
-from faults.machines import Machine, Site, made_site
+from faults.machines import Machine, Site, temporary_site
 
-pytestmark = [pytest.mark.violations, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.faults, pytest.mark.timeout(1800)]
 
 PROJECT = Path(__file__).resolve().parents[2]
 TITLES = {"housing": "Housing Bureau", "health": "Health Commission", "tourism": "Tourism Bureau"}
@@ -25,15 +25,15 @@ STATE = "/var/lib/concordat"
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    """Empty machines, which are all on."""
-    for made in made_site(tmp_path_factory.mktemp("site"), list(TITLES)):
+    """Fresh, booted machines."""
+    for made in temporary_site(tmp_path_factory.mktemp("site"), list(TITLES)):
         for name in TITLES:
             made.new(name)
         yield made
 
 
-def send(file: str, sender: Machine, *to: Machine) -> None:
-    """Bring a file from one machine's disk to the same place on others."""
+def copy_file(file: str, sender: Machine, *to: Machine) -> None:
+    """Copy a file from one machine to the same path on others."""
     for each in to:
         if each is sender:
             continue
@@ -41,13 +41,13 @@ def send(file: str, sender: Machine, *to: Machine) -> None:
         shutil.copyfile(sender.root / file[1:], each.root / file[1:])
 
 
-def test_an_administrator_follows_the_page(site: Site) -> None:
+def test_operator_guide_works_end_to_end(site: Site) -> None:
     housing, health, tourism = site.machines.values()
     package = install_package(housing)
-    send(package, housing, tourism)
+    copy_file(package, housing, tourism)
     tourism.run("cd /root/concordat && " + page_line("sudo apt-get install"))
-    install_folder(health)
-    papers = found(housing, health, tourism)
+    install_from_source(health)
+    papers = bootstrap(housing, health, tourism)
 
     start, stop, log = commands_in(page_text("[concordat.service]"))
     for each in site.machines.values():
@@ -61,11 +61,11 @@ def test_an_administrator_follows_the_page(site: Site) -> None:
     for each in site.machines.values():
         each.ready()
 
-    watch(housing)
+    check_monitoring(housing)
     back_up(housing, papers["housing"])
-    update(housing, health)
-    move(housing, health)
-    replace(site, package, papers["housing"])
+    upgrade(housing, health)
+    change_port(housing, health)
+    replace_machine(site, package, papers["housing"])
 
 
 def install_package(machine: Machine) -> str:
@@ -78,8 +78,8 @@ def install_package(machine: Machine) -> str:
     return f"/root/concordat/dist/{package.name}"
 
 
-def install_folder(machine: Machine) -> None:
-    """Install the project's folder, from a repository that later brings a new version."""
+def install_from_source(machine: Machine) -> None:
+    """Install from a source repository that later receives a new version."""
     origin = machine.root / "srv" / "concordat"
     subprocess.run(["git", "clone", "--quiet", PROJECT, origin], check=True)
     machine.run("git clone --quiet /srv/concordat /opt/concordat")
@@ -91,8 +91,8 @@ def install_folder(machine: Machine) -> None:
     machine.run(page_line("systemctl enable"))
 
 
-def found(*machines: Machine) -> dict[str, str]:
-    """Found a consortium as founding-a-consortium.md describes. Returns the recovery keys."""
+def bootstrap(*machines: Machine) -> dict[str, str]:
+    """Bootstrap a consortium as in founding-a-consortium.md. Returns the recovery keys."""
     first, papers = machines[0], {}
     for each in machines:
         said = each.run(
@@ -100,27 +100,29 @@ def found(*machines: Machine) -> dict[str, str]:
             f" --rpc-address {each.name}.example:7400"
         )
         [papers[each.name]] = re.findall("recovery key: (.+)", said)
-        send(f"{STATE}/{each.name}.enrolment.json", each, first)
+        copy_file(f"{STATE}/{each.name}.enrolment.json", each, first)
     first.run(f"concordat consortium assemble {STATE}/*.enrolment.json --title 'Our city'")
     shown = first.run("concordat consortium show genesis.json")
     [fingerprint] = re.findall(r"fingerprint\W+([0-9 ]+[0-9])", shown)
-    send("/root/genesis.json", first, *machines)
+    copy_file("/root/genesis.json", first, *machines)
     for each in machines:
         each.run(
             f"concordat consortium sign genesis.json --keys {STATE}/keys --department {each.name}",
             typed=f"{fingerprint}\n",
         )
-        send(f"/root/{each.name}.genesis.json", each, first)
+        copy_file(f"/root/{each.name}.genesis.json", each, first)
     first.run("concordat consortium merge *.genesis.json")
-    send("/root/genesis.json", first, *machines)
+    copy_file("/root/genesis.json", first, *machines)
     for each in machines:
         each.run(f"cp genesis.json {STATE}")
     return papers
 
 
-def watch(machine: Machine) -> None:
-    """The node is healthy, and gives its measurements to Prometheus."""
-    wait_for(lambda: machine.try_to(page_line("concordat-node doctor")).returncode == 0, "health")
+def check_monitoring(machine: Machine) -> None:
+    """Check that the node is healthy and serves Prometheus metrics."""
+    wait_for(
+        lambda: machine.run_unchecked(page_line("concordat-node doctor")).returncode == 0, "health"
+    )
     machine.run(page_line("concordat-node token add prometheus"))
     metrics = machine.run(
         "exec 3<>/dev/tcp/127.0.0.1/8400 && "
@@ -131,7 +133,7 @@ def watch(machine: Machine) -> None:
 
 
 def back_up(machine: Machine, paper: str) -> None:
-    """Make a backup, and see that it opens."""
+    """Create a backup and check that it can be decrypted."""
     machine.run("mkdir /mnt/backups")
     machine.run(page_line("concordat-node backup /mnt"))
     machine.run(page_line("concordat-node backup --verify"), typed=f"{paper}\n")
@@ -139,8 +141,8 @@ def back_up(machine: Machine, paper: str) -> None:
     assert "node.toml" in machine.run("cd /mnt/backups && " + page_line("age --decrypt"))
 
 
-def update(by_package: Machine, by_folder: Machine) -> None:
-    """Install a new version, one machine after the other."""
+def upgrade(by_package: Machine, by_folder: Machine) -> None:
+    """Perform a rolling upgrade."""
     version = "git -c user.name=a -c user.email=a@example commit --quiet --allow-empty -m next"
     by_folder.run(f"cd /srv/concordat && {version}")
     by_package.run(page_line("concordat-node maintenance on"))
@@ -156,8 +158,8 @@ def update(by_package: Machine, by_folder: Machine) -> None:
     assert "next" in by_folder.run("git -C /opt/concordat log --oneline -1")
 
 
-def move(machine: Machine, other: Machine) -> None:
-    """Let a node listen on another port, and tell the others."""
+def change_port(machine: Machine, other: Machine) -> None:
+    """Move a node to another port and announce the new address."""
     path = machine.root / STATE[1:] / "node.toml"
     text = path.read_text()
     assert '[rpc]\nlisten = "0.0.0.0:7400"\n' in text
@@ -168,21 +170,23 @@ def move(machine: Machine, other: Machine) -> None:
     )
     machine.run("systemctl restart concordat")
     machine.ready()
-    wait_for(lambda: other.try_to(page_line("concordat-node doctor")).returncode == 0, "health")
+    wait_for(
+        lambda: other.run_unchecked(page_line("concordat-node doctor")).returncode == 0, "health"
+    )
 
 
-def replace(site: Site, package: str, paper: str) -> None:
-    """A machine is gone for good. A new one takes its place."""
+def replace_machine(site: Site, package: str, paper: str) -> None:
+    """Replace a permanently lost machine with a new one."""
     old, health, tourism = site.machines.values()
     old.cut_power()
     new = site.new("housing")
-    send(package, tourism, new)
+    copy_file(package, tourism, new)
     new.run("cd /root/concordat && " + page_line("sudo apt-get install"))
-    send("/mnt/backups/housing.backup", old, new)
+    copy_file("/mnt/backups/housing.backup", old, new)
     [restore] = commands_in(page_text("| machine, or its disk |"))
     new.run(f"cd /mnt/backups && {restore}", typed=f"{paper}\n")
     new.run("systemctl start concordat")
-    send(f"{STATE}/housing.enrolment.json", new, health)
+    copy_file(f"{STATE}/housing.enrolment.json", new, health)
     for each in (health, tourism):
         each.run(f"cd {STATE} && concordat-node token add mayor --role delegate > /root/token")
     [propose] = commands_in(page_text("*Admission*"))
@@ -192,4 +196,6 @@ def replace(site: Site, package: str, paper: str) -> None:
     [proposal] = re.findall(r'"proposal_id": "([0-9a-f]+)"', tourism.run(status))
     tourism.run(f"CONCORDAT_TOKEN=@token concordat consortium vote {proposal} yes")
     new.ready()
-    wait_for(lambda: new.try_to(page_line("concordat-node doctor")).returncode == 0, "health")
+    wait_for(
+        lambda: new.run_unchecked(page_line("concordat-node doctor")).returncode == 0, "health"
+    )

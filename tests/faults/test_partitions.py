@@ -1,4 +1,4 @@
-"""Cut cables between nodes on hosts of their own: silent, one-way, partial, lossy."""
+"""Network partitions between nodes on separate hosts: silent, one-way, partial and lossy."""
 
 import threading
 import time
@@ -11,13 +11,13 @@ from histories.operations import Operation
 from histories.registers import broken_registers
 
 from cli.output import CommandError
-from faults.load import Load, check_all, offer, wait_for
+from faults.load import WriteLoad, assert_consistent, offer, wait_for
 from faults.network import Network
 
-pytestmark = pytest.mark.violations
+pytestmark = pytest.mark.faults
 
 
-def leads(cluster: Cluster, besides: Department) -> bool:
+def has_other_leader(cluster: Cluster, besides: Department) -> bool:
     for department in cluster.departments.values():
         if department is not besides:
             status = department.client("operator").get("/v1/status")
@@ -26,7 +26,7 @@ def leads(cluster: Cluster, besides: Department) -> bool:
     return False
 
 
-def titled(title: str) -> dict[str, Any]:
+def offer_with_title(title: str) -> dict[str, Any]:
     return offer("table") | {"title": title}
 
 
@@ -37,28 +37,28 @@ def refused_write(department: Department) -> CommandError:
 
 
 @pytest.mark.timeout(300)
-def test_a_cut_off_leader_acknowledges_nothing_and_the_majority_goes_on(
+def test_isolated_leader_acknowledges_nothing_and_majority_continues(
     network: Network, cluster: Cluster
 ) -> None:
     alone = cluster.leader()
-    load = Load(cluster, clients=6)
+    load = WriteLoad(cluster, clients=6)
     try:
-        load.begin()
+        load.start()
         load.wait_for_more(20)
         network.isolate(alone.name)
-        wait_for(lambda: leads(cluster, alone), "another leader")
+        wait_for(lambda: has_other_leader(cluster, alone), "another leader")
         load.wait_for_more(20)
         assert "unknown-outcome" in refused_write(alone).message
         network.heal()
         load.wait_for_more(60)
-        load.end()
+        load.stop()
     finally:
         load.close()
-    check_all(cluster, load.acknowledged)
+    assert_consistent(cluster, load.acknowledged)
 
 
-def noted(op: str, key: str, value: str, ask: Callable[[], Any]) -> Operation:
-    """An operation of a history; the value is what was written, or what the answer shows."""
+def record_operation(op: str, key: str, value: str, ask: Callable[[], Any]) -> Operation:
+    """Record a history operation. Its value is the one written or the one read."""
     start_ns = time.monotonic_ns()
     answer = ask()
     end_ns = time.monotonic_ns()
@@ -67,56 +67,66 @@ def noted(op: str, key: str, value: str, ask: Callable[[], Any]) -> Operation:
 
 
 @pytest.mark.timeout(300)
-def test_a_node_that_is_cut_off_answers_no_consistent_read_and_its_plain_one_is_stale(
+def test_isolated_node_refuses_consistent_reads_and_serves_stale_ones(
     network: Network, cluster: Cluster
 ) -> None:
     leader = cluster.leader()
     alone = next(each for each in cluster.departments.values() if each is not leader)
     steward, reader = leader.client("steward"), alone.client("app")
     path = f"/v1/datasets/{leader.name}/table"
-    history = [noted("write", "table", "old", lambda: steward.post("/v1/datasets", titled("old")))]
-    seen = noted("read", "table", "", lambda: reader.get(path, consistent=True)["title"])
+    history = [
+        record_operation(
+            "write", "table", "old", lambda: steward.post("/v1/datasets", offer_with_title("old"))
+        )
+    ]
+    seen = record_operation("read", "table", "", lambda: reader.get(path, consistent=True)["title"])
     assert seen.result == {"ok": "old"}
     network.isolate(alone.name)
     change = "/v1/datasets/table"
-    history.append(noted("write", "table", "new", lambda: steward.put(change, titled("new"))))
+    history.append(
+        record_operation(
+            "write", "table", "new", lambda: steward.put(change, offer_with_title("new"))
+        )
+    )
     with pytest.raises(CommandError, match=r"^no-leader:"):
         reader.get(path, consistent=True)
-    stale = noted("read", "table", "", lambda: reader.get(path)["title"])
+    stale = record_operation("read", "table", "", lambda: reader.get(path)["title"])
     assert stale.result == {"ok": "old"}
     assert broken_registers([*history, seen]) == []
     assert broken_registers([*history, seen, stale]) == ["table"]
     network.heal()
     wait_for(lambda: reader.get(path)["title"] == "new", "the node to catch up")
-    check_all(cluster, [])
+    assert_consistent(cluster, [])
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("fault", ["deafen", "mute"])
-def test_a_leader_with_a_one_way_cable_is_replaced(
+@pytest.mark.parametrize("fault", ["drop_inbound", "drop_outbound"])
+def test_leader_with_one_way_link_is_replaced(
     network: Network, cluster: Cluster, fault: str
 ) -> None:
     half = cluster.leader()
-    load = Load(cluster, clients=6)
+    load = WriteLoad(cluster, clients=6)
     try:
-        load.begin()
+        load.start()
         load.wait_for_more(20)
         getattr(network, fault)(half.name)
-        wait_for(lambda: leads(cluster, half), "another leader")
+        wait_for(lambda: has_other_leader(cluster, half), "another leader")
         load.wait_for_more(20)
         network.heal()
         load.wait_for_more(40)
-        load.end()
+        load.stop()
     finally:
         load.close()
-    check_all(cluster, load.acknowledged)
+    assert_consistent(cluster, load.acknowledged)
 
 
 @pytest.mark.timeout(300)
-def test_a_lossy_network_and_flapping_cuts_lose_nothing(network: Network, cluster: Cluster) -> None:
-    load = Load(cluster, clients=6)
+def test_packet_loss_and_flapping_partitions_lose_no_writes(
+    network: Network, cluster: Cluster
+) -> None:
+    load = WriteLoad(cluster, clients=6)
     try:
-        load.begin()
+        load.start()
         for name in [*network.names, *network.names]:
             network.between_all(loss=20)
             load.wait_for_more(10)
@@ -124,7 +134,7 @@ def test_a_lossy_network_and_flapping_cuts_lose_nothing(network: Network, cluste
             threading.Event().wait(0.8)
             network.heal()
             load.wait_for_more(10)
-        load.end()
+        load.stop()
     finally:
         load.close()
-    check_all(cluster, load.acknowledged)
+    assert_consistent(cluster, load.acknowledged)

@@ -1,7 +1,7 @@
-"""Power loss of every node at once: what was acknowledged was on the disk.
+"""Acknowledged writes survive a simultaneous power loss of all nodes.
 
-All data lies in a loop-mounted ext4 image. The file system is shut down without flushing its log
-(EXT4_IOC_SHUTDOWN), as if the power went; what was not synced is gone.
+All data is on a loop-mounted ext4 image. Shutting the file system down without flushing its journal
+(EXT4_IOC_SHUTDOWN) discards unsynced writes, like a power loss.
 """
 
 import fcntl
@@ -17,9 +17,9 @@ import pytest
 from demo.cluster import Cluster
 from support.requirements import needs_root, needs_tool
 
-from faults.load import Load, check_all
+from faults.load import WriteLoad, assert_consistent
 
-pytestmark = pytest.mark.violations
+pytestmark = pytest.mark.faults
 
 LOSSES = 10
 IMAGE_BYTES = 1 << 30
@@ -29,7 +29,7 @@ TITLES = {"housing": "Housing Bureau", "tourism": "Tourism Bureau", "transport":
 
 
 class Disk:
-    """A file system of its own that can lose its power."""
+    """A loop-mounted file system that can simulate a power loss."""
 
     def __init__(self, folder: Path) -> None:
         self._image = folder / "disk.img"
@@ -44,7 +44,7 @@ class Disk:
         _run("mount", "-o", "loop", str(self._image), str(self.path))
 
     def lose_power(self) -> None:
-        """From now on nothing reaches the disk any more."""
+        """Stop all further writes from reaching the disk."""
         handle = os.open(self.path, os.O_RDONLY)
         try:
             fcntl.ioctl(handle, SHUTDOWN, struct.pack("I", WITHOUT_FLUSH))
@@ -55,10 +55,10 @@ class Disk:
         _run("umount", str(self.path))
 
     def change_image(self) -> None:
-        """Goes on with a copy of what is on the disk.
+        """Switch to a copy of the disk image.
 
-        A process in another mount namespace may still hold the file system that lost its power, and
-        whoever mounts that image again meets the dead one.
+        A process in another mount namespace may still hold the shut-down file system open. Mounting
+        the same image again would return that dead instance.
         """
         copy = self._image.with_name("copy.img")
         _run("cp", "--sparse=always", str(self._image), str(copy))
@@ -82,29 +82,29 @@ def disk(tmp_path: Path) -> Iterator[Disk]:
 
 
 @pytest.mark.timeout(900)
-def test_ten_power_losses_lose_nothing_that_was_acknowledged(disk: Disk) -> None:
+def test_ten_power_losses_lose_no_acknowledged_writes(disk: Disk) -> None:
     dice = Random(20261124)
     cluster = Cluster(disk.path / "cluster", TITLES)
-    load = Load(cluster, clients=6)
+    load = WriteLoad(cluster, clients=6)
     try:
         cluster.folder.mkdir()
         cluster.bootstrap()
         os.sync()
         for _ in range(LOSSES):
             cluster.start()
-            load.begin()
+            load.start()
             load.wait_for_more(dice.randrange(20, 80))
             disk.lose_power()
             for department in cluster.departments.values():
                 department.kill()
-            load.end()
+            load.stop()
             disk.unmount()
             disk.change_image()
             disk.mount()
         cluster.start()
         genesis = disk.path.parent / "genesis.json"
         shutil.copyfile(cluster.genesis, genesis)
-        check_all(cluster, load.acknowledged)
+        assert_consistent(cluster, load.acknowledged)
     finally:
         load.close()
         cluster.close()

@@ -1,8 +1,8 @@
-"""What may be done with any bytes that a peer sends, once its key is known.
+"""The fuzz target for bytes received from an authenticated peer.
 
-`check` gives one stream of bytes to everything that reads from a peer: the frames, their payloads,
-the answering and the calling side of RPC, and messages. Only `Malformed` and the end of the stream
-may come of it; what parses is spelled in the one way there is; no task is left behind.
+`check` feeds one byte stream to everything that reads from a peer: the frame reader, the payload
+decoders, and the RPC server and client. The only permitted failures are `Malformed` and end of
+stream. Anything that parses must be canonically encoded, and no task may leak.
 """
 
 import asyncio
@@ -32,14 +32,15 @@ DECODERS = {
 
 
 def check(data: bytes) -> None:
-    """Raises AssertionError, or whatever else should not have come of these bytes."""
+    """Feed the bytes to every reader. Any exception from this function is a bug."""
     asyncio.run(_check(data))
 
 
 def framed(data: bytes) -> bytes:
-    """A stream of whole frames made of any bytes: type (1), length (1), its payload.
+    """Convert arbitrary bytes, read as type (1 byte), length (1 byte) and payload, to whole frames.
 
-    Lengths are always right, so a fuzzer that knows no formats gets past the first frame.
+    The lengths are always correct, so a fuzzer that does not know the format gets past the first
+    frame.
     """
     stream = b""
     while len(data) >= 2:
@@ -50,8 +51,8 @@ def framed(data: bytes) -> bytes:
     return stream
 
 
-def shortened(stream: bytes) -> bytes:
-    """What `framed` makes this stream of; its payloads have less than 256 bytes."""
+def unframed(stream: bytes) -> bytes:
+    """Invert `framed`. Payloads must be shorter than 256 bytes."""
     short = b""
     while stream:
         size = int.from_bytes(stream[:4], "big")
@@ -62,7 +63,7 @@ def shortened(stream: bytes) -> bytes:
 
 
 def samples() -> Iterator[bytes]:
-    """Streams that are right, to start from."""
+    """Yield valid streams as the seed corpus."""
     entry = raft.LogEntry(1, 1, b"data", ZERO, bytes(64))
     yield encode_format_frame(FrameType.HELLO, frames.Hello(1, ZERO, ZERO, "rpc", "x"))
     yield encode_frame(FrameType.PING) * 2
@@ -83,7 +84,7 @@ async def _check(data: bytes) -> None:
     before = asyncio.all_tasks()
     await _read_frames(_stream(data))
     with contextlib.suppress(Malformed, asyncio.IncompleteReadError):
-        server = RpcServer(ZERO, _stream(data), _Nowhere(), handlers=HANDLERS, in_flight_max=2)
+        server = RpcServer(ZERO, _stream(data), _NullWriter(), handlers=HANDLERS, in_flight_max=2)
         await server.serve()
     await _call(data)
     await asyncio.sleep(0)
@@ -103,7 +104,7 @@ async def _read_frames(reader: asyncio.StreamReader) -> None:
 
 
 async def _call(data: bytes) -> None:
-    client = RpcClient(_stream(data), _Nowhere())
+    client = RpcClient(_stream(data), _NullWriter())
     received = 0
     try:
         async for chunk in client.call("echo", b"", timeout_s=60):
@@ -135,15 +136,15 @@ def _stream(data: bytes) -> asyncio.StreamReader:
     return reader
 
 
-class _Nowhere(asyncio.StreamWriter):
-    """Takes everything, at once."""
+class _NullWriter(asyncio.StreamWriter):
+    """A writer that discards everything without blocking."""
 
     def __init__(self) -> None:
         pass
 
     @property
     def transport(self) -> asyncio.WriteTransport:
-        return _Gone()
+        return _ClosedTransport()
 
     def write(self, data: object) -> None:
         return
@@ -161,7 +162,7 @@ class _Nowhere(asyncio.StreamWriter):
         return
 
 
-class _Gone(asyncio.WriteTransport):
+class _ClosedTransport(asyncio.WriteTransport):
     def abort(self) -> None:
         return
 

@@ -1,6 +1,6 @@
-"""`python -m fuzz.peers`: coverage-guided fuzzing of what a peer may send, by atheris (libFuzzer).
+"""Coverage-guided fuzzing of the peer protocol with atheris (libFuzzer): `python -m fuzz.peers`.
 
-Takes libFuzzer's options, `-max_total_time=60` say, and folders of inputs to begin with.
+Accepts libFuzzer options, such as `-max_total_time=60`, and corpus directories.
 """
 
 import logging
@@ -11,11 +11,11 @@ from pathlib import Path
 import atheris
 
 with atheris.instrument_imports(include=["node", "ledger", "consensus"]):
-    from fuzz.peer_streams import check, framed, samples, shortened
+    from fuzz.peer_streams import check, framed, samples, unframed
 
 
 def check_both(data: bytes) -> None:
-    """The bytes as they are, and as frames whose lengths are right."""
+    """Check the raw bytes, and the same bytes as frames with correct lengths."""
     check(data)
     check(framed(data))
 
@@ -25,6 +25,6 @@ if __name__ == "__main__":
     with tempfile.TemporaryDirectory(prefix="concordat-fuzz-") as folder:
         for number, sample in enumerate(samples()):
             (Path(folder) / f"sample-{number}").write_bytes(sample)
-            (Path(folder) / f"short-{number}").write_bytes(shortened(sample))
+            (Path(folder) / f"short-{number}").write_bytes(unframed(sample))
         atheris.Setup([*sys.argv, folder], check_both)
         atheris.Fuzz()

@@ -1,4 +1,4 @@
-"""Every parser of foreign bytes: whatever comes, it parses or raises its own error."""
+"""Every parser of untrusted bytes either succeeds or raises its documented error, on any input."""
 
 import asyncio
 import contextlib
@@ -150,7 +150,7 @@ def test_random_and_mutated_bytes_raise_malformed_or_parse(name: str, data: st.D
 
 
 @pytest.mark.parametrize("name", [name for name, (_, sample) in SAMPLES.items() if sample])
-def test_every_cut_of_a_sample_is_refused_or_parses(name: str) -> None:
+def test_every_truncated_sample_is_rejected_or_parses(name: str) -> None:
     parse, sample = SAMPLES[name]
     for end in range(0, len(sample), max(1, len(sample) // 200)):
         try:
@@ -160,13 +160,13 @@ def test_every_cut_of_a_sample_is_refused_or_parses(name: str) -> None:
 
 
 @given(st.binary(max_size=400))
-def test_a_candidate_is_made_of_any_bytes(data: bytes) -> None:
+def test_candidate_can_be_built_from_any_bytes(data: bytes) -> None:
     made = parse_candidate(data)
     assert (made.record is None) == bool(made.parse_error)
 
 
 @given(st.binary(max_size=200))
-def test_random_bytes_on_a_connection_raise_malformed_or_end(data: bytes) -> None:
+def test_random_bytes_on_connection_raise_malformed_or_reach_eof(data: bytes) -> None:
     async def read() -> None:
         reader = asyncio.StreamReader()
         reader.feed_data(data)
@@ -189,7 +189,7 @@ JSON = st.recursive(
 
 
 @given(JSON)
-def test_any_json_is_a_query_or_refused(value: Any) -> None:
+def test_any_json_parses_as_query_or_is_rejected(value: Any) -> None:
     fields = [SourceField("a", "text"), SourceField("x", "integer")]
     try:
         query = parse_query(json.dumps(value).encode(), fields)
@@ -199,13 +199,13 @@ def test_any_json_is_a_query_or_refused(value: Any) -> None:
 
 
 @given(st.binary(max_size=400), st.binary(max_size=400))
-def test_random_files_are_damage_and_nothing_worse(log: bytes, table: bytes) -> None:
+def test_random_files_are_reported_as_corruption(log: bytes, table: bytes) -> None:
     assert list(leveldb_files.log_records(log)) is not None
     with contextlib.suppress(leveldb_files._ParseError, IndexError):
         list(leveldb_files._check_table("t", table + bytes(48)))
 
 
-def test_a_directory_of_random_files_is_damage(tmp_path: Path) -> None:
+def test_directory_of_random_files_is_reported_as_corruption(tmp_path: Path) -> None:
     (tmp_path / "CURRENT").write_bytes(b"MANIFEST-000001\n")
     (tmp_path / "MANIFEST-000001").write_bytes(bytes(range(256)))
     assert [damage.file for damage in leveldb_files.check_files(tmp_path)] == ["MANIFEST-000001"]

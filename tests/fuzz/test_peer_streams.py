@@ -1,9 +1,9 @@
-"""Any bytes from a peer are the peer's fault: the check that `make fuzz` runs for longer."""
+"""Arbitrary bytes from a peer cause only protocol errors. `make fuzz` runs this for longer."""
 
 from random import Random
 
 import pytest
-from fuzz.peer_streams import check, framed, samples, shortened
+from fuzz.peer_streams import check, framed, samples, unframed
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -11,19 +11,19 @@ SAMPLES = list(samples())
 
 
 @pytest.mark.parametrize("number", range(len(SAMPLES)))
-def test_a_right_stream_and_every_cut_of_it_is_read(number: int) -> None:
-    assert framed(shortened(SAMPLES[number])) == SAMPLES[number]
+def test_valid_stream_and_every_truncation_are_handled(number: int) -> None:
+    assert framed(unframed(SAMPLES[number])) == SAMPLES[number]
     for end in range(len(SAMPLES[number]) + 1):
         check(SAMPLES[number][:end])
 
 
 @given(st.lists(st.tuples(st.integers(0, 11), st.binary(max_size=60)), max_size=6))
-def test_whole_frames_of_anything_in_any_order_harm_nobody(parts: list[tuple[int, bytes]]) -> None:
+def test_arbitrary_frames_in_any_order_are_handled(parts: list[tuple[int, bytes]]) -> None:
     check(framed(b"".join(bytes([kind, len(data)]) + data for kind, data in parts)))
 
 
 @given(st.integers(0, 2**32))
-def test_mutated_streams_harm_nobody(seed: int) -> None:
+def test_mutated_streams_are_handled(seed: int) -> None:
     dice = Random(seed)
     data = bytearray(b"".join(dice.choice(SAMPLES) for _ in range(dice.randrange(1, 4))))
     for _ in range(dice.randrange(1, 8)):

@@ -1,21 +1,21 @@
-"""Makes the golden data of a version: files as its nodes and commands write them.
+"""Generates a version's golden data: the files that its nodes and commands write.
 
     .venv/bin/python tests/golden/make.py [--replace]
 
-Every later version has to open them (`test_versions.py`). Each release gets a folder, named by its
-version, which nobody changes later. `--replace` makes that of an unreleased version anew.
+Every later version must be able to read them (`test_versions.py`). Each release has a directory
+named after its version, which must never change. `--replace` regenerates an unreleased version.
 
-The file `COMMIT` names the commit whose code made them. `data.tar.xz` has:
+`COMMIT` identifies the commit that generated the data. `data.tar.xz` contains:
 
-    health/ housing/   the nodes of two departments that exchanged data; only health's votes
+    health/ housing/   the nodes of two departments that exchanged data; only health is a voter
     housing.backup     a backup of housing's node
-    memory/            the checkpoint that an auditor remembers of their ledger
-    every-kind/        a ledger with each kind of record
-    proofs/            a proof of each kind, evidence, and what each of them shows
-    elected/           proofs after a change of the voters, with the voter chain
-    test-secrets.json  tokens, the recovery key that opens the backup, ports and grants
+    memory/            an auditor's trusted checkpoint for their ledger
+    every-kind/        a ledger with every record kind
+    proofs/            a proof of each kind, evidence, and the expected statements
+    elected/           proofs after a voter change, with the voter chain
+    test-secrets.json  tokens, the backup's recovery key, ports and grants
 
-Its keys and tokens were made for these tests, and open nothing else.
+The keys and tokens are generated for these tests and are valid nowhere else.
 """
 
 import json
@@ -36,16 +36,16 @@ ROOT = HERE.parent.parent
 for each in ("", "client", "examples", "tests"):
     sys.path.insert(0, str(ROOT / each))
 
-from apps.elected import chain_of, elected, proofs_after  # noqa: E402
+from apps.voter_change import build_voter_change_ledger, get_voter_chain, proofs_after_change  # noqa: E402
 from concordat_client import Client  # noqa: E402
 from demo.cluster import Cluster, build_command, run  # noqa: E402
-from faults.load import offer, settled, wait_for  # noqa: E402
+from faults.load import has_converged, offer, wait_for  # noqa: E402
 from support.forged_ledgers import Branch, write_store  # noqa: E402
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key  # noqa: E402
-from unit.contracts.council import NEWCOMER, Council  # noqa: E402
 from unit.contracts.golden import golden_ledger  # noqa: E402
-from unit.contracts.harness import STRANGER  # noqa: E402
-from vectors.proof_files import golden_proofs, golden_shown  # noqa: E402
+from unit.contracts.governance_harness import NEWCOMER, GovernanceScenario  # noqa: E402
+from unit.contracts.harness import THIRD_PARTY  # noqa: E402
+from vectors.proof_files import golden_proofs, golden_results  # noqa: E402
 
 from contracts.state_machine import ExecutedBlock  # noqa: E402
 from ledger.blocks import ConfigChange  # noqa: E402
@@ -54,24 +54,24 @@ from ledger.records import Record  # noqa: E402
 
 TITLES = {"health": "Health Commission", "housing": "Housing Bureau"}
 DATASETS = {"patients": "personal", "diagnoses": "sensitive"}
-"""Classification by name."""
+"""Classification by dataset name."""
 
 PURPOSE = "dpv:RequestedServiceProvision"
 CASE = "A-17"
 QUERY = {"where": {"id_number": "SYN-0001"}}
 DAY_MS = 86_400_000
-DAYS = 36_000
-"""Validity of tokens and grants, so that later versions can use them."""
+VALIDITY_DAYS = 36_000
+"""Validity of tokens and grants, long enough for later versions to use them."""
 
-LEFT_OUT = re.compile(r"/(node\.log|LOG|LOG\.old|LOCK)$")
-"""Files that say where and when they were made, and that nobody reads."""
+EXCLUDED_FILES = re.compile(r"/(node\.log|LOG|LOG\.old|LOCK)$")
+"""Log and lock files, which are machine-specific and never read."""
 
 
 def make_nodes(folder: Path) -> None:
-    """Let two departments exchange data, back up one of them, and stop their nodes."""
+    """Exchange data between two departments, back up one node, and stop both."""
     cluster = Cluster(folder, TITLES)
-    valid = Setting("grant-validity-max-ms", DAYS * DAY_MS)
-    bootstrap_cluster(cluster, [valid], voters=1, token_days=DAYS)
+    valid = Setting("grant-validity-max-ms", VALIDITY_DAYS * DAY_MS)
+    bootstrap_cluster(cluster, [valid], voters=1, token_days=VALIDITY_DAYS)
     health, housing = cluster["health"], cluster["housing"]
     with closing(sqlite3.connect(health.folder / "p.db")) as database, database:
         database.execute("CREATE TABLE p (id_number)")
@@ -81,10 +81,10 @@ def make_nodes(folder: Path) -> None:
         cluster.add_source("health", source)
     try:
         cluster.start()
-        grants = {name: exchanged(cluster, name) for name in DATASETS}
+        grants = {name: exchange_dataset(cluster, name) for name in DATASETS}
         config = ("--config", str(housing.folder / "node.toml"))
         run(build_command("concordat-node", "backup", str(folder / "housing.backup"), *config))
-        wait_for(lambda: settled(cluster), "both nodes to agree")
+        wait_for(lambda: has_converged(cluster), "both nodes to agree")
     finally:
         cluster.close()
     os.environ["CONCORDAT_AUDIT_STATE_DIR"] = str(folder / "memory")
@@ -102,13 +102,13 @@ def make_nodes(folder: Path) -> None:
     (folder / "test-secrets.json").write_text(json.dumps(secrets, indent=1), encoding="utf-8")
 
 
-def exchanged(cluster: Cluster, name: str) -> str:
-    """Let housing read a dataset of health's. Returns the grant's id."""
+def exchange_dataset(cluster: Cluster, name: str) -> str:
+    """Publish a health dataset, read it as housing, and return the grant id."""
     health, housing = cluster["health"].client("steward"), cluster["housing"]
     described = {"classification": DATASETS[name], "subject_field": "id_number"}
     health.post("/v1/datasets", offer(name) | described)
     now_ms = time.time_ns() // 1_000_000
-    wanted = {
+    request = {
         "provider": "health",
         "dataset": name,
         "fields": ["id_number"],
@@ -116,13 +116,13 @@ def exchanged(cluster: Cluster, name: str) -> str:
         "description": "a test",
         "legal_basis": "dpv:LegalObligation",
         "valid_from_ms": now_ms - 60_000,
-        "valid_until_ms": now_ms + (DAYS - 1) * DAY_MS,
+        "valid_until_ms": now_ms + (VALIDITY_DAYS - 1) * DAY_MS,
         "limits": {"subjects_max": 1_000, "subjects_named": True},
     }
-    wait_for(lambda: settled(cluster), "the dataset to be at housing")
+    wait_for(lambda: has_converged(cluster), "the dataset to be at housing")
     steward = housing.client("steward")
-    grant_id: str = steward.post("/v1/grants", wanted)["record_id"]
-    wait_for(lambda: settled(cluster), "the request to be at health")
+    grant_id: str = steward.post("/v1/grants", request)["record_id"]
+    wait_for(lambda: has_converged(cluster), "the request to be at health")
     health.post(f"/v1/grants/{grant_id}/approve")
     wait_for(lambda: steward.get(f"/v1/grants/{grant_id}")["allows_exchange"], "the grant")
     genesis = housing.folder / "genesis.json"
@@ -131,8 +131,8 @@ def exchanged(cluster: Cluster, name: str) -> str:
     return grant_id
 
 
-class Noted(Council):
-    """A stage that notes its blocks: time, configuration step and records."""
+class RecordingCouncil(GovernanceScenario):
+    """A `Council` that records each block's time, configuration change and records."""
 
     def __init__(self) -> None:
         self.blocks: list[tuple[int, ConfigChange | None, tuple[Record, ...]]] = []
@@ -146,7 +146,7 @@ class Noted(Council):
 
 def make_every_kind(folder: Path) -> None:
     """Write the ledger of `tests/unit/contracts/golden.py` as a node's store."""
-    stage = Noted()
+    stage = RecordingCouncil()
     golden_ledger(stage)
     branch = Branch(stage.city)
     for time_ms, step, records in stage.blocks:
@@ -154,54 +154,54 @@ def make_every_kind(folder: Path) -> None:
         if step is not None:
             branch.certify((*stage.names, NEWCOMER))
     assert branch.replay.tip.state_root == stage.tip.state_root
-    branch.certify([name for name in (*stage.names, NEWCOMER) if name != STRANGER])
+    branch.certify([name for name in (*stage.names, NEWCOMER) if name != THIRD_PARTY])
     folder.mkdir()
     write_store(branch, folder / "data")
     (folder / "genesis.json").write_bytes(branch.genesis.to_json())
 
 
 def make_proofs(folder: Path) -> None:
-    """Write proofs of each kind, and others from after a change of the voters."""
-    proofs, branch = golden_proofs(), elected()
-    later = {"genesis.json": branch.genesis.to_json(), "voters.json": chain_of(branch)}
-    later |= {f"{number}.json": proof for number, proof in enumerate(proofs_after(branch))}
-    shown = {"shown.json": golden_shown(proofs)}
+    """Write a proof of each kind, and proofs from after a voter change."""
+    proofs, branch = golden_proofs(), build_voter_change_ledger()
+    later = {"genesis.json": branch.genesis.to_json(), "voters.json": get_voter_chain(branch)}
+    later |= {f"{number}.json": proof for number, proof in enumerate(proofs_after_change(branch))}
+    shown = {"shown.json": golden_results(proofs)}
     for name, files in (("proofs", proofs | shown), ("elected", later)):
         (folder / name).mkdir()
         for file, data in files.items():
             (folder / name / file).write_bytes(data)
 
 
-def packed(info: tarfile.TarInfo) -> tarfile.TarInfo | None:
-    """Leave a file out, or forget who made it."""
+def filter_tar_member(info: tarfile.TarInfo) -> tarfile.TarInfo | None:
+    """Tar filter that drops excluded files and clears ownership."""
     info.uid = info.gid = 0
     info.uname = info.gname = ""
-    return None if LEFT_OUT.search(info.name) else info
+    return None if EXCLUDED_FILES.search(info.name) else info
 
 
 def git(*arguments: str) -> str:
-    """Return the output of a command of Git about this checkout."""
+    """Run Git in this checkout and return its output."""
     done = subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, text=True, check=True)
     return done.stdout.strip()
 
 
 def main(arguments: list[str]) -> int:
-    """Write the folder of this version: 0 if it is there now, 1 if not, 2 for wrong usage."""
+    """Write this version's directory. Returns 0 on success, 1 on failure, 2 on misuse."""
     if arguments not in ([], ["--replace"]):
         print(__doc__)
         return 2
-    found = re.search(r'^version = "(.+)"$', (ROOT / "pyproject.toml").read_text(), re.M)
-    assert found is not None
-    target = HERE / found[1]
+    version_match = re.search(r'^version = "(.+)"$', (ROOT / "pyproject.toml").read_text(), re.M)
+    assert version_match is not None
+    target = HERE / version_match[1]
     if target.exists() and not arguments:
-        print(f"{target} is there. Golden data of a release stays as it is; see --help.")
+        print(f"{target} exists. Released golden data must not change; see --help.")
         return 1
     if git("status", "--porcelain", "--untracked-files=no"):
-        print("Commit first: the golden data names the commit that made it.")
+        print("Commit first: the golden data records the commit that generated it.")
         return 1
     commit = git("rev-parse", "HEAD")
     if git("merge-base", "HEAD", "main") != commit:
-        print("Merge into main first: the golden data names a commit that has to stay.")
+        print("Merge into main first: the golden data must refer to a permanent commit.")
         return 1
     with tempfile.TemporaryDirectory(prefix="concordat-golden-") as name:
         folder = Path(name)
@@ -210,7 +210,7 @@ def main(arguments: list[str]) -> int:
         make_proofs(folder)
         target.mkdir(exist_ok=True)
         with tarfile.open(target / "data.tar.xz", "w:xz") as archive:
-            archive.add(folder, arcname=".", filter=packed)
+            archive.add(folder, arcname=".", filter=filter_tar_member)
     (target / "COMMIT").write_text(f"{commit}\n", encoding="ascii")
     size = (target / "data.tar.xz").stat().st_size
     print(f"{target}: {size:,} bytes")

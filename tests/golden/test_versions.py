@@ -1,4 +1,4 @@
-"""Today's code opens what each released version has written. See `make.py`."""
+"""Backward compatibility with the files of every released version. See `make.py`."""
 
 import json
 import re
@@ -6,13 +6,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from apps.test_browser import compare
-from apps.verdicts import Comparison
+from apps.differential import VerifierComparison
+from apps.test_browser_verifier import compare
 from click.testing import CliRunner
 from demo.cluster import Cluster
-from faults.load import settled, verify, wait_for
+from faults.load import has_converged, verify, wait_for
 from support.releases import VERSIONS, unpack_golden
-from vectors.proof_files import shown_by
+from vectors.proof_files import proof_to_json
 
 from audit.evidence.format import check_evidence
 from audit.proofs.check import check_proof
@@ -25,61 +25,65 @@ from node.exchange.vault import ConsumerEntry, ProviderEntry, Vault
 
 
 @pytest.fixture(scope="module", params=VERSIONS)
-def made(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A copy of what a version has written."""
+def golden(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Unpack a copy of one version's golden data."""
     folder = tmp_path_factory.mktemp("golden")
     unpack_golden(request.param, folder)
     return folder
 
 
-def secrets(made: Path) -> Any:
-    return json.loads((made / "test-secrets.json").read_text(encoding="utf-8"))
+def read_secrets(golden: Path) -> Any:
+    return json.loads((golden / "test-secrets.json").read_text(encoding="utf-8"))
 
 
-def done(command: Any, *arguments: object, typed: str = "") -> str:
-    """The output of a command, which has to succeed."""
+def run_command(command: Any, *arguments: object, typed: str = "") -> str:
+    """Run a command, assert that it succeeds, and return its output."""
     result = CliRunner().invoke(command, [str(each) for each in arguments], input=typed)
     assert result.exit_code == 0, result.output
     return result.output
 
 
-def test_the_auditor_verifies_its_ledgers(made: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("CONCORDAT_AUDIT_STATE_DIR", str(made / "memory"))
+def test_golden_ledgers_verify(golden: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("CONCORDAT_AUDIT_STATE_DIR", str(golden / "memory"))
     for store, genesis in (
         ("health/data", "health/genesis.json"),
         ("housing/data", "housing/genesis.json"),
         ("every-kind/data", "every-kind/genesis.json"),
     ):
-        said = done(concordat, "audit", "verify", made / store, "--genesis", made / genesis)
-        assert ("extends the trusted checkpoint" in said) == (store != "every-kind/data"), said
+        output = run_command(
+            concordat, "audit", "verify", golden / store, "--genesis", golden / genesis
+        )
+        assert ("extends the trusted checkpoint" in output) == (store != "every-kind/data"), output
 
 
-def test_its_proofs_and_evidence_show_what_they_showed(made: Path, project: Path) -> None:
-    folder = made / "proofs"
+def test_golden_proofs_and_evidence_prove_same_statements(golden: Path, project: Path) -> None:
+    folder = golden / "proofs"
     genesis = parse_genesis_file((folder / "genesis.json").read_bytes())
-    comparison = Comparison(genesis)
+    comparison = VerifierComparison(genesis)
     for name, shown in json.loads((folder / "shown.json").read_bytes()).items():
         data = (folder / name).read_bytes()
         if name == "evidence.json":
             found = check_evidence(data, genesis).facts()
-        else:  # the client and the browser do not read proofs that accuse a department
-            assert name == "omission.json" or comparison.judge(data), f"both refuse {name}"
-            found = shown_by(check_proof(data, genesis))
+        else:  # the client and the browser do not support omission proofs
+            assert name == "omission.json" or comparison.compare_verdicts(data), (
+                f"both refuse {name}"
+            )
+            found = proof_to_json(check_proof(data, genesis))
         assert json.loads(json.dumps(found)) == shown
 
 
-def test_its_proofs_hold_after_a_change_of_the_voters(made: Path) -> None:
-    folder = made / "elected"
+def test_golden_proofs_verify_after_voter_change(golden: Path) -> None:
+    folder = golden / "elected"
     genesis = parse_genesis_file((folder / "genesis.json").read_bytes())
-    comparison = Comparison(genesis, (folder / "voters.json").read_bytes())
+    comparison = VerifierComparison(genesis, (folder / "voters.json").read_bytes())
     proofs = sorted(folder.glob("[0-9]*.json"))
     assert proofs
-    assert all(comparison.judge(path.read_bytes()) for path in proofs)
+    assert all(comparison.compare_verdicts(path.read_bytes()) for path in proofs)
 
 
-def test_a_browser_verifies_its_proofs(made: Path, project: Path) -> None:
+def test_browser_verifies_golden_proofs(golden: Path, project: Path) -> None:
     files = []
-    for folder, voters in ((made / "proofs", None), (made / "elected", "voters.json")):
+    for folder, voters in ((golden / "proofs", None), (golden / "elected", "voters.json")):
         chain = voters and (folder / voters).read_bytes()
         names = ("record", "receipt", "grant") if voters is None else ("0", "1", "2")
         genesis = (folder / "genesis.json").read_bytes()
@@ -87,19 +91,19 @@ def test_a_browser_verifies_its_proofs(made: Path, project: Path) -> None:
     assert compare(project / "client" / "browser" / "verify.js", files) == len(files)
 
 
-def test_its_backup_opens_and_its_node_can_be_restored(made: Path, tmp_path: Path) -> None:
-    key = secrets(made)["recovery_key"]
-    done(concordat_node, "backup", "--verify", made / "housing.backup", typed=key)
-    done(concordat_node, "restore", made / "housing.backup", tmp_path / "new", typed=key)
+def test_golden_backup_verifies_and_restores(golden: Path, tmp_path: Path) -> None:
+    key = read_secrets(golden)["recovery_key"]
+    run_command(concordat_node, "backup", "--verify", golden / "housing.backup", typed=key)
+    run_command(concordat_node, "restore", golden / "housing.backup", tmp_path / "new", typed=key)
     before, after = (
-        load_config(folder / "node.toml") for folder in (made / "housing", tmp_path / "new")
+        load_config(folder / "node.toml") for folder in (golden / "housing", tmp_path / "new")
     )
     assert (before.node, before.http) == (after.node, after.http)
 
 
-def test_its_vaults_open(made: Path) -> None:
+def test_golden_vaults_open(golden: Path) -> None:
     for name, side in (("health", ProviderEntry), ("housing", ConsumerEntry)):
-        vault = Vault(made / name / "spool" / "vault", load_identity(made / name / "keys"))
+        vault = Vault(golden / name / "spool" / "vault", load_identity(golden / name / "keys"))
         try:
             entries = [entry for _, entry in vault.exchanges()]
             counts = [vault.get_field_usage(entry.grant_id) for entry in entries]
@@ -111,9 +115,9 @@ def test_its_vaults_open(made: Path) -> None:
 
 
 @pytest.mark.slow
-def test_its_nodes_start_and_go_on_exchanging_data(made: Path) -> None:
-    known = secrets(made)
-    cluster, asked = Cluster(made, dict.fromkeys(known["tokens"], "")), known["exchange"]
+def test_golden_nodes_start_and_exchange_data(golden: Path) -> None:
+    known = read_secrets(golden)
+    cluster, asked = Cluster(golden, dict.fromkeys(known["tokens"], "")), known["exchange"]
     addresses = {
         load_identity(each.folder / "keys").node_id.hex(): f"{each.host}:{each.rpc_port}"
         for each in cluster.departments.values()
@@ -136,8 +140,8 @@ def test_its_nodes_start_and_go_on_exchanging_data(made: Path) -> None:
             body = asked | {"grant_id": grant_id, "case": "another"}
             answer = cluster["housing"].client("app").post("/v1/exchanges", body)
             assert len(answer["rows"]) == 1
-        wait_for(lambda: settled(cluster), "both nodes to agree")
+        wait_for(lambda: has_converged(cluster), "both nodes to agree")
     finally:
         cluster.close()
     for each in cluster.departments.values():
-        verify(made / "genesis.json", each.folder / "data")
+        verify(golden / "genesis.json", each.folder / "data")

@@ -1,26 +1,26 @@
-"""What clients saw of a real cluster under faults, written down and judged.
+"""Jepsen-style tests: record what clients observe of a real cluster under faults, and check it.
 
-A history is a file of JSON lines, one operation each, in the order in which they ended:
+A history is a JSON Lines file with one operation per line, in order of completion:
 
     {"client", "op", "args", "start_ns", "end_ns", "result"}
 
-Times are of one monotonic clock. `result` is `{"ok": …}`, `{"refused": code}` (certainly without
-effect) or `{"unknown": why}`: the client gave up, and the operation may take effect at any time
-after its start, once, or never.
+All times come from one monotonic clock. `result` is `{"ok": …}`, `{"refused": code}` (definitely no
+effect) or `{"unknown": reason}`. In the last case the client gave up, and the operation may take
+effect once, at any time after its start, or never.
 
-| op          | args           | ok               | what it is on the ledger                      |
+| op          | args           | ok               | ledger operation                              |
 |-------------|----------------|------------------|-----------------------------------------------|
-| `write`     | `key`, `value` | leaf index       | a dataset's title, published or changed       |
-| `read`      | `key`          | the value        | the dataset, asked of any node, consistently  |
-| `append`    | `value`        | leaf index       | a dataset published, the value as its name    |
-| `read-list` | `from`         | `values`, `more` | the datasets published, in the ledger's order |
+| `write`     | `key`, `value` | leaf index       | publish or update a dataset's title           |
+| `read`      | `key`          | the value        | consistent read of the dataset from any node  |
+| `append`    | `value`        | leaf index       | publish a dataset named after the value       |
+| `read-list` | `from`         | `values`, `more` | list the published datasets in ledger order   |
 
-| question                                      | module       |
-|-----------------------------------------------|--------------|
-| what is an operation, on paper?               | `operations` |
-| is every register linearizable?               | `registers`  |
-| is the list one list, each append in it once? | `appends`    |
-| who asks?                                     | `clients`    |
-| what goes wrong meanwhile?                    | `trouble`    |
-| how does a whole run go?                      | `recording`  |
+Modules:
+
+- `operations`: the operation type and the history file
+- `registers`: the linearizability checker for registers
+- `appends`: the checker for the append-only list
+- `clients`: the workload
+- `nemesis`: fault injection
+- `recording`: a complete run
 """

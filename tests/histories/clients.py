@@ -1,7 +1,7 @@
-"""Clients that write and read through every node's public interface, and note what they saw.
+"""Clients that write and read through each node's public API and record what they observe.
 
-Most are patient: they repeat an operation with the same `Idempotency-Key` until its outcome is
-known, as an app should. Some give up at the first silence; theirs are the unknown outcomes.
+Most operations are retried with the same `Idempotency-Key` until the outcome is known, as an
+application should. A few give up at the first timeout, which produces the unknown outcomes.
 """
 
 import threading
@@ -16,25 +16,26 @@ from demo.cluster import Cluster, Department
 
 from histories.operations import Operation, Recorder
 
-PATIENCE_S = 40.0
-"""How long a patient client repeats itself."""
+RETRY_DEADLINE_S = 40.0
+"""How long a client keeps retrying an operation."""
 
-ATTEMPT_S = 12.0
-"""How long one request may take: more than the node's own `http.wait_timeout_ms`."""
+REQUEST_TIMEOUT_S = 12.0
+"""Timeout of one request. It exceeds the node's own `http.wait_timeout_ms`."""
 
 IMPATIENT_PERCENT = 4
 IMPATIENT_S = 1.0
-OPERATIONS_A_KEY = 250
+OPERATIONS_PER_KEY = 250
 LIST_PAGE = 40
 
-Answer = dict[str, Any]
+ResponseBody = dict[str, Any]
 
 
 @dataclass(slots=True)
 class Registers:
-    """The register of each department that is in use; a new one every OPERATIONS_A_KEY operations.
+    """Tracks each department's current register, which is replaced every OPERATIONS_PER_KEY
+    operations.
 
-    A history of one key stays short, so that the search for its order does.
+    This keeps the history of each key short, and with it the linearizability search.
     """
 
     current: dict[str, tuple[str, int]] = field(default_factory=dict)
@@ -42,10 +43,10 @@ class Registers:
     lock: threading.Lock = field(default_factory=threading.Lock)
 
     def take(self, department: str) -> tuple[str, bool]:
-        """A register's name, and whether the caller has to create it."""
+        """Return a register's name, and whether the caller must create it."""
         with self.lock:
-            name, used = self.current.get(department, ("", OPERATIONS_A_KEY))
-            if used % OPERATIONS_A_KEY == 0:
+            name, used = self.current.get(department, ("", OPERATIONS_PER_KEY))
+            if used % OPERATIONS_PER_KEY == 0:
                 self.created += 1
                 self.current[department] = (name, used + 1)
                 return f"r-{self.created}", True
@@ -53,13 +54,15 @@ class Registers:
             return name, False
 
     def put(self, department: str, name: str) -> None:
-        """The register exists: it is the one in use."""
+        """Make a newly created register the current one."""
         with self.lock:
             self.current[department] = (name, 1)
 
 
 class HistoryClient:
-    """One client, with a thread of its own: writes to its department's node, reads from any."""
+    """A client, run in its own thread, that writes to its department's node and reads from any
+    node.
+    """
 
     def __init__(
         self, number: int, cluster: Cluster, registers: Registers, recorder: Recorder
@@ -70,18 +73,18 @@ class HistoryClient:
         self._nodes = [cluster[name] for name in names]
         self._registers = registers
         self._recorder = recorder
-        self._dice = Random(number)
-        self._http = httpx2.Client(trust_env=False, verify=False, timeout=ATTEMPT_S)
+        self._random = Random(number)
+        self._http = httpx2.Client(trust_env=False, verify=False, timeout=REQUEST_TIMEOUT_S)
         self._count = 0
         self._cursor: str | None = None
         self._position = 0
 
     def run(self, done: threading.Event) -> None:
-        """Operations until told to stop."""
-        works = [self._write_register, self._read_register, self._append, self._read_list]
+        """Perform random operations until `done` is set."""
+        operations = [self._write_register, self._read_register, self._append, self._read_list]
         try:
             while not done.is_set():
-                self._dice.choices(works, weights=(35, 40, 15, 10))[0]()
+                self._random.choices(operations, weights=(35, 40, 15, 10))[0]()
         finally:
             self._http.close()
 
@@ -90,33 +93,37 @@ class HistoryClient:
         if not name:
             return
         value = self._next_value()
-        offer = _offer(name, value)
+        body = _dataset_body(name, value)
         method, path = ("POST", "/v1/datasets") if is_new else ("PUT", f"/v1/datasets/{name}")
         args = {"key": f"{self._home.name}/{name}", "value": value}
         headers = {"Idempotency-Key": f"history {value}"}
-        result = self._do(
-            "write", args, self._home, method, path, _leaf_index, json=offer, headers=headers
+        result = self._perform(
+            "write", args, self._home, method, path, _leaf_index, json=body, headers=headers
         )
         if is_new and "ok" in result:
             self._registers.put(self._home.name, name)
 
     def _read_register(self) -> None:
-        department = self._dice.choice(self._nodes).name
+        department = self._random.choice(self._nodes).name
         name, is_new = self._registers.take(department)
         if is_new or not name:
             return
         key = f"{department}/{name}"
-        node = self._dice.choice(self._nodes)
+        node = self._random.choice(self._nodes)
         path = f"/v1/datasets/{key}"
-        self._do("read", {"key": key}, node, "GET", path, _title, params={"consistent": "true"})
+        self._perform(
+            "read", {"key": key}, node, "GET", path, _title, params={"consistent": "true"}
+        )
 
     def _append(self) -> None:
         name = f"a-{self._next_value()}"
         headers = {"Idempotency-Key": f"history {name}"}
         args = {"value": name}
-        offer = _offer(name, name)
+        body = _dataset_body(name, name)
         path = "/v1/datasets"
-        self._do("append", args, self._home, "POST", path, _leaf_index, json=offer, headers=headers)
+        self._perform(
+            "append", args, self._home, "POST", path, _leaf_index, json=body, headers=headers
+        )
 
     def _read_list(self) -> None:
         params: dict[str, str] = {
@@ -126,60 +133,62 @@ class HistoryClient:
         }
         if self._cursor is not None:
             params["cursor"] = self._cursor
-        node = self._dice.choice(self._nodes)
-        following: list[str | None] = []
+        node = self._random.choice(self._nodes)
+        next_cursors: list[str | None] = []
 
-        def values(answer: Answer) -> dict[str, Any]:
-            following.append(answer["next"])
-            published = [item["body"]["name"] for item in answer["items"]]
-            return {"values": appended(published), "more": answer["next"] is not None}
+        def values(response: ResponseBody) -> dict[str, Any]:
+            next_cursors.append(response["next"])
+            published = [item["body"]["name"] for item in response["items"]]
+            return {"values": appended(published), "more": response["next"] is not None}
 
         args = {"from": self._position}
-        result = self._do("read-list", args, node, "GET", "/v1/records", values, params=params)
-        if "ok" in result and following[-1] is not None:
-            self._cursor = following[-1]
+        result = self._perform("read-list", args, node, "GET", "/v1/records", values, params=params)
+        if "ok" in result and next_cursors[-1] is not None:
+            self._cursor = next_cursors[-1]
             self._position += len(result["ok"]["values"])
 
     def _next_value(self) -> str:
         self._count += 1
         return f"v-{self._number}-{self._count}"
 
-    def _do(
+    def _perform(
         self,
         op: str,
         args: dict[str, Any],
         node: Department,
         method: str,
         path: str,
-        parse: Callable[[Answer], Any],
+        parse: Callable[[ResponseBody], Any],
         **request: Any,
     ) -> dict[str, Any]:
-        """Asks until the answer is known or patience ends; notes the operation."""
+        """Send a request, retry until the outcome is known or time runs out, and record the
+        operation.
+        """
         token = {"Authorization": f"Bearer {node.tokens['steward']}"}
         request["headers"] = request.get("headers", {}) | token
-        is_patient = self._dice.randrange(100) >= IMPATIENT_PERCENT
+        is_patient = self._random.randrange(100) >= IMPATIENT_PERCENT
         if not is_patient:
             request["timeout"] = IMPATIENT_S
         start_ns = time.monotonic_ns()
         while True:
-            result = self._ask(node.url + path, method, parse, request)
+            result = self._send(node.url + path, method, parse, request)
             waited_s = (time.monotonic_ns() - start_ns) / 1e9
-            if "unknown" not in result or not is_patient or waited_s > PATIENCE_S:
+            if "unknown" not in result or not is_patient or waited_s > RETRY_DEADLINE_S:
                 break
             threading.Event().wait(0.05)
         end_ns = time.monotonic_ns()
         self._recorder.add(Operation(self._number, op, args, start_ns, end_ns, result))
         return result
 
-    def _ask(
-        self, url: str, method: str, parse: Callable[[Answer], Any], request: dict[str, Any]
+    def _send(
+        self, url: str, method: str, parse: Callable[[ResponseBody], Any], request: dict[str, Any]
     ) -> dict[str, Any]:
         try:
-            answer = self._http.request(method, url, **request)
-            content = answer.json()
+            response = self._http.request(method, url, **request)
+            content = response.json()
         except httpx2.HTTPError as error:
             return {"unknown": type(error).__name__}
-        if answer.is_success:
+        if response.is_success:
             return {"ok": parse(content)}
         kind = content["type"].rpartition(":")[2]
         if kind in ("unknown-outcome", "busy", "no-leader"):
@@ -191,11 +200,11 @@ class HistoryClient:
 
 
 def appended(published: Iterable[str]) -> list[str]:
-    """The datasets that stand for appended values, among all that were published."""
+    """Return the published datasets that represent appended values."""
     return [name for name in published if name.startswith("a-")]
 
 
-def _offer(name: str, title: str) -> dict[str, Any]:
+def _dataset_body(name: str, title: str) -> dict[str, Any]:
     return {
         "name": name,
         "title": title,
@@ -205,9 +214,9 @@ def _offer(name: str, title: str) -> dict[str, Any]:
     }
 
 
-def _leaf_index(answer: Answer) -> int:
-    return int(answer["leaf_index"])
+def _leaf_index(response: ResponseBody) -> int:
+    return int(response["leaf_index"])
 
 
-def _title(answer: Answer) -> str:
-    return str(answer["title"])
+def _title(response: ResponseBody) -> str:
+    return str(response["title"])

@@ -1,4 +1,4 @@
-"""Operations as clients saw them, and their file."""
+"""Client operations and the history file that records them."""
 
 import json
 import threading
@@ -10,7 +10,7 @@ import msgspec
 
 
 class Operation(msgspec.Struct, frozen=True):
-    """One operation. start_ns, end_ns: before it was asked, after it was answered or given up."""
+    """One operation, timed from before the request until after the response or last timeout."""
 
     client: int
     op: str
@@ -21,17 +21,17 @@ class Operation(msgspec.Struct, frozen=True):
 
     @property
     def is_ok(self) -> bool:
-        """Whether it certainly happened."""
+        """Whether the operation definitely took effect."""
         return "ok" in self.result
 
     @property
     def is_unknown(self) -> bool:
-        """Whether nobody knows if it happened, or will."""
+        """Whether the outcome is unknown. The operation may still take effect later."""
         return "unknown" in self.result
 
 
 class Recorder:
-    """Writes operations to a file as they end; for use from many threads."""
+    """Writes operations to a file as they complete. Thread-safe."""
 
     def __init__(self, path: Path) -> None:
         self._file = path.open("w", encoding="utf-8")
@@ -39,19 +39,17 @@ class Recorder:
         self.count = 0
 
     def add(self, operation: Operation) -> None:
-        """Writes one."""
         line = json.dumps(msgspec.to_builtins(operation), ensure_ascii=False)
         with self._lock:
             self._file.write(line + "\n")
             self.count += 1
 
     def close(self) -> None:
-        """The file is complete."""
         self._file.close()
 
 
 def read_history(path: Path) -> Iterator[Operation]:
-    """The operations of a file."""
+    """Yield the operations in a history file."""
     decoder = msgspec.json.Decoder(Operation)
     with path.open("rb") as file:
         for line in file:

@@ -1,4 +1,4 @@
-"""A whole run: five nodes on hosts of their own, clients, faults, the history and its verdict."""
+"""Records and checks a complete run: five nodes on separate hosts, with clients and faults."""
 
 import json
 import threading
@@ -10,75 +10,75 @@ from random import Random
 from typing import Any
 
 from demo.cluster import Cluster
-from faults.load import check_all, settled, wait_for
+from faults.load import assert_consistent, has_converged, wait_for
 from faults.network import Network
 
-from histories.appends import faults_of_list
+from histories.appends import find_list_violations
 from histories.clients import HistoryClient, Registers, appended
+from histories.nemesis import Nemesis
 from histories.operations import Operation, Recorder, read_history
 from histories.registers import broken_registers
-from histories.trouble import Trouble
 
 CLIENTS = 15
 
 
 def record_run(
-    network: Network, cluster: Cluster, folder: Path, *, operations: int, faults: int, seed: int
+    network: Network, cluster: Cluster, directory: Path, *, operations: int, faults: int, seed: int
 ) -> dict[str, Any]:
-    """Runs until there are so many operations and faults; writes all to `folder`; the figures.
+    """Run until the given numbers of operations and faults are reached, and return statistics.
 
-    Files: history.jsonl, faults.jsonl, list.json (the appended values in the ledger's order).
-    Asserts that every ledger verifies, holds every acknowledged record once, and equals the others.
+    Writes history.jsonl, faults.jsonl and list.json (the appended values in ledger order). Asserts
+    that every ledger verifies, contains every acknowledged record once, and equals the others.
     """
-    folder.mkdir(parents=True, exist_ok=True)
-    recorder = Recorder(folder / "history.jsonl")
+    directory.mkdir(parents=True, exist_ok=True)
+    recorder = Recorder(directory / "history.jsonl")
     registers = Registers()
     clients = [HistoryClient(number, cluster, registers, recorder) for number in range(CLIENTS)]
-    trouble = Trouble(network, cluster, seed)
+    nemesis = Nemesis(network, cluster, seed)
     done = threading.Event()
-    began = time.monotonic()
+    started = time.monotonic()
     with ThreadPoolExecutor(CLIENTS) as pool:
         try:
             running = [pool.submit(client.run, done) for client in clients]
-            for kind in order_of_faults(list(trouble.kinds), faults, seed):
-                trouble.make(kind)
+            for kind in schedule_faults(list(nemesis.kinds), faults, seed):
+                nemesis.inject(kind)
             wait_for_count(recorder, operations)
         finally:
             done.set()
         for future in running:
             future.result()
     recorder.close()
-    took_s = time.monotonic() - began
-    lines = "".join(json.dumps(fault) + "\n" for fault in trouble.log)
-    (folder / "faults.jsonl").write_text(lines, encoding="utf-8")
-    wait_for(lambda: settled(cluster), "all nodes to agree")
+    duration_s = time.monotonic() - started
+    lines = "".join(json.dumps(fault) + "\n" for fault in nemesis.log)
+    (directory / "faults.jsonl").write_text(lines, encoding="utf-8")
+    wait_for(lambda: has_converged(cluster), "all nodes to agree")
     final = final_list(cluster)
-    (folder / "list.json").write_text(json.dumps(final), encoding="utf-8")
-    check_all(cluster, [])
-    return figures(list(read_history(folder / "history.jsonl")), took_s) | {
-        "faults": len(trouble.log),
-        "kinds of faults": len({fault["fault"] for fault in trouble.log}),
+    (directory / "list.json").write_text(json.dumps(final), encoding="utf-8")
+    assert_consistent(cluster, [])
+    return summarize(list(read_history(directory / "history.jsonl")), duration_s) | {
+        "faults": len(nemesis.log),
+        "kinds of faults": len({fault["fault"] for fault in nemesis.log}),
     }
 
 
-def order_of_faults(kinds: list[str], count: int, seed: int) -> list[str]:
-    """Every kind once, in an order drawn from the seed, then all again, until there are `count`."""
-    dice = Random(seed)
+def schedule_faults(kinds: list[str], count: int, seed: int) -> list[str]:
+    """Return `count` fault kinds, cycling through all kinds in a seeded random order."""
+    random = Random(seed)
     order: list[str] = []
     while len(order) < count:
-        order += dice.sample(kinds, len(kinds))
+        order += random.sample(kinds, len(kinds))
     return order[:count]
 
 
 def wait_for_count(recorder: Recorder, count: int) -> None:
-    """Until so many operations have ended."""
+    """Wait until `count` operations have completed."""
     while recorder.count < count:
         target = min(count, recorder.count + 100)
         wait_for(lambda target=target: recorder.count >= target, "more operations")
 
 
 def final_list(cluster: Cluster) -> list[str]:
-    """The appended values in the ledger's order, the same at every node."""
+    """Return the appended values in ledger order, asserting that all nodes agree."""
     lists = []
     for node in cluster.departments.values():
         records = node.client("auditor").pages("/v1/records", kind="dataset.publish", limit=500)
@@ -87,16 +87,16 @@ def final_list(cluster: Cluster) -> list[str]:
     return lists[0]
 
 
-def verdict(folder: Path) -> list[str]:
-    """What the checkers find wrong in a recorded run."""
-    history = list(read_history(folder / "history.jsonl"))
-    final = json.loads((folder / "list.json").read_text(encoding="utf-8"))
+def verdict(directory: Path) -> list[str]:
+    """Return the violations that the checkers find in a recorded run."""
+    history = list(read_history(directory / "history.jsonl"))
+    final = json.loads((directory / "list.json").read_text(encoding="utf-8"))
     broken = [f"register {key} is not linearizable" for key in broken_registers(history)]
-    return broken + faults_of_list(history, final)
+    return broken + find_list_violations(history, final)
 
 
-def figures(history: list[Operation], took_s: float) -> dict[str, Any]:
-    """Numbers of a run."""
+def summarize(history: list[Operation], duration_s: float) -> dict[str, Any]:
+    """Return the statistics of a run."""
     count = Counter(each.op for each in history)
     outcomes = Counter(next(iter(each.result)) for each in history)
     return {
@@ -105,6 +105,6 @@ def figures(history: list[Operation], took_s: float) -> dict[str, Any]:
         "unknown": outcomes["unknown"],
         "unknown percent": round(100 * outcomes["unknown"] / len(history), 2),
         "refused": outcomes["refused"],
-        "seconds": round(took_s),
+        "seconds": round(duration_s),
         "longest seconds": round(max(each.end_ns - each.start_ns for each in history) / 1e9, 1),
     }

@@ -1,12 +1,13 @@
-"""Is every register linearizable? Wing and Gong's search, with Lowe's memory of dead ends.
+"""A linearizability checker for registers: Wing and Gong's search with Lowe's memoization.
 
-An operation takes effect at one instant between its start and its end. Search: of the operations
-that have not taken effect, one may be next if none of the others ended before it started; a read
-may be next only if it returns what the register holds. A register is linearizable if the search
-gets through all operations whose outcome is known. One whose outcome is unknown may be left out.
+An operation takes effect at one instant between its start and its end. A pending operation may be
+linearized next if no other pending operation ended before it started. A read must also return the
+register's current value. The register is linearizable if the search gets through all operations
+with a known outcome. Operations with an unknown outcome may be omitted.
 
-Two things that change nothing keep the search short: a read that fits is taken at once, because it
-leaves the register as it is; and an unknown write whose value nobody read is left out at once.
+Two optimizations keep the search short without changing the result. A matching read is linearized
+immediately, because it does not change the register. A write with an unknown outcome is dropped if
+its value was never read.
 
 Sources: Wing and Gong, "Testing and verifying concurrent objects" (1993); Lowe, "Testing for
 linearizability" (2017).
@@ -18,15 +19,15 @@ from collections.abc import Iterable, Sequence
 from histories.operations import Operation
 
 STATES_MAX = 2_000_000
-"""Limit of remembered dead ends of one register; a history that needs more is not judged."""
+"""Maximum number of memoized states per register. A history that needs more is undecided."""
 
 
 class Undecided(Exception):
-    """The search was given up."""
+    """The search exceeded STATES_MAX."""
 
 
 def broken_registers(history: Iterable[Operation]) -> list[str]:
-    """The keys whose operations fit no order. Values written to a key are all different."""
+    """Return the keys that are not linearizable. The values written to a key must be distinct."""
     by_key: dict[str, list[Operation]] = defaultdict(list)
     for operation in history:
         if operation.op in ("read", "write"):
@@ -35,31 +36,31 @@ def broken_registers(history: Iterable[Operation]) -> list[str]:
 
 
 def is_linearizable(operations: Sequence[Operation]) -> bool:
-    """Whether one register's operations fit an order. Raises Undecided."""
-    kept = sorted(_that_matter(operations), key=lambda operation: operation.start_ns)
-    ends = [operation.end_ns if operation.is_ok else None for operation in kept]
-    must = sum(1 << place for place, end in enumerate(ends) if end is not None)
+    """Return whether one register's operations are linearizable. Raises Undecided."""
+    ordered = sorted(_relevant_operations(operations), key=lambda operation: operation.start_ns)
+    ends = [operation.end_ns if operation.is_ok else None for operation in ordered]
+    required = sum(1 << index for index, end in enumerate(ends) if end is not None)
     seen: set[tuple[int, str | None]] = set()
     stack: list[tuple[int, str | None]] = [(0, None)]
     while stack:
         taken, value = stack.pop()
-        taken = _take_reads(kept, ends, taken, value)
-        if taken & must == must:
+        taken = _take_reads(ordered, ends, taken, value)
+        if taken & required == required:
             return True
         if (taken, value) in seen:
             continue
         seen.add((taken, value))
         if len(seen) > STATES_MAX:
             raise Undecided(f"more than {STATES_MAX} states")
-        for place in _candidates(kept, ends, taken):
-            if kept[place].op == "write":
-                stack.append((taken | 1 << place, kept[place].args["value"]))
+        for index in _candidates(ordered, ends, taken):
+            if ordered[index].op == "write":
+                stack.append((taken | 1 << index, ordered[index].args["value"]))
     return False
 
 
-def _that_matter(operations: Sequence[Operation]) -> list[Operation]:
+def _relevant_operations(operations: Sequence[Operation]) -> list[Operation]:
     written = [each.args["value"] for each in operations if each.op == "write"]
-    assert len(set(written)) == len(written), "values that repeat prove less"
+    assert len(set(written)) == len(written), "written values must be distinct"
     read = {each.result["ok"] for each in operations if each.op == "read" and each.is_ok}
     return [
         each
@@ -68,37 +69,37 @@ def _that_matter(operations: Sequence[Operation]) -> list[Operation]:
     ]
 
 
-def _candidates(kept: Sequence[Operation], ends: Sequence[int | None], taken: int) -> list[int]:
-    """Places of the operations that may be next: they started before any that is left ended."""
-    found: list[int] = []
+def _candidates(ordered: Sequence[Operation], ends: Sequence[int | None], taken: int) -> list[int]:
+    """Return the indexes of the pending operations that started before any pending one ended."""
+    indexes: list[int] = []
     first_end: int | None = None
-    for place in range(_first_left(taken), len(kept)):
-        if first_end is not None and kept[place].start_ns > first_end:
+    for index in range(_first_pending(taken), len(ordered)):
+        if first_end is not None and ordered[index].start_ns > first_end:
             break
-        if taken >> place & 1:
+        if taken >> index & 1:
             continue
-        found.append(place)
-        end = ends[place]
+        indexes.append(index)
+        end = ends[index]
         if end is not None and (first_end is None or end < first_end):
             first_end = end
-    return found
+    return indexes
 
 
 def _take_reads(
-    kept: Sequence[Operation], ends: Sequence[int | None], taken: int, value: str | None
+    ordered: Sequence[Operation], ends: Sequence[int | None], taken: int, value: str | None
 ) -> int:
     while True:
-        fitting = [
-            place
-            for place in _candidates(kept, ends, taken)
-            if kept[place].op == "read" and kept[place].result["ok"] == value
+        matching = [
+            index
+            for index in _candidates(ordered, ends, taken)
+            if ordered[index].op == "read" and ordered[index].result["ok"] == value
         ]
-        if not fitting:
+        if not matching:
             return taken
-        for place in fitting:
-            taken |= 1 << place
+        for index in matching:
+            taken |= 1 << index
 
 
-def _first_left(taken: int) -> int:
-    """The lowest place that is not taken."""
+def _first_pending(taken: int) -> int:
+    """Return the index of the lowest unset bit."""
     return (~taken & (taken + 1)).bit_length() - 1

@@ -1,4 +1,4 @@
-"""The checkers of histories: what is wrong is found, what is right is not, as a dumb check says."""
+"""The history checkers accept valid histories, reject invalid ones and agree with brute force."""
 
 from itertools import permutations
 from typing import Any
@@ -7,11 +7,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from histories.appends import faults_of_list
+from histories.appends import find_list_violations
 from histories.operations import Operation
 from histories.registers import broken_registers, is_linearizable
 
-UNKNOWN = {"unknown": "nobody answered"}
+UNKNOWN = {"unknown": "timeout"}
 
 
 def write(start: int, end: int, value: str, *, known: bool = True) -> Operation:
@@ -36,13 +36,13 @@ LINEARIZABLE = {
     "nothing": [],
     "a write that is read": [write(1, 2, "a"), read(3, 4, "a")],
     "nothing was written yet": [read(1, 2, None), write(3, 4, "a")],
-    "two reads see a write that is under way in either order": [
+    "two reads see a write that is in flight in either order": [
         write(1, 2, "a"),
         write(3, 10, "b"),
         read(4, 5, "a"),
         read(6, 7, "b"),
     ],
-    "writes at one time take any order": [write(1, 9, "a"), write(1, 9, "b"), read(10, 11, "a")],
+    "concurrent writes take any order": [write(1, 9, "a"), write(1, 9, "b"), read(10, 11, "a")],
     "an unknown write is seen much later": [
         write(1, 2, "a"),
         write(3, 4, "b", known=False),
@@ -74,17 +74,17 @@ BROKEN = {
 
 
 @pytest.mark.parametrize("name", LINEARIZABLE)
-def test_a_linearizable_register_passes(name: str) -> None:
+def test_linearizable_register_passes(name: str) -> None:
     assert broken_registers(LINEARIZABLE[name]) == []
 
 
 @pytest.mark.parametrize("name", BROKEN)
-def test_a_broken_register_is_named(name: str) -> None:
+def test_non_linearizable_register_is_reported(name: str) -> None:
     assert broken_registers(BROKEN[name]) == ["k"]
 
 
-def fits_some_order(operations: list[Operation]) -> bool:
-    """The definition, by trying every order of every choice of unknown operations."""
+def is_linearizable_by_brute_force(operations: list[Operation]) -> bool:
+    """Try every order of every subset of the operations with unknown outcome."""
     known = [each for each in operations if each.is_ok]
     unknown = [each for each in operations if each.is_unknown and each.op == "write"]
     for bits in range(1 << len(unknown)):
@@ -120,11 +120,11 @@ def registers(draw: st.DrawFn) -> list[Operation]:
 
 
 @given(registers())
-def test_the_search_says_what_trying_every_order_says(operations: list[Operation]) -> None:
-    assert is_linearizable(operations) == fits_some_order(operations)
+def test_search_agrees_with_brute_force(operations: list[Operation]) -> None:
+    assert is_linearizable(operations) == is_linearizable_by_brute_force(operations)
 
 
-def test_a_long_history_is_judged_though_many_outcomes_are_unknown() -> None:
+def test_long_history_with_many_unknown_outcomes_is_decided() -> None:
     operations = []
     for number in range(200):
         at = number * 10
@@ -143,49 +143,49 @@ APPENDED = [
 
 
 @pytest.mark.parametrize("final", [["a", "b"], ["a", "b", "c"], ["a", "c", "b"]])
-def test_a_list_that_agrees_with_what_was_answered_has_no_faults(final: list[str]) -> None:
+def test_list_consistent_with_responses_has_no_violations(final: list[str]) -> None:
     history = [*APPENDED, read_list(9, 10, 1, *final[1:])]
     if final == ["a", "c", "b"]:
         history[1] = append(3, 12, "b", {"ok": 9})
         history[2] = append(5, 6, "c", {"ok": 7})
-    assert faults_of_list(history, final) == []
+    assert find_list_violations(history, final) == []
 
 
 @pytest.mark.parametrize(
     ("final", "fault"),
     [
         (["a", "b", "a"], "a value is in the list twice"),
-        (["a", "b", "x"], "nobody appended x"),
+        (["a", "b", "x"], "x was never appended"),
         (["a"], "b was acknowledged and is not in the list"),
         (["a", "b", "d"], "d was refused and is in the list"),
         (["b", "a"], "a ended before b started, and follows it"),
     ],
 )
-def test_a_wrong_list_is_named(final: list[str], fault: str) -> None:
-    assert fault in faults_of_list(APPENDED, final)
+def test_inconsistent_list_is_reported(final: list[str], fault: str) -> None:
+    assert fault in find_list_violations(APPENDED, final)
 
 
 @pytest.mark.parametrize(
     ("reading", "fault"),
     [
-        (read_list(9, 10, 0, "b", "a"), "client 1 read from 0 what the list never held"),
+        (read_list(9, 10, 0, "b", "a"), "client 1 read from 0 values that were never in the list"),
         (read_list(9, 10, 0, "a"), "client 1 read 1 values when 2 were acknowledged"),
         (read_list(0, 1, 0, "a", "b"), "client 1 read a value before it was appended"),
     ],
 )
-def test_a_wrong_read_is_named(reading: Operation, fault: str) -> None:
-    assert faults_of_list([*APPENDED, reading], ["a", "b"]) == [fault]
+def test_inconsistent_read_is_reported(reading: Operation, fault: str) -> None:
+    assert find_list_violations([*APPENDED, reading], ["a", "b"]) == [fault]
 
 
-def test_a_page_that_says_there_is_more_may_stop_early() -> None:
-    assert faults_of_list([*APPENDED, read_list(9, 10, 0, "a", more=True)], ["a", "b"]) == []
+def test_page_with_more_flag_may_be_incomplete() -> None:
+    assert find_list_violations([*APPENDED, read_list(9, 10, 0, "a", more=True)], ["a", "b"]) == []
 
 
-def test_a_list_that_shrinks_is_named() -> None:
+def test_shrinking_list_is_reported() -> None:
     history = [append(1, 99, "a", {"ok": 5}), read_list(2, 3, 0, "a"), read_list(4, 5, 0)]
-    assert faults_of_list(history, ["a"]) == ["client 1 read 0 values after 1 were seen"]
+    assert find_list_violations(history, ["a"]) == ["client 1 read 0 values after 1 were seen"]
 
 
-def test_leaf_indices_that_fall_are_named() -> None:
+def test_decreasing_leaf_indices_are_reported() -> None:
     history = [append(1, 9, "a", {"ok": 5}), append(1, 9, "b", {"ok": 4})]
-    assert faults_of_list(history, ["a", "b"]) == ["b follows a at a lower leaf"]
+    assert find_list_violations(history, ["a", "b"]) == ["b follows a at a lower leaf"]

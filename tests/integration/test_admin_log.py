@@ -94,7 +94,7 @@ def test_last_sign_ins_are_logged_on_shutdown(tmp_path: Path) -> None:
         department = harness.provider
         task = asyncio.create_task(AdminLog(department).run())
         await asyncio.sleep(0)
-        Sessions(department).with_roles("person-1f0c62b79a3d", "Ann", ("steward",))
+        Sessions(department).start_with_roles("person-1f0c62b79a3d", "Ann", ("steward",))
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
         sql = "SELECT actor FROM admin_events WHERE act = 'signed-in'"

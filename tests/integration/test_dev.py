@@ -9,7 +9,7 @@ from typing import Any
 
 import httpx2
 import pytest
-from apps.developing import developing
+from apps.dev_consortium import run_dev_consortium
 from demo.cluster import build_command, free_ports
 from faults.load import wait_for
 
@@ -85,7 +85,7 @@ def test_printed_commands_work_and_custom_source_can_be_added(tmp_path: Path) ->
         assert not done.returncode, done.stderr
         return done.stdout
 
-    with developing(tmp_path) as first:
+    with run_dev_consortium(tmp_path) as first:
         log = (tmp_path / "log").read_text()
         exports = "; ".join(re.findall(r"^ +(export .*)$", log, re.MULTILINE))
         assert (
@@ -106,6 +106,6 @@ def test_printed_commands_work_and_custom_source_can_be_added(tmp_path: Path) ->
         assert "registry/residents" in paste(f"{exports}; concordat grant list")
         [revoke] = re.findall(r"^  (.* grant revoke .*)$", log, re.MULTILINE)
         paste(revoke)
-    with developing(tmp_path) as second:
+    with run_dev_consortium(tmp_path) as second:
         [get] = re.findall(r"^  (curl .*\\\n.*)$", (tmp_path / "log").read_text(), re.MULTILINE)
         assert second.grant_id != first.grant_id and "Ada Example" in paste(get)

@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from apps.test_browser import compare
+from apps.test_browser_verifier import compare
 from concordat_client import Client, ExchangeResult
 from demo.cluster import Cluster, Department, build_command, free_ports
-from faults.load import offer, settled, wait_for
+from faults.load import has_converged, offer, wait_for
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key
 from support.runbook_commands import page_command
 
@@ -76,7 +76,7 @@ def create_grant(cluster: Cluster) -> str:
         "valid_until_ms": now_ms + 86_400_000,
     }
     grant_id: str = steward.post("/v1/grants", body)["record_id"]
-    wait_for(lambda: settled(cluster), "the request to be everywhere")
+    wait_for(lambda: has_converged(cluster), "the request to be everywhere")
     cluster["transport"].client("steward").post(f"/v1/grants/{grant_id}/approve")
     wait_for(lambda: steward.get(f"/v1/grants/{grant_id}")["allows_exchange"], "the grant")
     return grant_id
@@ -124,7 +124,7 @@ def test_remaining_members_start_successor_ledger_after_losing_voters(
     grant_id = create_grant(cluster)
     exchange(cluster, grant_id)
     before = verified_exchange(cluster, cluster.genesis, grant_id)
-    wait_for(lambda: settled(cluster), "all nodes to agree")
+    wait_for(lambda: has_converged(cluster), "all nodes to agree")
     old_proof = tmp_path / "old.json"
     download_proof(cluster["housing"], f"/v1/grants/{grant_id}/proof", old_proof)
 
@@ -209,11 +209,11 @@ def test_remaining_members_start_successor_ledger_after_losing_voters(
     resume = page_command("concordat consortium propose resume-department")
     at = ("--url", housing.url, "--token", housing.tokens["delegate"], "--json")
     proposal = json.loads(output_of(*resume, *at))["record_id"]
-    wait_for(lambda: settled(cluster), "the proposal to be everywhere")
+    wait_for(lambda: has_converged(cluster), "the proposal to be everywhere")
     tourism.client("delegate").post(f"/v1/proposals/{proposal}/ballot", {"approves": True})
-    wait_for(lambda: settled(cluster), "health to know that it is back")
+    wait_for(lambda: has_converged(cluster), "health to know that it is back")
     health.client("steward").post("/v1/datasets", offer("again"))
-    wait_for(lambda: settled(cluster), "all to agree")
+    wait_for(lambda: has_converged(cluster), "all to agree")
 
     for each in cluster.departments.values():
         each.stop()

@@ -9,7 +9,7 @@ import httpx2
 import pytest
 from concordat_client import Client
 from demo.cluster import Cluster, DemoFailed, Department, build_command, run
-from faults.load import offer, settled, verify, wait_for
+from faults.load import has_converged, offer, verify, wait_for
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key
 from support.proposals import admit_department, init_new_department, pass_proposal
 
@@ -47,7 +47,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
             add_delegate_token(department)
         cluster.start()
         yield cluster
-        wait_for(lambda: settled(cluster), "all nodes to agree")
+        wait_for(lambda: has_converged(cluster), "all nodes to agree")
         for department in cluster.departments.values():
             department.stop()
         for department in cluster.departments.values():
@@ -252,7 +252,7 @@ def test_new_department_becomes_voter_and_replaces_leader(
     fisheries.start()
     admit_department(cluster, fisheries, by=TITLES)
     cluster.wait_ready(fisheries)
-    wait_for(lambda: settled(cluster), "the fisheries to have everything")
+    wait_for(lambda: has_converged(cluster), "the fisheries to have everything")
     assert roles(fisheries)["fisheries"] == ["learner"]
 
     leader = wait_for_leader(cluster)
@@ -270,7 +270,7 @@ def test_new_department_becomes_voter_and_replaces_leader(
     written = fisheries.client("steward").post("/v1/datasets", offer("catches"))
     with Client(fisheries.url, fisheries.tokens["steward"], genesis=cluster.genesis) as app:
         app.prove_record(written["record_id"])  # verified against the voters that the node reports
-    wait_for(lambda: settled(cluster), "all nodes to agree")
+    wait_for(lambda: has_converged(cluster), "all nodes to agree")
 
     leader.kill()
     fisheries.client("steward").post("/v1/datasets", offer("boats"))

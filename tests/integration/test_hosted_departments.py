@@ -14,7 +14,7 @@ from typing import Any
 import httpx2
 import pytest
 from demo.cluster import Cluster, DemoFailed, Department, build_command, run
-from faults.load import settled, verify, wait_for
+from faults.load import has_converged, verify, wait_for
 from support.in_process_cluster import ROLES, bootstrap_cluster, get_recovery_key
 from support.proposals import pass_proposal
 from support.runbook_commands import page_command
@@ -228,7 +228,7 @@ def test_hosted_department_tokens_see_only_its_own_data(cluster: Cluster) -> Non
         found = client.get("/v1/exchanges", case="seen", reason="a test")["items"]
         assert len(found) == (name == CONSUMER)
     operator = cluster[PROVIDER].client("operator")
-    with pytest.raises(CommandError, match="housing runs this node"):
+    with pytest.raises(CommandError, match="housing, which runs this node"):
         operator.request("GET", "/v1/metrics")
 
 
@@ -343,7 +343,7 @@ def test_restored_hosted_department_signs_with_new_key(cluster: Cluster) -> None
     new = page_command("concordat-node record-key new --hosted-department", {"transport": CONSUMER})
     run([*new, "--config", str(host.folder / "node.toml")])
     run_with_own_key(cluster, CONSUMER, "add-key", str(folder / "record-key.json"))
-    wait_for(lambda: settled(cluster), "the host to have the key")
+    wait_for(lambda: has_converged(cluster), "the host to have the key")
     host.stop()
     use = page_command("concordat-node record-key use --hosted-department", {"transport": CONSUMER})
     run([*use, "--config", str(host.folder / "node.toml")])

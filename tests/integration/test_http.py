@@ -11,7 +11,7 @@ import httpx2
 import msgspec
 import pytest
 from demo.cluster import Cluster, Department, build_command, run
-from faults.load import offer, settled, verify, wait_for
+from faults.load import has_converged, offer, verify, wait_for
 from support.in_process_cluster import bootstrap_cluster
 
 from contracts.catalogue import DatasetOffer, DatasetWithdraw, Description, Field
@@ -40,7 +40,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         bootstrap_cluster(made)
         made.start()
         yield made
-        wait_for(lambda: settled(made), "all nodes to agree")
+        wait_for(lambda: has_converged(made), "all nodes to agree")
         for department in made.departments.values():
             department.stop()
         for department in made.departments.values():
@@ -529,7 +529,7 @@ def test_audit_of_live_node_passes(cluster: Cluster) -> None:
             *("--token", node.tokens["auditor"], "--json"),
         )
     )
-    assert json.loads(shown)["holds"] is True
+    assert json.loads(shown)["valid"] is True
 
 
 WANTED = ("provider", "dataset", "fields", "purpose", "description", "legal_basis")

@@ -279,7 +279,7 @@ def test_application_verifies_paged_rows_against_receipt(
     monkeypatch.setattr("node.http.routes.exchanges.PAGE_CHUNKS", 3)
 
     async def read(client: AsyncClient, answer: ClientResult) -> int:
-        return len([row async for row in client.rows(answer)])
+        return len([row async for row in client.iter_rows(answer)])
 
     async def scenario(pair: Pair) -> None:
         department = pair.consumer
@@ -298,7 +298,7 @@ def test_application_verifies_paged_rows_against_receipt(
                 )
                 assert answer.next and answer.receipt
                 if changed:
-                    with pytest.raises(InvalidProof, match="the rows are not those"):
+                    with pytest.raises(InvalidProof, match="the rows do not match"):
                         await read(client, replace(answer, rows=answer.rows[::-1]))
                 else:
                     assert await read(client, answer) > 700

@@ -11,7 +11,7 @@ from typing import Any
 import httpx2
 import pytest
 from demo.cluster import Cluster, DemoFailed, Department, build_command, run
-from faults.load import offer, settled, verify, wait_for
+from faults.load import has_converged, offer, verify, wait_for
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key
 
 pytestmark = pytest.mark.slow
@@ -66,7 +66,7 @@ def reaches_all_peers(department: Department) -> bool:
 
 
 def stop_and_verify(cluster: Cluster) -> None:
-    wait_for(lambda: settled(cluster), "all nodes to agree")
+    wait_for(lambda: has_converged(cluster), "all nodes to agree")
     for department in cluster.departments.values():
         department.stop()
     for department in cluster.departments.values():
@@ -104,7 +104,7 @@ def test_node_catches_up_past_compacted_log_and_is_replaced_after_disk_loss(
     write(health, range(10, 50))
     housing.start()
     cluster.wait_ready(housing)
-    wait_for(lambda: settled(cluster), "the node that was down to catch up")
+    wait_for(lambda: has_converged(cluster), "the node that was down to catch up")
     first = (housing.folder / "node.log").read_text()
     assert "fatal error" not in first
 
@@ -137,7 +137,9 @@ def test_node_catches_up_past_compacted_log_and_is_replaced_after_disk_loss(
     cluster.wait_ready(housing)
     new = status(housing)["node_id"]
     wait_for(
-        lambda: settled(cluster) and new in str(health.client("operator").get("/v1/consortium")),
+        lambda: (
+            has_converged(cluster) and new in str(health.client("operator").get("/v1/consortium"))
+        ),
         "the new node to have everything",
     )
     for department in (health, tourism):
@@ -157,7 +159,7 @@ def test_mixed_protocol_versions_agree_and_stopping_leader_transfers_leadership(
     cluster.start()
     for index, name in enumerate(TITLES):
         write(cluster[name], range(10 * index, 10 * index + 4))
-    wait_for(lambda: settled(cluster), "both versions to agree")
+    wait_for(lambda: has_converged(cluster), "both versions to agree")
     old.stop()
     path = old.folder / "node.toml"
     path.write_text(path.read_text().replace("protocol_version = 1\n", ""))

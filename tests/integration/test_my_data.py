@@ -129,7 +129,7 @@ def test_failed_inquiry_shows_reason_and_preserves_text(
             for code, said in (
                 ("disk-unavailable", "The department is not responding."),
                 ("lookup-rate-limited", "You have sent too many inquiries to this department."),
-                ("sign-in-expired", "Your sign-in has ended."),
+                ("sign-in-expired", "Your session has expired."),
             ):
                 answer = await browser.post(address, data=form, headers={"Origin": "http://node"})
                 assert said in answer.text and "I have a flat." in answer.text, code

@@ -18,7 +18,7 @@ from pathlib import Path
 import httpx2
 import pytest
 from demo.cluster import Cluster, build_command
-from faults.load import offer, settled, verify, wait_for
+from faults.load import has_converged, offer, verify, wait_for
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key
 from support.runbook_commands import commands_in, page_text, passages
 
@@ -147,7 +147,7 @@ def city(tmp_path_factory: pytest.TempPathFactory) -> Iterator[City]:
         city.run("`concordat-node backup housing.backup`")  # while the node is running
         city.run("`concordat-node backup --verify housing.backup`")
         yield city
-        wait_for(lambda: settled(city.cluster), "all nodes to agree")
+        wait_for(lambda: has_converged(city.cluster), "all nodes to agree")
         for department in city.cluster.departments.values():
             department.stop()
         for department in city.cluster.departments.values():
@@ -228,9 +228,9 @@ def test_lost_stolen_record_keys(city: City) -> None:
         body = {"action": {"action": "revoke-key", "key": key}, "reason": "stolen"}
         proposal = city.health.client("delegate").post("/v1/proposals", body)["record_id"]
         tourism = city.cluster["tourism"].client("delegate")
-        wait_for(lambda: settled(city.cluster), "the proposal to be everywhere")
+        wait_for(lambda: has_converged(city.cluster), "the proposal to be everywhere")
         tourism.post(f"/v1/proposals/{proposal}/ballot", {"approves": True})
-    wait_for(lambda: settled(city.cluster), "the keys to be revoked")
+    wait_for(lambda: has_converged(city.cluster), "the keys to be revoked")
     with pytest.raises(CommandError, match="unknown-key"):
         housing.client("steward").post("/v1/datasets", offer("refused"))
     checks = housing.client("operator").get("/v1/status")["checks"]
@@ -238,7 +238,7 @@ def test_lost_stolen_record_keys(city: City) -> None:
     with timed_recovery(page_text("| stolen record keys |")) as commands:
         before, stop, after = commands.partition("stop the node")
         city.run(before)
-        wait_for(lambda: settled(city.cluster), "housing to have its new key")
+        wait_for(lambda: has_converged(city.cluster), "housing to have its new key")
         assert stop
         housing.stop()
         city.run(after)

@@ -203,9 +203,8 @@ def test_recounting_department_recognizes_only_subjects_it_queried(
         monkeypatch.setattr(UsageIndexer, "_collect_openings", keeping)
         await publish_index(pair)
         while not kept:
-            await exchange_for_case(
-                pair, EVE
-            )  # creates the block that selects the recounting department
+            # Creates the block that selects the recounting department.
+            await exchange_about(pair, EVE)
             await office.usage_indexer.poll()
         known = get_latest_index(office.node.view(), "registry")
         assert known is not None and known.confirmed == ("tax-office",)

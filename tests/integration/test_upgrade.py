@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from demo.cluster import Cluster, Department
-from faults.load import Load, check_all, verify, wait_for
+from faults.load import WriteLoad, assert_consistent, verify, wait_for
 from support.patched_versions import make_patched_version
 from support.proposals import pass_proposal
 from support.releases import VERSIONS, install
@@ -81,8 +81,8 @@ def test_rolling_upgrade_and_rules_change_under_load(
     cluster: Cluster, next_version: tuple[str, ...]
 ) -> None:
     updated, late = ("health", "housing", "tourism"), "transport"
-    load = Load(cluster, clients=4, at=updated)
-    load.begin()
+    load = WriteLoad(cluster, clients=4, at=updated)
+    load.start()
     load.wait_for_more(20)
     for name in updated:
         cluster[name].stop()
@@ -110,9 +110,9 @@ def test_rolling_upgrade_and_rules_change_under_load(
     cluster[late].launcher = next_version
     cluster[late].start()
     cluster.wait_ready(cluster[late])
-    load.end()
+    load.stop()
     load.close()
-    check_all(cluster, load.acknowledged, launcher=next_version)
+    assert_consistent(cluster, load.acknowledged, launcher=next_version)
     print(f"{len(load.acknowledged)} writes acknowledged, none lost")
     print(f"longest pause between two acknowledgements: {load.longest_pause_s:.2f} s")
     with pytest.raises(AssertionError, match=r"Install a newer version of Concordat\."):

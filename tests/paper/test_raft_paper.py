@@ -1,7 +1,7 @@
 """One test for each rule of the Raft paper (Ongaro and Ousterhout 2014, extended version).
 
-Sections and figure 2 give the order. Where the core goes further than the paper, the thesis' rule
-is in test_raft_thesis.py.
+The order follows figure 2 and the paper's sections. Extensions from Ongaro's thesis are tested in
+test_raft_thesis.py.
 """
 
 import pytest
@@ -31,7 +31,9 @@ LOG = make_log(1, 1, 2, 3)
 
 
 def candidate(**options) -> tuple[Node, list]:
-    """A that has just timed out as the paper has it, and what it sent."""
+    """Return node A just after its election timeout, as in the paper, and the messages that it
+    sent.
+    """
     node = Node(A, settings=PLAIN, **options)
     return node, node.ticks(10)
 
@@ -39,7 +41,7 @@ def candidate(**options) -> tuple[Node, list]:
 # Figure 2: state.
 
 
-def test_figure_2_current_term_vote_and_log_are_durable_before_any_answer() -> None:
+def test_figure_2_term_vote_and_log_are_durable_before_responding() -> None:
     node = Node(B, settings=PLAIN)
     node.disk_works = False
     assert node.receive(A, m.VoteRequest(1, 0, 0, 0)) == []
@@ -53,7 +55,7 @@ def test_figure_2_current_term_vote_and_log_are_durable_before_any_answer() -> N
     assert (node.raft.term, node.raft.vote, node.raft.last_index) == (3, None, 4)
 
 
-def test_figure_2_commit_and_applied_index_only_rise() -> None:
+def test_figure_2_commit_and_applied_index_are_monotonic() -> None:
     node = Node(B, term=3)
     seen = []
     for commit, last in ((1, 2), (0, 2), (3, 4), (2, 4), (9, 4)):
@@ -62,7 +64,7 @@ def test_figure_2_commit_and_applied_index_only_rise() -> None:
     assert seen == [(1, 1), (1, 1), (3, 3), (3, 3), (4, 4)]
 
 
-def test_figure_2_a_new_leader_sets_next_index_to_its_end_and_match_index_to_zero() -> None:
+def test_figure_2_new_leader_initializes_next_index_and_match_index() -> None:
     node = Node(A, log=LOG, term=3)
     node.proposes = False
     node.become_leader()
@@ -72,20 +74,20 @@ def test_figure_2_a_new_leader_sets_next_index_to_its_end_and_match_index_to_zer
 
 
 def newer_term(term: int) -> m.NewTerm:
-    """The answer to a sender of an older term; the paper's replies only name the term."""
+    """Return the response to a message from an older term. The paper sends only the term."""
     return m.NewTerm(term, consents(term, A, B, C))
 
 
 # Figure 2: AppendEntries.
 
 
-def test_figure_2_append_entries_1_an_older_term_is_refused() -> None:
+def test_figure_2_append_entries_1_rejects_older_term() -> None:
     node = Node(B, term=5)
     assert node.receive(A, make_append(LOG, term=3, previous=0)) == [(A, newer_term(5))]
     assert node.raft.last_index == 0
 
 
-def test_figure_2_append_entries_2_a_missing_previous_entry_is_refused() -> None:
+def test_figure_2_append_entries_2_rejects_missing_previous_entry() -> None:
     node = Node(B, log=make_log(1, 1), term=3)
     for previous in (3, 4):
         (refused,) = messages_of(
@@ -96,7 +98,7 @@ def test_figure_2_append_entries_2_a_missing_previous_entry_is_refused() -> None
     assert messages_of(m.AppendRefused, other.receive(A, make_append(LOG, term=3, previous=3)))
 
 
-def test_figure_2_append_entries_3_a_conflicting_entry_goes_with_all_that_follow() -> None:
+def test_figure_2_append_entries_3_deletes_conflicting_suffix() -> None:
     node = Node(B, log=make_log(1, 1, 1, 1, 1, 1), term=3)
     node.receive(A, make_append(LOG, term=3, previous=1, last=3))
     assert [node.raft.term_at(index) for index in (2, 3, 4)] == [1, 2, None]
@@ -108,9 +110,7 @@ def test_figure_2_append_entries_4_new_entries_are_appended() -> None:
     assert [node.raft.entry(index) for index in (1, 2, 3, 4)] == LOG
 
 
-def test_figure_2_append_entries_5_commit_is_the_lesser_of_the_leaders_and_the_last_new_entry() -> (
-    None
-):
+def test_figure_2_append_entries_5_commit_is_min_of_leader_commit_and_last_entry() -> None:
     node = Node(B, term=3)
     node.receive(A, make_append(LOG, term=3, previous=0, last=2, commit=4))
     assert node.raft.commit_index == 2
@@ -121,7 +121,7 @@ def test_figure_2_append_entries_5_commit_is_the_lesser_of_the_leaders_and_the_l
 # Figure 2: RequestVote.
 
 
-def test_figure_2_request_vote_1_an_older_term_is_refused() -> None:
+def test_figure_2_request_vote_1_rejects_older_term() -> None:
     node = Node(B, settings=PLAIN, term=5)
     assert node.receive(A, m.VoteRequest(4, 9, 9, 0)) == [(A, newer_term(5))]
 
@@ -137,7 +137,7 @@ def test_figure_2_request_vote_1_an_older_term_is_refused() -> None:
         (None, 1, 4, True),
     ],
 )
-def test_figure_2_request_vote_2_one_vote_for_a_log_at_least_as_up_to_date(
+def test_figure_2_request_vote_2_grants_one_vote_to_up_to_date_log(
     vote: bytes | None, last: int, last_term: int, granted: bool
 ) -> None:
     node = Node(B, settings=PLAIN, log=LOG, term=5, vote=vote)
@@ -147,7 +147,7 @@ def test_figure_2_request_vote_2_one_vote_for_a_log_at_least_as_up_to_date(
 # Figure 2: rules for servers.
 
 
-def test_figure_2_all_servers_execute_what_is_committed_in_order() -> None:
+def test_figure_2_all_servers_apply_committed_entries_in_order() -> None:
     node = Node(B, term=3)
     node.receive(A, make_append(LOG, term=3, previous=0, commit=4))
     assert node.executed == [b"1@1", b"2@1", b"3@2", b"4@3"]
@@ -157,7 +157,7 @@ def test_figure_2_all_servers_execute_what_is_committed_in_order() -> None:
 @pytest.mark.parametrize(
     "message", [m.VoteRequest(9, 0, 0, 0), m.VoteReply(9, False), m.AppendReply(9, 0, bytes(32))]
 )
-def test_figure_2_all_servers_follow_a_higher_term(role: Role, message: m.AnyMessage) -> None:
+def test_figure_2_all_servers_adopt_higher_term(role: Role, message: m.AnyMessage) -> None:
     node = Node(A, settings=PLAIN)
     if role is not Role.FOLLOWER:
         node.raft.campaign()
@@ -169,14 +169,14 @@ def test_figure_2_all_servers_follow_a_higher_term(role: Role, message: m.AnyMes
     assert (node.raft.role, node.raft.term) == (Role.FOLLOWER, 9)
 
 
-def test_figure_2_followers_answer_candidates_and_leaders() -> None:
+def test_figure_2_followers_respond_to_candidates_and_leaders() -> None:
     node = Node(B, settings=PLAIN)
     assert messages_of(m.VoteReply, node.receive(A, m.VoteRequest(1, 0, 0, 0)))
     assert messages_of(m.AppendReply, node.receive(A, m.Append(1, 0, 0, (), 0)))
     assert messages_of(m.HeartbeatReply, node.receive(A, m.Heartbeat(1, 0, 0)))
 
 
-def test_figure_2_followers_become_candidates_without_a_leader_or_a_granted_vote() -> None:
+def test_figure_2_followers_become_candidates_after_election_timeout() -> None:
     node, sent = candidate()
     assert (node.raft.role, len(messages_of(m.VoteRequest, sent))) == (Role.CANDIDATE, 2)
     for word in (m.Heartbeat(1, 0, 0), m.VoteRequest(1, 0, 0, 0)):
@@ -187,13 +187,13 @@ def test_figure_2_followers_become_candidates_without_a_leader_or_a_granted_vote
         assert other.raft.role is Role.FOLLOWER
 
 
-def test_figure_2_candidates_raise_the_term_vote_for_themselves_and_ask_everyone() -> None:
+def test_figure_2_candidates_increment_term_vote_for_self_and_request_votes() -> None:
     node, sent = candidate(log=LOG, term=3)
     assert (node.raft.term, node.raft.vote) == (4, A)
     assert sent == [(B, m.VoteRequest(4, 4, 3, 0)), (C, m.VoteRequest(4, 4, 3, 0))]
 
 
-def test_figure_2_candidates_lead_with_a_majority_of_votes() -> None:
+def test_figure_2_candidates_become_leader_with_majority() -> None:
     node = Node(A, FIVE, settings=PLAIN)
     node.ticks(10)
     node.receive(B, m.VoteReply(1, True))
@@ -202,26 +202,26 @@ def test_figure_2_candidates_lead_with_a_majority_of_votes() -> None:
     assert node.raft.role is Role.LEADER
 
 
-def test_figure_2_candidates_follow_the_leader_of_their_term() -> None:
+def test_figure_2_candidates_follow_leader_of_their_term() -> None:
     node, _ = candidate()
     node.receive(B, m.Append(1, 0, 0, (), 0))
     assert (node.raft.role, node.raft.leader) == (Role.FOLLOWER, B)
 
 
-def test_figure_2_candidates_begin_another_election_after_a_timeout() -> None:
+def test_figure_2_candidates_start_new_election_after_timeout() -> None:
     node, _ = candidate()
     sent = node.ticks(10)
     assert (node.raft.role, node.raft.term) == (Role.CANDIDATE, 2)
     assert messages_of(m.VoteRequest, sent, B) == [m.VoteRequest(2, 0, 0, 0)]
 
 
-def test_figure_2_leaders_send_heartbeats_at_once_and_while_idle() -> None:
+def test_figure_2_leaders_send_heartbeats_on_election_and_while_idle() -> None:
     node = Node(A, settings=PLAIN)
     assert len(messages_of(m.Heartbeat, node.become_leader(), B)) == 1
     assert [len(messages_of(m.Heartbeat, node.ticks(1), B)) for _ in range(5)] == [1] * 5
 
 
-def test_figure_2_leaders_append_what_clients_say_and_answer_once_it_is_executed() -> None:
+def test_figure_2_leaders_append_commands_and_respond_once_applied() -> None:
     node = Node(A)
     node.become_leader()
     index = node.propose(b"x")
@@ -230,7 +230,7 @@ def test_figure_2_leaders_append_what_clients_say_and_answer_once_it_is_executed
     assert node.executed == [b"", b"x"]
 
 
-def test_figure_2_leaders_send_what_follows_next_index_and_move_it_by_the_answer() -> None:
+def test_figure_2_leaders_send_from_next_index_and_update_it_on_response() -> None:
     node = Node(A, log=LOG, term=3)
     node.become_leader()
     progress = node.raft.progress(B)
@@ -241,7 +241,7 @@ def test_figure_2_leaders_send_what_follows_next_index_and_move_it_by_the_answer
     assert (progress.match, progress.next) == (5, 6)
 
 
-def test_figure_2_leaders_commit_what_a_majority_holds_of_their_own_term() -> None:
+def test_figure_2_leaders_commit_current_term_entries_on_majority() -> None:
     node = Node(A, FIVE, log=LOG, term=3)
     node.become_leader()
     for peer in (B, C):
@@ -253,10 +253,10 @@ def test_figure_2_leaders_commit_what_a_majority_holds_of_their_own_term() -> No
     assert node.raft.commit_index == 5
 
 
-# Figure 3: what is always true.
+# Figure 3: safety properties.
 
 
-def test_figure_3_election_safety_one_leader_a_term() -> None:
+def test_figure_3_election_safety() -> None:
     cluster = Cluster(FIVE, settings=PLAIN)
     for node in cluster.nodes.values():
         node.raft.campaign()
@@ -283,7 +283,7 @@ def test_figure_3_leader_append_only() -> None:
     assert node.raft.last_index == 5
 
 
-def test_figure_3_log_matching_one_entry_equal_means_all_before_are_equal() -> None:
+def test_figure_3_log_matching() -> None:
     cluster = Cluster(FIVE)
     other = [*LOG[:2], *make_log(4, 4, data="x", start=entry_point(LOG, 2))]
     cluster.nodes[B] = Node(B, FIVE, log=other, term=4, jitter_ticks=3)
@@ -296,7 +296,7 @@ def test_figure_3_log_matching_one_entry_equal_means_all_before_are_equal() -> N
             assert node.raft.entry(index) == leader.raft.entry(index)
 
 
-def test_figure_3_leader_completeness_a_committed_entry_is_in_every_later_leaders_log() -> None:
+def test_figure_3_leader_completeness() -> None:
     cluster = Cluster(FIVE)
     leader = cluster.elect(A)
     cluster.isolate(D, b"e")
@@ -309,7 +309,7 @@ def test_figure_3_leader_completeness_a_committed_entry_is_in_every_later_leader
         assert b"kept" in new.executed
 
 
-def test_figure_3_state_machine_safety_nobody_executes_another_entry_at_an_index() -> None:
+def test_figure_3_state_machine_safety() -> None:
     cluster = Cluster(FIVE)
     for round_number, alone in enumerate((A, B, C, A, D)):
         leader = cluster.wait_for_leader()
@@ -323,7 +323,7 @@ def test_figure_3_state_machine_safety_nobody_executes_another_entry_at_an_index
 # §5.1 and §5.2.
 
 
-def test_5_1_an_answer_from_an_older_term_is_ignored() -> None:
+def test_5_1_response_from_older_term_is_ignored() -> None:
     node = Node(A, term=4)
     node.become_leader()
     index = node.raft.last_index
@@ -337,7 +337,7 @@ def test_5_2_servers_start_as_followers() -> None:
         assert (node.raft.role, node.raft.term, node.raft.vote) == (Role.FOLLOWER, term, vote)
 
 
-def test_5_2_election_timeouts_are_drawn_anew_each_time() -> None:
+def test_5_2_election_timeout_is_randomized_each_time() -> None:
     node = Node(A, settings=PLAIN)
     draws = iter([3, 7, 0, 9])
     node.raft._random_ticks = lambda n: next(draws)
@@ -353,7 +353,7 @@ def test_5_2_election_timeouts_are_drawn_anew_each_time() -> None:
     assert waits == [17]
 
 
-def test_5_2_split_votes_are_resolved_by_chance() -> None:
+def test_5_2_randomized_timeouts_resolve_split_votes() -> None:
     cluster = Cluster(FIVE, settings=PLAIN)
     for node in cluster.nodes.values():
         node.raft.campaign()
@@ -365,7 +365,7 @@ def test_5_2_split_votes_are_resolved_by_chance() -> None:
 # §5.3.
 
 
-def test_5_3_a_leader_repeats_appends_until_all_followers_have_every_entry() -> None:
+def test_5_3_leader_retries_appends_until_all_followers_have_every_entry() -> None:
     cluster = Cluster()
     leader = cluster.elect(A)
     cluster.cut.add((A, C))
@@ -376,7 +376,7 @@ def test_5_3_a_leader_repeats_appends_until_all_followers_have_every_entry() -> 
     assert cluster[C].executed == [b"", b"1", b"2"]
 
 
-def test_5_3_a_commit_takes_all_entries_before_it_along() -> None:
+def test_5_3_commit_includes_all_preceding_entries() -> None:
     node = Node(A, log=LOG, term=3)
     node.become_leader()
     node.acknowledge(C, 5)
@@ -395,7 +395,7 @@ def test_5_3_a_commit_takes_all_entries_before_it_along() -> None:
     ],
     ids="abcdef",
 )
-def test_5_3_figure_7_a_leader_brings_every_log_to_its_own(terms: tuple[int, ...]) -> None:
+def test_5_3_figure_7_leader_overwrites_divergent_follower_logs(terms: tuple[int, ...]) -> None:
     leads = make_log(1, 1, 1, 4, 4, 5, 5, 6, 6, 6)
     cluster = Cluster()
     cluster.nodes[A] = Node(A, THREE, log=leads, term=7)
@@ -412,7 +412,7 @@ def test_5_3_figure_7_a_leader_brings_every_log_to_its_own(terms: tuple[int, ...
 # §5.4 and §5.5.
 
 
-def test_5_4_1_no_candidate_without_all_committed_entries_wins() -> None:
+def test_5_4_1_candidate_missing_committed_entries_cannot_win() -> None:
     cluster = Cluster(settings=PLAIN)
     leader = cluster.elect(A)
     cluster.isolate(C)
@@ -426,7 +426,7 @@ def test_5_4_1_no_candidate_without_all_committed_entries_wins() -> None:
         assert [reply.granted for reply in messages_of(m.VoteReply, sent)] == [False]
 
 
-def test_5_4_2_entries_of_earlier_terms_are_committed_by_a_later_one_only() -> None:
+def test_5_4_2_entries_of_earlier_terms_are_committed_only_indirectly() -> None:
     node = Node(A, log=make_log(2), term=2)
     node.proposes = False
     node.become_leader()
@@ -439,7 +439,7 @@ def test_5_4_2_entries_of_earlier_terms_are_committed_by_a_later_one_only() -> N
     assert node.raft.commit_index == 2
 
 
-def test_5_5_requests_may_be_repeated() -> None:
+def test_5_5_requests_are_idempotent() -> None:
     node = Node(B, term=3)
     append = make_append(LOG, term=3, previous=0, commit=2)
     first = node.receive(A, append)
@@ -447,7 +447,7 @@ def test_5_5_requests_may_be_repeated() -> None:
     assert (node.raft.last_index, node.executed) == (4, [b"1@1", b"2@1"])
 
 
-def test_5_5_a_crashed_follower_catches_up_after_its_restart() -> None:
+def test_5_5_crashed_follower_catches_up_after_restart() -> None:
     cluster = Cluster()
     leader = cluster.elect(A)
     cluster.down.add(B)
@@ -460,7 +460,7 @@ def test_5_5_a_crashed_follower_catches_up_after_its_restart() -> None:
 # §6 to §8.
 
 
-def test_6_a_change_is_joint_and_needs_both_majorities() -> None:
+def test_6_joint_consensus_requires_both_majorities() -> None:
     joint = Configuration((A, B, C), (C, D, b"e"))
     node = Node(A, joint)
     node.become_leader()
@@ -469,7 +469,7 @@ def test_6_a_change_is_joint_and_needs_both_majorities() -> None:
         assert node.raft.commit_index == committed, peer
 
 
-def test_6_new_servers_join_without_a_vote() -> None:
+def test_6_new_servers_join_as_non_voters() -> None:
     cluster = Cluster(Configuration((A, B, C), (), (D,)))
     leader = cluster.elect(A)
     cluster.write(leader, b"x")
@@ -477,7 +477,7 @@ def test_6_new_servers_join_without_a_vote() -> None:
     assert messages_of(m.PreVoteRequest, cluster[D].ticks(100)) == []
 
 
-def test_6_a_leader_outside_the_new_configuration_steps_down_once_that_is_committed() -> None:
+def test_6_leader_outside_new_configuration_steps_down_once_committed() -> None:
     cluster = Cluster(Configuration((A, B, C)))
     cluster.steps(enter=Configuration((A, B, C), (B, C)), leave=Configuration((B, C), (), (A,)))
     leader = cluster.elect(A)
@@ -489,14 +489,14 @@ def test_6_a_leader_outside_the_new_configuration_steps_down_once_that_is_commit
     assert cluster.wait_for_leader().node_id in (B, C)
 
 
-def test_6_a_removed_server_disturbs_nobody() -> None:
+def test_6_removed_server_does_not_disrupt_cluster() -> None:
     node = Node(B)
     node.receive(A, m.Heartbeat(1, 0, 0))
     assert node.receive(D, m.VoteRequest(9, 99, 9, 0)) == []
     assert node.raft.term == 1
 
 
-def test_7_a_follower_too_far_behind_gets_a_snapshot() -> None:
+def test_7_lagging_follower_gets_snapshot() -> None:
     cluster = Cluster()
     leader = cluster.elect(A)
     cluster.isolate(C)
@@ -513,32 +513,32 @@ def test_7_a_follower_too_far_behind_gets_a_snapshot() -> None:
     assert progress.flow is ProgressState.REPLICATE
 
 
-def test_7_a_snapshot_of_a_prefix_keeps_the_entries_after_it() -> None:
+def test_7_snapshot_of_prefix_keeps_following_entries() -> None:
     node = Node(B, log=LOG, term=3)
     node.load(Node(A, log=LOG, term=3, commit=4), 2)
     assert (node.raft.last_index, node.raft.entry(4)) == (4, LOG[3])
 
 
-def test_7_a_snapshot_with_new_information_replaces_the_log() -> None:
+def test_7_snapshot_with_new_information_replaces_log() -> None:
     node = Node(B, log=make_log(2, 2), term=3)
     node.load(Node(A, log=LOG, term=3, commit=4), 4)
     assert (node.raft.last_index, node.raft.compacted_index) == (4, 4)
 
 
-def test_8_clients_are_told_who_leads() -> None:
+def test_8_clients_are_redirected_to_leader() -> None:
     node = Node(B)
     node.receive(A, m.Heartbeat(1, 0, 0))
     assert node.raft.propose(b"x") == ProposalRefused("not-leader", A)
 
 
-def test_8_a_leader_begins_its_term_with_an_empty_entry() -> None:
+def test_8_leader_starts_term_with_empty_entry() -> None:
     node = Node(A, ONE)
     node.raft.campaign()
     node.settle()
     assert (node.executed, node.raft.term_at(1)) == ([b""], 1)
 
 
-def test_8_a_read_waits_for_an_entry_of_the_term_and_a_round_of_heartbeats() -> None:
+def test_8_read_waits_for_entry_of_current_term_and_heartbeat_round() -> None:
     node = Node(A, log=LOG, term=3)
     node.become_leader()
     node.raft.read_index(1)

@@ -27,14 +27,14 @@ def voted_in(cluster: Cluster, name: bytes) -> Node:
 # §3.10: leadership transfer.
 
 
-def test_3_10_1_a_leader_that_hands_over_takes_no_requests() -> None:
+def test_3_10_1_leader_refuses_requests_during_transfer() -> None:
     node = Node(A)
     node.become_leader()
     node.raft.transfer(B)
     assert node.raft.propose(b"x") == ProposalRefused("transferring", A)
 
 
-def test_3_10_2_it_brings_the_targets_log_up_to_its_own_first() -> None:
+def test_3_10_2_leader_updates_targets_log_first() -> None:
     node = Node(A)
     node.become_leader()
     node.acknowledge(B, 1)
@@ -45,7 +45,7 @@ def test_3_10_2_it_brings_the_targets_log_up_to_its_own_first() -> None:
     assert messages_of(m.TimeoutNow, node.acknowledge(B, index), B)
 
 
-def test_3_10_3_the_target_campaigns_at_once_and_is_elected_before_others_time_out() -> None:
+def test_3_10_3_target_campaigns_immediately_and_wins_before_others_time_out() -> None:
     cluster = Cluster(FIVE)
     leader = cluster.elect(A)
     assert leader.raft.transfer(D) is None
@@ -53,7 +53,7 @@ def test_3_10_3_the_target_campaigns_at_once_and_is_elected_before_others_time_o
     assert (cluster[D].raft.role, cluster[D].raft.term) == (Role.LEADER, 2)
 
 
-def test_3_10_a_transfer_that_takes_an_election_timeout_is_given_up() -> None:
+def test_3_10_transfer_is_aborted_after_election_timeout() -> None:
     node = Node(A)
     node.become_leader()
     node.raft.transfer(B)
@@ -64,10 +64,10 @@ def test_3_10_a_transfer_that_takes_an_election_timeout_is_given_up() -> None:
     assert isinstance(node.raft.propose(b"x"), int)
 
 
-# §4.2.1 and §4.2.2: learners, and a leader that leaves.
+# §4.2.1 and §4.2.2: learners, and removing the leader.
 
 
-def test_4_2_1_a_learner_receives_everything_and_is_in_no_majority() -> None:
+def test_4_2_1_learner_receives_entries_but_counts_in_no_majority() -> None:
     node = Node(A, Configuration((A, B, C), (), (D,)))
     node.become_leader()
     node.acknowledge(D, 1)
@@ -77,7 +77,7 @@ def test_4_2_1_a_learner_receives_everything_and_is_in_no_majority() -> None:
     assert messages_of(m.Append, sent, D)
 
 
-def test_4_2_2_a_leader_that_leaves_does_not_count_itself() -> None:
+def test_4_2_2_removed_leader_does_not_count_itself() -> None:
     node = Node(A, Configuration((B, C), (), (A,)))
     assert node.ticks(50) == []
     leaving = Node(A, Configuration((A, B, C), (B, C)))
@@ -91,7 +91,7 @@ def test_4_2_2_a_leader_that_leaves_does_not_count_itself() -> None:
 # §4.2.3: disruptive servers.
 
 
-def test_4_2_3_a_server_that_hears_its_leader_does_not_answer_candidates() -> None:
+def test_4_2_3_server_with_active_leader_disregards_candidates() -> None:
     node = Node(B, jitter_ticks=5)
     node.receive(A, m.Heartbeat(1, 0, 0))
     node.ticks(9)
@@ -99,7 +99,7 @@ def test_4_2_3_a_server_that_hears_its_leader_does_not_answer_candidates() -> No
     assert node.raft.term == 1
 
 
-def test_4_2_3_a_candidate_whom_the_leader_told_may_pass() -> None:
+def test_4_2_3_transfer_target_is_exempt_from_leader_stickiness() -> None:
     node = Node(B)
     node.receive(A, m.Heartbeat(1, 0, 0))
     node.raft.step(C, m.VoteRequest(2, 0, 0, 0, consents(2, A, C)))
@@ -109,7 +109,7 @@ def test_4_2_3_a_candidate_whom_the_leader_told_may_pass() -> None:
 # §5: log compaction (also the paper's §7).
 
 
-def test_5_the_configuration_of_a_snapshot_is_the_one_as_of_its_index() -> None:
+def test_5_snapshot_has_configuration_as_of_its_index() -> None:
     leader = Node(A, log=make_log(1, 1), term=1, commit=2)
     leader.state.configurations[0] = Configuration((A, B, C), (), (D,))
     node = Node(B)
@@ -120,7 +120,7 @@ def test_5_the_configuration_of_a_snapshot_is_the_one_as_of_its_index() -> None:
 # §6.2: a leader that cannot reach a quorum.
 
 
-def test_6_2_a_leader_without_a_quorum_for_an_election_timeout_steps_down() -> None:
+def test_6_2_leader_without_quorum_steps_down_after_election_timeout() -> None:
     node = Node(A, FIVE)
     node.become_leader()
     node.ticks(9)
@@ -133,14 +133,14 @@ def test_6_2_a_leader_without_a_quorum_for_an_election_timeout_steps_down() -> N
 # §6.4: ReadIndex.
 
 
-def test_6_4_1_no_read_before_an_entry_of_the_term_is_committed() -> None:
+def test_6_4_1_read_waits_for_committed_entry_of_current_term() -> None:
     node = Node(A, log=make_log(1), term=1, commit=1)
     node.become_leader()
     node.raft.read_index(1)
     assert messages_of(m.Heartbeat, node.settle()) == []
 
 
-def test_6_4_2_and_3_the_read_index_is_the_commit_index_confirmed_by_a_majority() -> None:
+def test_6_4_2_and_3_read_index_is_commit_index_confirmed_by_majority() -> None:
     node = Node(A, FIVE)
     node.become_leader()
     for peer in (B, C):
@@ -153,7 +153,7 @@ def test_6_4_2_and_3_the_read_index_is_the_commit_index_confirmed_by_a_majority(
     assert [(read.token, read.index) for read in node.reads] == [(1, 1)]
 
 
-def test_6_4_4_the_read_waits_until_its_index_is_executed() -> None:
+def test_6_4_4_read_waits_until_its_index_is_applied() -> None:
     node = Node(A)
     node.become_leader()
     node.executes = False
@@ -165,7 +165,7 @@ def test_6_4_4_the_read_waits_until_its_index_is_executed() -> None:
     assert read.index == 1 > node.raft.applied_index == 0
 
 
-def test_6_4_followers_ask_the_leader_for_a_read_index() -> None:
+def test_6_4_followers_request_read_index_from_leader() -> None:
     cluster = Cluster()
     voted_in(cluster, A)
     cluster[B].raft.read_index(5)
@@ -176,7 +176,7 @@ def test_6_4_followers_ask_the_leader_for_a_read_index() -> None:
 # §9.6: PreVote.
 
 
-def test_9_6_a_server_that_was_cut_off_does_not_raise_its_term() -> None:
+def test_9_6_partitioned_server_does_not_increment_term() -> None:
     cluster = Cluster()
     leader = voted_in(cluster, A)
     cluster.isolate(C)
@@ -187,7 +187,7 @@ def test_9_6_a_server_that_was_cut_off_does_not_raise_its_term() -> None:
     assert (leader.raft.role, leader.raft.term) == (Role.LEADER, 1)
 
 
-def test_9_6_a_pre_vote_is_granted_for_a_log_that_is_as_good_and_without_a_live_leader() -> None:
+def test_9_6_pre_vote_requires_up_to_date_log_and_no_active_leader() -> None:
     node = Node(B, log=make_log(1, 2), term=2)
     assert node.receive(C, m.PreVoteRequest(2, 2, 2, 0)) == [(C, pre_vote_granted(B, 2))]
     assert node.receive(C, m.PreVoteRequest(2, 1, 2, 0)) == [(C, m.PreVoteReply(2, False))]
@@ -196,7 +196,7 @@ def test_9_6_a_pre_vote_is_granted_for_a_log_that_is_as_good_and_without_a_live_
     assert (node.raft.term, node.raft.vote) == (2, None)
 
 
-def test_9_6_a_candidate_stands_once_a_majority_would_vote_for_it() -> None:
+def test_9_6_election_starts_after_majority_of_pre_votes() -> None:
     node = Node(A, FIVE)
     node.ticks(10)
     node.receive(B, pre_vote_granted(B, 0))
@@ -205,10 +205,10 @@ def test_9_6_a_candidate_stands_once_a_majority_would_vote_for_it() -> None:
     assert (node.raft.role, node.raft.term) == (Role.CANDIDATE, 1)
 
 
-# §10.2: writing in parallel, and pipelining.
+# §10.2: parallel disk writes and pipelining.
 
 
-def test_10_2_1_a_leader_writes_while_it_sends_and_counts_itself_when_that_is_done() -> None:
+def test_10_2_1_leader_writes_in_parallel_and_counts_itself_when_durable() -> None:
     node = Node(A, FIVE)
     node.become_leader()
     for peer in (B, C):
@@ -224,7 +224,7 @@ def test_10_2_1_a_leader_writes_while_it_sends_and_counts_itself_when_that_is_do
     assert node.raft.commit_index == index
 
 
-def test_10_2_1_a_leader_may_commit_before_its_own_write_is_done() -> None:
+def test_10_2_1_leader_may_commit_before_its_own_write_completes() -> None:
     node = Node(A)
     node.become_leader()
     node.disk_works = False
@@ -235,7 +235,7 @@ def test_10_2_1_a_leader_may_commit_before_its_own_write_is_done() -> None:
     assert (node.raft.commit_index, node.raft.stable_index) == (index, 1)
 
 
-def test_10_2_2_appends_are_sent_ahead_of_their_answers() -> None:
+def test_10_2_2_appends_are_pipelined() -> None:
     node = Node(A)
     node.become_leader()
     node.acknowledge(B, 1)
@@ -244,7 +244,7 @@ def test_10_2_2_appends_are_sent_ahead_of_their_answers() -> None:
     assert [each.previous_index for each in messages_of(m.Append, node.settle(), B)] == [1, 2, 3]
 
 
-def test_10_2_2_a_refusal_ends_sending_ahead_until_the_logs_agree() -> None:
+def test_10_2_2_rejection_stops_pipelining_until_logs_match() -> None:
     node = Node(A, settings=Settings(check_quorum=False))
     node.become_leader()
     node.acknowledge(B, 1)

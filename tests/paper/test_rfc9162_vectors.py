@@ -1,4 +1,4 @@
-"""RFC 9162 §2.1.3.2 and §2.1.4.2 against the proof cases of a public collection."""
+"""Merkle proof verification (RFC 9162 §2.1.3.2, §2.1.4.2) against public test vectors."""
 
 import base64
 import json
@@ -17,7 +17,7 @@ def cases(folder: Path) -> list[dict]:
     return [json.loads(path.read_text()) for path in sorted(folder.rglob("*.json"))]
 
 
-def test_every_inclusion_case_is_judged_as_it_says(shared: Path) -> None:
+def test_inclusion_vectors_give_expected_result(shared: Path) -> None:
     judged = 0
     for case in cases(shared / "vectors/merkle-testdata/testdata/inclusion"):
         try:
@@ -36,7 +36,7 @@ def test_every_inclusion_case_is_judged_as_it_says(shared: Path) -> None:
     assert judged == 98
 
 
-def test_every_consistency_case_is_judged_as_it_says(shared: Path) -> None:
+def test_consistency_vectors_give_expected_result(shared: Path) -> None:
     judged = 0
     for case in cases(shared / "vectors/merkle-testdata/testdata/consistency"):
         try:

@@ -1,1 +1,1 @@
-"""Small clusters of the consensus core alone: scripted, explored, and measured."""
+"""Scripted and randomized tests of small clusters that run only the consensus core."""

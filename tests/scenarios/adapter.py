@@ -1,13 +1,12 @@
-"""Another implementation's scenario language, replayed on `consensus`.
+"""Replays scenarios written in the language of etcd's data-driven Raft tests on `consensus`.
 
-The commands are those of the data-driven tests of etcd's Raft, as far as they make sense here; a
-file is a list of them, each with what came of it:
+Only the commands that apply here are supported. A file lists commands, each with its output:
 
     propose 1 hello
     ----
     ok
 
-| command                                   | by                                                |
+| command                                   | implemented with                                  |
 |-------------------------------------------|---------------------------------------------------|
 | add-nodes 3 voters=(1,2,3) learners=(4)   | `Raft(…)`; also prevote, checkquorum,             |
 |                                           | async-storage-writes, inflight=n                  |
@@ -20,14 +19,14 @@ file is a list of them, each with what came of it:
 |                                           | `applied_to`, `adopt`, `install`                  |
 | process-append-thread 1                   | `persisted`, with async-storage-writes            |
 | deliver-msgs 2 3 drop=(3) type=Append     | `step`                                            |
-| stabilize [1 2]                           | the two above, until nothing is left              |
+| stabilize [1 2]                           | the two above, until the cluster is idle          |
 | transfer-leadership 1 2                   | `transfer`                                        |
 | forget-leader 2, report-unreachable 1 2   | `raft_cluster.forget_leader`, `unreachable`       |
 | compact 1 5                               | `compact`                                         |
 | read-index 1 7                            | `read_index`                                      |
-| restart 1                                 | `Raft(…)` anew, from what was written             |
-| raft-state, raft-log 1, status 1          | what can be observed, below                       |
-| log-level none, log-level info            | what is said meanwhile is left out                |
+| restart 1                                 | a new `Raft(…)` on the same storage               |
+| raft-state, raft-log 1, status 1          | the core's read-only properties                   |
+| log-level none, log-level info            | turns the output off and on                       |
 """
 
 import re
@@ -53,10 +52,10 @@ from consensus import (
 from consensus.memory import MemoryStorage, UnsignedProposals
 
 CHANGE, LEAVE = b"change ", b"leave"
-"""What an entry begins with that changes who takes part."""
+"""Prefixes of the entries that change the configuration."""
 
 ROUNDS_MAX = 100
-"""Limit of rounds in which a cluster comes to rest."""
+"""Maximum number of rounds until a cluster must be idle."""
 
 
 def node_id(name: str) -> NodeId:
@@ -64,19 +63,19 @@ def node_id(name: str) -> NodeId:
 
 
 class Member:
-    """One core with its disk and its state; the duties of a driver are in `process_ready`."""
+    """One core with its storage and state machine. `process_ready` acts as its driver."""
 
     def __init__(self, name: NodeId, configuration: Configuration, settings: Settings) -> None:
         self.name = name
         self.settings = settings
         self.storage = MemoryStorage()
         self.slow = False
-        self.leaves_alone = True
+        self.auto_leave = True
         self.durable: tuple[list[Logged], Configuration] = ([], configuration)
         self.start()
 
     def start(self) -> None:
-        """From what is durable."""
+        """Start or restart from the durable state."""
         self.state, configuration = list(self.durable[0]), self.durable[1]
         self.writing: tuple[Unwritten, tuple[list[Logged], Configuration]] | None = None
         self.raft = Raft(
@@ -89,8 +88,8 @@ class Member:
             random_ticks=lambda below: 0,
         )
 
-    def land(self) -> None:
-        """The write under way is durable, with what was executed when it was taken."""
+    def finish_write(self) -> None:
+        """Complete the in-flight write, including the state that was applied when it started."""
         assert self.writing is not None, "nothing is being written"
         unwritten, self.durable = self.writing
         self.writing = None
@@ -100,39 +99,42 @@ class Member:
     def process_ready(
         self, others: dict[NodeId, "Member"]
     ) -> tuple[list[OutgoingMessage], list[str]]:
-        """What is ready, once; messages to send, and what there is to say."""
-        raft, said = self.raft, list[str]()
+        """Process one `Ready`, and return the messages to send and the output lines."""
+        raft, output = self.raft, list[str]()
         unwritten = raft.take_unwritten()
         if unwritten is not None:
             self.writing = unwritten, (list(self.state), raft.configuration)
-            said.append(f"writes {len(unwritten.entries)} entries")
+            output.append(f"writes {len(unwritten.entries)} entries")
             if not self.slow:
-                self.land()
+                self.finish_write()
         ready = raft.ready()
         for logged in ready.committed:
-            said += self._execute(logged)
+            output += self._execute(logged)
         if ready.soft_state is not None:
-            said.append(f"is {ready.soft_state.role.value} in term {ready.soft_state.term}")
+            output.append(f"is {ready.soft_state.role.value} in term {ready.soft_state.term}")
             if ready.soft_state.role is Role.LEADER:
                 raft.propose(b"")
         for read in ready.reads:
-            said.append(f"read {read.token} at {read.index}")
+            output.append(f"read {read.token} at {read.index}")
         if ready.snapshot is not None:
             self._install(others[ready.snapshot.leader])
-            said.append(f"installs the state at {raft.applied_index}")
-        if raft.role is Role.LEADER and raft.configuration.incoming and self.leaves_alone:
+            output.append(f"installs the state at {raft.applied_index}")
+        if raft.role is Role.LEADER and raft.configuration.incoming and self.auto_leave:
             raft.propose(LEAVE, changes_configuration=True)
-        return list(ready.messages), said
+        return list(ready.messages), output
 
     def _execute(self, logged: Logged) -> list[str]:
         data = logged.entry.data
         self.state.append(logged)
         self.raft.applied_to(logged.entry.index)
-        after = changed(self.raft.configuration, data)
+        after = apply_change(self.raft.configuration, data)
         if after != self.raft.configuration:
             self.raft.adopt(after)
-            return [f"applies {place(logged)} {shown(data)}", f"takes part in {members(after)}"]
-        return [f"applies {place(logged)} {shown(data)}"]
+            return [
+                f"applies {format_position(logged)} {format_data(data)}",
+                f"takes part in {format_members(after)}",
+            ]
+        return [f"applies {format_position(logged)} {format_data(data)}"]
 
     def _install(self, source: "Member") -> None:
         last = source.state[-1]
@@ -141,8 +143,8 @@ class Member:
             self.state = list(source.state)
 
 
-def changed(before: Configuration, data: bytes) -> Configuration:
-    """The configuration after an entry: v makes a voter, l a learner, r removes."""
+def apply_change(before: Configuration, data: bytes) -> Configuration:
+    """Return the next configuration: v adds a voter, l adds a learner, r removes a node."""
     if data == LEAVE and before.incoming:
         kept = (node for node in before.learners if node not in before.incoming)
         return Configuration(before.incoming, (), tuple(kept))
@@ -155,21 +157,23 @@ def changed(before: Configuration, data: bytes) -> Configuration:
         learners.discard(node)
         if what != b"r":
             (voters if what == b"v" else learners).add(node)
-    wanted, named = tuple(sorted(voters)), tuple(sorted(learners))
-    if wanted == before.voters:
-        return Configuration(before.voters, (), named)
-    return Configuration(before.voters, wanted, tuple(n for n in named if n not in before.voters))
+    new_voters, new_learners = tuple(sorted(voters)), tuple(sorted(learners))
+    if new_voters == before.voters:
+        return Configuration(before.voters, (), new_learners)
+    return Configuration(
+        before.voters, new_voters, tuple(n for n in new_learners if n not in before.voters)
+    )
 
 
-def place(logged: Logged) -> str:
+def format_position(logged: Logged) -> str:
     return f"{logged.entry.term}/{logged.entry.index}"
 
 
-def shown(data: bytes) -> str:
+def format_data(data: bytes) -> str:
     return f'"{data.decode()}"'
 
 
-def members(configuration: Configuration) -> str:
+def format_members(configuration: Configuration) -> str:
     names = [
         " ".join(node.decode() for node in nodes)
         for nodes in (configuration.voters, configuration.incoming, configuration.learners)
@@ -179,27 +183,27 @@ def members(configuration: Configuration) -> str:
     return f"voters=({names[0]}){joint}{learning}"
 
 
-class Play:
-    """A cluster under way, and the messages between its members."""
+class Interpreter:
+    """Runs commands on a cluster. Each public method, except `run` and `raft`, is a command."""
 
     def __init__(self) -> None:
         self.members: dict[NodeId, Member] = {}
-        self.mail: list[tuple[NodeId, OutgoingMessage]] = []
+        self.in_flight: list[tuple[NodeId, OutgoingMessage]] = []
         self.quiet = False
 
     def run(self, line: str) -> str:
-        """Carries out a command; what came of it, "ok" if there is nothing to say."""
+        """Run a command and return its output, or "ok" if there is none."""
         command, *words = line.split()
         options = dict(word.split("=", 1) for word in words if "=" in word)
         names = [word for word in words if "=" not in word]
-        said = getattr(self, command.replace("-", "_"))(*names, **_python(options))
-        return "\n".join((not self.quiet and said) or ["ok"])
+        output = getattr(self, command.replace("-", "_"))(*names, **_to_keywords(options))
+        return "\n".join((not self.quiet and output) or ["ok"])
 
     def log_level(self, level: str) -> None:
         self.quiet = level == "none"
 
     def add_nodes(self, count: str, *, voters: str, learners: str = "", **options: str) -> None:
-        founding = Configuration(each(voters), (), each(learners))
+        founding = Configuration(parse_nodes(voters), (), parse_nodes(learners))
         settings = Settings(
             election_ticks=Tick(3),
             pre_vote=options.get("prevote") == "true",
@@ -224,7 +228,7 @@ class Play:
         explicit = "explicit" in words
         if explicit:
             for member in self.members.values():
-                member.leaves_alone = False
+                member.auto_leave = False
         changes = " ".join(word for word in words if word != "explicit").encode()
         data = CHANGE + changes if changes else LEAVE
         return _refusal(self.raft(name).propose(data, changes_configuration=True))
@@ -243,48 +247,50 @@ class Play:
         set_election_timeout(self.raft(name), int(ticks))
 
     def process_ready(self, *names: str) -> list[str]:
-        said = []
+        output = []
         for name in names:
-            messages, told = self.members[node_id(name)].process_ready(self.members)
-            self.mail += [(node_id(name), outgoing) for outgoing in messages]
-            said += [f"{name} {each}" for each in told]
-            said += [f"{name} sends {letter(node_id(name), outgoing)}" for outgoing in messages]
-        return said
+            messages, lines = self.members[node_id(name)].process_ready(self.members)
+            self.in_flight += [(node_id(name), outgoing) for outgoing in messages]
+            output += [f"{name} {each}" for each in lines]
+            output += [
+                f"{name} sends {format_message(node_id(name), outgoing)}" for outgoing in messages
+            ]
+        return output
 
     def process_append_thread(self, *names: str) -> None:
         for name in names:
-            self.members[node_id(name)].land()
+            self.members[node_id(name)].finish_write()
 
     def deliver_msgs(self, *names: str, drop: str = "", type: str = "") -> list[str]:  # noqa: A002
-        said = []
-        dropped = each(drop)
-        under_way, self.mail = self.mail, []
-        for sender, outgoing in under_way:
+        output = []
+        dropped = parse_nodes(drop)
+        pending, self.in_flight = self.in_flight, []
+        for sender, outgoing in pending:
             chosen = outgoing.to in (*map(node_id, names), *dropped)
             if not chosen or type not in ("", outgoing.message.__class__.__name__):
-                self.mail.append((sender, outgoing))
+                self.in_flight.append((sender, outgoing))
                 continue
             lost = outgoing.to in dropped
-            said.append(("dropped: " if lost else "") + letter(sender, outgoing))
+            output.append(("dropped: " if lost else "") + format_message(sender, outgoing))
             if not lost:
                 self.members[outgoing.to].raft.step(sender, outgoing.message)
-        return said
+        return output
 
     def stabilize(self, *names: str) -> list[str]:
         chosen = names or tuple(name.decode() for name in self.members)
-        said: list[str] = []
+        output: list[str] = []
         for _ in range(ROUNDS_MAX):
-            news = self.process_ready(*chosen)
+            round_output = self.process_ready(*chosen)
             for name in chosen:
                 member = self.members[node_id(name)]
                 if member.writing is not None:
-                    member.land()
-                    news.append(f"{name} has written")
-            news += self.deliver_msgs(*chosen)
-            said += news
-            if not news:
-                return said
-        raise AssertionError("the cluster does not come to rest")
+                    member.finish_write()
+                    round_output.append(f"{name} has written")
+            round_output += self.deliver_msgs(*chosen)
+            output += round_output
+            if not round_output:
+                return output
+        raise AssertionError("the cluster does not become idle")
 
     def transfer_leadership(self, name: str, target: str) -> list[str]:
         return _refusal(self.raft(name).transfer(node_id(target)))
@@ -304,7 +310,7 @@ class Play:
     def restart(self, name: str) -> None:
         self.members[node_id(name)].start()
 
-    # Looking.
+    # Inspection.
 
     def raft_state(self) -> Iterator[str]:
         for name, member in self.members.items():
@@ -324,7 +330,7 @@ class Play:
         for index in range(raft.compacted_index + 1, raft.last_index + 1):
             logged = raft.entry(index)
             durable = "" if index <= raft.stable_index else " not durable"
-            yield f"{raft.term_at(index)}/{index} {shown(logged.entry.data)}{durable}"
+            yield f"{raft.term_at(index)}/{index} {format_data(logged.entry.data)}{durable}"
 
     def status(self, name: str) -> Iterator[str]:
         raft = self.raft(name)
@@ -340,13 +346,13 @@ class Play:
             )
 
 
-def each(names: str) -> tuple[NodeId, ...]:
-    """The names in a parenthesis, sorted."""
+def parse_nodes(names: str) -> tuple[NodeId, ...]:
+    """Parse a parenthesized list of names into sorted node ids."""
     return tuple(sorted(node_id(name) for name in re.findall(r"\w+", names)))
 
 
-def letter(sender: NodeId, outgoing: OutgoingMessage) -> str:
-    """One message in a line, without hashes and signatures."""
+def format_message(sender: NodeId, outgoing: OutgoingMessage) -> str:
+    """Format a message on one line, without hashes and signatures."""
     fields = msgspec.structs.asdict(outgoing.message)
     words = []
     for name, value in fields.items():
@@ -358,19 +364,19 @@ def letter(sender: NodeId, outgoing: OutgoingMessage) -> str:
     return f"{sender.decode()}->{outgoing.to.decode()} {kind} {' '.join(words)}"
 
 
-def _python(options: dict[str, str]) -> dict[str, str]:
+def _to_keywords(options: dict[str, str]) -> dict[str, str]:
     return {name.replace("-", "_"): value for name, value in options.items()}
 
 
-def _refusal(answer: ProposalRefused | TransferRefused | int | None) -> list[str]:
-    if isinstance(answer, ProposalRefused | TransferRefused):
-        return [f"refused: {answer.why}"]
+def _refusal(result: ProposalRefused | TransferRefused | int | None) -> list[str]:
+    if isinstance(result, ProposalRefused | TransferRefused):
+        return [f"refused: {result.why}"]
     return []
 
 
-def replayed(text: str) -> str:
-    """The file with what each command leads to now."""
-    play = Play()
+def replay(text: str) -> str:
+    """Run a scenario file and return its text with the actual output."""
+    play = Interpreter()
     remarks, _, script = text.partition("\n\n")
     parts = [remarks]
     for block in script.strip("\n").split("\n\n"):

@@ -1,4 +1,4 @@
-"""A cluster of drivers and the messages between them, each delivered, lost or doubled by choice."""
+"""A cluster of drivers in which the caller decides to deliver, drop or duplicate each message."""
 
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -9,22 +9,22 @@ from typing import Any
 from consensus import Configuration, LogEntry, NodeId, Settings, SnapshotRequest
 from consensus.messages import AnyMessage
 from consensus.ready import Evidence, ReadState
-from scenarios.driver import Done, Driver
+from scenarios.driver import Driver, Output
 from scenarios.invariants import Invariants
 
 ROUNDS_MAX = 1_000
-"""Limit of rounds until a cluster is quiet; one that talks longer talks for ever."""
+"""Maximum number of delivery rounds. A cluster that is still busy then counts as livelocked."""
 
 
 def digest(entry: LogEntry, previous_hash: Any) -> bytes:
-    """An entry's hash, which covers the one before it."""
+    """Return an entry's hash, chained to the previous one."""
     text = b"%b %d %d %b %b" % (previous_hash, entry.term, entry.index, entry.proposer, entry.data)
     return sha256(text).digest()
 
 
 @dataclass(frozen=True, slots=True)
-class Letter:
-    """A message under way."""
+class Envelope:
+    """A message in flight."""
 
     sender: NodeId
     to: NodeId
@@ -32,10 +32,12 @@ class Letter:
 
 
 class Cluster:
-    """Nodes, and what is under way between them.
+    """The nodes and the messages in flight between them.
 
-    cut: links (from, to) that lose whatever is sent on them. draw(node, n): the random number, of
-    0 ≤ x < n, that a node gets.
+    `draw(node, n)` supplies a node's random numbers, 0 ≤ x < n.
+
+    Attributes:
+        cut: Links (sender, receiver) that drop every message.
     """
 
     def __init__(
@@ -44,18 +46,18 @@ class Cluster:
         settings: Settings,
         draw: Callable[[NodeId, int], int],
     ) -> None:
-        self.mail: deque[Letter] = deque()
+        self.in_flight: deque[Envelope] = deque()
         self.cut: set[tuple[NodeId, NodeId]] = set()
         self.down: set[NodeId] = set()
         self.reads: dict[NodeId, list[ReadState]] = {}
-        self.wanted: dict[NodeId, SnapshotRequest] = {}
+        self.snapshot_requests: dict[NodeId, SnapshotRequest] = {}
         self.evidence: dict[NodeId, list[Evidence]] = {}
         self.invariants = Invariants()
         self.nodes: dict[NodeId, Driver] = {}
         for node in configuration.members:
-            self.nodes[node] = self._made(node, configuration, settings, draw)
+            self.nodes[node] = self._create_driver(node, configuration, settings, draw)
 
-    def _made(
+    def _create_driver(
         self,
         node: NodeId,
         configuration: Configuration,
@@ -68,80 +70,80 @@ class Cluster:
 
     @property
     def alive(self) -> list[Driver]:
-        """The drivers that run, in the order of their names."""
+        """The running drivers, ordered by name."""
         return [each for node, each in self.nodes.items() if node not in self.down]
 
-    def turn(self, node: NodeId) -> None:
-        """After an input to a node: what it does goes where it belongs, and is checked."""
+    def process_ready(self, node: NodeId) -> None:
+        """Process a node's output after an input: check the invariants and queue its messages."""
         driver = self.nodes[node]
-        done = driver.turn()
-        self.invariants.saw(driver, done)
-        self.reads.setdefault(node, []).extend(done.reads)
-        if done.snapshot is not None:
-            self.wanted[node] = done.snapshot
-        self.evidence.setdefault(node, []).extend(done.evidence)
-        self._post(node, done)
+        output = driver.process_ready()
+        self.invariants.observe(driver, output)
+        self.reads.setdefault(node, []).extend(output.reads)
+        if output.snapshot is not None:
+            self.snapshot_requests[node] = output.snapshot
+        self.evidence.setdefault(node, []).extend(output.evidence)
+        self._post(node, output)
 
-    def _post(self, sender: NodeId, done: Done) -> None:
-        for outgoing in done.messages:
+    def _post(self, sender: NodeId, output: Output) -> None:
+        for outgoing in output.messages:
             if (sender, outgoing.to) not in self.cut:
-                self.mail.append(Letter(sender, outgoing.to, outgoing.message))
+                self.in_flight.append(Envelope(sender, outgoing.to, outgoing.message))
 
     def tick(self, node: NodeId) -> None:
-        """One tick at one node."""
+        """Advance one node by one tick."""
         self.nodes[node].raft.tick()
-        self.turn(node)
+        self.process_ready(node)
 
-    def hears_nobody(self, node: NodeId) -> None:
-        """An election timeout passes in which this node hears of no leader, and no quorum."""
+    def expire_leader_contact(self, node: NodeId) -> None:
+        """Simulate an election timeout without contact from a leader or a quorum."""
         raft = self.nodes[node].raft
         raft.step_down()
         raft._timer.elapsed = max(raft._timer.elapsed, self.nodes[node].settings.election_ticks)
-        self.turn(node)
+        self.process_ready(node)
 
-    def deliver(self, letter: Letter) -> None:
-        """A message arrives; at a node that is down it is lost."""
-        if letter.to in self.nodes and letter.to not in self.down:
-            self.nodes[letter.to].raft.step(letter.sender, letter.message)
-            self.turn(letter.to)
+    def deliver(self, envelope: Envelope) -> None:
+        """Deliver a message. It is lost if the receiver is down."""
+        if envelope.to in self.nodes and envelope.to not in self.down:
+            self.nodes[envelope.to].raft.step(envelope.sender, envelope.message)
+            self.process_ready(envelope.to)
 
-    def settle(self, heard: Callable[[Letter], None] | None = None) -> None:
-        """Delivers everything, and what follows from it, until nothing is under way."""
+    def settle(self, on_delivery: Callable[[Envelope], None] | None = None) -> None:
+        """Deliver messages, including those that they trigger, until none is in flight."""
         for _ in range(ROUNDS_MAX):
-            for _ in range(len(self.mail)):
-                letter = self.mail.popleft()
-                if heard is not None:
-                    heard(letter)
-                self.deliver(letter)
-            if not self.mail:
+            for _ in range(len(self.in_flight)):
+                envelope = self.in_flight.popleft()
+                if on_delivery is not None:
+                    on_delivery(envelope)
+                self.deliver(envelope)
+            if not self.in_flight:
                 return
-        raise AssertionError(f"messages are still under way after {ROUNDS_MAX} rounds")
+        raise AssertionError(f"messages are still in flight after {ROUNDS_MAX} rounds")
 
     def crash(self, node: NodeId) -> None:
-        """The process ends; what had not landed on its disk is lost, and so are its connections."""
+        """Stop a node, losing its in-flight write and its connections."""
         self.down.add(node)
-        self.nodes[node].under_way = None
+        self.nodes[node].pending_write = None
 
     def restart(self, node: NodeId) -> None:
-        """A node begins again from its disk."""
+        """Restart a node from its disk."""
         self.down.discard(node)
         self.nodes[node].start()
         self.invariants.restarted(self.nodes[node])
-        self.turn(node)
+        self.process_ready(node)
 
     def install(self, node: NodeId, source: NodeId) -> bool:
-        """A node takes over the state of another, checked by other means; whether it is newer."""
+        """Install a trusted snapshot of `source`, and return whether it was newer."""
         newer = self.nodes[node].install(self.nodes[source])
         self.invariants.restarted(self.nodes[node])
-        self.turn(node)
+        self.process_ready(node)
         return newer
 
     def check(self) -> None:
-        """Every invariant between every two nodes that run."""
+        """Check all invariants between the running nodes."""
         self.invariants.check(self.alive)
 
-    def separate(self, groups: Iterable[Iterable[NodeId]]) -> None:
-        """Cuts every link between the groups, both ways."""
+    def partition(self, groups: Iterable[Iterable[NodeId]]) -> None:
+        """Cut all links between the groups, in both directions."""
         sets = [set(group) for group in groups]
         for one in sets:
             for other in sets:

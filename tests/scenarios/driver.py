@@ -1,11 +1,11 @@
-"""One node of a cluster without replicas: the real core, a disk, and the duties of its driver.
+"""A test node without a replica: the real consensus core, an in-memory disk and a driver.
 
-Entries are short texts. Three mean something to the driver: the empty one with which a leader opens
-its term, `enter a b c` (the voters are to be a, b and c: joint from here) and `leave` (only they
-are). Everything else is executed by being remembered.
+Entries are short strings. Three have a meaning: the empty entry that starts a leader's term,
+`enter a b c` (enter joint consensus with new voters a, b and c), and `leave` (leave joint
+consensus). Applying any other entry only records it.
 
-Nothing here draws a random number or reads a clock, and a driver can be pickled as it stands: the
-exploration takes a node back to any state it was in.
+The driver uses no randomness or clock and can be pickled, so the model checker can restore any
+earlier state.
 """
 
 from collections.abc import Callable
@@ -30,7 +30,7 @@ from consensus.ready import EntryVerdict, Evidence, OutgoingMessage, ReadState, 
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """A write under way. applied, configuration: as executed when it was taken."""
+    """An in-flight write, with the applied index and configuration from when it started."""
 
     unwritten: Unwritten
     applied: int
@@ -43,22 +43,22 @@ LEAVE = b"leave"
 
 
 class Disk(MemoryStorage):
-    """What is durable: the core's log and hard state, and with them what was executed."""
+    """The durable state: the core's log and hard state, the applied index and the configuration."""
 
     def __init__(self, configuration: Configuration) -> None:
         super().__init__()
         self.applied = 0
         self.configuration = configuration
 
-    def land(self, write: Write) -> None:
-        """One write, all of it."""
+    def finish_write(self, write: Write) -> None:
+        """Apply one write atomically."""
         self.write(write.unwritten)
         self.applied = write.applied
         self.configuration = write.configuration
 
 
 def chained_hash(entry: LogEntry, previous_hash: Any) -> Any:
-    """Stands in for a hash: the whole history itself, so that nothing ever collides."""
+    """Return the whole history in place of a hash, so that collisions are impossible."""
     return (previous_hash, entry.term, entry.proposer, entry.data)
 
 
@@ -66,8 +66,10 @@ def chained_hash(entry: LogEntry, previous_hash: Any) -> Any:
 class PlainProposals:
     """The `Proposals` port without cryptography.
 
-    A signature is its signer's name and the history that it goes on from. clock_ms: this
-    node's clock, set by hand; a candidate or an entry more than LEAD_MS ahead is early.
+    A signature is the signer's name and the preceding history.
+
+    Attributes:
+        clock_ms: This node's clock, set by the test. A time more than LEAD_MS ahead is early.
     """
 
     LEAD_MS = 2_000
@@ -104,8 +106,8 @@ class PlainProposals:
 
 
 @dataclass(slots=True)
-class Done:
-    """What one input to a node led to: for the network, for the checks, for the reader."""
+class Output:
+    """Everything that resulted from one input to a node."""
 
     messages: list[OutgoingMessage] = field(default_factory=list)
     executed: list[Logged] = field(default_factory=list)
@@ -115,9 +117,10 @@ class Done:
 
 
 class Driver:
-    """A node. `turn()` after every input carries out what the core has ready.
+    """One node. Call `process_ready()` after every input.
 
-    slow_disk: a write stays under way until `land()`; otherwise it has landed at once.
+    Attributes:
+        slow_disk: If set, a write stays in flight until `finish_write()`.
     """
 
     def __init__(
@@ -138,8 +141,8 @@ class Driver:
         self.start()
 
     def start(self) -> None:
-        """Begins, or begins again after a crash, from what is on disk."""
-        self.under_way: Write | None = None
+        """Start, or restart after a crash, from the state on disk."""
+        self.pending_write: Write | None = None
         self.opened_term = 0
         self.raft = Raft(
             node_id=self.node_id,
@@ -151,48 +154,48 @@ class Driver:
             random_ticks=self.random_ticks,
         )
 
-    def turn(self) -> Done:
-        """Carries out what is ready until nothing comes any more."""
-        done = Done()
-        while self._once(done):
+    def process_ready(self) -> Output:
+        """Process the core's output until there is none left."""
+        output = Output()
+        while self._process_once(output):
             pass
-        return done
+        return output
 
-    def _once(self, done: Done) -> bool:
+    def _process_once(self, output: Output) -> bool:
         raft = self.raft
         if raft.role is Role.LEADER and self.opened_term != raft.term:
             self.opened_term = raft.term
             opened = raft.propose(EMPTY)
             assert not isinstance(opened, ProposalRefused), "a new leader may open its term"
         ready = raft.ready()
-        done.messages += ready.messages
-        done.reads += ready.reads
-        done.evidence += ready.evidence
-        done.snapshot = ready.snapshot or done.snapshot
+        output.messages += ready.messages
+        output.reads += ready.reads
+        output.evidence += ready.evidence
+        output.snapshot = ready.snapshot or output.snapshot
         for logged in ready.committed:
             self._execute(logged)
-        done.executed += ready.committed
+        output.executed += ready.committed
         unwritten = raft.take_unwritten()
         if unwritten is not None:
-            self.under_way = Write(unwritten, raft.applied_index, raft.configuration)
+            self.pending_write = Write(unwritten, raft.applied_index, raft.configuration)
             if not self.slow_disk:
-                self.land()
+                self.finish_write()
         return bool(unwritten is not None or ready.messages or ready.committed)
 
-    def land(self) -> None:
-        """The write under way is durable."""
-        assert self.under_way is not None, "no write is under way"
-        self.disk.land(self.under_way)
-        self.under_way = None
+    def finish_write(self) -> None:
+        """Make the in-flight write durable."""
+        assert self.pending_write is not None, "no write is in flight"
+        self.disk.finish_write(self.pending_write)
+        self.pending_write = None
         self.raft.persisted()
 
     def propose(self, data: bytes) -> int | ProposalRefused:
-        """Proposes a text; what changes the configuration is proposed as such."""
+        """Propose an entry, marking configuration changes as such."""
         changes = data.startswith(ENTER) or data == LEAVE
         return self.raft.propose(data, changes_configuration=changes)
 
     def install(self, other: "Driver") -> bool:
-        """Takes over the state of another node, as certified blocks would bring it."""
+        """Install another node's state, as state sync would."""
         index = other.raft.applied_index
         if index == other.disk.start.index:
             point = other.disk.start
@@ -204,15 +207,15 @@ class Driver:
     def _execute(self, logged: Logged) -> None:
         self.raft.applied_to(logged.entry.index)
         before = self.raft.configuration
-        after = step(before, logged.entry.data)
+        after = apply_change(before, logged.entry.data)
         if after != before:
             self.raft.adopt(after)
 
 
-def step(configuration: Configuration, data: bytes) -> Configuration:
-    """The configuration after an entry; a step that is not due has no effect.
+def apply_change(configuration: Configuration, data: bytes) -> Configuration:
+    """Return the configuration after an entry. A change that is out of sequence has no effect.
 
-    Who is a voter no more stays as a learner, and a learner that becomes a voter is none.
+    A removed voter becomes a learner, and a promoted learner stops being one.
     """
     if data.startswith(ENTER) and not configuration.incoming:
         incoming = tuple(sorted(data.removeprefix(ENTER).split()))

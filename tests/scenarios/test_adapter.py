@@ -1,4 +1,4 @@
-"""Scenarios in another implementation's language come out as their files say; `--rewrite` too."""
+"""Replays the etcd-style scenarios in `commands/`. `--rewrite` updates their expected output."""
 
 import ast
 import inspect
@@ -13,29 +13,29 @@ FILES = sorted((Path(__file__).parent / "commands").glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_a_scenario_in_foreign_commands_comes_out_as_its_file_says(
+def test_etcd_style_scenario_matches_expected_output(
     path: Path, request: pytest.FixtureRequest
 ) -> None:
-    written = path.read_text(encoding="utf-8")
-    happens = adapter.replayed(written)
+    expected = path.read_text(encoding="utf-8")
+    actual = adapter.replay(expected)
     if request.config.getoption("--rewrite"):
-        path.write_text(happens, encoding="utf-8")
+        path.write_text(actual, encoding="utf-8")
         return
-    assert written == happens
+    assert expected == actual
 
 
-def test_every_command_of_the_table_is_in_some_scenario() -> None:
-    named = {name for name in vars(adapter.Play) if not name.startswith("_")}
-    said = {
+def test_every_adapter_command_is_used_by_some_scenario() -> None:
+    commands = {name for name in vars(adapter.Interpreter) if not name.startswith("_")}
+    used = {
         line.split()[0].replace("-", "_")
         for path in FILES
         for line in path.read_text(encoding="utf-8").splitlines()
         if line
     }
-    assert named - {"run", "raft"} <= said
+    assert commands - {"run", "raft"} <= used
 
 
-def test_the_adapter_itself_uses_only_public_names_of_the_core() -> None:
+def test_adapter_uses_only_public_interface_of_core() -> None:
     tree = ast.parse(inspect.getsource(adapter))
     imported = {
         (node.module, alias.name)

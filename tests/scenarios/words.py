@@ -1,8 +1,8 @@
-"""Nodes and messages in words, as the scenario files show them.
+"""Formats nodes and messages for the output in scenario files.
 
-An entry is `index.term:text`, one without text `index.term`; where a log ends, `index.term`. What
-is committed stands before `|`, what is not durable yet in parentheses, what is compacted away as
-`[…index]`.
+An entry is `index.term:data`, or `index.term` if it is empty. The end of a log is also
+`index.term`. Committed entries precede `|`, entries that are not yet durable are in parentheses,
+and a compacted prefix is `[…index]`.
 """
 
 from collections.abc import Iterable
@@ -14,12 +14,12 @@ from consensus.ready import Equivocation, Evidence, ReplacementRefused
 from scenarios.driver import Driver
 
 SHOWN_ENTRIES_MAX = 12
-"""Of a longer log only its last entries are shown."""
+"""Only this many entries at the end of a log are shown."""
 
 
-def entry(one: LogEntry) -> str:
-    text = one.data.decode()
-    return f"{one.index}.{one.term}" + (f":{text}" if text else "")
+def entry(log_entry: LogEntry) -> str:
+    text = log_entry.data.decode()
+    return f"{log_entry.index}.{log_entry.term}" + (f":{text}" if text else "")
 
 
 def names(nodes: Iterable[bytes]) -> str:
@@ -54,13 +54,13 @@ def log(driver: Driver) -> str:
 
 
 def parts(driver: Driver) -> dict[str, str]:
-    """What there is to say about a node, each part for itself."""
+    """Describe a node's role, vote, log and configuration separately."""
     raft = driver.raft
-    said = {"role": role(driver)}
-    said["vote"] = f"votes for {raft.vote.decode()}" if raft.vote else "has no vote"
-    said["log"] = f"log {log(driver)}"
-    said["configuration"] = configuration(driver)
-    return said
+    descriptions = {"role": role(driver)}
+    descriptions["vote"] = f"votes for {raft.vote.decode()}" if raft.vote else "has no vote"
+    descriptions["log"] = f"log {log(driver)}"
+    descriptions["configuration"] = configuration(driver)
+    return descriptions
 
 
 def configuration(driver: Driver) -> str:
@@ -72,50 +72,50 @@ def configuration(driver: Driver) -> str:
     return voters
 
 
-def progress(peer: bytes, known: PeerProgress) -> str:
+def progress(peer: bytes, state: PeerProgress) -> str:
     return (
-        f"{peer.decode()} matches {known.match}, next {known.next}, {known.flow.value}, "
-        f"{len(known.in_flight)} in flight"
+        f"{peer.decode()} matches {state.match}, next {state.next}, {state.flow.value}, "
+        f"{len(state.in_flight)} in flight"
     )
 
 
-def message(said: m.AnyMessage) -> str:
-    """One message in a line."""
-    term = f"term {said.term}"
-    match said:
+def message(msg: m.AnyMessage) -> str:
+    """Format a message on one line."""
+    term = f"term {msg.term}"
+    match msg:
         case m.PreVoteRequest():
-            ends = f"{said.last_index}.{said.last_term}"
+            ends = f"{msg.last_index}.{msg.last_term}"
             return f"would you vote for me after {term}? log ends {ends}"
         case m.VoteRequest():
-            return f"vote for me in {term}? log ends {said.last_index}.{said.last_term}"
+            return f"vote for me in {term}? log ends {msg.last_index}.{msg.last_term}"
         case m.NewTerm():
             return f"this is {term}"
         case m.PreVoteReply() | m.VoteReply():
-            kind = "would vote" if isinstance(said, m.PreVoteReply) else "vote"
-            return f"{kind}: {'yes' if said.granted else 'no'}, {term}"
+            kind = "would vote" if isinstance(msg, m.PreVoteReply) else "vote"
+            return f"{kind}: {'yes' if msg.granted else 'no'}, {term}"
         case m.Append():
-            entries = " ".join(entry(each) for each in said.entries) or "nothing"
-            after = f"{said.previous_index}.{said.previous_term}"
-            return f"append after {after}: {entries}; commit {said.commit}, {term}"
+            entries = " ".join(entry(each) for each in msg.entries) or "nothing"
+            after = f"{msg.previous_index}.{msg.previous_term}"
+            return f"append after {after}: {entries}; commit {msg.commit}, {term}"
         case m.AppendReply():
-            return f"holds up to {said.index}, {term}"
+            return f"holds up to {msg.index}, {term}"
         case m.AppendRefused():
-            why = "is early" if said.early else "is missing"
-            hint = f"try {said.hint_index}.{said.hint_term}"
-            return f"{said.previous_index} {why}, {hint}, {term}"
+            why = "is early" if msg.early else "is missing"
+            hint = f"try {msg.hint_index}.{msg.hint_term}"
+            return f"{msg.previous_index} {why}, {hint}, {term}"
         case m.Heartbeat():
-            return f"heartbeat; commit {said.commit}, round {said.round}, {term}"
+            return f"heartbeat; commit {msg.commit}, round {msg.round}, {term}"
         case m.HeartbeatReply():
-            return f"heard round {said.round}, {term}"
+            return f"heard round {msg.round}, {term}"
         case m.ReadRequest():
-            return f"read {said.token}?, {term}"
+            return f"read {msg.token}?, {term}"
         case m.ReadReply():
-            at = "not now" if said.index is None else f"at {said.index}"
-            return f"read {said.token}: {at}, {term}"
+            at = "not now" if msg.index is None else f"at {msg.index}"
+            return f"read {msg.token}: {at}, {term}"
         case m.TimeoutNow():
             return f"campaign now, {term}"
         case m.SnapshotOffer():
-            return f"my log begins after {said.index}.{said.entry_term}, {term}"
+            return f"my log begins after {msg.index}.{msg.entry_term}, {term}"
 
 
 KINDS = {
@@ -130,18 +130,18 @@ KINDS = {
     "offers": (m.SnapshotOffer,),
     "reads": (m.ReadRequest, m.ReadReply),
 }
-"""What a script may call messages when it chooses among them."""
+"""The message kinds that a script can select."""
 
 
-def evidence(found: Evidence) -> str:
-    match found:
+def evidence(item: Evidence) -> str:
+    match item:
         case Equivocation():
             return (
-                f"keeps proof that {found.kept.proposer.decode()} signed both "
-                f"{entry(found.kept)} and {entry(found.refused)}"
+                f"keeps proof that {item.kept.proposer.decode()} signed both "
+                f"{entry(item.kept)} and {entry(item.refused)}"
             )
         case ReplacementRefused():
             return (
-                f"raises an alarm: {found.sender.decode()} would replace "
-                f"{entry(found.kept)}, committed, by {entry(found.refused)}"
+                f"raises an alarm: {item.sender.decode()} would replace "
+                f"{entry(item.kept)}, committed, by {entry(item.refused)}"
             )

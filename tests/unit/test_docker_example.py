@@ -1,4 +1,4 @@
-"""docker/node.example.toml: it loads, and says every setting with its default."""
+"""The Docker files: example configuration, lock files, Compose file and health check."""
 
 import json
 import os
@@ -22,7 +22,7 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 EXAMPLE = ROOT / "docker" / "node.example.toml"
 
 
-def test_the_example_loads_and_has_every_setting_with_its_default() -> None:
+def test_example_config_loads_and_lists_every_default() -> None:
     config = load_config(EXAMPLE)
     written = tomllib.loads(EXAMPLE.read_text(encoding="utf-8"))
     for name, form in SECTIONS.items():
@@ -36,7 +36,7 @@ def test_the_example_loads_and_has_every_setting_with_its_default() -> None:
         assert all(field.metadata["description"] in text for field in fields(form))
 
 
-def test_locks_of_the_image_agree_with_the_project() -> None:
+def test_image_lock_files_match_project() -> None:
     def pins(path: Path) -> dict[str, str]:
         lines = path.read_text(encoding="utf-8").splitlines()
         pairs = [line.split(" ")[0].split("==") for line in lines if "==" in line]
@@ -49,16 +49,16 @@ def test_locks_of_the_image_agree_with_the_project() -> None:
         assert "://" not in (ROOT / "docker" / name).read_text(encoding="utf-8")
 
 
-def test_one_service_builds_the_image_and_none_pulls_it() -> None:
-    """Compose builds all services at once, and two cannot export one name."""
+def test_one_service_builds_image_and_none_pulls_it() -> None:
+    """Compose builds all services concurrently, and two cannot export the same image name."""
     text = (ROOT / "docker" / "compose.yaml").read_text(encoding="utf-8")
     services = yaml.safe_load(text)["services"].values()
     assert sum("build" in each for each in services) == 1
     assert {(each["image"], each["pull_policy"]) for each in services} == {("concordat", "never")}
 
 
-class Healthy(BaseHTTPRequestHandler):
-    """Answers as a node at `/healthz`."""
+class HealthzHandler(BaseHTTPRequestHandler):
+    """Responds to `/healthz` like a healthy node."""
 
     def do_GET(self) -> None:
         self.send_response(200 if self.path == "/healthz" else 404)
@@ -69,12 +69,12 @@ class Healthy(BaseHTTPRequestHandler):
 
 
 @pytest.mark.parametrize("scheme", ["http", "https"])
-def test_the_images_health_check_asks_the_node_and_no_proxy(scheme: str, tmp_path: Path) -> None:
+def test_image_health_check_bypasses_proxy(scheme: str, tmp_path: Path) -> None:
     dockerfile = (ROOT / "docker" / "Dockerfile").read_text(encoding="utf-8").replace("\\\n", "")
     found = re.search(r"^HEALTHCHECK .* CMD (\[.*\])$", dockerfile, re.MULTILINE)
     assert found
     _, *words = json.loads(found[1])
-    server = HTTPServer(("127.0.0.1", 0), Healthy)
+    server = HTTPServer(("127.0.0.1", 0), HealthzHandler)
     settings = f'[http]\nlisten = "127.0.0.1:{server.server_port}"\n'
     if scheme == "https":
         pem = tmp_path / "apps.pem"

@@ -14,8 +14,8 @@ from node.admin.commands import main
 UNIT = Path(__file__).resolve().parents[2] / "docker" / "concordat.service"
 
 
-def verified(path: Path) -> str:
-    """Return what systemd finds wrong with a unit; nothing if it is right."""
+def verify_unit(path: Path) -> str:
+    """Return the problems that systemd finds in a unit; empty if it is valid."""
     done = subprocess.run(
         ["systemd-analyze", "verify", "--man=no", "--recursive-errors=no", str(path)],
         capture_output=True,
@@ -27,19 +27,19 @@ def verified(path: Path) -> str:
 
 
 def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
-    """The program is taken from this environment, as it need not be installed here."""
+    """Uses the executable of this environment, because it may not be installed system-wide."""
     needs_tool("systemd-analyze")
     program = Path(sys.executable).with_name("concordat-node")
     text = UNIT.read_text(encoding="utf-8")
     unit = tmp_path / UNIT.name
     unit.write_text(text.replace("=concordat-node ", f"={program} "))
-    assert verified(unit) == ""
+    assert verify_unit(unit) == ""
     unit.write_text(text.replace("PrivateTmp", "PrivateTemp"))
-    assert "PrivateTemp" in verified(unit)
+    assert "PrivateTemp" in verify_unit(unit)
 
 
-def test_a_reload_during_the_start_stops_no_node(monkeypatch: pytest.MonkeyPatch) -> None:
-    """systemd takes an end by SIGHUP for a clean one, unless the unit says otherwise."""
+def test_reload_during_startup_does_not_stop_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    """By default, systemd treats termination by SIGHUP as a clean exit."""
     assert "\nRestartForceExitStatus=SIGHUP\n" in UNIT.read_text(encoding="utf-8")
     before = signal.getsignal(signal.SIGHUP)
     monkeypatch.setitem(sys.modules, "uvloop", None)  # the first import of the server fails

@@ -1,4 +1,4 @@
-"""Vectors that every implementation must accept: encoded formats and what signs them."""
+"""Vectors that every implementation must accept: encoded formats and their signatures."""
 
 from collections.abc import Iterator
 from hashlib import sha256
@@ -9,7 +9,6 @@ from vectors.bodies import contract_vectors
 from vectors.evidence import evidence_vectors
 from vectors.governance import KEY_ADD, NEW_KEY, RECOVERY, SIGNED_MS, governance_vectors
 from vectors.plain import Vector, packed, to_json, vector
-from vectors.proved import hash_vectors, place_vectors, state_vectors, tile_vectors, tree_vectors
 from vectors.sample import (
     CERTIFICATE,
     CITY,
@@ -27,6 +26,7 @@ from vectors.sample import (
     RECORD_WITH_ITEMS,
     VILLAGE,
 )
+from vectors.trees import hash_vectors, key_hash_vectors, state_vectors, tile_vectors, tree_vectors
 
 from contracts.exchanges import Role, commitment, subjects_root
 from contracts.subjects import subject_tag, tag_proof
@@ -43,7 +43,7 @@ from ledger.vrf import VrfKey
 
 
 def codec_vectors() -> Iterator[Vector]:
-    """Every length of integer, text, bytes and array, each in an entry or an attachment."""
+    """Yield integers, strings, bytes and arrays at their encoding length boundaries."""
     for number in (0, 127, 128, 255, 256, 65_535, 65_536, 2**32 - 1, 2**32, 2**63 - 1):
         yield packed(
             f"codec/integer-{number}",
@@ -55,49 +55,49 @@ def codec_vectors() -> Iterator[Vector]:
         yield packed(
             f"codec/bytes-{length}",
             "attachment",
-            f"Bytes of length {length} behind their shortest length.",
+            f"Bytes of length {length} with the shortest length prefix.",
             (bytes(length),),
         )
     for length in (15, 16):
         yield packed(
             f"codec/array-{length}",
             "attachment",
-            f"An array of {length} behind its shortest length.",
+            f"An array of {length} with the shortest length prefix.",
             (b"",) * length,
         )
     for length in (31, 32):
         yield packed(
             f"codec/text-{length}",
             "record header",
-            f"A text of {length} bytes behind its shortest length, as the actor.",
+            f"A string of {length} bytes with the shortest length prefix, as the actor.",
             CITY.record("health", "a.b", None, actor="x" * length).header,
         )
-    for what, actor in (
+    for label, actor in (
         ("nfc", "\u00e9"),
         ("han", "\u5e02\u6c11"),
         ("tab-and-line-feed", "a\tb\n"),
         ("last-of-unicode-14", "\U0001fae7"),
     ):
         yield packed(
-            f"codec/text-{what}",
+            f"codec/text-{label}",
             "record header",
-            f"Accepted text, as the actor: {what.replace('-', ' ')}.",
+            f"Accepted text, as the actor: {label.replace('-', ' ')}.",
             CITY.record("health", "a.b", None, actor=actor).header,
         )
 
 
 def record_vectors() -> Iterator[Vector]:
-    """Headers, leaves, envelopes and what is attached."""
-    for name, what, record in (
+    """Yield record headers, leaves, envelopes and attachments."""
+    for name, label, record in (
         ("plain", "nothing attached", PLAIN_RECORD),
         ("items", "three items attached", RECORD_WITH_ITEMS),
         ("document", "a document attached", RECORD_WITH_DOCUMENT),
     ):
-        yield from _record_vectors(name, what, record)
+        yield from _record_vectors(name, label, record)
     yield vector(
         "record/withheld",
         "record",
-        "The record of record/items with its attachment withheld: nil in its place.",
+        "The record of record/items with its attachment replaced by nil.",
         encode((RECORD_WITH_ITEMS.leaf_bytes, None)),
         value=to_json((RECORD_WITH_ITEMS.leaf_bytes, None)),
         record_id=RECORD_WITH_ITEMS.record_id,
@@ -105,31 +105,31 @@ def record_vectors() -> Iterator[Vector]:
     yield packed(
         "attachment/three-items",
         "attachment",
-        "The three items of record/items, and the RFC 6962 root that its header names.",
+        "The three items of record/items, and the RFC 6962 root in its header.",
         ITEMS,
         items_root=items_root(ITEMS),
     )
     yield vector(
         "document/terms",
         "document",
-        "The document of record/document: its bytes are free, its digest is in the header.",
+        "The document of record/document: arbitrary bytes whose digest is in the header.",
         DOCUMENT,
         digest=sha256(DOCUMENT).digest(),
     )
 
 
-def _record_vectors(name: str, what: str, record: Record) -> Iterator[Vector]:
+def _record_vectors(name: str, label: str, record: Record) -> Iterator[Vector]:
     yield packed(
         f"record-header/{name}",
         "record header",
-        f"A record's header, {what}. Its body is no kind's: bodies are judged by contracts.",
+        f"A record's header, {label}. The body is arbitrary; only contracts validate it.",
         record.header,
         record_id=record.record_id,
     )
     yield packed(
         f"record-leaf/{name}",
         "record leaf",
-        f"The Merkle leaf of that record, {what}: tag 1, header, signature.",
+        f"The Merkle leaf of that record, {label}: tag 1, header, signature.",
         RecordLeaf(record.header_bytes, record.signature),
         leaf_hash=leaf_hash(record.leaf_bytes),
         public_key=record.header.key,
@@ -138,7 +138,7 @@ def _record_vectors(name: str, what: str, record: Record) -> Iterator[Vector]:
     yield vector(
         f"record/{name}",
         "record",
-        f"The whole record as it travels, {what}.",
+        f"The complete record in wire format, {label}.",
         record.to_bytes(),
         value=to_json((record.leaf_bytes, record.attached)),
         record_id=record.record_id,
@@ -146,9 +146,9 @@ def _record_vectors(name: str, what: str, record: Record) -> Iterator[Vector]:
 
 
 def block_vectors() -> Iterator[Vector]:
-    """Entries and the blocks that they make: two records, entering joint, leaving it."""
+    """Yield three entries and their blocks: two records, enter-joint and leave-joint."""
     yield packed("step/enter-joint", "step", "The step into a joint configuration.", ENTER_JOINT)
-    yield packed("step/leave-joint", "step", "The step out of it: no incoming set.", LEAVE_JOINT)
+    yield packed("step/leave-joint", "step", "The step out of a joint configuration.", LEAVE_JOINT)
     names = ("records", "enter-joint", "leave-joint")
     for name, entry, header in zip(names, ENTRIES, HEADERS, strict=True):
         yield packed(
@@ -175,24 +175,24 @@ def block_vectors() -> Iterator[Vector]:
 
 
 def genesis_vectors() -> Iterator[Vector]:
-    """Genesis, enrolment and the files that carry them."""
+    """Yield genesis and enrolment vectors and their files."""
     for name, consortium in (("city", CITY), ("village", VILLAGE)):
         count = len(consortium.departments)
-        made = consortium.genesis_file
+        sample = consortium.genesis_file
         yield packed(
             f"genesis/{name}",
             "genesis",
             f"A genesis of {count} departments, {consortium.voter_count} voters.",
-            made.genesis,
-            ledger_id=made.ledger_id,
-            fingerprint=made.fingerprint,
+            sample.genesis,
+            ledger_id=sample.ledger_id,
+            fingerprint=sample.fingerprint,
         )
         yield vector(
             f"genesis-file/{name}",
             "genesis file",
             f"The JSON file of genesis/{name}, signed by every founder.",
-            made.to_json(),
-            ledger_id=made.ledger_id,
+            sample.to_json(),
+            ledger_id=sample.ledger_id,
         )
     file = CITY.enrolment_file("health")
     yield packed(
@@ -220,23 +220,23 @@ def genesis_vectors() -> Iterator[Vector]:
 
 
 def certificate_vectors() -> Iterator[Vector]:
-    """Checkpoints, cosignatures, certificates and their notes."""
-    for name, made, sets in (
+    """Yield checkpoints, cosignatures, certificates and their notes."""
+    for name, sample, sets in (
         ("majority", CERTIFICATE, [OLD_VOTERS]),
         ("joint", JOINT_CERTIFICATE, [OLD_VOTERS, NEW_VOTERS]),
     ):
-        first = made.signers[0]
-        signed_by = cosigner_name(made.ledger_id, first.node_id)
+        first = sample.signers[0]
+        key_name = cosigner_name(sample.ledger_id, first.node_id)
         yield vector(
             f"checkpoint/{name}",
             "checkpoint",
-            f"The checkpoint at the end of block {made.height}, as text.",
-            made.checkpoint.body(),
-            ledger_id=made.ledger_id,
-            origin=origin(made.ledger_id),
-            height=made.height,
-            tree_size=made.tree_size,
-            root=made.root,
+            f"The checkpoint at the end of block {sample.height}, as text.",
+            sample.checkpoint.body(),
+            ledger_id=sample.ledger_id,
+            origin=origin(sample.ledger_id),
+            height=sample.height,
+            tree_size=sample.tree_size,
+            root=sample.root,
         )
         yield vector(
             f"cosignature/{name}",
@@ -245,28 +245,28 @@ def certificate_vectors() -> Iterator[Vector]:
             first.timestamp_s.to_bytes(8, "big") + first.signature,
             public_key=bytes(first.node_id),
             timestamp_s=first.timestamp_s,
-            preimage=cosignature_message(made.checkpoint, first.timestamp_s),
-            key_name=signed_by,
-            key_id=key_id(signed_by, COSIGNATURE_TYPE, first.node_id),
-            verifier_key=verifier_key(signed_by, COSIGNATURE_TYPE, first.node_id),
+            preimage=cosignature_message(sample.checkpoint, first.timestamp_s),
+            key_name=key_name,
+            key_id=key_id(key_name, COSIGNATURE_TYPE, first.node_id),
+            verifier_key=verifier_key(key_name, COSIGNATURE_TYPE, first.node_id),
         )
         yield packed(
             f"certificate/{name}",
             "certificate",
             f"A certificate of checkpoint/{name}; a majority of each of voter_sets signed it.",
-            made,
+            sample,
             voter_sets=[[node_id.hex() for node_id in voters] for voters in sets],
         )
         yield vector(
             f"note/{name}",
             "note",
             f"certificate/{name} as a signed note.",
-            made.to_note().to_bytes(),
+            sample.to_note().to_bytes(),
         )
 
 
 def statement_vectors() -> Iterator[Vector]:
-    """The preimage of every signature but cosignatures, and a signature over each."""
+    """Yield the preimage and a signature of every statement except cosignatures."""
     ledger_id, request = CITY.ledger_id, b"a request"
     previous = HEADERS[0].entry_hash
     data = encode(ENTRIES[1])
@@ -332,7 +332,7 @@ def statement_vectors() -> Iterator[Vector]:
             },
         ),
     ]
-    for purpose, signs, preimage, fields in cases:
+    for purpose, signing_key, preimage, fields in cases:
         yield vector(
             f"statement/{purpose}",
             "statement",
@@ -341,13 +341,13 @@ def statement_vectors() -> Iterator[Vector]:
             purpose=purpose,
             ledger_id=statements.NO_LEDGER if purpose == "enrolment" else ledger_id,
             **fields,
-            public_key=signs.public_key,
-            signature=signs.sign(preimage),
+            public_key=signing_key.public_key,
+            signature=signing_key.sign(preimage),
         )
 
 
 def commitment_vectors() -> Iterator[Vector]:
-    """Commitments to content for each role, and a subject's tag."""
+    """Yield a commitment for each role, a subject tag and a subjects root."""
     blinding = sha256(b"blinding").digest()
     roles: tuple[Role, ...] = ("request", "response", "case", "actor", "subject")
     for role in roles:
@@ -366,7 +366,7 @@ def commitment_vectors() -> Iterator[Vector]:
     yield vector(
         "subject-tag/person",
         "subject tag",
-        "A person's tag under a grant, and its proof.",
+        "A data subject's tag under a grant, and its proof.",
         subject_tag(key, grant_id, identifier),
         seed=blinding,
         public_key=key.public_key,
@@ -378,7 +378,7 @@ def commitment_vectors() -> Iterator[Vector]:
     yield vector(
         "subjects-root/two",
         "subjects root",
-        "The root over the sorted and blinded tags of two persons, in a tree of ten leaves.",
+        "The root over the sorted and blinded tags of two subjects, in a tree of ten leaves.",
         subjects_root(CITY.ledger_id, blinding, tags, count=10),
         ledger_id=CITY.ledger_id,
         blinding=blinding,
@@ -387,7 +387,7 @@ def commitment_vectors() -> Iterator[Vector]:
 
 
 def store_vectors() -> Iterator[Vector]:
-    """One key of each kind, in the order of their prefixes."""
+    """Yield one store key of each kind."""
     digest, page = bytes(range(32)), b"\x02\xab"
     leaf, height = LeafIndex(258), Height(7)
     for kind, key in (
@@ -412,10 +412,10 @@ def store_vectors() -> Iterator[Vector]:
 
 
 def accepted_vectors() -> Iterator[Vector]:
-    """Every accepted vector in the order in which formats build on each other."""
+    """Yield all accepted vectors, with each format after those that it builds on."""
     yield from codec_vectors()
     yield from hash_vectors()
-    yield from place_vectors()
+    yield from key_hash_vectors()
     yield from record_vectors()
     yield from block_vectors()
     yield from genesis_vectors()

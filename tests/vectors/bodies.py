@@ -1,4 +1,4 @@
-"""Bodies, documents and items of the contracts, as vectors and as decoders."""
+"""Vectors and decoders for the bodies, documents and items of the contracts."""
 
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -58,18 +58,18 @@ _REQUEST = GrantRequest(
     deferred_until_ms=1_790_000_000_000,
 )
 
-_RIGHT = (1, "dpv:ServiceProvision", "dpv:LegalObligation")
-_LINE = ReceiptLine(_ID, *_RIGHT, 2, 3, 400, _OTHER, subjects_epoch=1)
+_TERMS = (1, "dpv:ServiceProvision", "dpv:LegalObligation")
+_LINE = ReceiptLine(_ID, *_TERMS, 2, 3, 400, _OTHER, subjects_epoch=1)
 
 BODIES: tuple[tuple[str, str, Any], ...] = (
-    ("document publish", "A calendar put forward.", DocumentPublish("calendar")),
+    ("document publish", "A calendar submitted for adoption.", DocumentPublish("calendar")),
     (
         "dataset offer",
-        "A dataset whose grants a data protection office approves too.",
+        "A dataset with a data protection office as co-approver.",
         DatasetOffer("births", "personal", "conditional", True, ("data-protection",), (_ID,)),
     ),
     ("grant request", "A request with every limit.", _REQUEST),
-    ("grant amend", "Another version of a grant.", GrantAmend(_ID, _REQUEST)),
+    ("grant amend", "An amendment of a grant.", GrantAmend(_ID, _REQUEST)),
     ("grant approve", "The approval of a grant's second version.", GrantApprove(_ID, 2)),
     (
         "grant approve part",
@@ -82,7 +82,7 @@ BODIES: tuple[tuple[str, str, Any], ...] = (
     ("grant decision", "A revocation.", GrantDecision(_ID, "the check is over")),
     (
         "grant defer",
-        "Another end of a grant's deferral.",
+        "A new end of a grant's deferral.",
         GrantDefer(_ID, 5, "a witness is still to be heard"),
     ),
     ("policy publish", "A policy for a dataset.", PolicyPublish("births")),
@@ -97,40 +97,56 @@ BODIES: tuple[tuple[str, str, Any], ...] = (
         GrantForbid(_ID, 1, Citation(_OTHER, "cedarpy/4.12.2", ("never",)), "never"),
     ),
     ("emergency start", "A declared emergency.", EmergencyStart(_REQUEST, "a flood")),
-    ("emergency confirm", "Its confirmation.", EmergencyConfirm(_ID)),
-    ("emergency review", "Its review.", EmergencyReview(_ID, "justified", "there was a flood")),
-    ("node act", "A look at people.", AdminEvent("queries-shown", (_ID.hex(),), "a complaint")),
+    ("emergency confirm", "The confirmation of an emergency.", EmergencyConfirm(_ID)),
     (
-        "question ask",
-        "An auditor's question about a grant.",
+        "emergency review",
+        "The review of an emergency.",
+        EmergencyReview(_ID, "justified", "there was a flood"),
+    ),
+    (
+        "admin event",
+        "An access to personal data.",
+        AdminEvent("queries-shown", (_ID.hex(),), "a complaint"),
+    ),
+    (
+        "inquiry open",
+        "An auditor's inquiry about a grant.",
         InquiryOpen("housing", "rate", _ID, 5, "why so many?"),
     ),
     (
-        "question ask without grant",
-        "One about requests without a grant.",
+        "inquiry open without grant",
+        "An inquiry about requests without a grant.",
         InquiryOpen("housing", "denials", None, 0, "who asked?"),
     ),
-    ("question answer", "Its answer.", InquiryReply(_ID, "a new clerk learned the register")),
+    (
+        "inquiry reply",
+        "The reply to an inquiry.",
+        InquiryReply(_ID, "a new clerk learned the register"),
+    ),
     ("subjects key", "The key of a grant's subject tags.", SubjectsKey(_ID, 1, _OTHER)),
-    ("subjects index", "An index of uses.", SubjectsIndex(5, _OTHER, 2)),
+    ("subjects index", "A usage index.", SubjectsIndex(5, _OTHER, 2)),
     (
         "subjects recount",
-        "What another department counts.",
+        "Another department's recount of a usage index.",
         SubjectsRecount("registry", 5, _OTHER, 1),
     ),
     (
-        "subject uses",
-        "What an index has at the tag of somebody who was asked about twice.",
+        "index entry",
+        "The usage index entry of a subject whose data was accessed twice.",
         IndexEntry(
             _ID, EMPTY_LIST.append([encode_access_item(_OTHER, 0), encode_access_item(_OTHER, 9)])
         ),
     ),
     ("receipts", "Two exchanges under one grant.", Receipts((_LINE,))),
     ("receipt", "One exchange.", Receipt(_ID, _OTHER, _ID, _OTHER, 3, 400, 2, _ID, _OTHER)),
-    ("bulk receipt", "One elsewhere.", Receipt(_ID, _OTHER, _ID, _OTHER, 3, 400, 2, _ID)),
+    (
+        "bulk receipt",
+        "One externally delivered exchange.",
+        Receipt(_ID, _OTHER, _ID, _OTHER, 3, 400, 2, _ID),
+    ),
     (
         "exchange request",
-        "What a consumer's node sends to the provider's.",
+        "A request from the consumer's node to the provider's node.",
         ExchangeRequest(
             version=1,
             ledger_id=_ID,
@@ -149,7 +165,7 @@ BODIES: tuple[tuple[str, str, Any], ...] = (
     ),
     (
         "calendar",
-        "A week off, and a Saturday worked for it.",
+        "Two holidays and a make-up working day.",
         Calendar("2026", "+08:00", (6, 7), ("2026-10-01", "2026-10-02"), ("2026-10-10",)),
     ),
     (
@@ -165,7 +181,7 @@ BODIES: tuple[tuple[str, str, Any], ...] = (
         ),
     ),
 )
-"""Format, description and value."""
+"""Triples of format name, description and value."""
 
 _PARSERS: dict[str, Callable[[bytes], Any]] = {
     "calendar": parse_calendar,
@@ -173,17 +189,17 @@ _PARSERS: dict[str, Callable[[bytes], Any]] = {
 }
 
 
-def _again(form: str, value: Any) -> Callable[[bytes], bytes]:
-    decoder: Decoder[Any] = Decoder(type(value), what=form, bytes_max=262_144)
-    parse = _PARSERS.get(form, decoder.decode)
+def _reencoder(format_name: str, value: Any) -> Callable[[bytes], bytes]:
+    decoder: Decoder[Any] = Decoder(type(value), what=format_name, bytes_max=262_144)
+    parse = _PARSERS.get(format_name, decoder.decode)
     return lambda data: encode(parse(data))
 
 
-BODIES_AGAIN = {form: _again(form, value) for form, _, value in BODIES}
-"""Format → decode and spell again; raises Malformed."""
+BODY_REENCODERS = {format_name: _reencoder(format_name, value) for format_name, _, value in BODIES}
+"""Maps format names to functions that decode and re-encode, or raise `Malformed`."""
 
 
 def contract_vectors() -> Iterator[Vector]:
-    """One accepted vector of each."""
-    for form, description, value in BODIES:
-        yield packed(f"contract/{form.replace(' ', '-')}", form, description, value)
+    """Yield one accepted vector per format."""
+    for format_name, description, value in BODIES:
+        yield packed(f"contract/{format_name.replace(' ', '-')}", format_name, description, value)

@@ -1,8 +1,8 @@
-"""Each format's bytes decoded and spelled again, by its name in the golden file."""
+"""Round-trip functions for every decodable format in the golden file."""
 
 from collections.abc import Callable
 
-from vectors.bodies import BODIES_AGAIN
+from vectors.bodies import BODY_REENCODERS
 
 from contracts.registry import CONTRACTS
 from ledger.attachments import parse_items
@@ -28,16 +28,16 @@ _VOTER_SETS: Decoder[VoterSets] = Decoder(VoterSets, what="voter sets", bytes_ma
 _ENROLMENT: Decoder[Enrolment] = Decoder(Enrolment, what="enrolment", bytes_max=1024 * 1024)
 
 
-def _header_through_leaf(data: bytes) -> bytes:
+def _reencode_header(data: bytes) -> bytes:
     return encode(parse_leaf(encode(RecordLeaf(data, bytes(64)))).header)
 
 
-def _leaf_again(data: bytes) -> bytes:
+def _reencode_leaf(data: bytes) -> bytes:
     record = parse_leaf(data)
     return encode(RecordLeaf(encode(record.header), record.signature))
 
 
-def _page_again(data: bytes) -> bytes:
+def _reencode_page(data: bytes) -> bytes:
     slots = parse_page(data)
     used = sum(1 << number for number in slots)
     forks = sum(1 << number for number, slot in slots.items() if len(slot) == 32)
@@ -46,18 +46,18 @@ def _page_again(data: bytes) -> bytes:
     )
 
 
-def _path_again(data: bytes) -> bytes:
+def _reencode_path(data: bytes) -> bytes:
     index = parse_index_path(data.decode())
     return tile_path(level=0, index=index).removeprefix("tile/0/").encode()
 
 
-def _body_again(kind: str) -> Callable[[bytes], bytes]:
+def _body_reencoder(kind: str) -> Callable[[bytes], bytes]:
     return lambda data: encode(CONTRACTS[kind].body.decode(data))
 
 
-AGAIN: dict[str, Callable[[bytes], bytes]] = BODIES_AGAIN | {
-    "record header": _header_through_leaf,
-    "record leaf": _leaf_again,
+REENCODERS: dict[str, Callable[[bytes], bytes]] = BODY_REENCODERS | {
+    "record header": _reencode_header,
+    "record leaf": _reencode_leaf,
     "leaf": lambda data: encode(parse_any_leaf(data)),
     "record": lambda data: parse_record(data).to_bytes(),
     "attachment": lambda data: encode(parse_items(data)),
@@ -73,15 +73,18 @@ AGAIN: dict[str, Callable[[bytes], bytes]] = BODIES_AGAIN | {
     "note": lambda data: parse_note(data).to_bytes(),
     "evidence": lambda data: evidence_bytes(parse_evidence(data)),
     "certificate": lambda data: parse_certificate(data).to_bytes(),
-    "state page": _page_again,
+    "state page": _reencode_page,
     "state proof": lambda data: parse_state_proof(data).to_bytes(),
     "list head": lambda data: encode(parse_list_head(data)),
     "tile": lambda data: b"".join(hashes_of(data)),
-    "tile path": _path_again,
-    "propose": _body_again("consortium.propose"),
-    "ballot": _body_again("consortium.ballot"),
-    "key add": _body_again("key.add"),
-    "key recover": _body_again("key.recover"),
+    "tile path": _reencode_path,
+    "propose": _body_reencoder("consortium.propose"),
+    "ballot": _body_reencoder("consortium.ballot"),
+    "key add": _body_reencoder("key.add"),
+    "key recover": _body_reencoder("key.recover"),
     "entry bundle": lambda data: encode_entries(parse_entries(data)),
 }
-"""Format → decode and spell again; raises Malformed. Headers are read through a leaf of theirs."""
+"""Maps format names to functions that decode and re-encode, or raise `Malformed`.
+
+Record headers are decoded by wrapping them in a leaf.
+"""

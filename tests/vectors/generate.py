@@ -1,32 +1,32 @@
-"""Writes the golden vectors of the ledger's formats, or checks that they are as they would be.
+"""Generates the golden vectors of the ledger's formats, or checks that they are up to date.
 
     python tests/vectors/generate.py [--check]
 
-`ledger.json` is a list with one vector on each line: name, format, description, fields of the
-format, and `hex`, the bytes. A vector with `refused` must be refused, for the reason it gives. Keys
-and times are fixed, so every run writes the same file. `proofs/` has a proof file of each kind, an
-evidence file and their genesis, likewise; `shown.json` says what each of them shows.
+`ledger.json` is a list with one vector per line: name, format, description, format-specific fields,
+and the bytes as `hex`. A vector with a `refused` field must be refused for that reason. `proofs/`
+contains one proof file of each kind, an evidence file and their genesis. `shown.json` contains the
+expected verification result of each. Keys and times are fixed, so the output is deterministic.
 """
 
 import json
 import sys
 from pathlib import Path
 
-FOLDER = Path(__file__).resolve().parent
-if str(FOLDER.parent) not in sys.path:
-    sys.path.insert(0, str(FOLDER.parent))
+DIRECTORY = Path(__file__).resolve().parent
+if str(DIRECTORY.parent) not in sys.path:
+    sys.path.insert(0, str(DIRECTORY.parent))
 
 from vectors.accepted import accepted_vectors  # noqa: E402
-from vectors.proof_files import golden_proofs, golden_shown  # noqa: E402
+from vectors.proof_files import golden_proofs, golden_results  # noqa: E402
 from vectors.refused import refused_vectors  # noqa: E402
 
-GOLDEN = FOLDER / "ledger.json"
-PROOFS = FOLDER / "proofs"
-SHOWN = FOLDER / "shown.json"
+GOLDEN = DIRECTORY / "ledger.json"
+PROOFS = DIRECTORY / "proofs"
+SHOWN = DIRECTORY / "shown.json"
 
 
 def golden_text() -> str:
-    """The golden file's content. Raises ValueError if two vectors share a name."""
+    """Return the content of `ledger.json`, or raise ValueError if two vectors share a name."""
     vectors = [*accepted_vectors(), *refused_vectors()]
     names = [vector["name"] for vector in vectors]
     if len(names) != len(set(names)):
@@ -35,14 +35,14 @@ def golden_text() -> str:
 
 
 def golden_files() -> dict[Path, bytes]:
-    """Every golden file's path and content."""
+    """Return the content of every golden file by path."""
     proofs = golden_proofs()
     files = {PROOFS / name: data for name, data in proofs.items()}
-    return {GOLDEN: golden_text().encode("ascii"), SHOWN: golden_shown(proofs), **files}
+    return {GOLDEN: golden_text().encode("ascii"), SHOWN: golden_results(proofs), **files}
 
 
 def main(arguments: list[str]) -> int:
-    """Write the golden files, or with --check compare: 0 if nothing differs, 1 otherwise."""
+    """Write the golden files, or compare them with `--check`. Return 1 if any differs."""
     if arguments not in ([], ["--check"]):
         print(__doc__)
         return 2

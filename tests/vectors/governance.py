@@ -1,4 +1,4 @@
-"""Vectors of what departments propose: one body for each action, and the enrolments they bring."""
+"""Vectors for governance: one proposal per action, a ballot and key management records."""
 
 from collections.abc import Iterator
 
@@ -36,7 +36,7 @@ NEW_KEY = signer("health/records/next")
 
 ISSUER = sign_in_issuer("civil-affairs")
 
-PROPOSED: tuple[Action, ...] = (
+PROPOSED_ACTIONS: tuple[Action, ...] = (
     AdmitDepartment(NEWCOMER.signed()),
     SuspendDepartment("health"),
     ResumeDepartment("health"),
@@ -80,11 +80,11 @@ KEY_RECOVER = KeyRecover(
 
 
 def governance_vectors() -> Iterator[Vector]:
-    """Bodies of records about the consortium."""
-    for action in PROPOSED:
+    """Yield the bodies of governance records."""
+    for action in PROPOSED_ACTIONS:
         name = ACTIONS[type(action)].name
         if action == UpgradeRules(2, cancel=True):
-            name += "-off"
+            name += "-cancel"
         yield packed(
             f"propose/{name}",
             "propose",

@@ -1,7 +1,7 @@
-"""Plain values: what a format's bytes say, without the names of its fields.
+"""Plain values: the decoded content of a format, without field names.
 
-An array is a tuple, bytes are bytes, text, integers and nil are themselves. In JSON an array is a
-list and bytes are `{"bytes": hex}`, so that nothing has to be guessed from a string.
+Arrays are tuples; bytes, strings, integers and nil map to their Python types. In JSON, arrays are
+lists and bytes are `{"bytes": hex}`, which distinguishes them from strings.
 """
 
 from typing import Any, TypeAlias
@@ -14,24 +14,24 @@ Plain: TypeAlias = Any
 """None, int, str, bytes, or a tuple of those."""
 
 Vector: TypeAlias = dict[str, Any]
-"""One vector: name, format, description, hex, and what else its format has to say."""
+"""One vector: name, format, description, hex and format-specific fields."""
 
 
 class Verbatim(bytes):
-    """Bytes that `spell` copies as they are, in place of a value's one accepted spelling."""
+    """Bytes that `encode_plain` copies unchanged, used to build non-canonical encodings."""
 
 
-def plain_of(value: Any) -> Plain:
-    """The plain value of a format, or of what may stand in one; a tag comes first."""
+def to_plain(value: Any) -> Plain:
+    """Convert a format or field value to a plain value. A format's tag comes first."""
     if isinstance(value, msgspec.Raw | msgspec.Struct):
-        return plain_of(msgspec.msgpack.decode(encode(value)))
+        return to_plain(msgspec.msgpack.decode(encode(value)))
     if isinstance(value, tuple | list):
-        return tuple(plain_of(part) for part in value)
+        return tuple(to_plain(part) for part in value)
     return value
 
 
 def to_json(value: Plain) -> Any:
-    """A plain value as it stands in the golden file."""
+    """Convert a plain value to its JSON representation."""
     if isinstance(value, bytes):
         return {"bytes": value.hex()}
     if isinstance(value, tuple):
@@ -40,7 +40,7 @@ def to_json(value: Plain) -> Any:
 
 
 def from_json(value: Any) -> Plain:
-    """The plain value that `to_json` wrote."""
+    """Convert the output of `to_json` back to a plain value."""
     if isinstance(value, dict):
         return bytes.fromhex(value["bytes"])
     if isinstance(value, list):
@@ -48,42 +48,42 @@ def from_json(value: Any) -> Plain:
     return value
 
 
-def spell(value: Plain) -> bytes:
-    """MessagePack of a plain value, with every `Verbatim` in it copied."""
+def encode_plain(value: Plain) -> bytes:
+    """Encode a plain value as MessagePack, copying each `Verbatim` unchanged."""
     if isinstance(value, Verbatim):
         return bytes(value)
     if isinstance(value, tuple):
-        return array_head(len(value)) + b"".join(map(spell, value))
+        return array_header(len(value)) + b"".join(map(encode_plain, value))
     return encode(value)
 
 
-def array_head(length: int) -> bytes:
-    """The one accepted spelling of an array's length, without its content."""
+def array_header(length: int) -> bytes:
+    """Return the canonical header of an array with `length` elements."""
     return encode((None,) * length)[: -length or None]
 
 
-def replace_first(value: Plain, kind: type, respell: Any) -> Plain:
-    """`value` with its first part of that kind put through `respell`; None if there is none."""
+def replace_first(value: Plain, kind: type, transform: Any) -> Plain:
+    """Apply `transform` to the first part of type `kind`; return None if there is none."""
     if type(value) is kind:
-        return respell(value)
+        return transform(value)
     if isinstance(value, tuple):
-        for place, part in enumerate(value):
-            changed = None if part is None else replace_first(part, kind, respell)
+        for index, part in enumerate(value):
+            changed = None if part is None else replace_first(part, kind, transform)
             if changed is not None:
-                return (*value[:place], changed, *value[place + 1 :])
+                return (*value[:index], changed, *value[index + 1 :])
     return None
 
 
-def vector(name: str, form: str, description: str, data: bytes, **fields: Any) -> Vector:
-    """One vector; bytes among the fields are written as hex, plain values as `to_json`."""
-    made: Vector = {"name": name, "format": form, "description": description}
+def vector(name: str, format_name: str, description: str, data: bytes, **fields: Any) -> Vector:
+    """Build a vector. Fields of type bytes are written as hex."""
+    result: Vector = {"name": name, "format": format_name, "description": description}
     for key, value in fields.items():
-        made[key] = value.hex() if isinstance(value, bytes) else value
-    made["hex"] = data.hex()
-    return made
+        result[key] = value.hex() if isinstance(value, bytes) else value
+    result["hex"] = data.hex()
+    return result
 
 
-def packed(name: str, form: str, description: str, value: Any, **fields: Any) -> Vector:
-    """A vector of a MessagePack format, with the plain value that its bytes say."""
-    plain = to_json(plain_of(value))
-    return vector(name, form, description, encode(value), value=plain, **fields)
+def packed(name: str, format_name: str, description: str, value: Any, **fields: Any) -> Vector:
+    """Build a vector for a MessagePack format, including its plain value."""
+    plain = to_json(to_plain(value))
+    return vector(name, format_name, description, encode(value), value=plain, **fields)

@@ -1,7 +1,6 @@
-"""Golden proof and evidence files, the genesis they are checked with, and what each shows.
+"""Golden proof and evidence files, their genesis and their expected verification results.
 
-What is on disk has to be accepted by every later version; what is written here has to be what is on
-disk. Both are tests.
+Tests check that the current version accepts the committed files and generates identical ones.
 """
 
 import json
@@ -38,38 +37,38 @@ EXCHANGE = (13).to_bytes(32, "big")
 
 
 def golden_branch() -> tuple[Branch, bytes, bytes]:
-    """The ledger that the proofs are of, the id of a grant under it, and of a revoked one."""
+    """Return the ledger that the proofs refer to, an active grant's ID and a revoked one's."""
     consortium = Consortium(("civil-affairs", "health", "housing"), voter_count=3)
     branch = Branch(consortium)
     for name in ("addresses", "vaccinations"):
         branch.block(dataset(consortium, "health", name))
-    asked = [grant_request(consortium, "housing", "health", name) for name in ("vaccinations",)]
+    request = [grant_request(consortium, "housing", "health", name) for name in ("vaccinations",)]
     revoked = grant_request(consortium, "housing", "health", "addresses")
-    branch.block(*asked, revoked)
-    for grant_id in (asked[0].record_id, revoked.record_id):
+    branch.block(*request, revoked)
+    for grant_id in (request[0].record_id, revoked.record_id):
         approval = GrantApprove(grant_id)
         branch.block(
             consortium.record("health", "grant.approve", approval, created_ms=START_MS + 9_000)
         )
-    branch.block(receipts(consortium, "health", asked[0].record_id, range(16)))
-    branch.block(receipts(consortium, "health", asked[0].record_id, range(16, 20)))
+    branch.block(receipts(consortium, "health", request[0].record_id, range(16)))
+    branch.block(receipts(consortium, "health", request[0].record_id, range(16, 20)))
     decision = GrantDecision(revoked.record_id, "no longer needed")
     branch.block(consortium.record("health", "grant.revoke", decision, created_ms=START_MS + 9_000))
     branch.certify(consortium.departments)
-    return branch, asked[0].record_id, revoked.record_id
+    return branch, request[0].record_id, revoked.record_id
 
 
-def left_out_proof(branch: Branch) -> bytes:
-    """The proof that an index of uses lacks the first of three exchanges about two persons.
+def omission_proof(branch: Branch) -> bytes:
+    """Build a proof that a usage index omits the first of three exchanges about two subjects.
 
-    It has the second one at their tags, and the third one at a key of its own.
+    The index has the second exchange under the subjects' tags and the third under a separate key.
     """
     consortium, sign = branch.consortium, branch.consortium.record
-    asked = grant_request(consortium, "housing", "health", "patients")
-    grant_id = asked.record_id
+    request = grant_request(consortium, "housing", "health", "patients")
+    grant_id = request.record_id
     branch.block(dataset(consortium, "health", "patients", subject="id_number"))
     branch.block(
-        asked,
+        request,
         sign("health", "subjects.key", SubjectsKey(grant_id, 1, TAG_KEY)),
         sign("health", "grant.approve", GrantApprove(grant_id)),
     )
@@ -83,20 +82,24 @@ def left_out_proof(branch: Branch) -> bytes:
     branch.block(sign("health", "exchange.receipts", Receipts((line,)), items=items))
     until_ms = START_MS - START_MS % DAY_MS + DAY_MS
     view = branch.replay.view()
-    [whole] = iter_pending_batches(branch.get, view, {}.get, provider="health", until_ms=until_ms)
-    theirs = index_batch({}.get, replace(whole, receipts=whole.receipts[1:]), [opened, None])
-    index = SubjectsIndex(until_ms, *get_index_summary(theirs.get))
+    [complete] = iter_pending_batches(
+        branch.get, view, {}.get, provider="health", until_ms=until_ms
+    )
+    incomplete = index_batch(
+        {}.get, replace(complete, receipts=complete.receipts[1:]), [opened, None]
+    )
+    index = SubjectsIndex(until_ms, *get_index_summary(incomplete.get))
     branch.block(sign("health", "subjects.index", index, created_ms=until_ms), time_ms=until_ms)
     branch.certify(consortium.departments)
     found = find_omitted_access(
-        index_batch({}.get, whole, 3 * [opened]).get, theirs.get, index.root
+        index_batch({}.get, complete, 3 * [opened]).get, incomplete.get, index.root
     )
     assert found is not None
     return Prover(branch.genesis, branch).omission("health", until_ms, found, opened)
 
 
 def golden_proofs() -> dict[str, bytes]:
-    """Files by their names."""
+    """Return the content of the proof, evidence and genesis files by name."""
     branch, granted, revoked = golden_branch()
     consortium, genesis = branch.consortium, branch.genesis
     prover = Prover(genesis, branch)
@@ -111,7 +114,7 @@ def golden_proofs() -> dict[str, bytes]:
         "datasets.json": prover.datasets("health"),
         "timeline.json": prover.timeline(revoked),
         "emergencies.json": prover.emergencies(),
-        "omission.json": left_out_proof(branch.copy()),
+        "omission.json": omission_proof(branch.copy()),
     }
     other = branch.copy()
     for each, name in ((branch, "one"), (other, "other")):
@@ -123,20 +126,20 @@ def golden_proofs() -> dict[str, bytes]:
     return files | {"evidence.json": build_evidence_file(found, genesis)}
 
 
-def golden_shown(files: Mapping[str, bytes]) -> bytes:
-    """What each golden file shows, in sentences and for programs, as JSON."""
+def golden_results(files: Mapping[str, bytes]) -> bytes:
+    """Return the verification result of each golden file as JSON."""
     genesis = parse_genesis_file(files["genesis.json"])
-    shown: dict[str, dict[str, Any]] = {}
+    results: dict[str, dict[str, Any]] = {}
     for name, data in sorted(files.items()):
         if name == "evidence.json":
-            shown[name] = check_evidence(data, genesis).facts()
+            results[name] = check_evidence(data, genesis).facts()
         elif name != "genesis.json":
-            shown[name] = shown_by(check_proof(data, genesis))
-    return json.dumps(shown, indent=1).encode("ascii") + b"\n"
+            results[name] = proof_to_json(check_proof(data, genesis))
+    return json.dumps(results, indent=1).encode("ascii") + b"\n"
 
 
-def shown_by(proved: VerifiedProof) -> dict[str, Any]:
-    """All that a proof shows, as JSON values."""
+def proof_to_json(proved: VerifiedProof) -> dict[str, Any]:
+    """Convert a verified proof to JSON values."""
     return {
         "ledger_id": proved.ledger_id.hex(),
         "fingerprint": proved.fingerprint,

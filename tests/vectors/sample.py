@@ -1,4 +1,4 @@
-"""One small ledger for the vectors: three records, three blocks, two certificates, a state."""
+"""Sample data for the vectors: three records, three blocks, two certificates and a state."""
 
 from support.factories import START_MS, Consortium
 
@@ -34,7 +34,7 @@ STATE_ROOT, PAGES = _UPDATE.root, _UPDATE.pages
 def _block(
     height: int, entry: Entry, previous: tuple[bytes, bytes], tree: list[bytes]
 ) -> tuple[BlockHeader, bytes]:
-    """(header, entry hash) of an entry over `previous` = (block hash, entry hash)."""
+    """Return an entry's block header and hash. `previous` is (block hash, entry hash)."""
     voters = VoterSets(OLD_VOTERS)
     if entry.step is not None:
         voters = VoterSets(entry.step.voters, entry.step.incoming)
@@ -59,7 +59,7 @@ def _block(
 
 
 def _chain() -> tuple[list[BlockHeader], list[Entry], list[int]]:
-    """Three blocks: two records, entering a joint configuration, leaving it."""
+    """Build three blocks: two records, enter-joint and leave-joint."""
     entries = [
         ENTRY,
         Entry(START_MS + 3_000, ENTER_JOINT, ()),
@@ -94,17 +94,17 @@ JOINT_CHECKPOINT = _checkpoint(2)
 
 
 def cosign(checkpoint: Checkpoint, department: str) -> Cosignature:
-    """The cosignature of a department's node, ten seconds after the ledger was founded."""
-    signs = CITY.checkpoint_signer(department)
+    """Return a department's cosignature, dated ten seconds after genesis."""
+    signing_key = CITY.checkpoint_signer(department)
     timestamp_s = START_MS // 1000 + 10
     message = cosignature_message(checkpoint, timestamp_s)
-    return Cosignature(signs.public_key, timestamp_s, signs.sign(message))
+    return Cosignature(signing_key.public_key, timestamp_s, signing_key.sign(message))
 
 
-def certificate(checkpoint: Checkpoint, *places: int) -> Certificate:
-    """A certificate by the nodes of the departments at these places."""
+def certificate(checkpoint: Checkpoint, *indexes: int) -> Certificate:
+    """Build a certificate signed by the departments at `indexes`."""
     return Certificate.of(
-        checkpoint, [cosign(checkpoint, CITY.departments[place]) for place in places]
+        checkpoint, [cosign(checkpoint, CITY.departments[index]) for index in indexes]
     )
 
 

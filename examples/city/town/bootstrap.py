@@ -47,7 +47,7 @@ and access logs are updated every five minutes.
 
 ROLES = ("app", "steward", "auditor", "operator", "delegate")
 
-DESK_PASSWORD = "desk"
+DESK_PASSWORD = "desk"  # noqa: S105
 """The password with which officials sign in to the portal. It protects only synthetic data."""
 
 VISITOR = "SYN-000009"

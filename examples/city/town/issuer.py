@@ -1,4 +1,4 @@
-"""Signing key, TLS certificate and registration of the OpenID Connect provider (`city.identity`)."""
+"""Keys and registration of the city's OpenID Connect provider (`city.identity`)."""
 
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

@@ -72,9 +72,9 @@ def list_offers(operator: str, day: str | None = None) -> list[dict[str, Any]]:
 
 
 @app.post("/{operator}/bookings")
-async def book(operator: str, notice: BookingRequest) -> dict[str, str]:
+async def book(operator: str, body: BookingRequest) -> dict[str, str]:
     """Fetch the journey under the operator's grant, and return a booking number."""
-    journey = notice.journey
+    journey = body.journey
     where = {"journey": journey}
     try:
         result = await sharing[operator].query(

@@ -117,7 +117,7 @@ class SimulatedDay:
         failed = "".join(f"; {count} failed with {code}" for code, count in self.failures.items())
         return (
             f"{hour % 24:02}:00  {served['granted'] + served['refused']:5} decided by rules, "
-            f"{served['waits']:3} by officials, {served['journey']:4} journeys, "
+            f"{served['pending']:3} by officials, {served['journey']:4} journeys, "
             f"{served['code']:5} health codes; decision time median {median:.2f} s, p99 "
             f"{p99:.2f} s{failed}"
         )
@@ -185,7 +185,7 @@ class SimulatedDay:
         self.served.update({PARTS[name].operator for name in parts})
         plan = await _post_form(browser, "/journeys", day=str(day), parts=parts, **travellers)
         booked = await _post_form(browser, plan.url.path)
-        self.served["journey" if 'class="ticket"' in booked.text else "no places"] += 1
+        self.served["journey" if 'class="ticket"' in booked.text else "sold out"] += 1
 
     async def _show_code(self, browser: httpx2.AsyncClient, _: Person) -> None:
         """Request a health code, which succeeds only during the emergency."""

@@ -26,12 +26,12 @@ function matchesPage(accessLog) {
 
 async function check() {
   showState("checking");
-  const { Refused } = await import("./verify.js");
+  const { InvalidProof } = await import("./verify.js");
   try {
-    const { verifyUses } = await import("./uses.js");
+    const { verifyAccessLog } = await import("./access-log.js");
     const files = [status.dataset.list, "/verify/genesis.json", "/verify/voters.json"];
     const [accessLog, ...trusted] = await Promise.all(files.map(fetchText));
-    const result = await verifyUses(accessLog, ...trusted);
+    const result = await verifyAccessLog(accessLog, ...trusted);
     if (!matchesPage(accessLog)) return showState("invalid");
     document.getElementById("complete").hidden = !result.is_complete;
     const unopened = document.getElementById("unopened");
@@ -43,7 +43,7 @@ async function check() {
     document.getElementById("seal").replaceChildren(ring(result.voters));
     return showState(result.is_whole ? "valid" : "partial");
   } catch (error) {
-    return showState(error instanceof Refused ? "invalid" : "unchecked");
+    return showState(error instanceof InvalidProof ? "invalid" : "unchecked");
   }
 }
 

@@ -16,8 +16,8 @@ let queue = Promise.resolve();
 /** Lazily loads the verifier and the trust anchors, which pages without seals do not need. */
 async function loadVerifier() {
   const trusted = ["genesis", "voters"].map((name) => fetchText(`/verify/${name}.json`));
-  const [{ ring }, { Refused, verify }] = [await import("./ring.js"), await import("./verify.js")];
-  return { ring, Refused, verify, trusted: await Promise.all(trusted) };
+  const [{ ring }, { InvalidProof, verify }] = [await import("./ring.js"), await import("./verify.js")];
+  return { ring, InvalidProof, verify, trusted: await Promise.all(trusted) };
 }
 
 async function fetchText(url) {
@@ -56,8 +56,8 @@ async function check(seal) {
     seal.replaceChildren((await verifier).ring(checked.voters));
     certificates.set(seal, checked);
   } catch (error) {
-    const { Refused } = await verifier.catch(() => ({}));
-    seal.dataset.state = Refused && error instanceof Refused ? "invalid" : "unchecked";
+    const { InvalidProof } = await verifier.catch(() => ({}));
+    seal.dataset.state = InvalidProof && error instanceof InvalidProof ? "invalid" : "unchecked";
   }
 }
 

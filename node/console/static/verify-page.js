@@ -5,7 +5,7 @@
 // template `#messages`. In them, `{name}` is a placeholder.
 
 import { ring } from "./ring.js";
-import { Refused, verify } from "./verify.js";
+import { InvalidProof, verify } from "./verify.js";
 
 const FILE_BYTES_MAX = 64 * 1024 * 1024;
 
@@ -46,7 +46,7 @@ async function load(name) {
 
 /** Verifies a data subject's access log. The offline page has that verifier bundled. */
 async function checkAccessLog(...files) {
-  const { verifyUses: verifyLog } = typeof verifyUses === "function" ? { verifyUses } : await import("./uses.js");
+  const { verifyAccessLog: verifyLog } = typeof verifyAccessLog === "function" ? { verifyAccessLog } : await import("./access-log.js");
   return verifyLog(...files);
 }
 
@@ -143,7 +143,7 @@ async function check(file) {
   if (!file) return;
   resultArea.replaceChildren(element("p", message("checking")));
   try {
-    if (file.size > FILE_BYTES_MAX) throw new Refused("too-long");
+    if (file.size > FILE_BYTES_MAX) throw new InvalidProof("too-long");
     trusted.genesis ??= await load("genesis");
     trusted.voters ??= await load("voters");
     const text = await file.text();
@@ -155,7 +155,7 @@ async function check(file) {
     summary.className = "proven";
     show("valid", ring(result.voters), element("div", heading, summary, buildTable(details(result))));
   } catch (error) {
-    if (error instanceof Refused) showFailure("refused", reason(error), "download-again");
+    if (error instanceof InvalidProof) showFailure("refused", reason(error), "download-again");
     else showFailure("unchecked", reason(error), "use-command");
   }
 }

@@ -71,7 +71,7 @@ EXPANDED_MAX = 5
 """Entries shown per department. Older ones are collapsed."""
 
 FILE_PREFIX = '{"format":"concordat/uses/1",'
-"""Start of the downloadable access log file, which `client/browser/uses.js` verifies."""
+"""Start of the downloadable access log file, which `client/browser/access-log.js` verifies."""
 
 Result = TypeVar("Result")
 

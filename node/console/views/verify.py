@@ -25,7 +25,7 @@ from node.tasks.department import Department
 
 STATIC_DIR = Path(__file__).parent.parent / "static"
 
-MODULES = ("verify.js", "vrf.js", "uses.js", "ring.js", "verify-page.js")
+MODULES = ("verify.js", "vrf.js", "access-log.js", "ring.js", "verify-page.js")
 """The page's scripts, in dependency order."""
 
 REASONS = {

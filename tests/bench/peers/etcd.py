@@ -1,6 +1,6 @@
-"""etcd with its defaults, over its JSON gateway, with the same client as for Concordat.
+"""etcd with default settings, accessed through its JSON gateway with the benchmark's client.
 
-A native client would avoid the gateway and save some tenths of a millisecond.
+A native client would bypass the gateway and save a few tenths of a millisecond.
 """
 
 import base64
@@ -19,16 +19,16 @@ import httpx2
 import msgspec
 from demo.cluster import free_ports
 
-from bench.drive import Run, drive
+from bench.driver import Run, drive
+from bench.http_client import Connection
 from bench.machine import Usage, usage
 from bench.traffic import sent_bytes
-from bench.wire import Connection
 
 START_S_MAX = 60.0
 
 
 class Etcd:
-    """A cluster of etcd."""
+    """A local etcd cluster."""
 
     def __init__(self, folder: Path, count: int) -> None:
         self._folder = folder
@@ -47,7 +47,7 @@ class Etcd:
             self._wait(name)
 
     def close(self) -> None:
-        """End all processes."""
+        """Kill all processes."""
         for process in self._processes.values():
             process.kill()
             process.wait()
@@ -56,7 +56,7 @@ class Etcd:
     def leader(self) -> str:
         """Return the leader's name."""
         for name in self.names:
-            status = self._ask(self._http, name, "/v3/maintenance/status", {})
+            status = self._post(self._http, name, "/v3/maintenance/status", {})
             if status.get("leader") == status["header"]["member_id"]:
                 return name
         raise click.ClickException("no etcd leads")
@@ -67,44 +67,44 @@ class Etcd:
         self._processes[name].wait()
 
     def restart(self, name: str) -> None:
-        """Start the process again, and wait until it answers."""
+        """Restart the process and wait until it responds."""
         self._spawn(name)
         self._wait(name)
 
     def write(self, http: httpx2.Client, name: str, key: str) -> None:
         """Put one value."""
         encoded = base64.b64encode(key.encode()).decode()
-        self._ask(http, name, "/v3/kv/put", {"key": encoded, "value": encoded})
+        self._post(http, name, "/v3/kv/put", {"key": encoded, "value": encoded})
 
     @asynccontextmanager
     async def clients(
         self, count: int, *, value_bytes: int
     ) -> AsyncIterator[Callable[[float], Awaitable[Run]]]:
-        """Make clients with a connection each, spread over the processes. They work when called."""
+        """Yield a function that runs `count` clients, spread over the processes."""
         ports = [self._client[self.names[number % len(self.names)]] for number in range(count)]
         connections = [Connection("127.0.0.1", port, None) for port in ports]
         value = base64.b64encode(os.urandom(value_bytes)).decode()
         numbers = itertools.count()
 
-        async def one(number: int) -> int:
+        async def operation(number: int) -> int:
             key = base64.b64encode(b"%d" % next(numbers)).decode()
             body = msgspec.json.encode({"key": key, "value": value})
-            answer = await connections[number].request("POST", "/v3/kv/put", body)
-            if answer.status != 200:
-                raise RuntimeError(f"{answer.status}: {answer.body[:300]!r}")
+            response = await connections[number].request("POST", "/v3/kv/put", body)
+            if response.status != 200:
+                raise RuntimeError(f"{response.status}: {response.body[:300]!r}")
             return 1
 
         try:
-            yield lambda seconds: drive(count, one, seconds=seconds)
+            yield lambda seconds: drive(count, operation, seconds=seconds)
         finally:
             for connection in connections:
                 connection.close()
 
     def begin(self) -> None:
-        """Start the measurement. Nothing is to do here."""
+        """Do nothing: no profiling is needed."""
 
     def usage(self) -> Usage:
-        """Return the resources that all processes have used so far."""
+        """Return the total resource usage of the processes."""
         return usage(process.pid for process in self._processes.values())
 
     def syncs(self) -> float | None:
@@ -112,14 +112,14 @@ class Etcd:
         return None
 
     def wire_bytes(self) -> int | None:
-        """Return the bytes between the processes so far, or None if unknown."""
+        """Return the total bytes sent between the processes, or None if unknown."""
         return sent_bytes(self._peer.values())
 
-    def _ask(self, http: httpx2.Client, name: str, path: str, body: dict[str, str]) -> dict:
-        answer = http.post(f"http://127.0.0.1:{self._client[name]}{path}", json=body)
-        answer.raise_for_status()
-        found: dict = answer.json()
-        return found
+    def _post(self, http: httpx2.Client, name: str, path: str, body: dict[str, str]) -> dict:
+        response = http.post(f"http://127.0.0.1:{self._client[name]}{path}", json=body)
+        response.raise_for_status()
+        result: dict = response.json()
+        return result
 
     def _spawn(self, name: str) -> None:
         peers = ",".join(f"{each}=http://127.0.0.1:{port}" for each, port in self._peer.items())
@@ -143,7 +143,7 @@ class Etcd:
         deadline = time.monotonic() + START_S_MAX
         while time.monotonic() < deadline:
             with contextlib.suppress(httpx2.HTTPError):
-                if self._ask(self._http, name, "/v3/maintenance/status", {}).get("leader"):
+                if self._post(self._http, name, "/v3/maintenance/status", {}).get("leader"):
                     return
             threading.Event().wait(0.05)
         raise click.ClickException(f"{name} does not come up; see {self._folder}/{name}.log")

@@ -1,8 +1,8 @@
-"""NATS JetStream: a stream with a replica at each server, and publishing clients of `nats-py`.
+"""NATS JetStream with one stream replicated to every server, and `nats-py` publishers.
 
-Before version 2.10, and so in Debian 12, the servers have no setting to sync before they
-acknowledge. Here the file system syncs each of their writes. These are the log's, at a majority
-before a message is committed, and the stream's, before its leader acknowledges the message.
+Servers before version 2.10, including Debian 12's, cannot be configured to sync before
+acknowledging, so the file system syncs every write instead. This covers the Raft log on a majority
+before a commit, and the stream on the leader before the acknowledgement.
 """
 
 import asyncio
@@ -16,9 +16,9 @@ import nats
 from demo.cluster import free_ports
 from nats.errors import Error
 
-from bench.drive import Run, drive
+from bench.driver import Run, drive
 from bench.machine import Usage, usage
-from bench.peers.synced import synced_folder
+from bench.peers.synced import create_sync_directory
 from bench.traffic import sent_bytes
 
 START_S_MAX = 60.0
@@ -27,7 +27,7 @@ STREAM = "bench"
 
 
 class Nats:
-    """A cluster of servers with JetStream."""
+    """A local JetStream cluster."""
 
     def __init__(self, folder: Path, count: int) -> None:
         self._folder = folder
@@ -43,7 +43,7 @@ class Nats:
         asyncio.run(self._add_stream())
 
     def close(self) -> None:
-        """End all processes."""
+        """Kill all processes."""
         for process in self._processes:
             process.kill()
             process.wait()
@@ -52,26 +52,26 @@ class Nats:
     async def clients(
         self, count: int, *, value_bytes: int
     ) -> AsyncIterator[Callable[[float], Awaitable[Run]]]:
-        """Make clients with a connection each, spread over the servers. They work when called."""
+        """Yield a function that runs `count` clients, spread over the servers."""
         connections = [await self._connect(number) for number in range(count)]
         streams = [connection.jetstream() for connection in connections]
         value = os.urandom(value_bytes)
 
-        async def one(number: int) -> int:
+        async def operation(number: int) -> int:
             await streams[number].publish(STREAM, value)
             return 1
 
         try:
-            yield lambda seconds: drive(count, one, seconds=seconds)
+            yield lambda seconds: drive(count, operation, seconds=seconds)
         finally:
             for connection in connections:
                 await connection.close()
 
     def begin(self) -> None:
-        """Start the measurement. Nothing is to do here."""
+        """Do nothing: no profiling is needed."""
 
     def usage(self) -> Usage:
-        """Return the resources that all processes have used so far."""
+        """Return the total resource usage of the processes."""
         return usage(process.pid for process in self._processes)
 
     def syncs(self) -> float | None:
@@ -79,13 +79,13 @@ class Nats:
         return None
 
     def wire_bytes(self) -> int | None:
-        """Return the bytes between the processes so far, or None if unknown."""
+        """Return the total bytes sent between the processes, or None if unknown."""
         return sent_bytes(self._routes)
 
     def _spawn(self, number: int) -> None:
         name = f"n{number}"
         routes = ",".join(f"nats://127.0.0.1:{port}" for port in self._routes)
-        store = synced_folder(self._folder / name)
+        store = create_sync_directory(self._folder / name)
         with (self._folder / f"{name}.log").open("wb") as log:
             process = subprocess.Popen(
                 [
@@ -102,9 +102,9 @@ class Nats:
         self._processes.append(process)
 
     async def _connect(self, number: int) -> nats.NATS:
-        """Connect a client. Tries again while the server does not listen yet."""
+        """Connect a client, retrying until the server is listening."""
 
-        async def ignored(_error: Exception) -> None:
+        async def ignore_error(_error: Exception) -> None:
             pass
 
         port = self._clients[number % len(self._clients)]
@@ -112,11 +112,11 @@ class Nats:
             f"nats://127.0.0.1:{port}",
             reconnect_time_wait=0.05,
             max_reconnect_attempts=-1,
-            error_cb=ignored,
+            error_cb=ignore_error,
         )
 
     async def _add_stream(self) -> None:
-        """Add the stream. Tries again while the servers have no leader yet."""
+        """Add the stream, retrying until the servers have elected a leader."""
         async with asyncio.timeout(START_S_MAX):
             connection = await self._connect(0)
             streams = connection.jetstream(timeout=1)

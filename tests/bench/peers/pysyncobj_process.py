@@ -1,16 +1,15 @@
-"""One process of PySyncObj: a replica of a dictionary, and callers that set values in it.
+"""A PySyncObj replica of a dictionary, with in-process callers that set values.
 
-    python -m bench.peers.pysyncobj_process FOLDER ADDRESS OTHER_ADDRESS…
+    python -m bench.peers.pysyncobj_process DIRECTORY ADDRESS OTHER_ADDRESS…
 
-Each line of its input is a JSON list: the number of callers, the seconds for which they work, and
-the length of their values. The process answers each with a line: whether this replica leads, the
-seconds it took, and the milliseconds of each call. It ends when its input ends.
+Each input line is a JSON list: the number of callers, the duration in seconds and the value size.
+Each output line reports whether this replica is the leader, the elapsed seconds and the latency of
+each call in milliseconds. The process exits when its input closes.
 
-PySyncObj writes its journal through mapped memory and never syncs it, and no setting changes that.
-So this module extends two of its classes. A replica syncs its journal before it sends entries, and
-before it acknowledges received ones, once for all new entries. So entries of a majority are on the
-disks of a majority. The folder itself must sync the small file with the term and the vote
-(`bench.peers.synced`).
+PySyncObj writes its journal through mmap and cannot be configured to sync it, so this module
+subclasses its journal and transport. A replica syncs all new entries once before sending or
+acknowledging them, which makes committed entries durable on a majority. The small file with the
+term and vote relies on a synchronous directory (`bench.peers.synced`).
 """
 
 import itertools
@@ -28,13 +27,13 @@ from pysyncobj.journal import FileJournal
 from pysyncobj.transport import TCPTransport
 
 STALLED_S_MAX = 60.0
-"""Time that a run may wait for answers after its end."""
+"""How long to wait for outstanding calls after a run ends."""
 
 NEVER = 10**9
 
 
 class SyncedJournal(FileJournal):
-    """A journal that can be synced. After `sync` all of it is on the disk."""
+    """A journal that can be flushed to disk on demand."""
 
     _synced = False
 
@@ -44,7 +43,7 @@ class SyncedJournal(FileJournal):
         self._synced = False
 
     def sync(self) -> None:
-        """Sync the entries that were added since the last time."""
+        """Flush the entries added since the last sync."""
         if not self._synced:
             self.flush()
             self._synced = True
@@ -54,38 +53,38 @@ class SyncedTransport(TCPTransport):
     """A transport that syncs entries before it sends messages that depend on them."""
 
     def send(self, node: Any, message: dict[str, Any]) -> Any:
-        """Send a message. If it has or acknowledges entries, sync first."""
+        """Send a message, syncing first if it carries or acknowledges entries."""
         if message["type"] in ("append_entries", "next_node_idx"):
             self._syncObj._SyncObj__raftLog.sync()
         return super().send(node, message)
 
 
 class Callers:
-    """Callers of one replica. Each makes its next call when the last one was acknowledged."""
+    """Closed-loop callers of one replica."""
 
     def __init__(self, values: ReplDict) -> None:
         self._values = values
         self._keys = itertools.count()
 
     def run(self, count: int, seconds: float, value_bytes: int) -> dict[str, Any]:
-        """Let the callers work. Acknowledgements come in the replica's own thread."""
+        """Run the callers. Callbacks are invoked on the replica's thread."""
         times_ms: list[float] = []
         ended = threading.Semaphore(0)
         start = time.perf_counter()
 
-        def call(began: float) -> None:
+        def call(started: float) -> None:
             def acknowledged(_result: None, failure: int) -> None:
                 now = time.perf_counter()
-                if failure:  # another replica leads now: again, and its time goes on
-                    call(began)
+                if failure:  # the leader changed: retry, keeping the original start time
+                    call(started)
                     return
-                times_ms.append((now - began) * 1e3)
+                times_ms.append((now - started) * 1e3)
                 if now < start + seconds:
                     call(now)
                 else:
                     ended.release()
 
-            value = os.urandom(value_bytes)  # a new one: a batch of equal values compresses well
+            value = os.urandom(value_bytes)  # fresh, because equal values would compress well
             self._values.set(next(self._keys), value, callback=acknowledged)
 
         for _ in range(count):
@@ -96,32 +95,32 @@ class Callers:
         return {"seconds": time.perf_counter() - start, "times_ms": times_ms}
 
 
-def main(folder: Path, own: str, others: list[str]) -> None:
-    """Start the replica, and answer each line of the input."""
+def main(directory: Path, own_address: str, others: list[str]) -> None:
+    """Start the replica and perform one run per input line."""
     ready = threading.Event()
     values = ReplDict()
     conf = SyncObjConf(
-        bindAddress=own,
-        journalFile=str(folder / "journal"),
+        bindAddress=own_address,
+        journalFile=str(directory / "journal"),
         onReady=ready.set,
         appendEntriesUseBatch=False,
-        # A batch goes out each period: its default, 100 ms, would be the time of every call.
+        # One batch is sent per period, so the default of 100 ms would dominate the latency.
         appendEntriesPeriod=0.001,
         autoTickPeriod=0.001,
-        # Cutting the journal would need synced dumps; so memory grows with all that was written.
+        # Log compaction would need synced snapshots. Without it, memory grows with every write.
         logCompactionMinEntries=NEVER,
         logCompactionMinTime=NEVER,
     )
     syncobj.createJournal = SyncedJournal
-    replica = SyncObj(own, others, conf, [values], transportClass=SyncedTransport)
+    replica = SyncObj(own_address, others, conf, [values], transportClass=SyncedTransport)
     ready.wait()
     callers = Callers(values)
     for line in sys.stdin:
         count, seconds, value_bytes = json.loads(line)
-        conf.appendEntriesUseBatch = count > 1  # a call that is alone waits for no others
-        answer = callers.run(count, seconds, value_bytes)
+        conf.appendEntriesUseBatch = count > 1  # a single caller has nothing to batch with
+        result = callers.run(count, seconds, value_bytes)
         leads = replica.getStatus()["leader"] == replica.selfNode
-        print(json.dumps({"leads": leads, **answer}), flush=True)
+        print(json.dumps({"leads": leads, **result}), flush=True)
     replica.destroy()
 
 

@@ -1,4 +1,4 @@
-"""Synced writes for a system that lets the kernel decide when its files reach the disk."""
+"""Forces synchronous writes for systems that never call fsync."""
 
 import subprocess
 from pathlib import Path
@@ -6,14 +6,16 @@ from pathlib import Path
 import click
 
 
-def synced_folder(path: Path) -> Path:
-    """Make a folder in which each write to a file returns only when it is on the disk.
+def create_sync_directory(path: Path) -> Path:
+    """Create a directory in which every write returns only after reaching the disk.
 
-    Files and folders inherit this attribute (chattr(1): S), so each file behaves as if opened with
-    O_SYNC. ext4, XFS and Btrfs support it. Writes through mapped memory still need msync(2).
+    Files and subdirectories inherit the attribute (chattr(1): S), so files behave as if opened with
+    O_SYNC. ext4, XFS and Btrfs support it. Writes through mmap still need msync(2).
     """
     path.mkdir()
-    done = subprocess.run(["chattr", "+S", str(path)], capture_output=True, text=True, check=False)
-    if done.returncode != 0:
-        raise click.ClickException(f"this file system does not sync each write: {done.stderr}")
+    result = subprocess.run(
+        ["chattr", "+S", str(path)], capture_output=True, text=True, check=False
+    )
+    if result.returncode != 0:
+        raise click.ClickException(f"this file system does not sync each write: {result.stderr}")
     return path

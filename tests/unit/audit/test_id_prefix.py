@@ -1,4 +1,4 @@
-"""`audit.id_prefix`: what the beginning of an id means."""
+"""Lookup of ids by prefix."""
 
 from collections.abc import Iterator
 
@@ -10,7 +10,7 @@ IDS = ["0a" * 32, "0a0b" + "00" * 30, "0a0b" + "ff" * 30, "ff" * 32]
 
 
 class Source:
-    """Sorted keys, as a store has them."""
+    """A fake store with sorted keys."""
 
     def __init__(self, what: str) -> None:
         self.keys = sorted(
@@ -25,7 +25,7 @@ class Source:
 
 
 @pytest.mark.parametrize("what", KEY_PREFIXES)
-def test_a_beginning_means_each_id_that_has_it(what: str) -> None:
+def test_prefix_matches_every_id_that_starts_with_it(what: str) -> None:
     source = Source(what)
     for text in ("0a0a0a0a", "0a0b00000", "0a0bfffff", "ffffffff", "0a0b0000a", *IDS):
         assert find_ids(source, text, kind=what) == [each for each in IDS if each.startswith(text)]

@@ -1,4 +1,4 @@
-"""`audit.proofs`: what a ledger says is proved alone, and no byte of a proof can be another."""
+"""Proof files verify offline, and any modification invalidates them."""
 
 import json
 import random
@@ -18,7 +18,7 @@ from support.leveldb_ledger import (
     grant_request,
     receipts,
 )
-from vectors.proof_files import shown_by
+from vectors.proof_files import proof_to_json
 
 from audit.evidence.format import VerifiedEvidence
 from audit.proofs.build import Prover, Unprovable
@@ -48,8 +48,8 @@ from ledger.tree import leaf_hash, root_of
 FLIPS_MAX = 120
 
 
-class Memory:
-    """A store in memory."""
+class MemoryStore:
+    """An in-memory store."""
 
     is_full_store = True
 
@@ -69,7 +69,7 @@ class Memory:
 
 
 class Ledger:
-    """A recorded ledger: its folder, its keys, and what tests ask about."""
+    """A recorded ledger with its directory, its keys and the ids that tests use."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -78,13 +78,13 @@ class Ledger:
         self.genesis = self.consortium.genesis_file
         with leveldb.DB(str(folder)) as db:
             self.values = dict(db)
-        self.prover = Prover(self.genesis, Memory(self.values))
+        self.prover = Prover(self.genesis, MemoryStore(self.values))
         self.granted = next(
             record for record in self.records() if record.header.kind == "grant.request"
         ).record_id
 
     def _more(self) -> None:
-        """A refused grant, a revoked one, and one that was only asked for and never used."""
+        """Add a refused grant, a revoked grant, and one that was only requested."""
         recorder = LedgerBuilder(self.folder, self.consortium)
         asked = grant_request(self.consortium, "housing", "health", "table-1")
         recorder.put(asked)
@@ -145,7 +145,7 @@ class Ledger:
         return check_proof(data, self.genesis)
 
     def accepts(self, data: bytes) -> bool:
-        """Whether the checker finds nothing wrong; what it refuses comes with a remedy."""
+        """Return whether the proof is valid. Asserts that a rejection includes a remedy."""
         try:
             self.check(data)
         except InvalidProof as error:
@@ -179,7 +179,7 @@ def proofs(ledger: Ledger) -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_each_kind_is_proved_and_checked(
+def test_each_proof_kind_is_built_and_verified(
     kind: str, ledger: Ledger, proofs: dict[str, bytes]
 ) -> None:
     proved = ledger.check(proofs[kind])
@@ -191,7 +191,7 @@ def test_each_kind_is_proved_and_checked(
     json.dumps(proved.facts)
 
 
-def test_statements_say_what_the_ledger_holds(ledger: Ledger, proofs: dict[str, bytes]) -> None:
+def test_statements_match_ledger(ledger: Ledger, proofs: dict[str, bytes]) -> None:
     facts = {kind: ledger.check(data).facts for kind, data in proofs.items()}
     assert facts["record"]["record_kind"] == "grant.request"
     assert facts["record"]["department"] == "housing"
@@ -214,7 +214,9 @@ def test_statements_say_what_the_ledger_holds(ledger: Ledger, proofs: dict[str, 
 @pytest.mark.parametrize(
     "kind", [KINDS[0], *(pytest.param(kind, marks=pytest.mark.extended) for kind in KINDS[1:])]
 )
-def test_no_byte_can_be_another(kind: str, ledger: Ledger, proofs: dict[str, bytes]) -> None:
+def test_proof_with_any_byte_changed_is_rejected(
+    kind: str, ledger: Ledger, proofs: dict[str, bytes]
+) -> None:
     data = proofs[kind]
     chance = random.Random(kind)
     places: Iterable[int] = range(len(data))
@@ -230,7 +232,9 @@ def test_no_byte_can_be_another(kind: str, ledger: Ledger, proofs: dict[str, byt
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_other_spellings_are_refused(kind: str, ledger: Ledger, proofs: dict[str, bytes]) -> None:
+def test_non_canonical_encodings_are_rejected(
+    kind: str, ledger: Ledger, proofs: dict[str, bytes]
+) -> None:
     data = proofs[kind]
     loose = json.loads(data)
     spellings = [
@@ -253,7 +257,7 @@ def test_other_spellings_are_refused(kind: str, ledger: Ledger, proofs: dict[str
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_another_genesis_refuses(kind: str, proofs: dict[str, bytes]) -> None:
+def test_proof_is_rejected_under_other_genesis(kind: str, proofs: dict[str, bytes]) -> None:
     other = Consortium(("health", "housing", "tourism"), voter_count=1).genesis_file
     with pytest.raises(InvalidProof, match="does not belong to this genesis"):
         check_proof(proofs[kind], other)
@@ -264,7 +268,7 @@ def test_another_genesis_refuses(kind: str, proofs: dict[str, bytes]) -> None:
         check_proof(renamed, same_voter.genesis_file)
 
 
-def test_a_genesis_without_all_founders_proves_nothing(
+def test_genesis_with_missing_founder_signature_is_rejected(
     ledger: Ledger, proofs: dict[str, bytes]
 ) -> None:
     genesis = ledger.genesis
@@ -274,17 +278,17 @@ def test_a_genesis_without_all_founders_proves_nothing(
 
 
 def replaced(proof: Proof, **changes: object) -> bytes:
-    """A proof file with other members, spelled as it has to be."""
+    """Return the proof file with replaced fields, in canonical encoding."""
     return msgspec.structs.replace(proof, **changes).to_json()
 
 
-def restated(data: bytes, **changes: object) -> bytes:
-    """A proof file with other members in its statement."""
+def replace_statement(data: bytes, **changes: object) -> bytes:
+    """Return the proof file with replaced statement fields."""
     proof = parse_proof(data)
     return replaced(proof, statement=msgspec.structs.replace(proof.statement, **changes))
 
 
-def test_a_proof_for_one_thing_does_not_prove_another(
+def test_proof_cannot_be_reused_for_other_statement(
     ledger: Ledger, proofs: dict[str, bytes]
 ) -> None:
     other_grant = parse_proof(ledger.prover.grant(ledger.granted)).statement
@@ -295,40 +299,44 @@ def test_a_proof_for_one_thing_does_not_prove_another(
     granted = ledger.granted.hex()
     absence, receipt = proofs["absence"], proofs["receipt"]
     forged = {
-        "a grant's id": restated(proofs["grant"], grant_id=granted),
-        "a grant's state": restated(proofs["grant"], state=other_grant.state),
-        "a receipt's place": restated(receipt, item_index=0),
-        "a receipt's line": restated(receipt, line=1),
-        "a receipt's record": restated(receipt, record=few.records[0]),
-        "no receipts' record": restated(receipt, record=other_record.record),
-        "a list's grant": restated(proofs["receipts"], grant_id=ledger.revoked.hex()),
-        "a list cut short": restated(
+        "a grant's id": replace_statement(proofs["grant"], grant_id=granted),
+        "a grant's state": replace_statement(proofs["grant"], state=other_grant.state),
+        "a receipt's place": replace_statement(receipt, item_index=0),
+        "a receipt's line": replace_statement(receipt, line=1),
+        "a receipt's record": replace_statement(receipt, record=few.records[0]),
+        "no receipts' record": replace_statement(receipt, record=other_record.record),
+        "a list's grant": replace_statement(proofs["receipts"], grant_id=ledger.revoked.hex()),
+        "a list cut short": replace_statement(
             proofs["receipts"], records=parse_proof(proofs["receipts"]).statement.records[:-1]
         ),
-        "a list of others": restated(proofs["receipts, few"], records=(other_record.record,)),
-        "a list emptied": restated(proofs["receipts, few"], records=()),
-        "a dataset": restated(absence, dataset="table-0"),
-        "a consumer": restated(absence, consumer="health", publisher="housing"),
-        "not a department": restated(absence, consumer="tourism"),
-        "the consumer's own": restated(absence, consumer="health"),
-        "grants left out": restated(absence, grants=()),
-        "a list never begun": restated(absence, head=never.head, grants=()),
-        "a dataset's grants left out": restated(proofs["grants"], grants=()),
-        "another dataset's grants": restated(proofs["grants"], dataset="table-3"),
-        "a dataset that is none": restated(proofs["grants"], dataset="table-999"),
-        "a list of grants never begun": restated(proofs["grants"], head=never.head, grants=()),
-        "datasets left out": restated(
+        "a list of others": replace_statement(
+            proofs["receipts, few"], records=(other_record.record,)
+        ),
+        "a list emptied": replace_statement(proofs["receipts, few"], records=()),
+        "a dataset": replace_statement(absence, dataset="table-0"),
+        "a consumer": replace_statement(absence, consumer="health", publisher="housing"),
+        "not a department": replace_statement(absence, consumer="tourism"),
+        "the consumer's own": replace_statement(absence, consumer="health"),
+        "grants left out": replace_statement(absence, grants=()),
+        "a list never begun": replace_statement(absence, head=never.head, grants=()),
+        "a dataset's grants left out": replace_statement(proofs["grants"], grants=()),
+        "another dataset's grants": replace_statement(proofs["grants"], dataset="table-3"),
+        "a dataset that is none": replace_statement(proofs["grants"], dataset="table-999"),
+        "a list of grants never begun": replace_statement(
+            proofs["grants"], head=never.head, grants=()
+        ),
+        "datasets left out": replace_statement(
             proofs["datasets"], datasets=parse_proof(proofs["datasets"]).statement.datasets[1:]
         ),
-        "datasets in another order": restated(
+        "datasets in another order": replace_statement(
             proofs["datasets"], datasets=parse_proof(proofs["datasets"]).statement.datasets[::-1]
         ),
-        "another department's datasets": restated(proofs["datasets"], department="health"),
-        "a department that is none": restated(proofs["datasets"], department="tourism"),
-        "another member": restated(
+        "another department's datasets": replace_statement(proofs["datasets"], department="health"),
+        "a department that is none": replace_statement(proofs["datasets"], department="tourism"),
+        "another member": replace_statement(
             absence, consumer_state=parse_proof(proofs["grants"]).statement.dataset_state
         ),
-        "a grant's state in a list": restated(
+        "a grant's state in a list": replace_statement(
             absence,
             grants=(msgspec.structs.replace(asked.grants[0], state=other_grant.state),),
         ),
@@ -338,16 +346,16 @@ def test_a_proof_for_one_thing_does_not_prove_another(
             pytest.fail(f"{name}: {ledger.check(data).sentences}")
 
 
-def test_an_absence_is_refused_while_a_grant_lets_through(
+def test_absence_proof_is_rejected_while_grant_is_active(
     ledger: Ledger, proofs: dict[str, bytes]
 ) -> None:
-    """The prover's own refusal is left out, so that the checker's is what is tested."""
+    """Bypasses the prover's own check in order to test the verifier's."""
     prover = ledger.prover
     part, state = prover._state_part, parse_proof(proofs["absence"]).statement.grants[0]
     grant = msgspec.structs.replace(
         state, grant_id=ledger.granted.hex(), state=part(b"grant/" + ledger.granted)
     )
-    data = restated(
+    data = replace_statement(
         proofs["absence"],
         dataset="table-0",
         dataset_state=part(b"dataset/health/table-0"),
@@ -358,7 +366,7 @@ def test_an_absence_is_refused_while_a_grant_lets_through(
         ledger.check(data)
 
 
-def test_what_is_absent_cannot_be_proved(ledger: Ledger) -> None:
+def test_nonexistent_object_cannot_be_proved(ledger: Ledger) -> None:
     prover, nothing = ledger.prover, bytes(31) + b"\xee"
     attempts = {
         "there is no record": lambda: prover.record(nothing),
@@ -378,8 +386,8 @@ def test_what_is_absent_cannot_be_proved(ledger: Ledger) -> None:
         assert caught.value.remedy
 
 
-def test_a_store_ahead_of_its_certificate_proves_the_state_of_then(ledger: Ledger) -> None:
-    """An older certificate is signed here for the block before the refusal."""
+def test_store_ahead_of_certificate_proves_certified_state(ledger: Ledger) -> None:
+    """The test signs an older certificate for the block before the refusal."""
     values = dict(ledger.values)
     newest = ledger.prover.certificate
     place = values[store_keys.record_key(ledger.refused)]
@@ -387,7 +395,7 @@ def test_a_store_ahead_of_its_certificate_proves_the_state_of_then(ledger: Ledge
     earlier = earlier_certificate(ledger, height)
     del values[store_keys.certificate_key(newest.height)]
     values[store_keys.certificate_key(height)] = earlier
-    prover = Prover(ledger.genesis, Memory(values))
+    prover = Prover(ledger.genesis, MemoryStore(values))
     assert prover.certificate == parse_certificate(earlier)
     proved = ledger.check(prover.grant(ledger.refused))
     assert proved.facts["status"] == "requested" and proved.checkpoint.height == height
@@ -402,7 +410,7 @@ def test_a_store_ahead_of_its_certificate_proves_the_state_of_then(ledger: Ledge
 
 
 def earlier_certificate(ledger: Ledger, height: int) -> bytes:
-    """A certificate of an earlier block by the one voter's own key."""
+    """Return a certificate for an earlier block, signed by the only voter."""
     size = store_keys.read_number(ledger.values[store_keys.block_key(height)]) + 1
     leaves = [leaf_hash(ledger.values[store_keys.leaf_key(index)]) for index in range(size)]
     checkpoint = Checkpoint(ledger.genesis.ledger_id, height, size, root_of(leaves))
@@ -413,15 +421,15 @@ def earlier_certificate(ledger: Ledger, height: int) -> bytes:
 
 
 @pytest.mark.parametrize("prefix", [b"l", b"t", b"p", b"vgrant/", b"i", b"r", b"a"])
-def test_a_damaged_store_makes_an_error_and_no_proof(prefix: bytes, ledger: Ledger) -> None:
-    """Every value of one kind is changed; whatever still comes out is right."""
+def test_corrupt_store_yields_error_instead_of_wrong_proof(prefix: bytes, ledger: Ledger) -> None:
+    """Corrupts every value of one kind. Any proof that is still produced must be correct."""
     refused = 0
     for change in (lambda value: bytes([value[0] ^ 1]) + value[1:], lambda _: None):
         values = {
             key: change(value) if key.startswith(prefix) else value
             for key, value in ledger.values.items()
         }
-        store = Memory({key: value for key, value in values.items() if value is not None})
+        store = MemoryStore({key: value for key, value in values.items() if value is not None})
         for attempt in (
             lambda prover: prover.record(ledger.granted),
             lambda prover: prover.receipt((733).to_bytes(32, "big")),
@@ -438,19 +446,19 @@ def test_a_damaged_store_makes_an_error_and_no_proof(prefix: bytes, ledger: Ledg
     assert refused
 
 
-def test_a_store_without_certificate_or_of_another_genesis_proves_nothing(ledger: Ledger) -> None:
+def test_store_without_certificate_or_with_other_genesis_is_unprovable(ledger: Ledger) -> None:
     values = {key: value for key, value in ledger.values.items() if key[:1] != b"c"}
     with pytest.raises(Unprovable, match="no certificate"):
-        Prover(ledger.genesis, Memory(values))
+        Prover(ledger.genesis, MemoryStore(values))
     other = Consortium(("health",), voter_count=1).genesis_file
     with pytest.raises(Unprovable, match="does not belong to this genesis"):
-        Prover(other, Memory(ledger.values))
+        Prover(other, MemoryStore(ledger.values))
 
 
-def test_a_receipts_proof_is_small_in_a_large_ledger() -> None:
-    """Three voters, ten million leaves: paths are as long as there, whatever they lead to.
+def test_receipt_proof_is_small_in_large_ledger() -> None:
+    """Uses the path lengths of a ledger with three voters and ten million leaves.
 
-    The last leaf's has one hash for each bit that is set in its index.
+    The path of the last leaf has one hash per set bit in its index.
     """
     consortium = Consortium(("civil-affairs", "health", "housing"), voter_count=3)
     branch = Branch(consortium)
@@ -483,7 +491,7 @@ def test_a_receipts_proof_is_small_in_a_large_ledger() -> None:
 
 
 @pytest.mark.parametrize(("kind", "has_amounts"), [("receipts", True), ("absence", False)])
-def test_people_and_programs_read_that_amounts_are_upper_bounds(
+def test_text_and_json_output_state_that_amounts_are_upper_bounds(
     kind: str, has_amounts: bool, ledger: Ledger, proofs: dict[str, bytes], tmp_path: Path
 ) -> None:
     genesis, proof = tmp_path / "genesis.json", tmp_path / "proof.json"
@@ -495,7 +503,7 @@ def test_people_and_programs_read_that_amounts_are_upper_bounds(
         assert ("are upper bounds" in shown) == has_amounts
 
 
-def test_the_commands_prove_and_check(ledger: Ledger, tmp_path: Path) -> None:
+def test_prove_and_check_commands_round_trip(ledger: Ledger, tmp_path: Path) -> None:
     genesis, proof = tmp_path / "genesis.json", tmp_path / "proof.json"
     genesis.write_bytes(ledger.genesis.to_json())
     run = CliRunner().invoke
@@ -527,8 +535,7 @@ def test_the_commands_prove_and_check(ledger: Ledger, tmp_path: Path) -> None:
     assert not (tmp_path / "none.json").exists()
 
 
-def test_a_grant_with_several_lines_in_a_record_is_found_by_its_own(tmp_path: Path) -> None:
-    """One record with receipts of two grants: each list and each receipt finds its line."""
+def test_proofs_select_correct_line_in_multi_grant_record(tmp_path: Path) -> None:
     recorder = LedgerBuilder(tmp_path / "data")
     consortium = recorder.consortium
     ids = []
@@ -570,7 +577,7 @@ def test_a_grant_with_several_lines_in_a_record_is_found_by_its_own(tmp_path: Pa
     )
     recorder.close()
     with leveldb.DB(str(tmp_path / "data")) as db:
-        prover = Prover(consortium.genesis_file, Memory(dict(db)))
+        prover = Prover(consortium.genesis_file, MemoryStore(dict(db)))
     for number, grant_id in ((1, ids[0]), (4, ids[1])):
         data = prover.receipt(number.to_bytes(32, "big"))
         proved = check_proof(data, consortium.genesis_file)
@@ -586,7 +593,7 @@ GOLDEN = Path(__file__).resolve().parents[2] / "vectors" / "proofs"
 
 
 @pytest.mark.parametrize("path", sorted(GOLDEN.glob("*.json")), ids=lambda path: path.stem)
-def test_golden_files_are_accepted_by_this_and_every_later_version(path: Path) -> None:
+def test_golden_proof_files_are_accepted(path: Path) -> None:
     genesis = parse_genesis_file((GOLDEN / "genesis.json").read_bytes())
     if path.stem == "genesis":
         genesis.check()
@@ -596,9 +603,9 @@ def test_golden_files_are_accepted_by_this_and_every_later_version(path: Path) -
     if isinstance(shown, VerifiedEvidence):
         assert shown.facts() == expected
     else:
-        assert json.loads(json.dumps(shown_by(shown))) == expected and shown.kind == path.stem
+        assert json.loads(json.dumps(proof_to_json(shown))) == expected and shown.kind == path.stem
 
 
-def test_there_is_a_golden_file_of_each_kind() -> None:
+def test_every_proof_kind_has_golden_file() -> None:
     made = {*COMMANDS_KINDS, "omission", "evidence", "genesis"}
     assert {path.stem for path in GOLDEN.iterdir()} == made - {"voters"}

@@ -1,4 +1,4 @@
-"""Timelines and emergencies proved whole: nothing is left out, put in, or moved."""
+"""Completeness of timeline and emergency proofs: no record can be omitted, added or moved."""
 
 import json
 import random
@@ -24,12 +24,12 @@ from contracts.subjects import SubjectsKey
 from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.records import Record, parse_leaf
-from unit.audit.reports.test_emergencies_listed import Flood
+from unit.audit.reports.test_emergencies import EmergencyLedger
 
 
 @dataclass
-class Told:
-    """A grant's ledger, with everything that can be told of a grant, and beside it another's."""
+class TimelineLedger:
+    """A ledger with every kind of record about one grant, and a second, unrelated grant."""
 
     branch: Branch
     grant_id: bytes
@@ -44,10 +44,10 @@ class Told:
         return check_proof(data, self.branch.genesis).facts
 
 
-def half(
+def exchange_record(
     consortium: Consortium, by: str, kind: str, body: Callable, grant_id: bytes, items: list
 ) -> Record:
-    """A record of halves under one grant, other than receipts."""
+    """Return an exchange record other than receipts, under one grant."""
     data = tuple(map(encode, items))
     line = forms.Line(grant_id, len(data), items_root(data))
     return consortium.record(
@@ -64,7 +64,7 @@ def denial(number: int) -> forms.Denial:
 
 
 @pytest.fixture(scope="module")
-def told() -> Told:
+def told() -> TimelineLedger:
     consortium = Consortium(("health", "housing", "tourism"), voter_count=1)
     branch = Branch(consortium)
     for name in ("one", "other"):
@@ -87,7 +87,7 @@ def told() -> Told:
     ]
     for part in (received[:1], received[1:]):
         branch.block(
-            half(
+            exchange_record(
                 consortium,
                 "housing",
                 "acknowledgements",
@@ -97,9 +97,13 @@ def told() -> Told:
             )
         )
     void = forms.Void(exchange_id(4), given.record_id, 0, "not sent")
-    branch.block(half(consortium, "health", "voids", forms.Voids, grant_id, [void]))
-    branch.block(half(consortium, "health", "denials", forms.Denials, grant_id, [denial(9)]))
-    strangers = half(consortium, "tourism", "denials", forms.Denials, grant_id, [denial(8)])
+    branch.block(exchange_record(consortium, "health", "voids", forms.Voids, grant_id, [void]))
+    branch.block(
+        exchange_record(consortium, "health", "denials", forms.Denials, grant_id, [denial(9)])
+    )
+    strangers = exchange_record(
+        consortium, "tourism", "denials", forms.Denials, grant_id, [denial(8)]
+    )
     branch.block(strangers)
     question = InquiryOpen("housing", "rate", grant_id, 0, "Why so many?")
     asking = consortium.record("tourism", "inquiry.open", question, created_ms=START_MS + 9_000)
@@ -107,11 +111,11 @@ def told() -> Told:
     act("grant.suspend", GrantDecision(grant_id, "under review"))
     act("grant.revoke", GrantDecision(grant_id, "a breach"))
     branch.certify(("health",))
-    return Told(branch, grant_id, other.record_id, strangers.record_id, asking.record_id)
+    return TimelineLedger(branch, grant_id, other.record_id, strangers.record_id, asking.record_id)
 
 
 @pytest.fixture(scope="module")
-def proof(told: Told) -> bytes:
+def proof(told: TimelineLedger) -> bytes:
     return told.prover().timeline(told.grant_id)
 
 
@@ -129,7 +133,7 @@ KINDS = [
 ]
 
 
-def test_a_timeline_is_every_record_about_the_grant_and_no_other(told: Told, proof: bytes) -> None:
+def test_timeline_contains_exactly_records_about_grant(told: TimelineLedger, proof: bytes) -> None:
     facts = told.check(proof)
     assert [entry["record_kind"] for entry in facts["records"]] == KINDS
     assert told.strangers.hex() not in {entry["record_id"] for entry in facts["records"]}
@@ -138,24 +142,26 @@ def test_a_timeline_is_every_record_about_the_grant_and_no_other(told: Told, pro
     assert [entry["record_kind"] for entry in other["records"]] == KINDS[:4]
 
 
-def restated(proof: Proof, **changes: object) -> bytes:
+def replace_statement(proof: Proof, **changes: object) -> bytes:
     statement = msgspec.structs.replace(proof.statement, **changes)
     return msgspec.structs.replace(proof, statement=statement).to_json()
 
 
-def refusal(told: Told, data: bytes) -> str:
+def refusal(told: TimelineLedger, data: bytes) -> str:
     with pytest.raises(InvalidProof) as caught:
         told.check(data)
     return caught.value.why
 
 
-def test_no_record_can_be_left_out(told: Told, proof: bytes) -> None:
+def test_omitted_record_is_detected(told: TimelineLedger, proof: bytes) -> None:
     parsed = parse_proof(proof)
     assert isinstance(parsed.statement, TimelineStatement)
     records = parsed.statement.records
     for place, part in enumerate(records):
         kind = parse_leaf(part.leaf).header.kind
-        why = refusal(told, restated(parsed, records=records[:place] + records[place + 1 :]))
+        why = refusal(
+            told, replace_statement(parsed, records=records[:place] + records[place + 1 :])
+        )
         if kind.startswith(("grant.", "subjects.")):
             assert why == "its events do not match the list that the state commits to"
         elif kind == "exchange.receipts":
@@ -164,12 +170,14 @@ def test_no_record_can_be_left_out(told: Told, proof: bytes) -> None:
             assert why == "its records do not add up to the grant's counts"
 
 
-def test_no_record_can_be_put_in_shown_twice_or_moved(told: Told, proof: bytes) -> None:
+def test_inserted_duplicated_or_moved_record_is_detected(
+    told: TimelineLedger, proof: bytes
+) -> None:
     parsed = parse_proof(proof)
     records: tuple[RecordPart, ...] = parsed.statement.records
     order = "its records are not in ledger order"
-    assert refusal(told, restated(parsed, records=(records[0], *records))) == order
-    assert refusal(told, restated(parsed, records=records[::-1])) == order
+    assert refusal(told, replace_statement(parsed, records=(records[0], *records))) == order
+    assert refusal(told, replace_statement(parsed, records=records[::-1])) == order
     stranger = parse_proof(told.prover().record(told.strangers)).statement.record
     nothing = f"record {told.strangers.hex()} has no line for this grant"
     assert refusal(told, with_part(parsed, stranger)) == nothing
@@ -182,16 +190,16 @@ def test_no_record_can_be_put_in_shown_twice_or_moved(told: Told, proof: bytes) 
 
 
 def with_part(parsed: Proof, part: RecordPart) -> bytes:
-    """The proof with one record more, where it stands in the ledger."""
+    """Return the proof with an additional record at its ledger position."""
     records = sorted([*parsed.statement.records, part], key=lambda each: each.leaf_index)
-    return restated(parsed, records=tuple(records))
+    return replace_statement(parsed, records=tuple(records))
 
 
-def test_a_timeline_of_one_grant_is_none_of_another(told: Told, proof: bytes) -> None:
+def test_timeline_cannot_be_reused_for_other_grant(told: TimelineLedger, proof: bytes) -> None:
     parsed = parse_proof(proof)
     other = parse_proof(told.prover().timeline(told.other_id)).statement
-    assert refusal(told, restated(parsed, grant_id=told.other_id.hex()))
-    assert refusal(told, restated(parsed, state=other.state))
+    assert refusal(told, replace_statement(parsed, grant_id=told.other_id.hex()))
+    assert refusal(told, replace_statement(parsed, state=other.state))
 
 
 def flipped(data: bytes, chance: random.Random) -> bytes:
@@ -201,7 +209,9 @@ def flipped(data: bytes, chance: random.Random) -> bytes:
 
 
 @pytest.mark.parametrize("kind", ["timeline", "emergencies"])
-def test_no_byte_can_be_another(kind: str, told: Told, proof: bytes) -> None:
+def test_timeline_with_any_byte_changed_is_rejected(
+    kind: str, told: TimelineLedger, proof: bytes
+) -> None:
     chance = random.Random(kind)
     data = proof if kind == "timeline" else told.prover().emergencies()
     for _ in range(150):
@@ -209,8 +219,8 @@ def test_no_byte_can_be_another(kind: str, told: Told, proof: bytes) -> None:
             told.check(flipped(data, chance))
 
 
-def test_emergencies_are_proved_to_be_all(tmp_path: Path) -> None:
-    flood = Flood()
+def test_emergency_list_is_proved_complete(tmp_path: Path) -> None:
+    flood = EmergencyLedger()
     flood.branch.certify(("health",))
     prover = Prover(flood.branch.genesis, flood.branch)
     data = prover.emergencies()
@@ -222,17 +232,17 @@ def test_emergencies_are_proved_to_be_all(tmp_path: Path) -> None:
     listed = parsed.statement.grants
     for grants in (listed[1:], listed[:-1], listed[::-1], (*listed, listed[0]), ()):
         with pytest.raises(InvalidProof, match="list of emergency grants is incomplete"):
-            check_proof(restated(parsed, grants=grants), flood.branch.genesis)
+            check_proof(replace_statement(parsed, grants=grants), flood.branch.genesis)
     genesis = tmp_path / "genesis.json"
     genesis.write_bytes(flood.branch.genesis.to_json())
     target = [str(write_store(flood.branch, tmp_path / "data")), "--genesis", str(genesis)]
-    answer = answered(["emergencies", *target], tmp_path / "proof")
+    answer = run_query(["emergencies", *target], tmp_path / "proof")
     assert sorted(row["grant_id"] for row in answer["rows"]) == sorted(ids)
     assert (tmp_path / "proof" / "emergencies.json").read_bytes() == data
 
 
-def answered(words: list[str], folder: Path) -> dict:
-    """A question's answer as JSON, with its proofs in a folder."""
+def run_query(words: list[str], folder: Path) -> dict:
+    """Run a named query and return its JSON result. Proofs are written to a directory."""
     done = CliRunner().invoke(
         main, ["audit", "ask", *words, "--as", "json", "--proof", str(folder)]
     )
@@ -241,20 +251,20 @@ def answered(words: list[str], folder: Path) -> dict:
 
 
 @pytest.fixture(scope="module")
-def target(told: Told, tmp_path_factory: pytest.TempPathFactory) -> list[str]:
-    """The ledger on disk and its genesis, as commands take them."""
+def target(told: TimelineLedger, tmp_path_factory: pytest.TempPathFactory) -> list[str]:
+    """Write the ledger and its genesis to disk and return them as command arguments."""
     folder = tmp_path_factory.mktemp("timeline")
     genesis = folder / "genesis.json"
     genesis.write_bytes(told.branch.genesis.to_json())
     return [str(write_store(told.branch, folder / "data")), "--genesis", str(genesis)]
 
 
-def test_the_answer_about_a_grant_comes_with_its_timeline(
-    told: Told, proof: bytes, target: list[str], tmp_path: Path
+def test_grant_query_writes_timeline_proof(
+    told: TimelineLedger, proof: bytes, target: list[str], tmp_path: Path
 ) -> None:
     grant = told.grant_id.hex()
-    answer = answered(["timeline", *target, "--grant", grant], tmp_path / "proof")
-    assert "complete by the heads of lists, 4 files" in answer["complete"]
+    answer = run_query(["timeline", *target, "--grant", grant], tmp_path / "proof")
+    assert "complete by list proofs, 4 files" in answer["complete"]
     names = sorted(path.name for path in (tmp_path / "proof").iterdir())
     beside = [f"record-{each.hex()}.json" for each in (told.strangers, told.question)]
     assert names == sorted(["timeline.json", "voters.json", *beside])
@@ -265,9 +275,9 @@ def test_the_answer_about_a_grant_comes_with_its_timeline(
     assert (tmp_path / "proof" / "timeline.json").read_bytes() == proof
 
 
-def test_what_no_list_proves_comes_with_the_whole_ledger(target: list[str], tmp_path: Path) -> None:
+def test_query_without_list_proof_writes_whole_ledger(target: list[str], tmp_path: Path) -> None:
     question = ["activity", *target, "--department", "health"]
-    answer = answered(question, tmp_path / "proof")
+    answer = run_query(question, tmp_path / "proof")
     assert answer["complete"].endswith(
         f"enclosed in {tmp_path / 'proof'}: there is no shorter proof of it"
     )
@@ -280,8 +290,8 @@ def test_what_no_list_proves_comes_with_the_whole_ledger(target: list[str], tmp_
     assert again["rows"] == answer["rows"] and again["root"] == answer["root"]
 
 
-def test_the_commands_prove_a_timeline_and_what_is_none(
-    told: Told, proof: bytes, target: list[str], tmp_path: Path
+def test_commands_prove_timeline_and_unknown_grant_is_unprovable(
+    told: TimelineLedger, proof: bytes, target: list[str], tmp_path: Path
 ) -> None:
     run = CliRunner().invoke
     made = tmp_path / "timeline.json"

@@ -1,4 +1,4 @@
-"""Voters that change: the voter chain of proofs, and forks around a change (scenario A11)."""
+"""Voter changes: the voter chain of proofs, and forks around a change (scenario A11)."""
 
 import json
 import random
@@ -39,7 +39,7 @@ def consortium() -> Consortium:
 
 @pytest.fixture(scope="module")
 def trunk(consortium: Consortium) -> Branch:
-    """A ledger in which it is decided, and not yet executed, that tourism takes a seat."""
+    """Return a ledger on which adding tourism as a voter is decided but not yet executed."""
     branch = Branch(consortium)
     ids = dict(zip(consortium.departments, consortium.node_ids, strict=True))
     branch.block(dataset(consortium, "health", "first"))
@@ -49,7 +49,7 @@ def trunk(consortium: Consortium) -> Branch:
 
 
 def changed(trunk: Branch) -> Branch:
-    """The same with the change executed and certified."""
+    """Return the same ledger with the change executed and certified."""
     branch = trunk.copy()
     branch.change_voters()
     branch.certify(BOTH)
@@ -64,14 +64,14 @@ def codes(branch: Branch) -> list[str]:
     return [finding.code for finding in Verifier(branch.genesis, branch).run().findings]
 
 
-def named(*branches: Branch) -> tuple[str, ...]:
+def accused_departments(*branches: Branch) -> tuple[str, ...]:
     genesis = branches[0].genesis
     found = find_equivocations(genesis_signatories(genesis.genesis), genesis.ledger_id, branches)
     return check_evidence(build_evidence_file(found, genesis), genesis).departments if found else ()
 
 
 def proof_of_last(branch: Branch) -> tuple[bytes, bytes]:
-    """The proof of the last record, and the voter chain."""
+    """Return the proof of the last record, and the voter chain."""
     prover = Prover(branch.genesis, branch)
     ids = [key[1:] for key, _ in branch.scan(b"r", b"s")]
     places = {each: branch.values[store_keys.record_key(each)] for each in ids}
@@ -81,7 +81,7 @@ def proof_of_last(branch: Branch) -> tuple[bytes, bytes]:
 # Proofs.
 
 
-def test_a_proof_after_a_change_needs_the_voter_chain(trunk: Branch) -> None:
+def test_proof_after_voter_change_requires_voter_chain(trunk: Branch) -> None:
     branch = changed(trunk)
     assert codes(branch) == []
     proof, chain = proof_of_last(branch)
@@ -99,13 +99,13 @@ def test_a_proof_after_a_change_needs_the_voter_chain(trunk: Branch) -> None:
     assert check_proof(proof, branch.genesis, chain).signers == ("health", "tourism")
 
 
-def test_a_ledger_without_changes_has_an_empty_chain(trunk: Branch) -> None:
+def test_ledger_without_voter_changes_has_empty_chain(trunk: Branch) -> None:
     proof, chain = proof_of_last(trunk)
     assert json.loads(chain)["changes"] == []
     assert check_proof(proof, trunk.genesis) == check_proof(proof, trunk.genesis, chain)
 
 
-def test_a_chain_with_any_byte_changed_is_refused(trunk: Branch) -> None:
+def test_chain_with_any_byte_changed_is_rejected(trunk: Branch) -> None:
     _, chain = proof_of_last(changed(trunk))
     pick = random.Random(11)
     accepted = []
@@ -124,7 +124,7 @@ def parsed(chain: bytes) -> VoterChain:
     return decode_canonical_json(chain, VoterChain, what="chain", bytes_max=CHAIN_BYTES_MAX)
 
 
-def test_a_chain_in_another_order_or_with_a_block_twice_is_refused(trunk: Branch) -> None:
+def test_chain_with_reordered_or_duplicate_block_is_rejected(trunk: Branch) -> None:
     whole = parsed(proof_of_last(changed(trunk))[1])
     one, two = whole.changes
     for changes in ((two, one), (one, one), (one, two, two)):
@@ -139,8 +139,8 @@ def test_a_chain_in_another_order_or_with_a_block_twice_is_refused(trunk: Branch
 # Scenario A11.
 
 
-def test_a_change_that_no_old_voter_signed_counts_for_nothing(trunk: Branch) -> None:
-    """Counter-example a: those who come in sign themselves in, and then go on."""
+def test_change_not_signed_by_old_voters_is_rejected(trunk: Branch) -> None:
+    """Counterexample a: the incoming voters certify their own admission and continue."""
     outsiders = ("tourism", "transport")
     branch = trunk.copy()
     branch.change_voters()
@@ -164,8 +164,8 @@ def test_a_change_that_no_old_voter_signed_counts_for_nothing(trunk: Branch) -> 
             TrustRoot(trunk.genesis, msgspec.structs.replace(genuine, changes=(change,)).to_json())
 
 
-def test_no_two_majorities_of_a_change_are_without_a_common_voter() -> None:
-    """Counter-example b: of four voters, each branch removes one of the others' and signs it."""
+def test_quorums_of_conflicting_changes_always_intersect() -> None:
+    """Counterexample b: of four voters, each branch removes one of the other's."""
     four = Consortium(voter_count=4)
     ids = dict(zip(four.departments, four.node_ids, strict=True))
     trunk = Branch(four)
@@ -185,21 +185,21 @@ def test_no_two_majorities_of_a_change_are_without_a_common_voter() -> None:
         assert Verifier(branch.genesis, branch).run().certified == trunk.checkpoint
 
 
-def test_an_honest_department_is_not_named_for_a_key_that_a_false_branch_gave_it(
+def test_honest_department_is_not_accused_for_key_from_forged_branch(
     trunk: Branch,
 ) -> None:
-    """Counter-example c: the attacker's own key signs both, under a name that is not its."""
+    """Counterexample c: the attacker's key signs both branches under a false name."""
     attacker = trunk.consortium.checkpoint_signer("nobody")
     one, other = trunk.copy(), trunk.copy()
     for branch, name in ((one, "one"), (other, "other")):
         branch.block(dataset(trunk.consortium, "health", name), log=False)
         certificate = branch.certify(("civil-affairs", "nobody"))
         assert attacker.public_key in {entry.node_id for entry in certificate.signers}
-    assert named(one, other) == ("civil-affairs",)
+    assert accused_departments(one, other) == ("civil-affairs",)
 
 
-def test_a_change_without_certificate_is_not_skipped(trunk: Branch) -> None:
-    """Counter-example d: a later certificate by the new voters does not heal the gap."""
+def test_uncertified_change_cannot_be_skipped(trunk: Branch) -> None:
+    """Counterexample d: a later certificate does not replace the missing one."""
     branch = changed(trunk)
     del branch.values[store_keys.certificate_key(Height(5))]
     report = Verifier(branch.genesis, branch).run()
@@ -208,8 +208,8 @@ def test_a_change_without_certificate_is_not_skipped(trunk: Branch) -> None:
 
 
 @pytest.mark.parametrize("after", [0, 1, 2])
-def test_a_fork_before_within_and_after_a_change_is_attributed(trunk: Branch, after: int) -> None:
-    """Each branch is certified as it has to be; the voters in both certificates are named."""
+def test_fork_before_during_and_after_change_is_attributed(trunk: Branch, after: int) -> None:
+    """Both branches are validly certified. The voters in both certificates are accused."""
     base = trunk.copy()
     for _ in range(after):
         base.change_voters()
@@ -221,14 +221,14 @@ def test_a_fork_before_within_and_after_a_change_is_attributed(trunk: Branch, af
     one.certify(majority)
     other.certify(majority)
     assert codes(one) == codes(other) == ["entry-invalid"]
-    assert named(one, other) == tuple(sorted(majority))
+    assert accused_departments(one, other) == tuple(sorted(majority))
 
 
 # Nodes that joined later.
 
 
 def joined(trunk: Branch, *, by: str) -> tuple[Branch, bytes]:
-    """The ledger with a second node of tourism, proposed by `by`; and its checkpoint key's name."""
+    """Add a second tourism node, proposed by `by`. Returns the ledger and its key name."""
     branch = trunk.copy()
     enrolment = joining_enrolment(branch.genesis.ledger_id, "tourism", 1).signed()
     proposal = branch.consortium.record(
@@ -256,9 +256,7 @@ def evidence_against_both(one: Branch, other: Branch) -> tuple[bytes, tuple[str,
 
 
 @pytest.mark.parametrize("by", ["tourism", "health"])
-def test_a_node_that_joined_later_is_named_by_its_departments_own_word(
-    trunk: Branch, by: str
-) -> None:
+def test_later_node_is_attributed_by_its_departments_own_signature(trunk: Branch, by: str) -> None:
     base, _ = joined(trunk, by=by)
     one, other = base.copy(), base.copy()
     for branch, name in ((one, "mine"), (other, "yours")):
@@ -270,7 +268,9 @@ def test_a_node_that_joined_later_is_named_by_its_departments_own_word(
         certificate = Certificate.of(branch.checkpoint, [entry, own])
         key = store_keys.certificate_key(Height(branch.checkpoint.height))
         branch.values[key] = certificate.to_bytes()
-    assert named(one, other) == ("health",), "without the admission nobody answers for the node"
+    assert accused_departments(one, other) == ("health",), (
+        "without the admission nobody answers for the node"
+    )
     data, departments = evidence_against_both(one, other)
     assert departments == ("health", "tourism")
     content = json.loads(data)
@@ -290,11 +290,11 @@ def test_a_node_that_joined_later_is_named_by_its_departments_own_word(
         if again != data:
             with pytest.raises(InvalidProof):
                 check_evidence(again, trunk.genesis)
-    refuses_admissions(json.loads(data), trunk)
+    assert_invalid_admissions_rejected(json.loads(data), trunk)
 
 
-def refuses_admissions(content: Any, trunk: Branch) -> None:
-    """Each rule of the admissions in an evidence file refuses what breaks it, by its name."""
+def assert_invalid_admissions_rejected(content: Any, trunk: Branch) -> None:
+    """Assert that each admission rule of an evidence file rejects its violation."""
     admission = content["admissions"][0]
     unknown = "ff" * 32
     renamed = [
@@ -323,8 +323,8 @@ def sorted_by_id(accused: list[Any]) -> list[Any]:
     return sorted(accused, key=lambda each: str(each["node_id"]))
 
 
-def test_a_majority_cannot_give_an_honest_department_a_node(trunk: Branch) -> None:
-    """Everybody but tourism enrols a node under its name: that is no word of tourism's."""
+def test_majority_cannot_assign_node_to_honest_department(trunk: Branch) -> None:
+    """All other departments enrol a node under tourism's name, which tourism never signs."""
     branch = trunk.copy()
     enrolment = joining_enrolment(branch.genesis.ledger_id, "tourism", 1).signed()
     names = [name for name in branch.consortium.departments if name != "tourism"]
@@ -347,11 +347,11 @@ def test_a_majority_cannot_give_an_honest_department_a_node(trunk: Branch) -> No
     assert node_id not in collect_signatories(branch.genesis, (branch,))
 
 
-# Departments that genesis does not name.
+# Departments that are not in the genesis.
 
 
 def forked_by(base: Branch, name: str) -> tuple[Branch, Branch]:
-    """Two branches, each cosigned by health and by a node of that department's first keys."""
+    """Return two branches, both cosigned by health and by the department's first node."""
     one, other = base.copy(), base.copy()
     for branch, table in ((one, "mine"), (other, "yours")):
         branch.block(dataset(base.consortium, "health", table), log=False)
@@ -362,7 +362,7 @@ def forked_by(base: Branch, name: str) -> tuple[Branch, Branch]:
     return one, other
 
 
-def test_a_department_that_joined_later_is_named_by_founders_word(trunk: Branch) -> None:
+def test_later_department_is_accused_if_founders_vouch_for_it(trunk: Branch) -> None:
     base = trunk.copy()
     enrolment = joining_enrolment(base.genesis.ledger_id, "fisheries")
     base.decide(AdmitDepartment(enrolment.signed()))
@@ -389,8 +389,8 @@ def test_a_department_that_joined_later_is_named_by_founders_word(trunk: Branch)
             check_evidence(msgspec.json.format(compact, indent=1) + b"\n", trunk.genesis)
 
 
-def test_half_of_the_founders_cannot_vouch_for_anybody(trunk: Branch) -> None:
-    """Two of five, and whoever they bring with them, name nobody."""
+def test_half_of_founders_cannot_vouch_for_department(trunk: Branch) -> None:
+    """Two of five founders, together with the departments they admit, cannot accuse anyone."""
     base = trunk.copy()
     enrolment = joining_enrolment(base.genesis.ledger_id, "fisheries")
     base.decide(AdmitDepartment(enrolment.signed()), ballots=1)
@@ -400,8 +400,8 @@ def test_half_of_the_founders_cannot_vouch_for_anybody(trunk: Branch) -> None:
     assert check_evidence(data, trunk.genesis).vouched_departments == ()
 
 
-def test_no_founder_can_be_given_a_node_by_a_false_admission(trunk: Branch) -> None:
-    """An enrolment under a founder's name, admitted as if it were a new department's."""
+def test_false_admission_cannot_assign_node_to_founder(trunk: Branch) -> None:
+    """An enrolment under a founder's name is admitted as if it were a new department."""
     genesis = trunk.genesis
     enrolment = joining_enrolment(genesis.ledger_id, "tourism", 1).signed()
     names = [name for name in trunk.consortium.departments if name != "tourism"]

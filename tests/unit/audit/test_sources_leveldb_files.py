@@ -6,7 +6,7 @@ import pytest
 from audit.sources import leveldb_files
 
 
-def test_a_block_with_the_highest_compression_ratio_is_accepted() -> None:
+def test_block_with_highest_compression_ratio_is_accepted() -> None:
     content = bytes(2**20)
     assert leveldb_files._decompress(bytes(cramjam.snappy.compress_raw(content))) == content
 
@@ -20,6 +20,6 @@ def test_a_block_with_the_highest_compression_ratio_is_accepted() -> None:
         (b"", "cannot be decompressed"),
     ],
 )
-def test_an_invalid_block_is_rejected(block: bytes, message: str) -> None:
+def test_invalid_block_is_rejected(block: bytes, message: str) -> None:
     with pytest.raises(leveldb_files._ParseError, match=message):
         leveldb_files._decompress(block)

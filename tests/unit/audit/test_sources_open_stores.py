@@ -1,4 +1,4 @@
-"""A store that is open is read through a copy, and nothing that happens to the copy reaches it."""
+"""An open store is read through a copy, and writes to the copy never affect the original."""
 
 from pathlib import Path
 
@@ -7,10 +7,10 @@ from audit.sources.directory import DirectorySource
 from audit.sources.leveldb_files import read_live_files
 
 
-def test_a_table_that_was_written_after_the_manifest_is_never_overwritten(tmp_path: Path) -> None:
-    """LevelDB writes the copy's log into a table. The store may have given its number meanwhile."""
+def test_table_written_after_manifest_is_never_overwritten(tmp_path: Path) -> None:
+    """LevelDB flushes the copy's log to a table whose number the original may have used."""
     store = tmp_path / "store"
-    for turn in range(2):  # the second start writes the first one's log into a table
+    for turn in range(2):  # the second open flushes the first one's log to a table
         opened = leveldb.DB(str(store), create_if_missing=True)
         opened.put(b"turn", b"%d" % turn)
         opened.close()

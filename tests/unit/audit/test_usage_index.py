@@ -1,6 +1,4 @@
-"""`audit.usage_index`: a provider's index of uses, made again by another department from opened
-tags.
-"""
+"""A provider's usage index, and its recount by another department from opened tags."""
 
 from collections.abc import Iterator
 from contextlib import suppress
@@ -57,7 +55,7 @@ from node.storage.leveldb import StateView
 CITY = Consortium(("health", "housing"), voter_count=1, settings=(("index-interval-ms", 1_000),))
 
 UNTIL_MS = START_MS + 12_000
-"""The end of the index: all receipts of `Registry.answer` are earlier."""
+"""The index's cutoff. All receipts from `Registry.answer` are earlier."""
 
 Store = dict[bytes, bytes]
 
@@ -67,7 +65,7 @@ def token(*parts: object) -> bytes:
 
 
 class Registry:
-    """A provider on a real ledger, and what opens its receipts."""
+    """A provider on a real ledger, with the openings of its receipts."""
 
     def __init__(self, folder: Path) -> None:
         self.recorder = LedgerBuilder(folder, CITY)
@@ -75,14 +73,14 @@ class Registry:
         self.write("health", dataset(CITY, "health", "patients", subject="id_number"))
 
     def write(self, department: str, given: Record | tuple[str, object]) -> Record:
-        """Put a record, or one of this kind and body, on the ledger."""
+        """Append a record, or build one from a kind and a body and append it."""
         record = CITY.record(department, *given) if isinstance(given, tuple) else given
         outcome = self.recorder.put(record)
         assert isinstance(outcome, ports.Accepted), outcome
         return record
 
     def grant(self, **changes: object) -> bytes:
-        """Make an approved grant of housing with the key of its tags. Returns its id."""
+        """Create an approved grant for housing with its tag key, and return its id."""
         asked = grant_request(CITY, "housing", "health", "patients")
         if changes:
             body = CONTRACTS["grant.request"].body.decode(bytes(asked.header.body))
@@ -102,7 +100,7 @@ class Registry:
         tag: bytes | None = None,
         epoch: int = 1,
     ) -> None:
-        """One record of exchanges, each about one of so many people, or about that with the tag."""
+        """Write one record of exchanges, each about one of several subjects or the given tag."""
         items = []
         for number in numbers:
             opened = OpenedTags(
@@ -122,19 +120,19 @@ class Registry:
         self.write("health", record)
 
     def prover(self) -> Prover:
-        """A maker of proofs from the ledger."""
+        """Return a prover for the ledger."""
         self.recorder.tick(3)
         return Prover(CITY.genesis_file, self.recorder.store)
 
     def due(self, store: Store, until_ms: int = UNTIL_MS) -> Iterator[ReceiptBatch]:
-        """The lines that an index in the store lacks."""
+        """Return the receipt lines that the stored index does not cover yet."""
         ledger = self.recorder.store
         return iter_pending_batches(
             ledger.get, StateView(ledger), store.get, provider="health", until_ms=until_ms
         )
 
     def index(self, store: Store, *, without: bytes = b"", until_ms: int = UNTIL_MS) -> Store:
-        """Make the index in a store, perhaps without one exchange."""
+        """Build the index in a store, optionally omitting one exchange."""
         for line in self.due(store, until_ms):
             kept = [each for each in line.receipts if each[1].exchange_id != without]
             shown = [self.opened.get(receipt.exchange_id) for _, receipt in kept]
@@ -154,7 +152,7 @@ def registry(tmp_path: Path) -> Iterator[Registry]:
 
 
 @pytest.mark.extended
-def test_another_department_finds_one_use_of_ten_thousand_that_is_left_out(
+def test_recount_finds_one_omitted_access_among_10000(
     registry: Registry,
 ) -> None:
     grant_id = registry.grant()
@@ -200,8 +198,8 @@ def test_another_department_finds_one_use_of_ten_thousand_that_is_left_out(
         registry.prover().omission("health", UNTIL_MS, kept, opened)
 
 
-class Shown:
-    """A provider's index as its nodes show it. They answer so many questions about it."""
+class ServedIndex:
+    """A provider's index as its nodes serve it, for a limited number of requests."""
 
     def __init__(self, store: Store, most: int = 1_000) -> None:
         self._store = store
@@ -215,7 +213,7 @@ class Shown:
         return read_for_peer(self._store.get, key)
 
 
-def test_uses_whose_tags_nobody_can_show_shield_none_that_is_left_out(registry: Registry) -> None:
+def test_accesses_with_unavailable_tags_do_not_mask_omission(registry: Registry) -> None:
     grant_id = registry.grant()
     registry.answer(grant_id, range(300), people=50)
     for number in range(200):
@@ -223,13 +221,13 @@ def test_uses_whose_tags_nobody_can_show_shield_none_that_is_left_out(registry: 
     own = registry.index({})
     del registry.opened[(200).to_bytes(32, "big")]
     store = registry.index({}, without=(250).to_bytes(32, "big"))
-    theirs = Shown(store)
+    theirs = ServedIndex(store)
     found = find_omitted_access(own.get, theirs.get, get_index_summary(store.get)[0])
     assert found is not None and int.from_bytes(found.access[32:], "big") == 250
     assert theirs.asked < 20, "it asks for none of the others"
 
 
-def test_a_provider_that_says_it_cannot_show_many_tags_is_convicted_by_a_later_look(
+def test_false_claim_of_unavailable_tags_is_exposed_by_later_check(
     registry: Registry,
 ) -> None:
     grant_id = registry.grant()
@@ -242,26 +240,28 @@ def test_a_provider_that_says_it_cannot_show_many_tags_is_convicted_by_a_later_l
     found = []
     for seed in range(100):
         with suppress(TimeoutError):
-            found.append(find_omitted_access(own.get, Shown(store, most=50).get, root, seed=seed))
+            found.append(
+                find_omitted_access(own.get, ServedIndex(store, most=50).get, root, seed=seed)
+            )
     assert 0 < len(found) < 100, "some looks end too early"
     assert {each and int.from_bytes(each.access[32:], "big") for each in found} == {250}
 
 
-def test_a_long_list_arrives_in_a_few_answers(
+def test_long_list_is_fetched_in_few_requests(
     registry: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(usage_index, "RESPONSE_ITEMS_MAX", 100)
     grant_id = registry.grant()
     registry.answer(grant_id, range(450), people=1)
     store = registry.index({}, without=bytes(32))
-    theirs = Shown(store)
+    theirs = ServedIndex(store)
     found = find_omitted_access(registry.index({}).get, theirs.get, get_index_summary(store.get)[0])
     assert found is not None and found.access[32:] == bytes(2)
     assert found.tagged == prove_access_list(store.get, grant_id + tag_of(grant_id, 0))
     assert theirs.asked < 10
 
 
-def test_uses_that_a_provider_invents_hide_none_that_it_leaves_out(registry: Registry) -> None:
+def test_fabricated_accesses_do_not_mask_omission(registry: Registry) -> None:
     grant_id = registry.grant()
     registry.answer(grant_id, range(30), people=7)
     theirs = registry.index({}, without=(10).to_bytes(32, "big"))
@@ -276,7 +276,7 @@ def test_uses_that_a_provider_invents_hide_none_that_it_leaves_out(registry: Reg
     assert int.from_bytes(found[0][32:], "big") == 10
 
 
-def test_pages_that_lead_on_for_ever_prove_nothing(registry: Registry) -> None:
+def test_endless_pagination_proves_nothing(registry: Registry) -> None:
     grant_id = registry.grant()
     registry.answer(grant_id, range(3), people=1)
     own = registry.index({})
@@ -284,7 +284,7 @@ def test_pages_that_lead_on_for_ever_prove_nothing(registry: Registry) -> None:
     assert find_omitted_access(own.get, lambda _: page, bytes(32)) is None
 
 
-def test_an_honest_index_leads_from_each_tag_to_its_uses(registry: Registry) -> None:
+def test_honest_index_maps_each_tag_to_its_accesses(registry: Registry) -> None:
     grant_id = registry.grant()
     registry.answer(grant_id, range(30), people=7)
     store = registry.index({})
@@ -300,7 +300,7 @@ def test_an_honest_index_leads_from_each_tag_to_its_uses(registry: Registry) -> 
 
 
 @pytest.mark.parametrize("asked_about", [True, False])
-def test_a_person_gets_all_her_uses_or_that_there_are_none(
+def test_subject_gets_complete_access_list_or_absence_proof(
     registry: Registry, asked_about: bool
 ) -> None:
     grant_id = registry.grant()
@@ -318,10 +318,12 @@ def test_a_person_gets_all_her_uses_or_that_there_are_none(
     with pytest.raises(ProofMismatch):
         other.check("ada", key=TAG_KEY, root=root)
     with pytest.raises(ProofMismatch):
-        msgspec.structs.replace(found, access_list=other.access_list).check("ada", key=TAG_KEY, root=root)
+        msgspec.structs.replace(found, access_list=other.access_list).check(
+            "ada", key=TAG_KEY, root=root
+        )
 
 
-def test_an_index_grows_to_the_same_root_as_one_that_is_made_at_once(registry: Registry) -> None:
+def test_incremental_and_full_builds_have_same_root(registry: Registry) -> None:
     grant_id = registry.grant()
     registry.answer(grant_id, range(20), people=7)
     grown = registry.index({})
@@ -334,7 +336,7 @@ def test_an_index_grows_to_the_same_root_as_one_that_is_made_at_once(registry: R
     )
 
 
-def test_receipts_about_very_many_people_enter_in_parts(
+def test_receipts_with_many_subjects_are_indexed_in_batches(
     registry: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     grant_id = registry.grant()
@@ -351,7 +353,7 @@ def test_receipts_about_very_many_people_enter_in_parts(
     assert get_index_summary(registry.index(store).get) == whole
 
 
-def test_the_root_does_not_depend_on_when_which_grant_entered_the_index(
+def test_root_is_independent_of_grant_indexing_order(
     registry: Registry,
 ) -> None:
     first, second = (
@@ -367,7 +369,7 @@ def test_the_root_does_not_depend_on_when_which_grant_entered_the_index(
     assert get_index_summary(grown.get) == get_index_summary(registry.index({}).get)
 
 
-def test_a_use_whose_tags_are_not_shown_proves_nothing(registry: Registry) -> None:
+def test_access_with_unopened_tags_is_not_evidence(registry: Registry) -> None:
     grant_id = registry.grant()
     registry.answer(grant_id, range(2), people=2)
     opened = registry.opened.pop(bytes(32))
@@ -379,8 +381,8 @@ def test_a_use_whose_tags_are_not_shown_proves_nothing(registry: Registry) -> No
     assert find_omitted_access(registry.index({}).get, lambda _: None, bytes(32)) is None
 
 
-def test_nobody_can_accuse_a_provider_that_could_not_show_the_tags(registry: Registry) -> None:
-    """It lists such a receipt at a key of its own, though somebody has the tags later."""
+def test_provider_with_unavailable_tags_cannot_be_accused(registry: Registry) -> None:
+    """The receipt is listed under its own key, even if another party obtains the tags later."""
     grant_id = registry.grant()
     registry.answer(grant_id, range(3), people=3)
     number = bytes(32)
@@ -410,7 +412,7 @@ def test_nobody_can_accuse_a_provider_that_could_not_show_the_tags(registry: Reg
             registry.prover().omission("health", UNTIL_MS, accusation, opened)
 
 
-def test_a_receipt_whose_tags_are_not_shown_is_counted_and_has_a_key_of_its_own(
+def test_receipt_with_unopened_tags_is_counted_under_own_key(
     registry: Registry,
 ) -> None:
     grant_id = registry.grant()
@@ -425,7 +427,7 @@ def test_a_receipt_whose_tags_are_not_shown_is_counted_and_has_a_key_of_its_own(
     assert [get_index_entry(store.get, key).accesses.count for key in keys] == [0, 1, 1, 0, 0]
 
 
-def test_a_dataset_that_is_carried_elsewhere_hides_no_use(registry: Registry) -> None:
+def test_externally_transported_dataset_hides_no_access(registry: Registry) -> None:
     described = Description("Carried", "", (Field("id_number", "text", "who"),), "id_number")
     offer = DatasetOffer("carried", "personal", "conditional", True, delivery="external")
     published = CITY.record("health", "dataset.publish", offer, document=encode(described))
@@ -442,7 +444,7 @@ def test_a_dataset_that_is_carried_elsewhere_hides_no_use(registry: Registry) ->
     assert get_index_summary(store.get)[1] == 3
 
 
-def test_deferred_uses_enter_the_index_once_their_time_has_come(registry: Registry) -> None:
+def test_deferred_accesses_are_indexed_when_deferral_ends(registry: Registry) -> None:
     ends_ms = UNTIL_MS + 5_000
     grant_id = registry.grant(disclosure="deferred", deferred_until_ms=ends_ms)
     registry.answer(grant_id, range(5), people=5)
@@ -454,7 +456,7 @@ def test_deferred_uses_enter_the_index_once_their_time_has_come(registry: Regist
     assert list(registry.due({}, ends_ms)) == []
 
 
-def test_receipts_after_the_end_belong_to_the_next_index(registry: Registry) -> None:
+def test_receipts_after_cutoff_belong_to_next_index(registry: Registry) -> None:
     grant_id = registry.grant()
     registry.answer(grant_id, range(5), people=5)
     registry.recorder.clock.time_ms = UNTIL_MS
@@ -463,10 +465,10 @@ def test_receipts_after_the_end_belong_to_the_next_index(registry: Registry) -> 
     assert len(list(registry.due({}, UNTIL_MS + 1_000))) == 2
 
 
-def test_a_persons_whole_list_is_checked_against_the_grants_of_the_index(
+def test_subject_access_list_is_checked_against_indexed_grants(
     registry: Registry,
 ) -> None:
-    """A provider that leaves out a grant, or shows another person's uses, is found."""
+    """Detects a provider that omits a grant or returns another subject's accesses."""
     key = VrfKey(bytes(32))
     grants = [registry.grant(), registry.grant(description="another task")]
     for number, grant_id in enumerate(grants):
@@ -497,7 +499,9 @@ def test_a_persons_whole_list_is_checked_against_the_grants_of_the_index(
         (msgspec.structs.replace(whole, covered=shorter, accesses=((found[0],),)), ["ada"]),
         (msgspec.structs.replace(whole, accesses=((found[0], found[0]),)), ["ada"]),
         (
-            msgspec.structs.replace(whole, accesses=((GrantAccesses(found[0].proven, (), (True,)),),)),
+            msgspec.structs.replace(
+                whole, accesses=((GrantAccesses(found[0].proven, (), (True,)),),)
+            ),
             ["ada"],
         ),
         (msgspec.structs.replace(whole, accesses=()), ["ada"]),
@@ -519,7 +523,7 @@ def test_a_persons_whole_list_is_checked_against_the_grants_of_the_index(
             read_access(ledger.get, grant_id, invented)
 
 
-def test_the_indexes_of_all_departments_are_proven_together(registry: Registry) -> None:
+def test_indexes_of_all_departments_are_proved_together(registry: Registry) -> None:
     registry.recorder.clock.time_ms = UNTIL_MS
     registry.write("health", ("subjects.index", SubjectsIndex(UNTIL_MS - 1_000, bytes(32), 0)))
     registry.write("housing", ("subjects.index", SubjectsIndex(UNTIL_MS, token("root"), 2)))

@@ -1,4 +1,4 @@
-"""`concordat` loads a command's modules once it is needed, and can be interrupted while it does."""
+"""`concordat` imports commands lazily and can be interrupted while it does."""
 
 import subprocess
 import sys
@@ -21,7 +21,7 @@ sys.meta_path.insert(0, Interrupting())
 from cli.main import main
 main(sys.argv[2:])
 """
-"""`concordat`, interrupted as it begins to load a module."""
+"""Script that interrupts `concordat` when it starts to import a module."""
 
 
 @pytest.mark.parametrize(
@@ -33,9 +33,7 @@ main(sys.argv[2:])
         ("networkx", ["audit", "graph", "--help"]),
     ],
 )
-def test_an_interrupt_while_modules_are_loaded_ends_in_one_word(
-    module: str, words: list[str]
-) -> None:
+def test_interrupt_during_import_exits_without_traceback(module: str, words: list[str]) -> None:
     done = subprocess.run(
         [sys.executable, "-c", INTERRUPTED, module, *words],
         capture_output=True,
@@ -45,7 +43,7 @@ def test_an_interrupt_while_modules_are_loaded_ends_in_one_word(
     assert (done.returncode, done.stderr.strip()) == (1, "Aborted!")
 
 
-def test_help_names_every_command_and_loads_no_database() -> None:
+def test_help_lists_every_command_without_importing_database() -> None:
     program = (
         "import sys; from cli.main import main; main(['--help'], standalone_mode=False); "
         "databases = {'duckdb', 'networkx', 'audit.sources.leveldb'}; "
@@ -58,7 +56,7 @@ def test_help_names_every_command_and_loads_no_database() -> None:
     assert done.stdout.endswith("[]\n")
 
 
-def test_a_shell_completes_commands_that_are_not_loaded() -> None:
+def test_shell_completion_includes_unloaded_commands() -> None:
     asked = {"_CONCORDAT_COMPLETE": "bash_complete", "COMP_WORDS": "concordat audit ve"}
     done = CliRunner().invoke(main, env=asked | {"COMP_CWORD": "2"}, prog_name="concordat")
     assert done.output == "plain,verify\n"

@@ -1,4 +1,4 @@
-"""X-Road monitoring records: each is used or refused for a reason, and the numbers add up."""
+"""X-Road monitoring import: every record is either used or rejected with a reason."""
 
 import json
 from pathlib import Path
@@ -31,7 +31,7 @@ REAL = (
 
 
 def record(side: str = "Client", message: str = "m-1", **changes: Any) -> dict[str, Any]:
-    """One record of a client's or a producer's security server."""
+    """Return a monitoring record from a client's or producer's security server."""
     made = {
         "securityServerType": side,
         "messageId": message,
@@ -59,7 +59,7 @@ def read(values: list[Any], side: Side = "producer", secret: bytes = SECRET) -> 
     return convert_records(values, side=side, grants=grants, secret=secret, ledger_id=LEDGER)
 
 
-def test_both_halves_make_the_same_commitments_and_nobody_else_can() -> None:
+def test_both_parties_derive_same_commitments_and_outsiders_cannot() -> None:
     values = [record("Client"), record("Producer")]
     receipts, acknowledgements = read(values, "producer"), read(values, "client")
     assert (receipts.read, receipts.used, receipts.paired) == (2, 1, 1)
@@ -90,21 +90,19 @@ def test_both_halves_make_the_same_commitments_and_nobody_else_can() -> None:
         ("failed", record(soapFaultCode="Server.ClientProxy.NetworkError")),
     ],
 )
-def test_a_record_that_says_nothing_of_use_is_refused_for_its_reason(
-    reason: str, value: Any
-) -> None:
+def test_unusable_record_is_rejected_with_reason(reason: str, value: Any) -> None:
     assert parse_record(value) == reason
     found = read([record("Producer"), value])
     assert (found.read, found.used, dict(found.refused)) == (2, 1, {reason: 1})
 
 
-def test_odd_spellings_say_the_same() -> None:
+def test_alternative_spellings_parse_identically() -> None:
     odd = {key.upper(): value for key, value in record(" PRODUCER ").items()}
     odd |= {"REQUESTINTS": "1506183487913", "SUCCEEDED": "True", "MESSAGEISSUE": "None"}
     assert parse_record(odd) == parse_record(record("Producer"))
 
 
-def test_duplicates_contradictions_and_missing_halves_are_told_apart() -> None:
+def test_duplicate_conflicting_and_unpaired_records_are_distinguished() -> None:
     values = [
         record("Producer"),
         record("Producer"),
@@ -127,7 +125,7 @@ def test_duplicates_contradictions_and_missing_halves_are_told_apart() -> None:
     }
 
 
-def test_a_file_is_a_list_an_answer_or_one_object_after_another() -> None:
+def test_file_may_be_list_api_response_or_concatenated_objects() -> None:
     pair = {"client": record("Client"), "producer": record("Producer"), "messageId": "m-1"}
     one = [record("Client"), record("Producer")]
     for text in (
@@ -153,7 +151,7 @@ VALUES = st.recursive(
 
 
 @given(st.lists(VALUES | st.sampled_from([record("Client"), record("Producer")]), max_size=8))
-def test_whatever_is_read_is_used_or_refused_for_a_known_reason(values: list[Any]) -> None:
+def test_any_input_is_used_or_rejected_with_known_reason(values: list[Any]) -> None:
     for side in ("client", "producer"):
         found = read(values, side)  # type: ignore[arg-type]
         assert found.read == len(values) == found.used + found.refused.total()
@@ -161,7 +159,7 @@ def test_whatever_is_read_is_used_or_refused_for_a_known_reason(values: list[Any
 
 
 @pytest.mark.skipif(not REAL.is_dir(), reason="../shared is not here")
-def test_real_records_of_an_x_road_instance_are_paired_and_the_rest_explained() -> None:
+def test_real_xroad_records_are_paired_or_explained() -> None:
     values = [
         value
         for name in ("clean_documents", "more_clean_documents", "clean_processing_documents")

@@ -1,4 +1,4 @@
-"""Elections, one pitfall after another: R2 to R8."""
+"""Leader election: pitfalls R2 to R8, signed consents and clock skew."""
 
 import msgspec
 import pytest
@@ -31,10 +31,10 @@ def vote_for(node: bytes, term: int, *, last: int = 0, last_term: int = 0) -> m.
     return m.VoteRequest(term, last, last_term, 0)
 
 
-# R2, R3: one vote a term, for ever.
+# R2, R3: at most one vote per term.
 
 
-def test_r2_a_vote_leaves_only_when_it_is_durable() -> None:
+def test_r2_vote_is_sent_only_when_durable() -> None:
     node = Node(B)
     node.disk_works = False
     assert node.receive(A, vote_for(A, 5)) == []
@@ -46,7 +46,7 @@ def test_r2_a_vote_leaves_only_when_it_is_durable() -> None:
 
 
 @pytest.mark.parametrize("landed", [False, True])
-def test_r2_at_every_crash_point_a_vote_that_left_is_remembered(landed: bool) -> None:
+def test_r2_sent_vote_survives_every_crash_point(landed: bool) -> None:
     """R2. A node votes twice in a term, or forgets its vote when it restarts."""
     node = Node(B)
     node.disk_works = False
@@ -59,14 +59,14 @@ def test_r2_at_every_crash_point_a_vote_that_left_is_remembered(landed: bool) ->
     assert granted == [(C, m.VoteReply(5, not landed))]
 
 
-def test_r2_a_second_candidate_of_the_term_gets_no_vote_and_the_first_gets_it_again() -> None:
+def test_r2_vote_is_repeated_to_first_candidate_and_denied_to_second() -> None:
     node = Node(B)
     assert node.receive(A, vote_for(A, 5)) == [(A, m.VoteReply(5, True))]
     assert node.receive(C, vote_for(C, 5)) == [(C, m.VoteReply(5, False))]
     assert node.receive(A, vote_for(A, 5)) == [(A, m.VoteReply(5, True))]
 
 
-def test_a_vote_is_not_given_in_a_term_whose_leader_is_known() -> None:
+def test_vote_is_denied_in_term_with_known_leader() -> None:
     node = Node(B, settings=BARE)
     node.receive(A, m.Heartbeat(5, 0, 0))
     assert (node.raft.leader, node.raft.vote) == (A, None)
@@ -74,7 +74,7 @@ def test_a_vote_is_not_given_in_a_term_whose_leader_is_known() -> None:
 
 
 @pytest.mark.parametrize("role", [Role.CANDIDATE, Role.LEADER])
-def test_r3_stepping_down_within_the_term_keeps_the_vote(role: Role) -> None:
+def test_r3_stepping_down_within_term_keeps_vote(role: Role) -> None:
     """R3. A node forgets its vote when it steps down within the term."""
     node = Node(A, settings=NO_PRE_VOTE)
     node.raft.campaign()
@@ -94,7 +94,7 @@ def test_r3_stepping_down_within_the_term_keeps_the_vote(role: Role) -> None:
 # R4, R5: what counts as a vote.
 
 
-def test_r4_a_granted_pre_vote_is_no_vote() -> None:
+def test_r4_pre_vote_does_not_count_as_vote() -> None:
     node = Node(A, FIVE)
     node.raft.campaign()
     assert node.raft.role is Role.PRE_CANDIDATE
@@ -107,7 +107,7 @@ def test_r4_a_granted_pre_vote_is_no_vote() -> None:
     assert (node.raft.role, node.raft.term) == (Role.CANDIDATE, 1)
 
 
-def test_r4_a_vote_is_no_pre_vote() -> None:
+def test_r4_vote_does_not_count_as_pre_vote() -> None:
     node = Node(A, FIVE, term=3)
     node.raft.campaign()
     for voter in (B, C, D, E):
@@ -115,7 +115,7 @@ def test_r4_a_vote_is_no_pre_vote() -> None:
     assert (node.raft.role, node.raft.term) == (Role.PRE_CANDIDATE, 3)
 
 
-def test_r4_answers_to_an_older_round_count_for_nothing() -> None:
+def test_r4_responses_to_older_round_are_ignored() -> None:
     """R4. A candidate counts pre-votes, or votes of an earlier round."""
     node = Node(A, THREE, settings=NO_PRE_VOTE)
     node.raft.campaign()
@@ -129,7 +129,7 @@ def test_r4_answers_to_an_older_round_count_for_nothing() -> None:
     assert node.raft.role is Role.LEADER
 
 
-def test_r4_a_pre_vote_for_another_term_counts_for_nothing() -> None:
+def test_r4_pre_vote_for_other_term_is_ignored() -> None:
     node = Node(A, THREE, term=4)
     node.raft.campaign()
     node.receive(B, pre_vote_granted(B, 3))
@@ -139,7 +139,7 @@ def test_r4_a_pre_vote_for_another_term_counts_for_nothing() -> None:
     assert (node.raft.role, node.raft.term) == (Role.CANDIDATE, 5)
 
 
-def test_r4_becoming_pre_candidate_forgets_votes_and_the_leader() -> None:
+def test_r4_becoming_pre_candidate_resets_votes_and_leader() -> None:
     node = Node(A, FIVE)
     node.receive(B, m.Heartbeat(1, 0, 0))
     node.raft.campaign()
@@ -152,7 +152,7 @@ def test_r4_becoming_pre_candidate_forgets_votes_and_the_leader() -> None:
     assert node.raft.role is Role.CANDIDATE
 
 
-def test_r5_a_vote_that_comes_twice_counts_once() -> None:
+def test_r5_duplicate_vote_counts_once() -> None:
     """R5. A candidate counts the vote of one voter twice."""
     node = Node(A, FIVE, settings=NO_PRE_VOTE)
     node.raft.campaign()
@@ -163,7 +163,7 @@ def test_r5_a_vote_that_comes_twice_counts_once() -> None:
     assert node.raft.role is Role.LEADER
 
 
-def test_votes_of_learners_and_strangers_count_for_nothing() -> None:
+def test_votes_of_learners_and_non_members_are_ignored() -> None:
     node = Node(A, Configuration((A, B, C), (), (D,)), settings=NO_PRE_VOTE)
     node.raft.campaign()
     node.settle()
@@ -172,7 +172,7 @@ def test_votes_of_learners_and_strangers_count_for_nothing() -> None:
     assert node.raft.role is Role.CANDIDATE
 
 
-def test_who_has_no_vote_neither_stands_nor_leads_nor_moves_a_term() -> None:
+def test_non_voter_cannot_campaign_lead_or_advance_term() -> None:
     members = Configuration((A, B, C), (), (D, E))
     own = make_log(1, 2, by=lambda term: A if term == 1 else D)[1].entry
     words: tuple[m.AnyMessage, ...] = (
@@ -193,7 +193,7 @@ def test_who_has_no_vote_neither_stands_nor_leads_nor_moves_a_term() -> None:
             assert (node.raft.term, node.raft.leader, node.raft.last_index) == (1, None, 1), word
 
 
-def test_an_answer_is_not_taken_back_by_a_later_one() -> None:
+def test_later_vote_response_does_not_override_first() -> None:
     ballot = VoteCount()
     ballot.record(B, granted=False)
     ballot.record(B, granted=True)
@@ -205,7 +205,7 @@ def test_an_answer_is_not_taken_back_by_a_later_one() -> None:
     assert ballot.lost(THREE)
 
 
-def test_a_candidate_that_is_outvoted_follows_again_and_keeps_its_vote() -> None:
+def test_defeated_candidate_becomes_follower_and_keeps_vote() -> None:
     node = Node(A, settings=NO_PRE_VOTE)
     node.raft.campaign()
     node.settle()
@@ -217,7 +217,7 @@ def test_a_candidate_that_is_outvoted_follows_again_and_keeps_its_vote() -> None
     assert node.raft.role is Role.FOLLOWER
 
 
-def test_a_pre_candidate_that_is_refused_by_a_quorum_follows_again() -> None:
+def test_pre_candidate_rejected_by_quorum_becomes_follower() -> None:
     node = Node(A, term=2)
     node.raft.campaign()
     node.receive(B, m.PreVoteReply(2, False))
@@ -228,11 +228,11 @@ def test_a_pre_candidate_that_is_refused_by_a_quorum_follows_again() -> None:
     assert node.raft.role is Role.FOLLOWER
 
 
-# R6, R7: terms that drifted apart, and settings that differ.
+# R6, R7: diverged terms and mismatched settings.
 
 
-def test_r6_a_node_with_an_old_term_and_one_with_a_new_one_find_together() -> None:
-    """R6. A node leaves the sender of an older term without an answer."""
+def test_r6_nodes_with_old_and_new_terms_converge() -> None:
+    """R6. A node does not respond to a message from an older term."""
     cluster = Cluster()
     cluster[A].disk.hard = cluster[B].disk.hard = cluster[A].hard_state(5)
     cluster[C].disk.hard = cluster[C].hard_state(1)
@@ -252,7 +252,7 @@ def test_r6_a_node_with_an_old_term_and_one_with_a_new_one_find_together() -> No
         *(m.PreVoteRequest(1, 0, 0, 0), m.VoteRequest(1, 0, 0, 0), m.NewTerm(1)),
     ],
 )
-def test_r6_who_waits_for_an_answer_in_an_older_term_is_shown_the_newer_one(
+def test_r6_request_from_older_term_gets_current_term(
     message: m.AnyMessage,
 ) -> None:
     node = Node(A, term=7)
@@ -269,18 +269,18 @@ def test_r6_who_waits_for_an_answer_in_an_older_term_is_shown_the_newer_one(
     assert (node.raft.role, node.raft.term, node.raft.last_index, node.raft.leader) == before
 
 
-def test_r7_a_node_without_pre_vote_stands_at_once() -> None:
-    """R7. Voters whose terms or settings differ can elect no leader."""
+def test_r7_node_without_pre_vote_campaigns_immediately() -> None:
+    """R7. Voters with different terms or settings cannot elect a leader."""
     node = Node(A, settings=NO_PRE_VOTE)
     sent = node.ticks(10)
     assert (node.raft.role, node.raft.term, node.raft.vote) == (Role.CANDIDATE, 1, A)
     assert sent == [(B, m.VoteRequest(1, 0, 0, 0)), (C, m.VoteRequest(1, 0, 0, 0))]
 
 
-# R8: who is answered while a leader is alive.
+# R8: vote requests while a leader is active.
 
 
-def test_r8_the_old_leader_itself_may_ask_for_a_pre_vote() -> None:
+def test_r8_old_leader_may_request_pre_vote() -> None:
     node = Node(B, term=3)
     node.receive(A, m.Heartbeat(3, 0, 0))
     assert node.receive(C, m.PreVoteRequest(3, 0, 0, 0)) == []
@@ -288,8 +288,8 @@ def test_r8_the_old_leader_itself_may_ask_for_a_pre_vote() -> None:
     assert node.receive(A, m.VoteRequest(4, 0, 0, 0)) == [(A, m.VoteReply(4, True))]
 
 
-def test_r8_a_pre_vote_changes_nothing_at_the_voter() -> None:
-    """R8. A node that grants a pre-vote puts off its own election."""
+def test_r8_granting_pre_vote_does_not_change_voter_state() -> None:
+    """R8. A node that grants a pre-vote postpones its own election."""
     node = Node(B, term=3, jitter_ticks=0)
     node.ticks(9)
     assert node.receive(C, m.PreVoteRequest(3, 0, 0, 0)) == [(C, pre_vote_granted(B, 3))]
@@ -298,10 +298,10 @@ def test_r8_a_pre_vote_changes_nothing_at_the_voter() -> None:
     assert node.raft.role is Role.PRE_CANDIDATE
 
 
-# Who may open a term (rule 4).
+# Starting a term (rule 4).
 
 
-def test_a_term_begins_by_a_majority_of_signatures_and_by_nothing_else() -> None:
+def test_new_term_requires_majority_of_signed_consents() -> None:
     good = consents(9, A, B)
     forged = ((A, good[0][1]), (B, good[0][1]))
     other_term = consents(8, A, B)
@@ -321,7 +321,7 @@ def test_a_term_begins_by_a_majority_of_signatures_and_by_nothing_else() -> None
     assert (node.disk.hard.term, node.disk.hard.consents) == (9, good)
 
 
-def test_a_node_keeps_and_shows_valid_consents_only() -> None:
+def test_node_stores_and_forwards_only_valid_consents() -> None:
     good = consents(9, A, B)
     junk = ((b"", b"x"), *reversed(good), (D, b"x"), good[0])
     node = Node(C, term=8)
@@ -338,14 +338,14 @@ def test_a_node_keeps_and_shows_valid_consents_only() -> None:
     assert asked and all(request.consents == good for request in asked)
 
 
-def test_a_consent_has_the_size_of_an_id_and_a_signature() -> None:
+def test_consent_size_is_node_id_plus_signature() -> None:
     for pair in ((bytes(33), b""), (b"", bytes(65))):
         raw = msgspec.msgpack.encode(m.NewTerm(9, (pair,)))
         with pytest.raises(msgspec.ValidationError):
             msgspec.msgpack.decode(raw, type=m.NewTerm)
 
 
-def test_while_voters_change_a_majority_of_either_set_opens_a_term() -> None:
+def test_majority_of_either_joint_set_can_start_term() -> None:
     joint = Configuration((A, B, C), (C, D, E))
     judge = Node(A).proposals
     for signers, opens in (((A, B), True), ((D, E), True), ((A, D), False), ((C,), False)):
@@ -353,7 +353,7 @@ def test_while_voters_change_a_majority_of_either_set_opens_a_term() -> None:
 
 
 @pytest.mark.parametrize("term", [4, 1_000_000, 2**63 - 1])
-def test_no_word_of_one_voter_moves_a_term(term: int) -> None:
+def test_single_voter_cannot_advance_term(term: int) -> None:
     own = consents(term, B)
     for message in (
         *(m.PreVoteRequest(term, 0, 0, 0, own), m.VoteRequest(term, 0, 0, 0, own)),
@@ -371,7 +371,7 @@ def test_no_word_of_one_voter_moves_a_term(term: int) -> None:
         assert said == ([(B, m.NewTerm(3, consents(3, A, B, C)))] if leads else [])
 
 
-def test_terms_that_were_driven_apart_meet_again() -> None:
+def test_diverged_terms_converge() -> None:
     cluster = Cluster()
     cluster[A].disk.hard = cluster[A].hard_state(5_000_000)
     cluster[B].disk.hard = cluster[B].hard_state(3_000_000)
@@ -383,7 +383,7 @@ def test_terms_that_were_driven_apart_meet_again() -> None:
     assert [node.executed[-1] for node in cluster.nodes.values()] == [b"x"] * 3
 
 
-def test_a_consent_that_its_voter_did_not_sign_counts_as_a_refusal() -> None:
+def test_forged_consent_counts_as_rejection() -> None:
     node = Node(A)
     node.raft.campaign()
     node.receive(B, m.PreVoteReply(0, True, b"anything"))
@@ -396,7 +396,7 @@ def test_a_consent_that_its_voter_did_not_sign_counts_as_a_refusal() -> None:
     ("last", "last_term", "granted"),
     [(2, 2, True), (3, 2, True), (1, 3, True), (1, 2, False), (9, 1, False)],
 )
-def test_votes_and_pre_votes_go_to_logs_that_are_as_good_only(
+def test_votes_and_pre_votes_require_up_to_date_log(
     last: int, last_term: int, granted: bool
 ) -> None:
     for reply, request in (
@@ -410,14 +410,14 @@ def test_votes_and_pre_votes_go_to_logs_that_are_as_good_only(
         assert node.receive(C, request) == [(C, reply)]
 
 
-def test_a_candidate_whose_clock_is_ahead_gets_neither_pre_vote_nor_vote() -> None:
+def test_candidate_with_fast_clock_gets_no_pre_vote_or_vote() -> None:
     node = Node(B, term=4)
     assert node.receive(C, m.PreVoteRequest(4, 0, 0, 1)) == [(C, m.PreVoteReply(4, False))]
     assert node.receive(C, m.VoteRequest(5, 0, 0, 1)) == [(C, m.VoteReply(5, False))]
     assert node.raft.vote is None
 
 
-def test_a_candidate_whose_clock_is_behind_has_to_wait_until_nobody_else_comes() -> None:
+def test_candidate_with_slow_clock_is_elected_only_as_last_resort() -> None:
     node = Node(B, term=4, jitter_ticks=0)
     pre_vote = m.PreVoteRequest(4, 0, 0, -1)
     for _ in range(FALLBACK_TIMEOUTS):
@@ -427,7 +427,7 @@ def test_a_candidate_whose_clock_is_behind_has_to_wait_until_nobody_else_comes()
     assert node.receive(C, m.VoteRequest(5, 0, 0, -1)) == [(C, m.VoteReply(5, True))]
 
 
-def test_a_leader_that_is_heard_makes_a_candidate_whose_clock_is_behind_wait_anew() -> None:
+def test_leader_contact_restarts_delay_for_slow_clock_candidate() -> None:
     node = Node(B, term=4, jitter_ticks=0)
     node.ticks(10 * FALLBACK_TIMEOUTS)
     node.receive(A, m.Heartbeat(5, 0, 0))
@@ -435,7 +435,7 @@ def test_a_leader_that_is_heard_makes_a_candidate_whose_clock_is_behind_wait_ane
     assert node.receive(C, m.PreVoteRequest(5, 0, 0, -1)) == [(C, m.PreVoteReply(5, False))]
 
 
-def test_who_led_makes_a_candidate_whose_clock_is_behind_wait_anew() -> None:
+def test_former_leader_restarts_delay_for_slow_clock_candidate() -> None:
     node = Node(A, jitter_ticks=0)
     node.ticks(10 * FALLBACK_TIMEOUTS)
     node.become_leader()
@@ -445,7 +445,7 @@ def test_who_led_makes_a_candidate_whose_clock_is_behind_wait_anew() -> None:
     assert node.receive(C, m.VoteRequest(term + 1, 9, 9, -1)) == refused
 
 
-def test_a_voter_shields_its_leader_for_one_election_timeout() -> None:
+def test_voter_rejects_candidates_for_one_timeout_after_leader_contact() -> None:
     node = Node(B, jitter_ticks=9)
     node.receive(A, m.Heartbeat(3, 0, 0))
     node.ticks(9)
@@ -454,7 +454,7 @@ def test_a_voter_shields_its_leader_for_one_election_timeout() -> None:
     assert node.receive(C, m.PreVoteRequest(3, 0, 0, 0)) == [(C, pre_vote_granted(B, 3))]
 
 
-def test_a_leader_is_not_deposed_by_whoever_asks_for_votes() -> None:
+def test_vote_request_does_not_depose_leader() -> None:
     for settings, request in (
         (Settings(), m.PreVoteRequest(1, 9, 9, 0)),
         (NO_PRE_VOTE, m.VoteRequest(2, 9, 9, 0)),
@@ -465,14 +465,14 @@ def test_a_leader_is_not_deposed_by_whoever_asks_for_votes() -> None:
         assert (node.raft.role, node.raft.term) == (Role.LEADER, 1)
 
 
-def test_a_leader_gives_way_once_a_majority_has_consented_to_another_term() -> None:
+def test_leader_steps_down_when_majority_consents_to_new_term() -> None:
     node = Node(A)
     node.become_leader()
     assert node.receive(C, m.VoteRequest(2, 9, 9, 0)) == [(C, m.VoteReply(2, True))]
     assert (node.raft.role, node.raft.term) == (Role.FOLLOWER, 2)
 
 
-def test_without_check_quorum_nobody_is_shielded() -> None:
+def test_leader_stickiness_requires_check_quorum() -> None:
     settings = Settings(check_quorum=False)
     follower = Node(B, settings=settings)
     follower.receive(A, m.Heartbeat(3, 0, 0))

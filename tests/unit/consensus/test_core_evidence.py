@@ -1,4 +1,4 @@
-"""Lies: R20, A1, A6 and A12 as far as the core sees them."""
+"""Byzantine leaders and voters, as far as the core detects them: R20, A1, A6 and A12."""
 
 import pytest
 from support.raft_cluster import (
@@ -28,7 +28,7 @@ from consensus.types import NO_HASH
 def proposed(
     log: list[Logged], index: int, data: bytes, *, term: int = 1, by: bytes = A
 ) -> LogEntry:
-    """Another entry for a place in this log, signed by `by`."""
+    """Return a conflicting entry for an index of this log, signed by `by`."""
     previous = log[index - 2].hash if index > 1 else bytes(32)
     signature = SignedProposals(by).sign(term=term, index=index, previous_hash=previous, data=data)
     return LogEntry(term, index, data, by, signature)
@@ -37,8 +37,8 @@ def proposed(
 LOG = make_log(1, 1, 1)
 
 
-def test_a1_two_signed_proposals_for_one_place_are_evidence_and_end_obedience() -> None:
-    """A1. A follower takes two entries that one leader signed for one place."""
+def test_a1_equivocation_yields_evidence_and_leader_is_no_longer_followed() -> None:
+    """A1. A follower accepts two entries that one leader signed for the same index."""
     node = Node(B, term=1)
     node.receive(A, make_append(LOG, term=1, previous=0, last=2))
     second = proposed(LOG, 2, b"other")
@@ -56,7 +56,7 @@ def test_a1_two_signed_proposals_for_one_place_are_evidence_and_end_obedience() 
     assert len(node.evidence) == 1
 
 
-def test_a1_whoever_caught_its_leader_campaigns_and_follows_the_next_one() -> None:
+def test_a1_node_that_detects_equivocation_campaigns_and_follows_next_leader() -> None:
     node = Node(B, term=1)
     node.receive(A, make_append(LOG, term=1, previous=0, last=2))
     node.receive(A, m.Append(1, 1, 1, (proposed(LOG, 2, b"other"),), 0))
@@ -68,7 +68,7 @@ def test_a1_whoever_caught_its_leader_campaigns_and_follows_the_next_one() -> No
     assert node.receive(C, m.Heartbeat(2, 0, 4)) == [(C, m.HeartbeatReply(2, 4))]
 
 
-def test_a1_a_second_proposal_in_one_append_with_good_ones_is_found_too() -> None:
+def test_a1_equivocation_is_detected_among_valid_entries_of_one_append() -> None:
     node = Node(B, term=1)
     node.receive(A, make_append(LOG, term=1, previous=0, last=3))
     second = proposed(LOG, 3, b"other")
@@ -85,7 +85,7 @@ def test_a1_a_second_proposal_in_one_append_with_good_ones_is_found_too() -> Non
         proposed(LOG, 2, b"other", by=C),
     ],
 )
-def test_a1_nothing_that_its_author_did_not_sign_is_evidence(second: LogEntry) -> None:
+def test_a1_forged_entry_is_not_evidence(second: LogEntry) -> None:
     node = Node(B, term=1)
     node.receive(A, make_append(LOG, term=1, previous=0, last=2))
     assert node.receive(A, m.Append(1, 1, 1, (second,), 0)) == []
@@ -100,7 +100,7 @@ TWO = [LOG[0], *make_log(1, 1, data="two", start=entry_point(LOG, 1))]
 LATER = [*TWO, *make_log(2, start=entry_point(TWO, 3), by=lambda term: C)]
 
 
-def test_a1_what_an_earlier_leader_signed_twice_is_evidence_and_the_present_copy_counts() -> None:
+def test_a1_earlier_leaders_equivocation_is_evidence_and_current_copy_wins() -> None:
     node = Node(B, log=ONE, term=1)
     sent = node.receive(C, make_append(LATER, term=2, previous=1, commit=4))
     previous = LOG[0].hash
@@ -110,7 +110,7 @@ def test_a1_what_an_earlier_leader_signed_twice_is_evidence_and_the_present_copy
     assert node.receive(C, m.Heartbeat(2, 4, 0)) == [(C, m.HeartbeatReply(2, 0))]
 
 
-def test_a1_what_is_committed_of_two_is_not_replaced_by_any_leader() -> None:
+def test_a1_committed_one_of_two_equivocating_entries_is_never_replaced() -> None:
     node = Node(B, log=ONE, term=1, commit=2)
     assert node.receive(C, make_append(LATER, term=2, previous=1, commit=4)) == []
     assert [found.refused for found in node.evidence] == [TWO[1].entry]
@@ -118,7 +118,7 @@ def test_a1_what_is_committed_of_two_is_not_replaced_by_any_leader() -> None:
     assert node.receive(C, m.Heartbeat(2, 4, 0)) == []
 
 
-def test_a1_a_copy_of_an_earlier_leader_that_is_forged_replaces_nothing() -> None:
+def test_a1_forged_entry_of_earlier_leader_replaces_nothing() -> None:
     node = Node(B, log=ONE, term=1)
     forged = LogEntry(1, 2, b"x", A, b"forged")
     sent = node.receive(C, m.Append(2, 1, 1, (forged,), 0))
@@ -126,14 +126,14 @@ def test_a1_a_copy_of_an_earlier_leader_that_is_forged_replaces_nothing() -> Non
     assert (node.evidence, node.raft.entry(2)) == ([], ONE[1])
 
 
-def test_a1_a_follower_that_holds_another_log_of_the_same_terms_says_so_by_its_hash() -> None:
+def test_a1_follower_reports_divergent_log_with_same_terms_by_hash() -> None:
     node = Node(B, log=ONE, term=1)
     sent = node.receive(C, make_append(LATER, term=2, previous=3))
     assert sent == [(C, m.AppendReply(2, 3, ONE[2].hash))]
     assert node.raft.last_index == 3
 
 
-def test_a1_a_leader_goes_back_before_the_term_whose_leader_signed_two_logs() -> None:
+def test_a1_leader_backtracks_to_before_equivocating_term() -> None:
     old = make_log(1, 2, 2, by=lambda term: C)
     node = Node(A, log=old, term=2)
     node.become_leader()
@@ -148,7 +148,7 @@ def test_a1_a_leader_goes_back_before_the_term_whose_leader_signed_two_logs() ->
     assert (progress.match, progress.next, progress.flow) == (4, 5, ProgressState.REPLICATE)
 
 
-def test_a1_nodes_that_a_liar_divided_meet_again_under_the_next_leader() -> None:
+def test_a1_nodes_split_by_equivocation_converge_under_next_leader() -> None:
     cluster = Cluster()
     for name, log in ((A, LOG[:1]), (B, ONE), (C, TWO)):
         cluster.nodes[name] = Node(name, THREE, log=log, term=1)
@@ -162,25 +162,25 @@ def test_a1_nodes_that_a_liar_divided_meet_again_under_the_next_leader() -> None
     assert cluster[B].executed[-1] == b"x"
 
 
-def test_a1_an_early_second_proposal_is_evidence_as_well() -> None:
+def test_a1_future_dated_second_proposal_is_also_evidence() -> None:
     node = Node(B, term=1)
     node.receive(A, make_append(LOG, term=1, previous=0, last=2))
     node.receive(A, m.Append(1, 1, 1, (proposed(LOG, 2, b"soon"),), 0))
     assert len(node.evidence) == 1
 
 
-def by_turns(term: int) -> bytes:
-    """Who leads which term in these logs: A the first, B the second, C the third."""
+def log_with_rotating_leaders(term: int) -> bytes:
+    """In these logs A leads the first term, B the second and C the third."""
     return (A, B, C)[term - 1]
 
 
-FIRST = make_log(1, 1, 1, 3, by=by_turns)
-SECOND = [FIRST[0], *make_log(2, 2, 3, start=entry_point(FIRST, 1), by=by_turns)]
-"""C signed the fourth entry of both, with the same data, on what two others proposed before."""
+FIRST = make_log(1, 1, 1, 3, by=log_with_rotating_leaders)
+SECOND = [FIRST[0], *make_log(2, 2, 3, start=entry_point(FIRST, 1), by=log_with_rotating_leaders)]
+"""C signed the fourth entry of both logs, with the same data but different predecessors."""
 
 
 def pair(index: int, other: int) -> Equivocation:
-    """What C signed at `index` of FIRST and at `other` of SECOND."""
+    """Return the entries that C signed at `index` of FIRST and at `other` of SECOND."""
     return Equivocation(
         FIRST[index - 1].entry,
         SECOND[other - 1].entry,
@@ -189,7 +189,7 @@ def pair(index: int, other: int) -> Equivocation:
     )
 
 
-def test_a1_what_was_signed_twice_behind_another_conflict_is_kept_before_it_goes() -> None:
+def test_a1_equivocation_after_another_conflict_is_recorded_before_truncation() -> None:
     node = Node(B, log=FIRST, term=3)
     sent = node.receive(A, make_append(SECOND, term=4, previous=1))
     assert node.evidence == [pair(4, 4)]
@@ -197,7 +197,7 @@ def test_a1_what_was_signed_twice_behind_another_conflict_is_kept_before_it_goes
     assert [node.raft.entry(index) for index in (1, 2, 3, 4)] == SECOND
 
 
-def test_a1_a_leader_that_takes_back_what_it_signed_replaces_nothing_and_is_left() -> None:
+def test_a1_leader_retracting_its_entry_replaces_nothing_and_is_abandoned() -> None:
     node = Node(B, log=FIRST, term=3)
     assert node.receive(C, make_append(SECOND, term=3, previous=1, commit=4)) == []
     assert node.evidence == [pair(4, 4)]
@@ -206,7 +206,7 @@ def test_a1_a_leader_that_takes_back_what_it_signed_replaces_nothing_and_is_left
     assert node.receive(A, m.Heartbeat(4, 0, 0)) == [(A, m.HeartbeatReply(4, 0))]
 
 
-def test_a1_a_leader_takes_nothing_of_its_term_back_also_before_that_is_proved() -> None:
+def test_a1_leader_cannot_retract_entries_of_its_term_even_without_proof() -> None:
     node = Node(B, log=FIRST, term=3)
     assert node.receive(C, make_append(SECOND, term=3, previous=1, last=2)) == []
     assert (node.evidence, node.raft.entry(2), node.raft.last_index) == ([], FIRST[1], 4)
@@ -216,23 +216,23 @@ def test_a1_a_leader_takes_nothing_of_its_term_back_also_before_that_is_proved()
 
 
 @pytest.mark.parametrize("term", [3, 4])
-def test_a1_an_entry_on_which_the_next_does_not_build_is_evidence_by_itself(term: int) -> None:
+def test_a1_entry_that_does_not_chain_to_its_predecessor_is_evidence(term: int) -> None:
     node = Node(B, log=FIRST, term=3)
-    early = make_log(3, start=entry_point(FIRST, 2), by=by_turns)
+    early = make_log(3, start=entry_point(FIRST, 2), by=log_with_rotating_leaders)
     node.receive(C if term == 3 else A, m.Append(term, 2, 1, (early[0].entry,), 0))
     kept, refused = FIRST[3].entry, early[0].entry
     assert node.evidence == [Equivocation(kept, refused, FIRST[2].hash, FIRST[1].hash)]
     assert node.raft.entry(3) == (FIRST[2] if term == 3 else early[0])
 
 
-def test_a1_an_entry_two_places_on_proves_nothing_by_itself() -> None:
+def test_a1_entry_two_indexes_ahead_is_not_evidence_alone() -> None:
     node = Node(B, log=FIRST, term=3)
-    early = make_log(3, start=entry_point(FIRST, 1), by=by_turns)
+    early = make_log(3, start=entry_point(FIRST, 1), by=log_with_rotating_leaders)
     node.receive(A, m.Append(4, 1, 1, (early[0].entry,), 0))
     assert (node.evidence, node.raft.last_index, node.raft.entry(2)) == ([], 2, early[0])
 
 
-def test_a1_what_several_messages_prove_waits_until_it_is_taken() -> None:
+def test_a1_evidence_from_several_messages_is_queued_until_collected() -> None:
     node = Node(B, log=ONE, term=1)
     second = proposed(ONE, 2, b"other")
     node.raft.step(A, m.Append(1, 1, 1, (second,), 0))
@@ -242,22 +242,25 @@ def test_a1_what_several_messages_prove_waits_until_it_is_taken() -> None:
     assert [found.refused for found in node.evidence] == [second, TWO[1].entry]
 
 
-def test_a1_one_piece_for_each_term_is_enough() -> None:
-    log = make_log(1, 2, 2, 3, 3, by=by_turns)
-    other = [log[0], *make_log(2, 2, 3, 3, data="x", start=entry_point(log, 1), by=by_turns)]
+def test_a1_one_piece_of_evidence_per_term_suffices() -> None:
+    log = make_log(1, 2, 2, 3, 3, by=log_with_rotating_leaders)
+    other = [
+        log[0],
+        *make_log(2, 2, 3, 3, data="x", start=entry_point(log, 1), by=log_with_rotating_leaders),
+    ]
     node = Node(B, log=log, term=3)
     node.receive(A, make_append(other, term=4, previous=1))
     assert [found.refused for found in node.evidence] == [other[1].entry, other[3].entry]
 
 
-def test_a1_two_that_led_one_term_have_each_signed_once() -> None:
+def test_a1_two_leaders_of_one_term_are_not_equivocation() -> None:
     other = [FIRST[0], *make_log(2, 2, 3, start=entry_point(FIRST, 1), by=lambda term: B)]
     node = Node(B, log=FIRST, term=3)
     node.receive(A, make_append(other, term=4, previous=1))
     assert (node.evidence, node.raft.entry(4)) == ([], other[3])
 
 
-def test_a1_what_is_forged_behind_another_conflict_is_no_evidence() -> None:
+def test_a1_forged_entry_after_another_conflict_is_not_evidence() -> None:
     forged = LogEntry(3, 4, b"x", C, b"forged")
     node = Node(B, log=FIRST, term=3)
     sent = node.receive(A, m.Append(4, 1, 1, (SECOND[1].entry, SECOND[2].entry, forged), 4))
@@ -265,7 +268,7 @@ def test_a1_what_is_forged_behind_another_conflict_is_no_evidence() -> None:
     assert (node.evidence, node.raft.last_index) == ([], 3)
 
 
-def test_a1_a_later_term_behind_a_committed_entry_is_evidence_beside_the_alarm() -> None:
+def test_a1_later_term_after_committed_entry_yields_evidence_and_alarm() -> None:
     node = Node(B, log=FIRST, term=3, commit=2)
     assert node.receive(A, make_append(SECOND, term=4, previous=1)) == []
     before = FIRST[0].hash
@@ -274,7 +277,7 @@ def test_a1_a_later_term_behind_a_committed_entry_is_evidence_beside_the_alarm()
     assert [node.raft.entry(index) for index in (1, 2, 3, 4)] == FIRST
 
 
-def test_a1_what_two_leaders_of_one_term_signed_replaces_nothing_committed() -> None:
+def test_a1_second_leader_of_one_term_cannot_replace_committed_entry() -> None:
     other = make_log(1, data="other", start=entry_point(LOG, 1), by=lambda term: C)
     node = Node(B, log=LOG, term=1, commit=2)
     assert node.receive(C, m.Append(2, 1, 1, (other[0].entry,), 2)) == []
@@ -283,7 +286,7 @@ def test_a1_what_two_leaders_of_one_term_signed_replaces_nothing_committed() -> 
     assert node.raft.entry(2) == LOG[1]
 
 
-def test_a1_what_is_early_and_signed_twice_is_kept_and_replaces_nothing_yet() -> None:
+def test_a1_future_dated_equivocation_is_recorded_but_replaces_nothing_yet() -> None:
     soon = make_log(1, data="soon", start=entry_point(LOG, 1))
     node = Node(B, log=LOG, term=1)
     (refused,) = messages_of(
@@ -295,7 +298,7 @@ def test_a1_what_is_early_and_signed_twice_is_kept_and_replaces_nothing_yet() ->
     assert len(node.receive(C, m.Heartbeat(2, 0, 0))) == 1
 
 
-def test_entries_that_are_forged_or_of_somebody_else_are_not_taken() -> None:
+def test_forged_entries_and_entries_of_other_proposers_are_rejected() -> None:
     node = Node(B, term=1)
     forged = LogEntry(1, 1, b"x", A, b"forged")
     assert node.receive(A, m.Append(1, 0, 0, (forged,), 0)) == [(A, m.AppendReply(1, 0, NO_HASH))]
@@ -313,10 +316,10 @@ def test_entries_of_earlier_terms_keep_their_proposers() -> None:
     assert node.raft.entry(1).entry.proposer == C
 
 
-# R20, A12: what is committed stays.
+# R20, A12: committed entries are never removed.
 
 
-def test_r20_an_append_that_would_replace_a_committed_entry_is_refused_and_kept() -> None:
+def test_r20_append_replacing_committed_entry_is_rejected_and_recorded() -> None:
     """R20. A follower removes a committed entry."""
     node = Node(B, log=LOG, term=1, commit=2)
     other = [LOG[0], *make_log(2, 2, data="other", start=entry_point(LOG, 1), by=lambda term: C)]
@@ -328,7 +331,7 @@ def test_r20_an_append_that_would_replace_a_committed_entry_is_refused_and_kept(
     assert node.receive(A, m.Heartbeat(3, 0, 0)) == [(A, m.HeartbeatReply(3, 0))]
 
 
-def test_r20_one_forged_append_stops_nobody() -> None:
+def test_r20_forged_append_does_not_halt_node() -> None:
     node = Node(B, log=LOG, term=1, commit=2)
     forged = LogEntry(2, 2, b"x", C, b"forged")
     assert node.receive(C, m.Append(2, 1, 1, (forged,), 2)) == [
@@ -338,15 +341,15 @@ def test_r20_one_forged_append_stops_nobody() -> None:
     assert len(node.receive(C, m.Heartbeat(2, 0, 0))) == 1
 
 
-def test_r20_a_suffix_that_is_not_committed_may_go() -> None:
+def test_r20_uncommitted_suffix_may_be_replaced() -> None:
     node = Node(B, log=LOG, term=1, commit=2)
     other = [*LOG[:2], *make_log(2, data="other", start=entry_point(LOG, 2), by=lambda term: C)]
     assert len(node.receive(C, make_append(other, term=2, previous=2))) == 1
     assert (node.raft.entry(3), node.evidence) == (other[2], [])
 
 
-def test_a12_a_false_committed_is_never_rolled_back_and_stops_nobody_for_ever() -> None:
-    """A12. A leader's false "committed" ends an honest node."""
+def test_a12_false_commit_is_not_rolled_back_and_does_not_halt_cluster() -> None:
+    """A12. A leader's false commit index terminates an honest node."""
     node = Node(B, term=1)
     node.receive(A, make_append(LOG, term=1, previous=0, last=2, commit=2))
     assert node.executed == [b"1@1", b"2@1"]
@@ -362,11 +365,11 @@ def test_a12_a_false_committed_is_never_rolled_back_and_stops_nobody_for_ever() 
     assert node.raft.term == 3
 
 
-# A false vote: no signature proves it (threat-model.md, "A ledger that stops").
+# A false vote cannot be proven by a signature (see the threat model on loss of liveness).
 
 
 class FalseVote(Cluster):
-    """Voters whose leader A lies from now on: it hides entries from D and E, and votes for D."""
+    """A cluster whose leader A turns Byzantine: it hides entries from D and E, and votes for D."""
 
     lies = False
 
@@ -380,10 +383,10 @@ class FalseVote(Cluster):
 
 
 @pytest.mark.parametrize("voters", [FIVE, Configuration((A, B, C, D))])
-def test_one_false_vote_may_stop_an_odd_number_of_voters_and_no_even_one(
+def test_one_false_vote_can_halt_odd_sized_but_not_even_sized_cluster(
     voters: Configuration,
 ) -> None:
-    """Two majorities of an odd number can share the liar alone. No honest node takes back x."""
+    """With an odd size, two majorities may overlap only in A. No honest node rolls back x."""
     cluster = FalseVote(voters)
     cluster.elect(A)
     cluster.tick(12)
@@ -405,10 +408,10 @@ def test_one_false_vote_may_stop_an_odd_number_of_voters_and_no_even_one(
     assert accused == ({D} if voters is FIVE else set())
 
 
-# A6: an honest leader signs one entry for one place.
+# A6: an honest leader signs one entry per index.
 
 
-def test_a6_over_all_its_terms_a_node_signs_one_proposal_for_one_term_and_index() -> None:
+def test_a6_node_signs_one_proposal_per_term_and_index() -> None:
     node = Node(A)
     signed: dict[tuple[int, int], bytes] = {}
     for number in range(6):
@@ -427,7 +430,7 @@ def test_a6_over_all_its_terms_a_node_signs_one_proposal_for_one_term_and_index(
 
 
 @pytest.mark.parametrize("landed", [True, False])
-def test_a6_after_a_crash_between_signing_and_writing_it_signs_nothing_in_that_term(
+def test_a6_node_signs_nothing_in_term_after_crash_between_sign_and_write(
     landed: bool,
 ) -> None:
     """A6. A node signs two blocks for one height."""

@@ -1,4 +1,4 @@
-"""Changing members by joint consensus: R12, R28 to R36, and what the argument in `core` needs."""
+"""Membership changes by joint consensus: R12, R28 to R36, and the safety argument in `core`."""
 
 import pytest
 from support.raft_cluster import (
@@ -32,8 +32,10 @@ WITHOUT_A = Configuration((B, C, D))
 WITHOUT_A_SERVED = Configuration((B, C, D), (), (A,))
 
 
-def changing(enter: Configuration, leave: Configuration) -> Cluster:
-    """A cluster with D and E as learners that A leads; "enter" and "leave" are steps."""
+def cluster_with_learners(enter: Configuration, leave: Configuration) -> Cluster:
+    """Return a cluster led by A, with learners D and E. "enter" and "leave" change the
+    configuration.
+    """
     cluster = Cluster(LEARNING)
     cluster.steps(enter=enter, leave=leave)
     cluster.elect(A)
@@ -55,21 +57,19 @@ def changing(enter: Configuration, leave: Configuration) -> Cluster:
         ((C, D, E), False),
     ],
 )
-def test_while_joint_a_quorum_is_a_majority_of_each_set(
-    agreeing: tuple[bytes, ...], expected: bool
-) -> None:
+def test_joint_quorum_is_majority_of_each_set(agreeing: tuple[bytes, ...], expected: bool) -> None:
     assert is_quorum(JOINT, set(agreeing)) is expected
     others = set(JOINT.voting) - set(agreeing)
     assert is_quorum_impossible(JOINT, others) is not expected
 
 
-def test_a_majority_is_more_than_half_and_nothing_is_no_majority() -> None:
+def test_majority_is_more_than_half_and_never_empty() -> None:
     assert is_majority((A, B, C), {A, B}) and not is_majority((A, B, C), {A})
     assert is_majority((A, B, C, D), {A, B, C}) and not is_majority((A, B, C, D), {A, B})
     assert not is_majority((), {A})
 
 
-def test_what_is_committed_is_what_a_majority_of_each_set_holds() -> None:
+def test_commit_index_requires_majority_of_each_set() -> None:
     match = {A: 9, B: 7, C: 5, D: 3}
     assert quorum_index(THREE, match) == 7
     assert quorum_index(Configuration((A, B)), match) == 7
@@ -79,14 +79,14 @@ def test_what_is_committed_is_what_a_majority_of_each_set_holds() -> None:
     assert quorum_index(Configuration((D, E)), match) == 0
 
 
-def test_a_configuration_knows_who_votes_and_who_takes_part() -> None:
+def test_configuration_lists_voters_and_members() -> None:
     assert JOINT.voting == (A, B, C, D, E)
     assert LEARNING.voting == (A, B, C)
     assert LEARNING.members == (A, B, C, D, E)
     assert WITHOUT_A_SERVED.members == (A, B, C, D)
 
 
-def test_one_configuration_follows_another_by_one_step() -> None:
+def test_configuration_changes_one_step_at_a_time() -> None:
     assert LEARNING.may_become(JOINT) and JOINT.may_become(Configuration((C, D, E)))
     assert THREE.may_become(LEARNING) and LEARNING.may_become(THREE)
     assert JOINT.may_become(Configuration((A, B, C), (C, D, E), (b"x",)))
@@ -98,17 +98,17 @@ def test_one_configuration_follows_another_by_one_step() -> None:
     assert not JOINT.may_become(Configuration((C, D, E), (A, B, C)))
 
 
-def test_a_configuration_that_is_no_step_is_a_mistake_of_the_driver() -> None:
+def test_invalid_configuration_transition_is_driver_error() -> None:
     node = Node(A)
     with pytest.raises(AssertionError, match=r"^one change at a time \(R30\)$"):
         node.raft.adopt(WITHOUT_A)
 
 
-# The whole change.
+# Complete changes.
 
 
-def test_a_change_of_voters_goes_through_both_sets_and_loses_nothing() -> None:
-    cluster = changing(JOINT, Configuration((C, D, E), (), (A, B)))
+def test_voter_change_passes_through_joint_consensus_without_losing_entries() -> None:
+    cluster = cluster_with_learners(JOINT, Configuration((C, D, E), (), (A, B)))
     leader = cluster[A]
     cluster.write(leader, b"1")
     cluster.change(leader, "enter")
@@ -124,9 +124,9 @@ def test_a_change_of_voters_goes_through_both_sets_and_loses_nothing() -> None:
         assert node.raft.configuration == Configuration((C, D, E), (), (A, B))
 
 
-def test_while_joint_neither_old_nor_new_majority_alone_commits_or_elects() -> None:
+def test_old_or_new_majority_alone_cannot_commit_or_elect_while_joint() -> None:
     for missing in ((A, B), (D, E)):
-        cluster = changing(JOINT, FIVE)
+        cluster = cluster_with_learners(JOINT, FIVE)
         cluster.change(cluster[A], "enter")
         cluster.isolate(*missing)
         for node in cluster.nodes.values():
@@ -142,9 +142,9 @@ def test_while_joint_neither_old_nor_new_majority_alone_commits_or_elects() -> N
         cluster.assert_consistent()
 
 
-def test_r29_a_step_is_in_force_nowhere_before_it_has_executed() -> None:
-    """R29. A change of voters is in force before its block is executed."""
-    cluster = changing(JOINT, FIVE)
+def test_r29_change_takes_effect_only_when_applied() -> None:
+    """R29. A change of voters takes effect before its block is executed."""
+    cluster = cluster_with_learners(JOINT, FIVE)
     cluster.isolate(A, D, E)
     leader = cluster[A]
     leader.propose(b"enter", changes_configuration=True)
@@ -162,8 +162,8 @@ def test_r29_a_step_is_in_force_nowhere_before_it_has_executed() -> None:
     assert {node.raft.configuration for node in cluster.nodes.values()} == {LEARNING}
 
 
-def test_the_entry_that_leaves_never_travels_without_the_commit_of_the_one_that_entered() -> None:
-    cluster = changing(JOINT_A_LEAVES, WITHOUT_A_SERVED)
+def test_leave_joint_entry_is_always_sent_with_commit_of_enter_entry() -> None:
+    cluster = cluster_with_learners(JOINT_A_LEAVES, WITHOUT_A_SERVED)
     leader = cluster[A]
     cluster.change(leader, "enter")
     leader.propose(b"leave", changes_configuration=True)
@@ -177,8 +177,8 @@ def test_the_entry_that_leaves_never_travels_without_the_commit_of_the_one_that_
     assert carried and all(commit >= enter for commit in carried)
 
 
-def test_who_holds_the_leaving_entry_campaigns_jointly_even_right_after_a_restart() -> None:
-    cluster = changing(JOINT_A_LEAVES, WITHOUT_A_SERVED)
+def test_node_with_leave_joint_entry_campaigns_jointly_after_restart() -> None:
+    cluster = cluster_with_learners(JOINT_A_LEAVES, WITHOUT_A_SERVED)
     leader = cluster[A]
     cluster.change(leader, "enter")
     cluster.cut |= {(one, A) for one in (B, C, D, E)}
@@ -188,7 +188,7 @@ def test_who_holds_the_leaving_entry_campaigns_jointly_even_right_after_a_restar
     for name in (B, C, D):
         cluster.restart(name)
         node = cluster[name]
-        newest = b"enter" if name == D else b"leave"  # a new voter gets it later (R54)
+        newest = b"enter" if name == D else b"leave"  # a new voter receives it later (R54)
         assert node.raft.entry(node.raft.last_index).entry.data == newest
         assert node.raft.configuration == JOINT_A_LEAVES
     cluster.cut.clear()
@@ -200,8 +200,8 @@ def test_who_holds_the_leaving_entry_campaigns_jointly_even_right_after_a_restar
 
 
 @pytest.mark.parametrize("served", [True, False])
-def test_r12_a_removed_node_that_campaigns_for_ever_disturbs_nobody(served: bool) -> None:
-    """R12. A removed node forces elections although a leader lives."""
+def test_r12_removed_node_campaigning_forever_does_not_disrupt_cluster(served: bool) -> None:
+    """R12. A removed node forces elections although the leader is healthy."""
     cluster = Cluster(Configuration((A, B, C, D)))
     after = Configuration((A, B, C), (), (D,) if served else ())
     cluster.steps(enter=Configuration((A, B, C, D), (A, B, C)), leave=after)
@@ -219,7 +219,7 @@ def test_r12_a_removed_node_that_campaigns_for_ever_disturbs_nobody(served: bool
     assert (cluster[D].raft.configuration == after) is served
 
 
-def test_r12_without_pre_vote_the_leader_is_shielded_too() -> None:
+def test_r12_leader_is_protected_without_pre_vote() -> None:
     node = Node(A, THREE)
     node.become_leader()
     for term in range(2, 9):
@@ -232,7 +232,7 @@ def test_r12_without_pre_vote_the_leader_is_shielded_too() -> None:
 # R28, R30: one change at a time.
 
 
-def test_r28_a_step_waits_for_a_committed_entry_of_the_term() -> None:
+def test_r28_change_requires_committed_entry_of_current_term() -> None:
     node = Node(A, FIVE, log=make_log(1), term=1, commit=1)
     node.become_leader()
     pending = ProposalRefused("change-pending", A)
@@ -251,7 +251,7 @@ def test_r28_a_step_waits_for_a_committed_entry_of_the_term() -> None:
         ((A, B), (A, C)),
     ],
 )
-def test_r28_ongaros_bug_of_changes_by_two_leaders_cannot_happen(
+def test_r28_ongaros_concurrent_membership_change_bug_cannot_happen(
     first: tuple[bytes, ...], second: tuple[bytes, ...]
 ) -> None:
     """R28. A leader changes the voters before it has committed an entry of its term."""
@@ -272,9 +272,9 @@ def test_r28_ongaros_bug_of_changes_by_two_leaders_cannot_happen(
     assert {node.raft.configuration.incoming for node in cluster.nodes.values()} == {second}
 
 
-def test_r30_a_step_waits_until_the_one_before_has_executed() -> None:
+def test_r30_change_waits_until_previous_change_is_applied() -> None:
     """R30. A leader changes the voters while another change is pending."""
-    cluster = changing(JOINT, FIVE)
+    cluster = cluster_with_learners(JOINT, FIVE)
     leader = cluster[A]
     leader.executes = False
     assert leader.raft.propose(b"enter", changes_configuration=True) == 2
@@ -289,7 +289,7 @@ def test_r30_a_step_waits_until_the_one_before_has_executed() -> None:
     assert leader.raft.propose(b"leave", changes_configuration=True) == 4
 
 
-def test_r30_a_new_leader_takes_any_inherited_entry_for_a_step() -> None:
+def test_r30_new_leader_treats_inherited_entries_as_pending_change() -> None:
     node = Node(A, THREE, log=make_log(1, 1), term=1)
     node.become_leader()
     node.executes = False
@@ -306,9 +306,9 @@ def test_r30_a_new_leader_takes_any_inherited_entry_for_a_step() -> None:
 # R31: a leader that removes itself.
 
 
-def test_r31_a_leader_that_leaves_commits_without_itself_and_hands_over() -> None:
-    """R31. A leader that no longer votes leads on."""
-    cluster = changing(JOINT_A_LEAVES, WITHOUT_A_SERVED)
+def test_r31_removed_leader_commits_without_itself_and_transfers_leadership() -> None:
+    """R31. A leader that is no longer a voter stays in office."""
+    cluster = cluster_with_learners(JOINT_A_LEAVES, WITHOUT_A_SERVED)
     leader = cluster[A]
     cluster.change(leader, "enter")
     cluster.isolate(C)
@@ -321,11 +321,11 @@ def test_r31_a_leader_that_leaves_commits_without_itself_and_hands_over() -> Non
     assert messages_of(m.PreVoteRequest, cluster[A].ticks(100)) == []
 
 
-def test_r31_a_leader_that_leaves_and_keeps_leading_is_replaced(
+def test_r31_removed_leader_that_keeps_leading_is_replaced(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(Leader, "_is_voter", True)
-    cluster = changing(JOINT_A_LEAVES, WITHOUT_A_SERVED)
+    cluster = cluster_with_learners(JOINT_A_LEAVES, WITHOUT_A_SERVED)
     for step in ("enter", "leave"):
         cluster.change(cluster[A], step)
     assert cluster[A].raft.role is Role.LEADER
@@ -333,7 +333,7 @@ def test_r31_a_leader_that_leaves_and_keeps_leading_is_replaced(
     assert {cluster[node].raft.leader for node in (B, C, D)} < {B, C, D}
 
 
-def test_r31_nothing_is_committed_by_the_old_quorum_any_more() -> None:
+def test_r31_old_quorum_no_longer_commits() -> None:
     node = Node(A, JOINT_A_LEAVES)
     node.steps = {b"leave": WITHOUT_A}
     node.become_leader()
@@ -352,8 +352,8 @@ def test_r31_nothing_is_committed_by_the_old_quorum_any_more() -> None:
     assert node.raft.commit_index == 3
 
 
-def leaving(*, versions: dict[bytes, int] | None = None) -> tuple[Node, list]:
-    """A leader that has just executed that it votes no more; what it sent then."""
+def removed_leader(*, versions: dict[bytes, int] | None = None) -> tuple[Node, list]:
+    """Return a leader that has just applied its own removal, and the messages that it sent."""
     node = Node(A, JOINT_A_LEAVES)
     node.steps = {b"leave": WITHOUT_A}
     node.become_leader()
@@ -367,8 +367,8 @@ def leaving(*, versions: dict[bytes, int] | None = None) -> tuple[Node, list]:
     return node, node.acknowledge(B, 2)
 
 
-def test_r31_the_best_voter_is_told_and_told_again_until_the_leader_gives_up() -> None:
-    node, sent = leaving()
+def test_r31_timeout_now_is_resent_to_best_voter_until_leader_gives_up() -> None:
+    node, sent = removed_leader()
     now = m.TimeoutNow(1, consents(2, A, B, C, D))
     assert messages_of(m.TimeoutNow, sent, B) == [now] and messages_of(m.TimeoutNow, sent) == [now]
     assert node.raft.transferee == B
@@ -383,17 +383,17 @@ def test_r31_the_best_voter_is_told_and_told_again_until_the_leader_gives_up() -
     assert (node.raft.role, node.raft.leader, node.raft.transferee) == (Role.FOLLOWER, None, None)
 
 
-def test_r31_only_a_voter_that_understands_is_told() -> None:
-    node, sent = leaving(versions={B: 1})
+def test_r31_successor_must_support_leadership_transfer() -> None:
+    node, sent = removed_leader(versions={B: 1})
     assert (node.raft.transferee, messages_of(m.TimeoutNow, sent, B)) == (C, [])
-    node, sent = leaving(versions={B: 1, C: 1})
+    node, sent = removed_leader(versions={B: 1, C: 1})
     assert node.raft.transferee == D
-    node, sent = leaving(versions={B: 1, C: 1, D: 1})
+    node, sent = removed_leader(versions={B: 1, C: 1, D: 1})
     assert (node.raft.role, messages_of(m.TimeoutNow, sent)) == (Role.FOLLOWER, [])
     assert messages_of(m.Append, sent, B)[-1].commit == 2
 
 
-def test_r31_a_voter_that_is_alive_is_better_than_one_that_is_not() -> None:
+def test_r31_responsive_voter_is_preferred_as_successor() -> None:
     node = Node(A, Configuration((A, B, C, D), (B, C, D)))
     node.steps = {b"leave": WITHOUT_A}
     node.become_leader()
@@ -410,7 +410,7 @@ def test_r31_a_voter_that_is_alive_is_better_than_one_that_is_not() -> None:
     assert node.raft.transferee == D
 
 
-def test_r31_a_transfer_that_runs_already_goes_on() -> None:
+def test_r31_transfer_in_progress_continues() -> None:
     node = Node(A, JOINT_A_LEAVES)
     node.steps = {b"leave": WITHOUT_A}
     node.become_leader()
@@ -424,12 +424,12 @@ def test_r31_a_transfer_that_runs_already_goes_on() -> None:
     assert (node.raft.configuration, node.raft.transferee) == (WITHOUT_A, C)
 
 
-# R32, R35: who votes, who campaigns, who is served.
+# R32, R35: which nodes vote, campaign and receive entries.
 
 
-def test_r32_a_learner_that_does_not_know_that_it_votes_answers_when_asked() -> None:
-    """R32. A new voter does not vote because it has not yet heard that it may."""
-    cluster = changing(JOINT, FIVE)
+def test_r32_learner_unaware_of_its_promotion_still_votes() -> None:
+    """R32. A new voter does not vote because it has not yet learned of its promotion."""
+    cluster = cluster_with_learners(JOINT, FIVE)
     leader = cluster[A]
     cluster.cut |= {(other, D) for other in cluster.nodes} | {(other, E) for other in cluster.nodes}
     leader.propose(b"enter", changes_configuration=True)
@@ -443,7 +443,7 @@ def test_r32_a_learner_that_does_not_know_that_it_votes_answers_when_asked() -> 
     assert new.raft.configuration == JOINT and new.node_id in (B, C)
 
 
-def test_r32_a_learner_that_lost_its_leader_grants_at_once() -> None:
+def test_r32_learner_without_leader_grants_vote_immediately() -> None:
     node = Node(D, LEARNING)
     node.receive(A, m.Heartbeat(1, 0, 0))
     node.ticks(30)
@@ -453,7 +453,7 @@ def test_r32_a_learner_that_lost_its_leader_grants_at_once() -> None:
     assert node.receive(B, m.VoteRequest(2, 0, 0, 0)) == [(B, m.VoteReply(2, True))]
 
 
-def test_a_learner_gets_everything_counts_for_nothing_and_never_campaigns() -> None:
+def test_learner_receives_entries_but_never_counts_or_campaigns() -> None:
     cluster = Cluster(LEARNING)
     leader = cluster.elect(A)
     cluster.isolate(B, C)
@@ -469,9 +469,9 @@ def test_a_learner_gets_everything_counts_for_nothing_and_never_campaigns() -> N
     assert {cluster[name].raft.term for name in (D, E)} == {1}
 
 
-def test_r35_a_node_that_is_to_leave_votes_until_the_step_has_executed() -> None:
-    """R35. A node stops while it still votes."""
-    cluster = changing(JOINT_A_LEAVES, WITHOUT_A_SERVED)
+def test_r35_departing_node_votes_until_change_is_applied() -> None:
+    """R35. A node shuts down while it is still a voter."""
+    cluster = cluster_with_learners(JOINT_A_LEAVES, WITHOUT_A_SERVED)
     cluster.change(cluster[A], "enter")
     cluster[A].raft.step_down()
     cluster.down |= {C, E}
@@ -479,8 +479,8 @@ def test_r35_a_node_that_is_to_leave_votes_until_the_step_has_executed() -> None
     assert cluster.wait_for_leader().node_id in (A, B, D)
 
 
-def test_r35_a_step_that_is_rolled_back_was_never_in_force() -> None:
-    cluster = changing(JOINT_A_LEAVES, WITHOUT_A_SERVED)
+def test_r35_rolled_back_change_never_took_effect() -> None:
+    cluster = cluster_with_learners(JOINT_A_LEAVES, WITHOUT_A_SERVED)
     cluster.change(cluster[A], "enter")
     cluster.isolate(A)
     cluster[A].propose(b"leave", changes_configuration=True)
@@ -493,7 +493,7 @@ def test_r35_a_step_that_is_rolled_back_was_never_in_force() -> None:
     assert b"leave" not in cluster[A].executed
 
 
-def test_r35_late_answers_and_a_late_nomination_of_a_retired_node_have_no_effect() -> None:
+def test_r35_late_responses_and_timeout_now_of_retired_node_have_no_effect() -> None:
     node = Node(B, WITHOUT_A)
     node.become_leader()
     node.propose(b"x")
@@ -512,8 +512,8 @@ def test_r35_late_answers_and_a_late_nomination_of_a_retired_node_have_no_effect
     assert (retired.raft.role, retired.raft.term) == (Role.FOLLOWER, 1)
 
 
-def test_a_node_that_left_is_served_until_the_driver_names_it_no_more() -> None:
-    cluster = changing(JOINT_A_LEAVES, WITHOUT_A_SERVED)
+def test_removed_voter_receives_entries_until_driver_drops_it() -> None:
+    cluster = cluster_with_learners(JOINT_A_LEAVES, WITHOUT_A_SERVED)
     cluster.change(cluster[A], "enter")
     cluster.change(cluster[A], "leave")
     cluster.tick(3)
@@ -526,7 +526,7 @@ def test_a_node_that_left_is_served_until_the_driver_names_it_no_more() -> None:
     assert leader.raft.progress(A) is None
 
 
-def test_adopting_keeps_what_is_known_of_peers_that_stay() -> None:
+def test_adopt_keeps_progress_of_remaining_peers() -> None:
     node = Node(A, LEARNING)
     node.become_leader()
     node.acknowledge(B, 1)
@@ -540,7 +540,7 @@ def test_adopting_keeps_what_is_known_of_peers_that_stay() -> None:
     assert new is not None and (new.match, new.next, new.flow) == (0, 2, ProgressState.PROBE)
 
 
-def test_adopting_looks_again_at_commit_reads_and_refusals() -> None:
+def test_adopt_reevaluates_commit_reads_and_rejections() -> None:
     four = Configuration((A, B, C, D), (A, B))
     node = Node(A, four)
     node.steps = {}
@@ -562,7 +562,7 @@ def test_adopting_looks_again_at_commit_reads_and_refusals() -> None:
     assert [(read.token, read.index) for read in node.reads] == [(7, 1)]
 
 
-def test_a_refusal_for_time_by_a_node_that_left_counts_no_more() -> None:
+def test_clock_rejection_by_removed_node_is_discarded() -> None:
     node = Node(A, Configuration((A, B, C, D), (A, B, C)))
     node.become_leader()
     early = m.AppendRefused(1, 0, 0, 0, True)
@@ -575,12 +575,12 @@ def test_a_refusal_for_time_by_a_node_that_left_counts_no_more() -> None:
     assert node.raft.role is Role.FOLLOWER
 
 
-# R54: somebody can always be elected while voters change.
+# R54: a leader can always be elected during a membership change.
 
 
-def test_r54_a_new_voter_that_some_do_not_know_yet_cannot_block_elections() -> None:
-    """C would ignore D, and D would refuse B if its own log were longer than B's."""
-    cluster = changing(Configuration((A, B, C), (A, B, C, D), (E,)), LEARNING)
+def test_r54_new_voter_unknown_to_some_nodes_cannot_block_elections() -> None:
+    """C would ignore D, and D would reject B if its own log were longer than B's."""
+    cluster = cluster_with_learners(Configuration((A, B, C), (A, B, C, D), (E,)), LEARNING)
     leader = cluster[A]
     cluster.isolate(C)
     cluster.change(leader, "enter")
@@ -593,8 +593,8 @@ def test_r54_a_new_voter_that_some_do_not_know_yet_cannot_block_elections() -> N
     assert cluster.wait_for_leader().node_id == B
 
 
-def test_r54_a_new_voter_first_leaves_it_to_the_others_to_lead() -> None:
-    cluster = changing(JOINT, Configuration((C, D, E), (), (A, B)))
+def test_r54_new_voter_initially_defers_to_other_candidates() -> None:
+    cluster = cluster_with_learners(JOINT, Configuration((C, D, E), (), (A, B)))
     leader = cluster[A]
     cluster.change(leader, "enter")
     assert leader.raft.transfer(D) is not None
@@ -612,14 +612,14 @@ def test_r54_a_new_voter_first_leaves_it_to_the_others_to_lead() -> None:
     ("joint", "behind"),
     [(Configuration((A, B, C), (A, C, D)), C), (Configuration((A, B, C), (D, E)), None)],
 )
-def test_r54_new_voters_lead_if_only_a_voter_that_left_heard_that_the_change_is_complete(
+def test_r54_new_voters_lead_if_only_removed_voter_saw_change_complete(
     joint: Configuration, behind: bytes | None
 ) -> None:
-    """R54. While voters change, nobody is left who can be elected.
+    """R54. No node can be elected during a membership change.
 
-    B votes no more, and C has an older log, or gets no vote from B.
+    B is no longer a voter, and C either has an older log or gets no vote from B.
     """
-    cluster = changing(joint, Configuration(joint.incoming, (), (B,)))
+    cluster = cluster_with_learners(joint, Configuration(joint.incoming, (), (B,)))
     leader = cluster[A]
     cluster.change(leader, "enter")
     if behind is not None:
@@ -638,8 +638,8 @@ def test_r54_new_voters_lead_if_only_a_voter_that_left_heard_that_the_change_is_
     assert new.node_id in (D, E) and new.executed[-1] == b"x"
 
 
-def test_r54_a_new_voter_that_has_to_lead_hands_over_to_a_voter_that_all_know() -> None:
-    cluster = changing(Configuration((A, B, C), (A, B, C, D), (E,)), LEARNING)
+def test_r54_elected_new_voter_transfers_to_voter_known_to_all() -> None:
+    cluster = cluster_with_learners(Configuration((A, B, C), (A, B, C, D), (E,)), LEARNING)
     cluster.isolate(C)
     cluster.change(cluster[A], "enter")
     cluster.down |= {A, B}
@@ -656,8 +656,8 @@ def test_r54_a_new_voter_that_has_to_lead_hands_over_to_a_voter_that_all_know() 
     assert cluster[C].raft.configuration.incoming
 
 
-def test_r54_who_cannot_be_elected_gets_an_entry_once_a_majority_holds_it() -> None:
-    """An entry of an earlier term may be overwritten although a majority holds it (R1)."""
+def test_r54_unelectable_node_gets_entry_only_after_majority_has_it() -> None:
+    """An entry of an earlier term may be overwritten even if a majority has it (R1)."""
     node = Node(A, LEARNING, log=make_log(1), term=1)
     sent = node.become_leader()
     sent += node.acknowledge(B, 1)
@@ -674,8 +674,8 @@ def test_r54_who_cannot_be_elected_gets_an_entry_once_a_majority_holds_it() -> N
     ] == [b"x"]
 
 
-def test_r54_a_voter_that_leaves_does_not_alone_get_an_entry_after_that() -> None:
-    """C would need its vote, because C has not heard that the change is complete."""
+def test_r54_departing_voter_is_never_sole_recipient_of_later_entry() -> None:
+    """C would need its vote, because C has not learned that the change is complete."""
     node = Node(A, Configuration((A, B, C), (A, C, D)))
     node.steps = {b"leave": Configuration((A, C, D), (), (B,))}
     node.become_leader()
@@ -692,11 +692,11 @@ def test_r54_a_voter_that_leaves_does_not_alone_get_an_entry_after_that() -> Non
     assert messages_of(m.Append, node.acknowledge(D, 3), B)
 
 
-# R36: who comes back with nothing is somebody else.
+# R36: a node that lost its store is a different node.
 
 
-def test_r36_a_node_without_its_log_is_not_elected_by_those_who_have_it() -> None:
-    """Whether it may vote is the driver's to know: nothing in an empty store tells (A7)."""
+def test_r36_node_with_lost_log_is_not_elected_by_nodes_that_have_it() -> None:
+    """The driver decides whether it may vote, since an empty store gives no indication (A7)."""
     cluster = Cluster()
     leader = cluster.elect(A)
     cluster.write(leader, b"x")
@@ -708,7 +708,7 @@ def test_r36_a_node_without_its_log_is_not_elected_by_those_who_have_it() -> Non
     assert cluster[B].raft.vote is None
 
 
-def test_a_core_starts_with_the_configuration_it_is_given() -> None:
+def test_core_starts_with_given_configuration() -> None:
     raft = Raft(
         node_id=A,
         settings=Settings(),
@@ -722,7 +722,7 @@ def test_a_core_starts_with_the_configuration_it_is_given() -> None:
     assert (raft.transferee, raft.progress(B), raft.role) == (None, None, Role.FOLLOWER)
 
 
-def test_appends_reach_a_new_member_from_the_beginning() -> None:
+def test_new_member_receives_log_from_first_entry() -> None:
     cluster = Cluster(THREE)
     leader = cluster.elect(A)
     cluster.write(leader, b"1", b"2")

@@ -1,4 +1,4 @@
-"""Replication, one pitfall after another: R1, R15 to R19; and the follower's rule."""
+"""Log replication: pitfalls R1 and R15 to R19, and the follower's append rule."""
 
 import pytest
 from support.raft_cluster import (
@@ -29,7 +29,7 @@ LONG = make_log(1, 1, 1, 1, 1, 1, 1, 1, 1)
 
 
 def follower(*terms: int, term: int = 1, commit: int = 0) -> Node:
-    """B with a log of its own, which has heard of A as leader of `term`."""
+    """Return node B with its own log, following A in `term`."""
     node = Node(B, log=make_log(*terms), term=term, commit=commit)
     node.receive(A, m.Heartbeat(term, 0, 0))
     return node
@@ -38,7 +38,7 @@ def follower(*terms: int, term: int = 1, commit: int = 0) -> Node:
 # R1.
 
 
-def test_r1_an_entry_of_an_earlier_term_is_not_committed_by_counting_copies() -> None:
+def test_r1_entry_of_earlier_term_is_not_committed_by_counting_replicas() -> None:
     old = make_log(1, 2)
     node = Node(A, FIVE, log=old, term=3)
     node.become_leader()
@@ -52,8 +52,8 @@ def test_r1_an_entry_of_an_earlier_term_is_not_committed_by_counting_copies() ->
     assert node.raft.commit_index == 3
 
 
-def test_r1_figure_8_the_overwritten_entry_was_never_executed() -> None:
-    """R1. A leader commits an earlier term's entry by counting its copies (Raft §5.4.2)."""
+def test_r1_figure_8_overwritten_entry_was_never_applied() -> None:
+    """R1. A leader commits an earlier term's entry by counting its replicas (Raft §5.4.2)."""
     two = make_log(1, 2)
     three = [two[0], *make_log(3, data="other", start=entry_point(two, 1), by=lambda term: E)]
     cluster = Cluster(FIVE)
@@ -77,11 +77,11 @@ def test_r1_figure_8_the_overwritten_entry_was_never_executed() -> None:
         assert node.executed == [b"1@1", b"other2@3", b""]
 
 
-# R15, R16: what an append may do.
+# R15, R16: effects of an append.
 
 
-def test_r15_a_late_append_removes_nothing() -> None:
-    """R15. An append that comes late removes the entries after it."""
+def test_r15_delayed_append_removes_nothing() -> None:
+    """R15. A delayed append truncates the entries after it."""
     for late in (
         make_append(LONG, term=1, previous=4, last=6),
         make_append(LONG, term=1, previous=4, last=4),
@@ -95,7 +95,7 @@ def test_r15_a_late_append_removes_nothing() -> None:
         assert sent == [(A, m.AppendReply(1, proved, LONG[proved - 1].hash))]
 
 
-def test_r15_a_suffix_that_conflicts_goes_and_one_that_does_not_stays() -> None:
+def test_r15_only_conflicting_suffix_is_truncated() -> None:
     node = follower(1, 1, 2, 2, 2, term=3)
     new = [*make_log(1, 1, 2), *make_log(3, 3, start=entry_point(make_log(1, 1, 2), 3))]
     assert node.receive(A, make_append(new, term=3, previous=2)) == [
@@ -105,8 +105,8 @@ def test_r15_a_suffix_that_conflicts_goes_and_one_that_does_not_stays() -> None:
     assert node.disk.last == 5
 
 
-def test_r16_an_ack_says_no_more_than_the_message_proved() -> None:
-    """R16. A follower acknowledges more than the append proved."""
+def test_r16_ack_covers_only_what_append_matched() -> None:
+    """R16. A follower acknowledges more than the append matched."""
     node = follower(1, 1, 1, 1, 1, 1, 2, 2, 2, term=3)
     kept = make_log(1, 1, 1, 1, 1, 1)
     sent = node.receive(A, m.Append(3, 6, 1, (), 0))
@@ -115,7 +115,7 @@ def test_r16_an_ack_says_no_more_than_the_message_proved() -> None:
     assert node.receive(A, m.Heartbeat(3, 0, 5)) == [(A, m.HeartbeatReply(3, 5))]
 
 
-def test_an_append_whose_previous_entry_is_missing_is_refused_with_a_hint() -> None:
+def test_append_with_missing_previous_entry_is_rejected_with_hint() -> None:
     node = follower(1, 1, 3, 3, term=5)
     assert node.receive(A, m.Append(5, 9, 5, (), 9)) == [(A, m.AppendRefused(5, 9, 4, 3, False))]
     assert node.receive(A, m.Append(5, 4, 2, (), 9)) == [(A, m.AppendRefused(5, 4, 2, 1, False))]
@@ -123,7 +123,7 @@ def test_an_append_whose_previous_entry_is_missing_is_refused_with_a_hint() -> N
     assert node.raft.commit_index == 0
 
 
-def test_an_append_that_contradicts_what_is_committed_before_it_is_ignored() -> None:
+def test_append_contradicting_committed_prefix_is_ignored() -> None:
     node = follower(1, 1, 1, term=5, commit=3)
     for previous in (2, 3):
         assert node.receive(A, m.Append(5, previous, 4, (), 3)) == []
@@ -133,10 +133,10 @@ def test_an_append_that_contradicts_what_is_committed_before_it_is_ignored() -> 
 @pytest.mark.parametrize(
     "terms", [((4, 2),), ((3, 4), (4, 3)), ((3, 4), (3, 4)), ((2, 2),), ((3, 6),), ((3, 0),)]
 )
-def test_entries_with_gaps_or_falling_terms_or_terms_to_come_are_ignored(
+def test_entries_with_gaps_or_decreasing_or_future_terms_are_ignored(
     terms: tuple[tuple[int, int], ...],
 ) -> None:
-    """Each case: (index, term) of the entries that a leader of term 5 sends after (2, 1)."""
+    """Each case lists the (index, term) pairs that a leader of term 5 sends after (2, 1)."""
     log = make_log(1, 1)
     entries = []
     previous = log[1].hash
@@ -151,7 +151,7 @@ def test_entries_with_gaps_or_falling_terms_or_terms_to_come_are_ignored(
     assert node.raft.last_index == 2
 
 
-def test_entries_that_follow_a_good_start_badly_are_all_ignored() -> None:
+def test_append_with_valid_start_and_invalid_tail_is_ignored_entirely() -> None:
     log = make_log(1, 1, 1)
     good, bad = log[1].entry, log[2].entry
     for second in (
@@ -166,10 +166,10 @@ def test_entries_that_follow_a_good_start_badly_are_all_ignored() -> None:
             assert node.raft.last_index == known
 
 
-# R17, R18: what a leader believes of its peers.
+# R17, R18: the leader's progress tracking.
 
 
-def test_r17_a_stale_refusal_moves_nothing_below_what_is_acknowledged() -> None:
+def test_r17_stale_rejection_does_not_move_progress_below_match() -> None:
     node = Node(A, log=make_log(1, 1, 1, 1, 1, 1), term=1)
     node.become_leader()
     node.acknowledge(B, 6)
@@ -181,8 +181,8 @@ def test_r17_a_stale_refusal_moves_nothing_below_what_is_acknowledged() -> None:
     assert (progress.match, progress.next, progress.flow) == (6, 7, ProgressState.PROBE)
 
 
-def test_r17_match_only_grows() -> None:
-    """R17. A leader lowers a match index after a refusal."""
+def test_r17_match_index_is_monotonic() -> None:
+    """R17. A leader lowers a match index after a rejection."""
     node = Node(A, log=make_log(1, 1, 1, 1), term=1)
     node.become_leader()
     progress = node.raft.progress(B)
@@ -194,7 +194,7 @@ def test_r17_match_only_grows() -> None:
     assert seen == [3, 3, 4, 4]
 
 
-def test_r17_a_peer_that_lost_what_it_acknowledged_is_probed_once_a_heartbeat() -> None:
+def test_r17_peer_that_lost_acknowledged_entries_is_probed_once_per_heartbeat() -> None:
     node = Node(A)
     node.become_leader()
     node.acknowledge(B, 1)
@@ -205,7 +205,7 @@ def test_r17_a_peer_that_lost_what_it_acknowledged_is_probed_once_a_heartbeat() 
         assert node.receive(B, m.HeartbeatReply(1, 0)) == [(B, m.Append(1, 1, 1, (), 0))]
 
 
-def test_r17_a_hint_is_no_match() -> None:
+def test_r17_hint_does_not_advance_match_index() -> None:
     node = Node(A, log=make_log(1, 1, 1, 1), term=1)
     node.become_leader()
     node.receive(B, m.AppendRefused(2, 4, 2, 1, False))
@@ -213,7 +213,7 @@ def test_r17_a_hint_is_no_match() -> None:
     assert progress is not None and (progress.match, progress.next) == (0, 3)
 
 
-def test_r18_an_ack_of_an_earlier_term_or_of_another_entry_is_ignored() -> None:
+def test_r18_ack_of_earlier_term_or_other_entry_is_ignored() -> None:
     """R18. A leader counts an acknowledgement of an earlier term."""
     node = Node(A, log=make_log(1, 1), term=4)
     node.become_leader()
@@ -226,7 +226,7 @@ def test_r18_an_ack_of_an_earlier_term_or_of_another_entry_is_ignored() -> None:
     assert node.raft.commit_index == 3
 
 
-def test_answers_of_strangers_are_ignored() -> None:
+def test_responses_of_non_members_are_ignored() -> None:
     node = Node(A)
     node.become_leader()
     assert node.receive(E, m.AppendReply(1, 1, node.raft.entry(1).hash)) == []
@@ -240,7 +240,7 @@ def test_answers_of_strangers_are_ignored() -> None:
 # R19: commit indexes.
 
 
-def test_r19_a_leader_tells_nobody_to_commit_what_they_are_not_known_to_hold() -> None:
+def test_r19_commit_index_sent_to_peer_never_exceeds_its_match_index() -> None:
     node = Node(A, log=make_log(1, 1, 1, 1), term=1)
     node.become_leader()
     node.acknowledge(B, 5)
@@ -251,7 +251,7 @@ def test_r19_a_leader_tells_nobody_to_commit_what_they_are_not_known_to_hold() -
     assert messages_of(m.Heartbeat, heartbeats, C) == [m.Heartbeat(2, 2, 0)]
 
 
-def test_r19_a_follower_commits_by_heartbeat_only_where_its_log_is_the_leaders() -> None:
+def test_r19_follower_commits_by_heartbeat_only_if_log_matches_leaders() -> None:
     """R19. A follower commits entries that it may not share with its leader."""
     node = follower(1, 1, 1, 1, 1, 1, 2, 2, 2, term=3)
     node.receive(A, m.Append(3, 6, 1, (), 9))
@@ -268,7 +268,7 @@ def test_r19_a_follower_commits_by_heartbeat_only_where_its_log_is_the_leaders()
     assert other.raft.commit_index == 3
 
 
-def test_r19_an_append_commits_no_further_than_it_matches() -> None:
+def test_r19_append_commits_only_up_to_matched_index() -> None:
     node = follower(1, 1, 1, 1)
     node.receive(A, make_append(LONG, term=1, previous=1, last=2, commit=9))
     assert node.raft.commit_index == 2
@@ -278,7 +278,7 @@ def test_r19_an_append_commits_no_further_than_it_matches() -> None:
     assert node.raft.commit_index == 6
 
 
-def test_a_commit_is_told_to_everyone_at_once() -> None:
+def test_new_commit_index_is_broadcast_immediately() -> None:
     node = Node(A)
     node.become_leader()
     node.acknowledge(B, 1)
@@ -289,7 +289,7 @@ def test_a_commit_is_told_to_everyone_at_once() -> None:
     assert sent == [(B, m.Append(1, 2, 1, (), 2)), (C, m.Append(1, 2, 1, (), 2))]
 
 
-def test_an_append_that_only_tells_of_a_commit_is_not_answered() -> None:
+def test_commit_only_append_gets_no_response() -> None:
     node = follower(1, 1)
     told = m.Append(1, 2, 1, (), 2)
     assert node.receive(A, told) == []
@@ -297,10 +297,10 @@ def test_an_append_that_only_tells_of_a_commit_is_not_answered() -> None:
     assert node.receive(A, told) == [(A, m.AppendReply(1, 2, node.raft.entry(2).hash))]
 
 
-# The follower's rule as a function.
+# The follower's append rule as a function.
 
 
-def test_an_append_of_what_is_all_there_matches_to_its_end() -> None:
+def test_append_of_existing_entries_matches_to_its_end() -> None:
     log = Log(
         MemoryStorage(entries={e.entry.index: e for e in LONG}, last=9),
         commit=0,
@@ -312,7 +312,7 @@ def test_an_append_of_what_is_all_there_matches_to_its_end() -> None:
     assert received == AppendOutcome(AppendStatus.MATCHED, 5)
 
 
-def test_what_is_not_taken_is_ignored() -> None:
+def test_invalid_appends_are_ignored() -> None:
     entries = {each.entry.index: each for each in LONG}
     kept = MemoryStorage(entries=entries, last=9)
     ignored = AppendOutcome(AppendStatus.IGNORED)
@@ -343,7 +343,7 @@ def test_what_is_not_taken_is_ignored() -> None:
     assert [type(found) for found in received.evidence] == [ReplacementRefused]
 
 
-def test_who_was_probed_while_others_committed_hears_of_the_commit_at_once() -> None:
+def test_peer_leaving_probe_state_gets_missed_commit_immediately() -> None:
     node = Node(A, FIVE)
     node.become_leader()
     node.acknowledge(B, 1)
@@ -355,14 +355,14 @@ def test_who_was_probed_while_others_committed_hears_of_the_commit_at_once() -> 
     assert not progress.in_flight
 
 
-def test_who_is_probed_before_anything_of_the_term_is_committed_is_sent_nothing_empty() -> None:
+def test_probed_peer_gets_no_empty_append_before_first_commit_of_term() -> None:
     node = Node(A, FIVE, log=make_log(1), term=1, commit=1)
     node.become_leader()
     assert node.acknowledge(B, 2) == []
     assert node.raft.commit_index == 1
 
 
-def test_early_entries_are_refused_and_those_before_them_kept() -> None:
+def test_future_dated_entries_are_rejected_and_preceding_entries_kept() -> None:
     proposals = SignedProposals(A)
     log = make_log(1)
     signature = proposals.sign(term=1, index=2, previous_hash=log[0].hash, data=b"soon")
@@ -378,7 +378,7 @@ def test_early_entries_are_refused_and_those_before_them_kept() -> None:
     assert node.raft.commit_index == 2
 
 
-def test_a_leaders_word_that_an_entry_far_ahead_is_committed_is_no_proof() -> None:
+def test_future_dated_entry_is_rejected_even_if_leader_claims_commit() -> None:
     (years,) = make_log(1, data="years ahead")
     node = follower()
     claimed = m.Append(1, 0, 0, (years.entry,), 1)
@@ -387,7 +387,7 @@ def test_a_leaders_word_that_an_entry_far_ahead_is_committed_is_no_proof() -> No
     assert node.snapshot_request == SnapshotRequest(A, EntryPoint(1, 1, years.hash))
 
 
-def test_a_leader_that_a_quorum_finds_early_steps_down() -> None:
+def test_leader_steps_down_when_quorum_rejects_its_clock() -> None:
     node = Node(A, FIVE)
     node.become_leader()
     early = m.AppendRefused(1, 0, 0, 0, True)
@@ -401,7 +401,7 @@ def test_a_leader_that_a_quorum_finds_early_steps_down() -> None:
     assert (node.raft.role, node.raft.term) == (Role.FOLLOWER, 1)
 
 
-def test_a_leader_forgets_after_an_election_timeout_who_found_it_early() -> None:
+def test_clock_rejections_expire_after_election_timeout() -> None:
     node = Node(A, FIVE)
     node.become_leader()
     early = m.AppendRefused(1, 0, 0, 0, True)
@@ -415,7 +415,7 @@ def test_a_leader_forgets_after_an_election_timeout_who_found_it_early() -> None
     assert node.raft.role is Role.LEADER
 
 
-def test_a_peer_that_finds_entries_early_gets_them_again_with_the_next_heartbeat() -> None:
+def test_entries_rejected_as_future_dated_are_resent_with_next_heartbeat() -> None:
     node = Node(A)
     node.become_leader()
     node.acknowledge(B, 1)

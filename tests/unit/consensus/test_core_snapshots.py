@@ -1,4 +1,4 @@
-"""Where the log begins: compaction, offers, installed states (R33, R34, R37 to R41)."""
+"""Log compaction, snapshot offers and snapshot installation (R33, R34, R37 to R41)."""
 
 import pytest
 from support.raft_cluster import (
@@ -36,7 +36,7 @@ JOINT = Configuration((A, B, C), (B, C, D))
 
 
 def compacted_leader(*, length: int = 10, upto: int = 8) -> Node:
-    """A leads term 2 with a log that begins after `upto`; B and C have answered nothing yet."""
+    """Return A as leader of term 2, compacted through `upto`. B and C have not responded yet."""
     node = Node(A, log=TEN[:length], term=1, commit=length)
     node.raft.compact(upto)
     node.settle()
@@ -53,7 +53,7 @@ def offered(node: Node, index: int) -> m.SnapshotOffer:
 # Compaction.
 
 
-def test_compacting_moves_the_beginning_with_the_next_write() -> None:
+def test_compaction_moves_log_start_with_next_write() -> None:
     node = Node(A, log=TEN, term=1, commit=9)
     node.settle()
     node.raft.compact(6)
@@ -69,7 +69,7 @@ def test_compacting_moves_the_beginning_with_the_next_write() -> None:
     assert (node.raft.compacted_index, node.raft.last_index, node.applied) == (6, 10, 9)
 
 
-def test_compacting_twice_or_backwards_changes_nothing() -> None:
+def test_repeated_or_backward_compaction_has_no_effect() -> None:
     node = Node(A, log=TEN, term=1, commit=9)
     node.settle()
     node.raft.compact(6)
@@ -79,7 +79,7 @@ def test_compacting_twice_or_backwards_changes_nothing() -> None:
         assert (node.raft.compacted_index, node.raft.take_unwritten()) == (6, None)
 
 
-def test_only_what_is_executed_is_compacted() -> None:
+def test_only_applied_entries_are_compacted() -> None:
     node = Node(A, log=TEN, term=1, commit=9, applied=5)
     with pytest.raises(AssertionError, match="^only what is executed is compacted$"):
         node.raft.compact(6)
@@ -87,7 +87,7 @@ def test_only_what_is_executed_is_compacted() -> None:
     assert node.raft.compacted_index == 5
 
 
-def test_what_is_not_durable_stays() -> None:
+def test_unpersisted_entries_are_not_compacted() -> None:
     node = Node(B, term=1)
     node.disk_works = False
     node.receive(A, make_append(TEN, term=1, previous=0, last=4, commit=4))
@@ -100,7 +100,7 @@ def test_what_is_not_durable_stays() -> None:
     assert node.raft.compacted_index == 4
 
 
-def test_a_compacted_entry_is_not_read_again_and_the_rest_is() -> None:
+def test_only_entries_after_compaction_point_are_read_again() -> None:
     node = Node(B, term=1)
     node.receive(A, make_append(TEN, term=1, previous=0, commit=10))
     node.raft.compact(4)
@@ -111,7 +111,7 @@ def test_a_compacted_entry_is_not_read_again_and_the_rest_is() -> None:
 
 
 def started(*, commit: int, applied: int) -> Raft:
-    """A core over a log that begins after 6 and ends at 10."""
+    """Return a core whose log contains entries 7 to 10."""
     entries = {logged.entry.index: logged for logged in TEN[6:]}
     return Raft(
         node_id=A,
@@ -124,14 +124,14 @@ def started(*, commit: int, applied: int) -> Raft:
     )
 
 
-def test_a_store_whose_state_is_older_than_its_log_does_not_start() -> None:
+def test_start_fails_if_applied_index_precedes_log_start() -> None:
     with pytest.raises(LogBroken, match="^entries after 5 are to be executed, and are compacted$"):
         started(commit=7, applied=5)
     raft = started(commit=7, applied=6)
     assert (raft.applied_index, raft.commit_index, raft.stable_index) == (6, 7, 10)
 
 
-def test_a_commit_index_outside_the_stored_log_does_not_start() -> None:
+def test_start_fails_if_commit_index_is_outside_stored_log() -> None:
     for commit in (5, 11):
         with pytest.raises(LogBroken, match=f"^commit index {commit} is outside the stored log$"):
             started(commit=commit, applied=5)
@@ -139,7 +139,7 @@ def test_a_commit_index_outside_the_stored_log_does_not_start() -> None:
     assert started(commit=6, applied=8).commit_index == 8
 
 
-def test_appends_from_before_a_followers_beginning_are_answered_with_its_commit() -> None:
+def test_append_before_followers_log_start_gets_its_commit_index() -> None:
     node = Node(B, log=TEN, term=1, commit=8)
     node.raft.compact(6)
     node.settle()
@@ -150,10 +150,10 @@ def test_appends_from_before_a_followers_beginning_are_answered_with_its_commit(
     ]
 
 
-# Offers.
+# Snapshot offers.
 
 
-def test_a_peer_whose_next_entry_is_compacted_is_offered_the_beginning_once() -> None:
+def test_peer_needing_compacted_entry_is_offered_snapshot_once() -> None:
     node = compacted_leader()
     sent = node.receive(B, m.AppendRefused(2, 10, 3, 1, False))
     assert messages_of(m.Append, sent, B)[-1].previous_index == 8
@@ -167,13 +167,13 @@ def test_a_peer_whose_next_entry_is_compacted_is_offered_the_beginning_once() ->
     assert node.receive(B, m.AppendRefused(2, 8, 3, 1, False)) == []
 
 
-def behind_peer(node: Node) -> None:
+def leader_with_lagging_peer(node: Node) -> None:
     node.receive(B, m.AppendRefused(2, 10, 3, 1, False), m.AppendRefused(2, 8, 3, 1, False))
 
 
-def test_an_offer_is_sent_again_after_an_election_timeout_and_on_a_new_connection() -> None:
+def test_offer_is_resent_after_election_timeout_and_on_reconnect() -> None:
     node = compacted_leader()
-    behind_peer(node)
+    leader_with_lagging_peer(node)
     offers = []
     for tick in range(1, 31):
         sent = node.ticks(1)
@@ -184,25 +184,25 @@ def test_an_offer_is_sent_again_after_an_election_timeout_and_on_a_new_connectio
     assert node.settle() == [(B, offered(node, 8))]
 
 
-def test_a_peer_that_arrives_at_the_beginning_is_fed_on_from_there() -> None:
+def test_replication_resumes_when_peer_reaches_log_start() -> None:
     node = compacted_leader()
-    behind_peer(node)
+    leader_with_lagging_peer(node)
     (append,) = messages_of(m.Append, node.acknowledge_at(B, 8), B)
     progress = node.raft.progress(B)
     assert progress is not None and (progress.flow, progress.match) == (ProgressState.REPLICATE, 8)
     assert (append.previous_index, len(append.entries)) == (8, 3)
 
 
-def test_a_peer_that_arrives_further_on_is_fed_from_there() -> None:
+def test_replication_resumes_from_peers_newer_snapshot() -> None:
     node = compacted_leader()
-    behind_peer(node)
+    leader_with_lagging_peer(node)
     (append,) = messages_of(m.Append, node.acknowledge(B, 10), B)
     assert append.previous_index == 10
 
 
-def test_r37_the_beginning_moves_on_while_a_peer_fetches_the_old_one() -> None:
+def test_r37_log_start_advances_while_peer_fetches_older_snapshot() -> None:
     node = compacted_leader()
-    behind_peer(node)
+    leader_with_lagging_peer(node)
     node.raft.compact(9)
     node.settle()
     assert node.receive(B, m.AppendReply(2, 5, TEN[4].hash)) == []
@@ -214,7 +214,7 @@ def test_r37_the_beginning_moves_on_while_a_peer_fetches_the_old_one() -> None:
     assert progress.flow is ProgressState.REPLICATE
 
 
-def test_an_ack_from_before_the_beginning_by_a_peer_that_is_fed_changes_nothing() -> None:
+def test_ack_before_log_start_from_replicating_peer_has_no_effect() -> None:
     node = compacted_leader()
     node.acknowledge(B, 10)
     progress = node.raft.progress(B)
@@ -223,17 +223,17 @@ def test_an_ack_from_before_the_beginning_by_a_peer_that_is_fed_changes_nothing(
     assert (progress.flow, progress.match) == (ProgressState.REPLICATE, 10)
 
 
-def test_an_old_peer_gets_no_offer_and_heartbeats_all_the_same() -> None:
+def test_peer_of_old_version_gets_heartbeats_but_no_offer() -> None:
     node = compacted_leader()
     node.raft.peer_version(B, 1)
-    behind_peer(node)
+    leader_with_lagging_peer(node)
     node.ticks(5)
     node.receive(C, m.HeartbeatReply(2, 0))
     sent = node.ticks(6)
     assert (len(messages_of(m.Heartbeat, sent, B)), messages_of(m.SnapshotOffer, sent)) == (6, [])
 
 
-def test_a_follower_asks_its_driver_for_a_state_it_lacks() -> None:
+def test_follower_requests_missing_snapshot_from_driver() -> None:
     node = Node(B, log=TEN[:3], term=1)
     offer = m.SnapshotOffer(2, 8, 1, TEN[7].hash)
     assert node.receive(A, offer) == []
@@ -245,7 +245,7 @@ def test_a_follower_asks_its_driver_for_a_state_it_lacks() -> None:
     assert node.snapshot_request == SnapshotRequest(A, entry_point(TEN, 8))
 
 
-def test_r38_an_offer_of_what_is_committed_is_answered_with_where_the_node_is() -> None:
+def test_r38_offer_of_committed_index_gets_current_position() -> None:
     node = Node(B, log=TEN, term=2, commit=8)
     for index in (3, 8):
         offer = m.SnapshotOffer(2, index, 1, TEN[index - 1].hash)
@@ -256,7 +256,7 @@ def test_r38_an_offer_of_what_is_committed_is_answered_with_where_the_node_is() 
     assert node.snapshot_request is None
 
 
-def test_an_offer_of_what_the_log_holds_commits_it() -> None:
+def test_offer_matching_log_entry_commits_it() -> None:
     node = Node(B, log=TEN, term=2, commit=3)
     assert node.receive(A, m.SnapshotOffer(2, 8, 1, TEN[7].hash)) == [
         (A, m.AppendReply(2, 8, TEN[7].hash))
@@ -264,20 +264,20 @@ def test_an_offer_of_what_the_log_holds_commits_it() -> None:
     assert (node.snapshot_request, node.raft.commit_index, node.applied) == (None, 8, 8)
 
 
-def test_an_offer_of_another_entry_than_the_log_holds_is_wanted() -> None:
+def test_offer_conflicting_with_log_entry_requests_snapshot() -> None:
     node = Node(B, log=TEN, term=2, commit=3)
     assert node.receive(A, m.SnapshotOffer(2, 8, 2, TEN[7].hash)) == []
     assert node.snapshot_request is not None and node.raft.commit_index == 3
 
 
-# Installing.
+# Snapshot installation.
 
 
 def source() -> Node:
     return Node(A, log=TEN, term=1, commit=9)
 
 
-def test_a_state_replaces_a_log_that_does_not_reach_it() -> None:
+def test_snapshot_replaces_shorter_log() -> None:
     node = Node(B, log=TEN[:3], term=1, vote=C, commit=2)
     node.receive(A, m.Heartbeat(2, 0, 0))
     node.disk_works = False
@@ -299,7 +299,7 @@ def test_a_state_replaces_a_log_that_does_not_reach_it() -> None:
     assert node.executed == [logged.entry.data for logged in TEN]
 
 
-def test_a_state_whose_place_the_log_holds_keeps_what_follows() -> None:
+def test_snapshot_matching_log_entry_keeps_following_entries() -> None:
     node = Node(B, log=TEN, term=1, commit=2)
     node.receive(A, m.Heartbeat(1, 0, 0))
     assert node.load(source(), 8)
@@ -311,7 +311,7 @@ def test_a_state_whose_place_the_log_holds_keeps_what_follows() -> None:
 
 
 @pytest.mark.parametrize("length", [3, 8, 10])
-def test_r33_a_state_replaces_a_log_with_other_entries_whole(length: int) -> None:
+def test_r33_snapshot_replaces_conflicting_log_entirely(length: int) -> None:
     other = make_log(*[1, 1, *[2] * 8], data="other")
     node = Node(B, log=other[:length], term=2)
     assert node.load(source(), 8)
@@ -320,8 +320,8 @@ def test_r33_a_state_replaces_a_log_with_other_entries_whole(length: int) -> Non
     assert node.disk.start == entry_point(TEN, 8)
 
 
-def test_r33_the_configuration_is_the_states_and_not_that_of_any_entry_left_behind() -> None:
-    """R33. A node that installs a state keeps the voters that it had."""
+def test_r33_configuration_comes_from_snapshot_not_from_discarded_entries() -> None:
+    """R33. A node that installs a snapshot keeps its previous voters."""
     phantom = Configuration((A, B, C), (B, C, D))
     node = Node(
         B, log=[*TEN[:2], *make_log(2, data="step", start=entry_point(TEN, 2))], term=2, commit=1
@@ -335,7 +335,7 @@ def test_r33_the_configuration_is_the_states_and_not_that_of_any_entry_left_behi
     assert {to for to, _ in node.settle()} == {A, C}
 
 
-def test_r33_a_state_may_put_any_configuration_in_force_also_at_a_leader() -> None:
+def test_r33_snapshot_may_install_any_configuration_even_on_leader() -> None:
     node = Node(A, log=TEN, term=1, commit=4)
     node.executes = False
     node.become_leader()
@@ -348,7 +348,7 @@ def test_r33_a_state_may_put_any_configuration_in_force_also_at_a_leader() -> No
     assert node.raft.transferee == B
 
 
-def test_r33_a_leader_that_a_state_retires_and_that_can_tell_nobody_steps_down() -> None:
+def test_r33_leader_removed_by_snapshot_steps_down_if_it_has_no_successor() -> None:
     node = Node(A, log=TEN, term=1, commit=4)
     node.executes = False
     node.become_leader()
@@ -359,8 +359,8 @@ def test_r33_a_leader_that_a_state_retires_and_that_can_tell_nobody_steps_down()
     assert node.raft.role is Role.FOLLOWER
 
 
-def test_r34_a_step_that_is_not_executed_is_in_no_state() -> None:
-    """R34. A state is installed with voters that are not yet in force."""
+def test_r34_snapshot_excludes_unapplied_configuration_change() -> None:
+    """R34. A snapshot is installed with a configuration that is not yet in effect."""
     cluster = Cluster(Configuration((A, B, C), (), (D,)))
     cluster.steps(enter=JOINT)
     leader = cluster.elect(A)
@@ -377,8 +377,8 @@ def test_r34_a_step_that_is_not_executed_is_in_no_state() -> None:
 
 
 @pytest.mark.parametrize("index", [1, 4, 5])
-def test_r38_a_state_that_is_not_newer_changes_nothing(index: int) -> None:
-    """R38. An old offer of a state moves the commit index back."""
+def test_r38_stale_snapshot_has_no_effect(index: int) -> None:
+    """R38. A stale snapshot offer moves the commit index back."""
     node = Node(B, log=TEN[:6], term=1, commit=5)
     node.receive(A, m.Heartbeat(1, 0, 0))
     assert not node.raft.install(entry_point(TEN, index), JOINT)
@@ -387,7 +387,7 @@ def test_r38_a_state_that_is_not_newer_changes_nothing(index: int) -> None:
     assert (node.settle(), node.raft.take_unwritten()) == ([], None)
 
 
-def test_r38_a_state_below_commit_counts_as_executed_and_moves_nothing_back() -> None:
+def test_r38_snapshot_below_commit_index_counts_as_applied_without_rollback() -> None:
     node = Node(B, log=TEN, term=1, commit=9, applied=2)
     node.executes = False
     node.receive(A, m.Heartbeat(1, 0, 0))
@@ -401,7 +401,7 @@ def test_r38_a_state_below_commit_counts_as_executed_and_moves_nothing_back() ->
     assert node.executed == [logged.entry.data for logged in TEN[:9]]
 
 
-def test_a_state_at_the_commit_index_leaves_a_leader_leading() -> None:
+def test_snapshot_at_commit_index_does_not_depose_leader() -> None:
     node = Node(A, log=TEN, term=1, commit=4)
     node.executes = False
     node.become_leader()
@@ -414,7 +414,7 @@ def node_log(node: Node) -> list[Logged]:
     return [node.raft.entry(index) for index in range(1, node.raft.last_index + 1)]
 
 
-def test_what_was_handed_out_before_is_not_handed_out_again() -> None:
+def test_delivered_entries_are_not_redelivered_after_snapshot() -> None:
     node = Node(B, log=TEN, term=1, commit=9, applied=2)
     handed = node.raft.ready().committed
     assert [logged.entry.index for logged in handed] == [3, 4, 5, 6, 7, 8, 9]
@@ -424,14 +424,14 @@ def test_what_was_handed_out_before_is_not_handed_out_again() -> None:
     assert node.raft.applied_index == 9
 
 
-def test_a_state_that_contradicts_a_committed_entry_is_a_bug_somewhere() -> None:
+def test_snapshot_contradicting_committed_entry_raises() -> None:
     node = Node(B, log=TEN, term=1, commit=9, applied=2)
     with pytest.raises(AssertionError, match="^two committed entries for one index$"):
         node.raft.install(EntryPoint(6, 1, NO_HASH), THREE)
 
 
-def test_r39_term_and_vote_are_not_the_states() -> None:
-    """R39. A node takes term or vote from an installed state."""
+def test_r39_snapshot_does_not_change_term_or_vote() -> None:
+    """R39. A node takes its term or vote from an installed snapshot."""
     node = Node(B, term=7, vote=C)
     assert node.load(source(), 8)
     node.settle()
@@ -441,7 +441,7 @@ def test_r39_term_and_vote_are_not_the_states() -> None:
 
 
 @pytest.mark.parametrize("role", [Role.PRE_CANDIDATE, Role.CANDIDATE, Role.LEADER])
-def test_whoever_gets_a_state_above_its_commit_follows(role: Role) -> None:
+def test_snapshot_above_commit_index_makes_node_follower(role: Role) -> None:
     node = Node(B, term=1)
     node.raft.campaign()
     node.settle()
@@ -460,8 +460,8 @@ def test_whoever_gets_a_state_above_its_commit_follows(role: Role) -> None:
 
 
 @pytest.mark.parametrize("crash", ["before the write", "after the write", "before it is heard"])
-def test_r40_every_crash_point_of_an_installation_can_be_started_from(crash: str) -> None:
-    """R40. A crash leaves a ledger and a log that do not fit."""
+def test_r40_node_restarts_from_every_crash_point_of_installation(crash: str) -> None:
+    """R40. A crash leaves the ledger and the log inconsistent."""
     node = Node(B, log=TEN[:3], term=2, vote=B, commit=2)
     node.disk_works = False
     node.load(source(), 6)
@@ -483,7 +483,7 @@ def test_r40_every_crash_point_of_an_installation_can_be_started_from(crash: str
     assert node.executed == [logged.entry.data for logged in TEN]
 
 
-def test_r40_a_write_that_was_under_way_does_not_make_the_new_log_durable() -> None:
+def test_r40_earlier_in_flight_write_does_not_make_new_log_durable() -> None:
     node = Node(B, term=1)
     node.disk_works = False
     node.receive(A, make_append(TEN, term=1, previous=0, last=5))
@@ -505,7 +505,7 @@ def test_r40_a_write_that_was_under_way_does_not_make_the_new_log_durable() -> N
 
 
 def slow_cluster() -> Cluster:
-    """C was away while the others wrote twelve entries and compacted ten."""
+    """Return a cluster in which C was offline while 12 entries were written and 10 compacted."""
     cluster = Cluster()
     leader = cluster.elect(A)
     cluster.isolate(C)
@@ -517,7 +517,7 @@ def slow_cluster() -> Cluster:
     return cluster
 
 
-def test_a_node_far_behind_takes_a_state_and_then_entries() -> None:
+def test_lagging_node_installs_snapshot_then_receives_entries() -> None:
     cluster = slow_cluster()
     wanted = cluster[C].snapshot_request
     assert wanted is not None and (wanted.leader, wanted.point.index) == (A, 10)
@@ -529,7 +529,7 @@ def test_a_node_far_behind_takes_a_state_and_then_entries() -> None:
     assert progress is not None and progress.flow is ProgressState.REPLICATE
 
 
-def test_r37_a_restart_in_the_middle_of_a_transfer_begins_it_again() -> None:
+def test_r37_snapshot_transfer_is_retried_after_restart() -> None:
     cluster = slow_cluster()
     cluster.restart(C)
     assert cluster[C].snapshot_request is None
@@ -541,7 +541,7 @@ def test_r37_a_restart_in_the_middle_of_a_transfer_begins_it_again() -> None:
     assert cluster[C].executed == cluster[A].executed
 
 
-def test_r37_the_leader_compacts_on_while_states_are_fetched_and_they_still_meet() -> None:
+def test_r37_follower_catches_up_while_leader_keeps_compacting() -> None:
     """R37. A node that is far behind never catches up."""
     cluster = slow_cluster()
     leader = cluster[A]
@@ -560,7 +560,7 @@ def test_r37_the_leader_compacts_on_while_states_are_fetched_and_they_still_meet
     assert cluster[C].executed == leader.executed
 
 
-def test_r41_an_offer_alone_moves_nothing() -> None:
+def test_r41_offer_alone_changes_no_state() -> None:
     node = Node(B, log=TEN[:3], term=1, commit=2)
     before = (node.raft.last_index, node.raft.configuration)
     node.receive(A, m.SnapshotOffer(1, 1_000, 1, bytes(32)))
@@ -569,7 +569,7 @@ def test_r41_an_offer_alone_moves_nothing() -> None:
     assert (node.raft.commit_index, node.applied, node.disk.start.index) == (2, 2, 0)
 
 
-def test_a_new_leader_offers_too() -> None:
+def test_new_leader_also_offers_snapshot() -> None:
     cluster = slow_cluster()
     cluster[C].snapshot_request = None
     assert cluster[A].raft.transfer(B) is None
@@ -580,7 +580,7 @@ def test_a_new_leader_offers_too() -> None:
     assert wanted is not None and wanted.leader == B
 
 
-def test_hints_from_before_the_beginning_end_at_the_beginning() -> None:
+def test_hints_before_log_start_are_clamped_to_it() -> None:
     node = Node(A, log=TEN, term=1, commit=10)
     node.raft.compact(7)
     node.settle()

@@ -1,4 +1,4 @@
-"""Who leads on, steps down or takes over, one pitfall after another: R9 to R11, R47; and time."""
+"""Keeping, losing and taking over leadership (R9 to R11, R47), and the election timer."""
 
 import pytest
 from support.raft_cluster import (
@@ -32,11 +32,11 @@ def vote_for(node: bytes, term: int, *, last: int = 0, last_term: int = 0) -> m.
     return m.VoteRequest(term, last, last_term, 0)
 
 
-# R9, R10: networks that are half broken.
+# R9, R10: partial network failures.
 
 
 def partial(settings: Settings) -> Cluster:
-    """1, 2 and 3 hear each other; 4 hears 2 alone, 5 hears 3 alone."""
+    """Nodes 1, 2 and 3 are fully connected. Node 4 reaches only 2, and node 5 only 3."""
     cluster = Cluster(FIVE, settings=settings)
     links = {(A, B), (A, C), (B, C), (B, D), (C, E)}
     for one in FIVE.voters:
@@ -46,42 +46,42 @@ def partial(settings: Settings) -> Cluster:
     return cluster
 
 
-def changes_of_term(cluster: Cluster, ticks: int) -> int:
+def count_term_changes(cluster: Cluster, ticks: int) -> int:
     first = max(node.raft.term for node in cluster.nodes.values())
     cluster.tick(ticks)
     return max(node.raft.term for node in cluster.nodes.values()) - first
 
 
-def test_r9_with_partial_links_the_leader_stays() -> None:
+def test_r9_leader_is_stable_under_partial_connectivity() -> None:
     """R9. A node with few connections disturbs a stable leader."""
     cluster = partial(Settings())
     leader = cluster.elect(A)
-    assert changes_of_term(cluster, 300) == 0
+    assert count_term_changes(cluster, 300) == 0
     assert leader.raft.role is Role.LEADER
     cluster.write(leader, b"x")
     assert leader.executed == [b"", b"x"]
 
 
-def test_r9_without_pre_vote_and_check_quorum_terms_never_rest() -> None:
+def test_r9_terms_keep_rising_without_pre_vote_and_check_quorum() -> None:
     cluster = partial(BARE)
     cluster.elect(A)
-    assert changes_of_term(cluster, 300) >= 10
+    assert count_term_changes(cluster, 300) >= 10
 
 
-def test_r9_a_chain_keeps_one_leader() -> None:
+def test_r9_chain_topology_keeps_one_leader() -> None:
     cluster = Cluster()
     cluster.cut |= {(A, C), (C, A)}
     leader = cluster.elect(B)
-    assert changes_of_term(cluster, 200) == 0
+    assert count_term_changes(cluster, 200) == 0
     assert leader.raft.role is Role.LEADER
     cluster = Cluster()
     cluster.elect(A)
     cluster.cut |= {(A, C), (C, A)}
-    assert changes_of_term(cluster, 200) == 0
+    assert count_term_changes(cluster, 200) == 0
     assert cluster[A].raft.role is Role.LEADER
 
 
-def test_r9_when_the_leader_keeps_one_link_only_the_hub_takes_over() -> None:
+def test_r9_hub_takes_over_when_leader_has_only_one_link() -> None:
     cluster = Cluster(FIVE)
     cluster.elect(A)
     for one in FIVE.voters:
@@ -95,8 +95,8 @@ def test_r9_when_the_leader_keeps_one_link_only_the_hub_takes_over() -> None:
     assert cluster[E].executed[-1] == b"x"
 
 
-def test_r10_a_leader_that_hears_nobody_steps_down_in_one_election_timeout() -> None:
-    """R10. A leader leads on although no quorum answers it."""
+def test_r10_leader_receiving_nothing_steps_down_within_election_timeout() -> None:
+    """R10. A leader stays in office although no quorum responds to it."""
     cluster = Cluster()
     leader = cluster.elect(A)
     cluster.tick(13)
@@ -107,7 +107,7 @@ def test_r10_a_leader_that_hears_nobody_steps_down_in_one_election_timeout() -> 
     assert (leader.raft.role, leader.raft.term, leader.raft.leader) == (Role.FOLLOWER, 1, None)
 
 
-def test_r10_a_leader_that_nobody_hears_is_replaced() -> None:
+def test_r10_leader_that_cannot_send_is_replaced() -> None:
     cluster = Cluster()
     cluster.elect(A)
     cluster.cut |= {(A, B), (A, C)}
@@ -117,7 +117,7 @@ def test_r10_a_leader_that_nobody_hears_is_replaced() -> None:
     assert cluster[A].raft.role is not Role.LEADER
 
 
-def test_a_leader_needs_a_quorum_and_not_everyone() -> None:
+def test_leader_needs_only_quorum() -> None:
     node = Node(A, FIVE)
     node.become_leader()
     for _ in range(5):
@@ -131,7 +131,7 @@ def test_a_leader_needs_a_quorum_and_not_everyone() -> None:
     assert node.raft.role is Role.FOLLOWER
 
 
-def test_without_check_quorum_a_leader_stays_alone() -> None:
+def test_isolated_leader_stays_without_check_quorum() -> None:
     node = Node(A, settings=BARE)
     node.become_leader()
     node.ticks(100)
@@ -141,7 +141,7 @@ def test_without_check_quorum_a_leader_stays_alone() -> None:
 # R11.
 
 
-def test_r11_acks_after_a_higher_term_in_one_batch_advance_nothing() -> None:
+def test_r11_acks_after_higher_term_in_same_batch_are_ignored() -> None:
     """R11. A leader counts acknowledgements after it has learnt of a later term."""
     node = Node(A, FIVE)
     node.become_leader()
@@ -155,10 +155,10 @@ def test_r11_acks_after_a_higher_term_in_one_batch_advance_nothing() -> None:
     assert (node.raft.role, node.raft.term, node.raft.commit_index) == (Role.FOLLOWER, 2, 0)
 
 
-# Time, and what a node may campaign for.
+# The election timer, and preconditions for campaigning.
 
 
-def test_an_election_timeout_is_drawn_between_one_and_two_times_the_setting() -> None:
+def test_election_timeout_is_between_one_and_two_times_setting() -> None:
     for draw in (0, 4, 9):
         node = Node(A, jitter_ticks=draw)
         node.ticks(9 + draw)
@@ -167,7 +167,7 @@ def test_an_election_timeout_is_drawn_between_one_and_two_times_the_setting() ->
         assert node.raft.role is Role.PRE_CANDIDATE
 
 
-def test_every_word_of_the_leader_begins_the_wait_anew() -> None:
+def test_every_leader_message_resets_election_timer() -> None:
     log = make_log(1)
     for word in (
         m.Heartbeat(1, 0, 0),
@@ -184,7 +184,7 @@ def test_every_word_of_the_leader_begins_the_wait_anew() -> None:
         assert node.raft.role is Role.PRE_CANDIDATE
 
 
-def test_a_granted_vote_begins_the_wait_anew_and_a_refused_one_does_not() -> None:
+def test_granting_vote_resets_election_timer_but_rejecting_does_not() -> None:
     node = Node(B, term=1)
     node.ticks(9)
     node.receive(C, vote_for(C, 1))
@@ -198,7 +198,7 @@ def test_a_granted_vote_begins_the_wait_anew_and_a_refused_one_does_not() -> Non
 
 
 @pytest.mark.parametrize("role", [Role.PRE_CANDIDATE, Role.CANDIDATE, Role.LEADER])
-def test_whoever_steps_back_waits_a_whole_election_timeout(role: Role) -> None:
+def test_node_that_steps_down_waits_full_election_timeout(role: Role) -> None:
     node = Node(A, settings=Settings(pre_vote=role is Role.PRE_CANDIDATE))
     node.ticks(10)
     node.ticks(5)
@@ -216,7 +216,7 @@ def test_whoever_steps_back_waits_a_whole_election_timeout(role: Role) -> None:
     assert node.raft.term in (term, term + 1)
 
 
-def test_a_follower_that_only_learns_of_a_term_waits_on() -> None:
+def test_learning_new_term_does_not_reset_election_timer() -> None:
     node = Node(B)
     node.ticks(9)
     node.receive(C, m.VoteReply(5, False))
@@ -224,7 +224,7 @@ def test_a_follower_that_only_learns_of_a_term_waits_on() -> None:
     assert (node.raft.role, node.raft.term) == (Role.PRE_CANDIDATE, 5)
 
 
-def test_a_node_that_has_not_executed_what_it_knows_committed_does_not_campaign() -> None:
+def test_node_with_unapplied_committed_entries_does_not_campaign() -> None:
     node = Node(A, log=make_log(1, 1), term=1, commit=2, applied=1)
     node.executes = False
     assert node.ticks(40) == []
@@ -234,7 +234,7 @@ def test_a_node_that_has_not_executed_what_it_knows_committed_does_not_campaign(
     assert (asked.term, asked.last_index, asked.last_term) == (1, 2, 1)
 
 
-def test_a_node_alone_elects_itself_once_its_vote_is_durable() -> None:
+def test_single_node_elects_itself_once_its_vote_is_durable() -> None:
     node = Node(A, ONE)
     node.disk_works = False
     node.ticks(10)
@@ -245,7 +245,7 @@ def test_a_node_alone_elects_itself_once_its_vote_is_durable() -> None:
     assert node.executed == [b""]
 
 
-def test_a_candidate_leads_only_once_its_own_vote_is_durable() -> None:
+def test_candidate_leads_only_once_its_own_vote_is_durable() -> None:
     node = Node(A, FIVE, settings=NO_PRE_VOTE)
     node.disk_works = False
     node.raft.campaign()
@@ -258,7 +258,7 @@ def test_a_candidate_leads_only_once_its_own_vote_is_durable() -> None:
     assert node.raft.role is Role.LEADER
 
 
-def test_a_write_from_before_the_candidacy_does_not_make_its_vote_durable() -> None:
+def test_write_started_before_candidacy_does_not_make_vote_durable() -> None:
     node = Node(A, settings=NO_PRE_VOTE)
     node.receive(B, m.Heartbeat(1, 0, 0))
     node.disk_works = False
@@ -275,7 +275,7 @@ def test_a_write_from_before_the_candidacy_does_not_make_its_vote_durable() -> N
     assert node.raft.role is Role.LEADER
 
 
-def test_r47_a_candidate_whose_vote_is_not_durable_in_time_waits() -> None:
+def test_r47_candidate_waits_if_its_vote_is_not_durable_in_time() -> None:
     node = Node(A)
     node.disk_works = False
     node.raft.campaign()
@@ -288,7 +288,7 @@ def test_r47_a_candidate_whose_vote_is_not_durable_in_time_waits() -> None:
     assert node.raft.role is Role.PRE_CANDIDATE
 
 
-def test_a_candidate_steps_back_for_the_leader_of_its_term() -> None:
+def test_candidate_yields_to_leader_of_its_term() -> None:
     for role in (Role.PRE_CANDIDATE, Role.CANDIDATE):
         node = Node(A, settings=Settings(pre_vote=role is Role.PRE_CANDIDATE))
         node.raft.campaign()
@@ -298,7 +298,7 @@ def test_a_candidate_steps_back_for_the_leader_of_its_term() -> None:
         assert (node.raft.role, node.raft.leader) == (Role.FOLLOWER, B)
 
 
-def test_a_second_leader_of_one_term_is_not_followed() -> None:
+def test_second_leader_of_same_term_is_not_followed() -> None:
     node = Node(B)
     node.receive(A, m.Heartbeat(1, 0, 0))
     log = make_log(1, by=lambda term: C)
@@ -310,14 +310,14 @@ def test_a_second_leader_of_one_term_is_not_followed() -> None:
     assert leader.raft.role is Role.LEADER
 
 
-def test_a_leader_that_campaigns_goes_on_leading() -> None:
+def test_campaign_has_no_effect_on_leader() -> None:
     node = Node(A)
     node.become_leader()
     node.raft.campaign()
     assert (node.raft.role, node.raft.term, node.raft.leader) == (Role.LEADER, 1, A)
 
 
-def test_abdicating_is_for_leaders_and_others_may_be_elected_at_once() -> None:
+def test_step_down_affects_only_leader_and_allows_immediate_election() -> None:
     node = Node(B)
     node.receive(A, m.Heartbeat(1, 0, 0))
     node.raft.step_down()
@@ -329,7 +329,7 @@ def test_abdicating_is_for_leaders_and_others_may_be_elected_at_once() -> None:
     assert cluster.wait_for_leader().raft.term == 2
 
 
-def test_without_pre_vote_a_higher_term_is_taken_over_from_everything() -> None:
+def test_any_higher_term_is_adopted_without_pre_vote() -> None:
     for message in (
         *(m.VoteRequest(5, 0, 0, 0), m.VoteReply(5, False), m.AppendReply(5, 0, bytes(32))),
         *(m.AppendRefused(5, 0, 0, 0, False), m.HeartbeatReply(5, 0), m.ReadRequest(5, 0)),
@@ -346,7 +346,7 @@ def test_without_pre_vote_a_higher_term_is_taken_over_from_everything() -> None:
         assert node.raft.term == 5, message
 
 
-def test_who_promises_something_seals_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_messages_that_make_promises_carry_mac(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         SignedProposals, "mac", lambda self, *, term, index: digest(self.node_id, term, index)
     )
@@ -358,7 +358,7 @@ def test_who_promises_something_seals_it(monkeypatch: pytest.MonkeyPatch) -> Non
     assert (vote.mac, copy.mac, own.mac) == (digest(B, 2, 0), digest(B, 2, 1), digest(B, 3, 0))
 
 
-def test_settings_are_checked() -> None:
+def test_settings_are_validated() -> None:
     for name in ("heartbeat_ticks", "reads_max", "uncommitted_bytes_max"):
         with pytest.raises(ValueError, match=f"^{name} must be at least 1$"):
             Settings(**{name: 0})

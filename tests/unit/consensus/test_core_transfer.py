@@ -1,4 +1,4 @@
-"""Handing leadership over: R13, R14, the voters' consents, and peers that do not know how."""
+"""Leadership transfer: R13, R14, the voters' consents, and peers that do not support it."""
 
 import pytest
 from support.raft_cluster import (
@@ -21,7 +21,7 @@ from consensus import messages as m
 
 
 def leader_of_three() -> Node:
-    """A leads in term 1, and has the consents to the next one."""
+    """Return A as leader of term 1, with the consents to the next term."""
     node = Node(A)
     node.become_leader()
     node.acknowledge(B, 1)
@@ -32,7 +32,7 @@ def leader_of_three() -> Node:
 NEXT = consents(2, A, B, C)
 
 
-def test_a_leader_hands_over_and_nothing_is_lost() -> None:
+def test_leadership_transfer_loses_no_entries() -> None:
     cluster = Cluster(FIVE)
     leader = cluster.elect(A)
     cluster.write(leader, b"1")
@@ -48,14 +48,14 @@ def test_a_leader_hands_over_and_nothing_is_lost() -> None:
     assert [node.executed for node in cluster.nodes.values()] == [[b"", b"1", b"", b"2"]] * 5
 
 
-def test_a_target_that_is_up_to_date_is_told_at_once() -> None:
+def test_up_to_date_target_gets_timeout_now_immediately() -> None:
     node = leader_of_three()
     assert node.raft.transfer(B) is None
     assert node.raft.transferee == B
     assert node.settle() == [(B, m.TimeoutNow(1, NEXT))]
 
 
-def test_r13_a_target_that_lags_is_told_when_its_log_is_whole() -> None:
+def test_r13_lagging_target_gets_timeout_now_after_catching_up() -> None:
     node = leader_of_three()
     for data in (b"1", b"2"):
         node.propose(data)
@@ -67,7 +67,7 @@ def test_r13_a_target_that_lags_is_told_when_its_log_is_whole() -> None:
     assert messages_of(m.TimeoutNow, node.acknowledge(B, 3), B) == [m.TimeoutNow(1, NEXT)]
 
 
-def test_r13_a_transfer_sends_the_target_what_it_lacks() -> None:
+def test_r13_transfer_sends_missing_entries_to_target() -> None:
     node = leader_of_three()
     node.raft.reconnected(B)
     node.settle()
@@ -82,7 +82,7 @@ def test_r13_a_transfer_sends_the_target_what_it_lacks() -> None:
     assert [entry.data for entry in append.entries] == [b"x"]
 
 
-def test_r13_nothing_is_proposed_while_a_transfer_runs() -> None:
+def test_r13_proposals_are_refused_during_transfer() -> None:
     node = leader_of_three()
     node.raft.transfer(B)
     refused = ProposalRefused("transferring", A)
@@ -91,8 +91,8 @@ def test_r13_nothing_is_proposed_while_a_transfer_runs() -> None:
     assert node.raft.last_index == 1
 
 
-def test_r13_a_transfer_ends_after_an_election_timeout_and_proposals_are_taken_again() -> None:
-    """R13. A leader accepts records while it hands over, or waits for its successor for ever."""
+def test_r13_transfer_expires_after_election_timeout_and_proposals_resume() -> None:
+    """R13. A leader accepts records during a transfer, or waits for its successor forever."""
     node = leader_of_three()
     node.raft.transfer(B)
     for tick in range(10):
@@ -109,7 +109,7 @@ def test_r13_a_transfer_ends_after_an_election_timeout_and_proposals_are_taken_a
     assert node.raft.transferee == C
 
 
-def test_r13_the_target_is_told_again_with_each_heartbeat() -> None:
+def test_r13_timeout_now_is_resent_with_each_heartbeat() -> None:
     node = Node(A, settings=Settings(heartbeat_ticks=3, election_ticks=12))
     node.become_leader()
     node.acknowledge(B, 1)
@@ -119,7 +119,7 @@ def test_r13_the_target_is_told_again_with_each_heartbeat() -> None:
     assert told == [0, 0, 1, 0, 0, 1, 0]
 
 
-def test_r13_asking_twice_for_one_target_does_not_start_the_wait_anew() -> None:
+def test_r13_repeated_transfer_to_same_target_does_not_extend_timeout() -> None:
     node = leader_of_three()
     node.raft.transfer(B)
     node.ticks(6)
@@ -129,7 +129,7 @@ def test_r13_asking_twice_for_one_target_does_not_start_the_wait_anew() -> None:
     assert node.raft.transferee is None
 
 
-def test_r13_a_higher_term_ends_a_transfer() -> None:
+def test_r13_higher_term_aborts_transfer() -> None:
     node = leader_of_three()
     node.raft.transfer(B)
     node.receive(C, m.HeartbeatReply(5, 0))
@@ -137,7 +137,7 @@ def test_r13_a_higher_term_ends_a_transfer() -> None:
     assert node.raft.propose(b"x") == ProposalRefused("not-leader", None)
 
 
-def test_r13_a_target_that_is_removed_meanwhile_is_not_waited_for() -> None:
+def test_r13_removing_target_aborts_transfer() -> None:
     node = Node(A, Configuration((A, B, C, D), (A, B, C)))
     node.steps = {b"leave": THREE}
     node.become_leader()
@@ -155,16 +155,14 @@ def test_r13_a_target_that_is_removed_meanwhile_is_not_waited_for() -> None:
 @pytest.mark.parametrize(
     ("target", "why"), [(A, "itself"), (D, "not-a-voter"), (b"z", "not-a-voter")]
 )
-def test_r13_there_is_no_transfer_to_oneself_a_learner_or_a_stranger(
-    target: bytes, why: str
-) -> None:
+def test_r13_transfer_to_self_learner_or_non_member_is_refused(target: bytes, why: str) -> None:
     node = Node(A, Configuration((A, B, C), (), (D,)))
     node.become_leader()
     assert node.raft.transfer(target) == TransferRefused(why)
     assert node.raft.transferee is None
 
 
-def test_r13_one_transfer_runs_at_a_time_and_only_a_leader_has_one() -> None:
+def test_r13_only_leader_transfers_and_only_one_at_a_time() -> None:
     node = leader_of_three()
     node.raft.transfer(B)
     assert node.raft.transfer(C) == TransferRefused("transferring")
@@ -172,7 +170,7 @@ def test_r13_one_transfer_runs_at_a_time_and_only_a_leader_has_one() -> None:
     assert Node(B).raft.transfer(A) == TransferRefused("not-leader")
 
 
-def test_a_target_whose_version_knows_no_transfer_is_refused() -> None:
+def test_transfer_to_version_without_support_is_refused() -> None:
     node = leader_of_three()
     node.raft.peer_version(B, 1)
     assert node.raft.transfer(B) == TransferRefused("too-old")
@@ -183,13 +181,13 @@ def test_a_target_whose_version_knows_no_transfer_is_refused() -> None:
 # The target.
 
 
-def told(node: Node, *, term: int = 1) -> list:
-    """The leader of `term`, A, hands over with its own consent and that of C."""
+def timeout_now(node: Node, *, term: int = 1) -> list:
+    """A, the leader of `term`, transfers leadership with its own consent and C's."""
     node.receive(A, m.Heartbeat(term, 0, 0))
     return node.receive(A, m.TimeoutNow(term, consents(term + 1, A, C)))
 
 
-def test_a_leader_gathers_the_consents_to_the_next_term_at_once() -> None:
+def test_leader_collects_consents_to_next_term_immediately() -> None:
     node = Node(A, FIVE)
     asked = messages_of(m.PreVoteRequest, node.become_leader(prepared=False))
     assert len(asked) == 4 and {request.term for request in asked} == {1}
@@ -207,58 +205,58 @@ def test_a_leader_gathers_the_consents_to_the_next_term_at_once() -> None:
     assert messages_of(m.PreVoteRequest, node.ticks(1)) == []
 
 
-def test_the_target_stands_at_once_and_shows_the_consents() -> None:
+def test_target_campaigns_immediately_with_consents() -> None:
     node = Node(B, log=make_log(1), term=1)
     request = m.VoteRequest(2, 1, 1, 0, consents(2, A, C))
-    assert told(node) == [(A, request), (C, request)]
+    assert timeout_now(node) == [(A, request), (C, request)]
     assert (node.raft.role, node.raft.term, node.raft.vote) == (Role.CANDIDATE, 2, B)
     assert node.raft.leader is None
 
 
-def test_the_targets_requests_wait_until_its_vote_is_durable() -> None:
+def test_targets_vote_requests_wait_until_its_vote_is_durable() -> None:
     node = Node(B)
     node.disk_works = False
-    assert messages_of(m.VoteRequest, told(node)) == []
+    assert messages_of(m.VoteRequest, timeout_now(node)) == []
     node.start_write()
     node.finish_write()
     assert len(messages_of(m.VoteRequest, node.settle())) == 2
 
 
 @pytest.mark.parametrize("signed", [(), consents(2, A), consents(3, A, C), consents(2, A, D)])
-def test_r14_a_nomination_that_no_majority_signed_is_ignored(signed: tuple) -> None:
-    """R14. An ordinary candidate stands as if its leader had told it to."""
+def test_r14_timeout_now_without_majority_of_consents_is_ignored(signed: tuple) -> None:
+    """R14. An ordinary candidate campaigns as if it were the target of a leadership transfer."""
     node = Node(B)
     node.receive(A, m.Heartbeat(1, 0, 0))
     assert node.receive(A, m.TimeoutNow(1, signed)) == []
     assert (node.raft.role, node.raft.term) == (Role.FOLLOWER, 1)
 
 
-def test_a_nomination_by_somebody_else_than_the_leader_is_ignored() -> None:
+def test_timeout_now_from_non_leader_is_ignored() -> None:
     node = Node(B)
     node.receive(A, m.Heartbeat(1, 0, 0))
     assert node.receive(C, m.TimeoutNow(1, consents(2, A, C))) == []
     assert node.raft.role is Role.FOLLOWER
 
 
-def test_a_target_that_has_not_executed_what_is_committed_waits_to_be_told_again() -> None:
+def test_target_with_unapplied_entries_waits_for_next_timeout_now() -> None:
     node = Node(B, log=make_log(1, 1), term=1, commit=2, applied=1)
     node.executes = False
-    assert told(node) == []
+    assert timeout_now(node) == []
     assert node.raft.role is Role.FOLLOWER
     node.executes = True
     node.settle()
-    assert len(messages_of(m.VoteRequest, told(node))) == 2
+    assert len(messages_of(m.VoteRequest, timeout_now(node))) == 2
 
 
-def test_reads_that_wait_are_refused_when_the_target_stands() -> None:
+def test_pending_reads_are_refused_when_target_campaigns() -> None:
     node = Node(B)
     node.receive(A, m.Heartbeat(1, 0, 0))
     node.raft.read_index(3)
-    told(node)
+    timeout_now(node)
     assert [(read.token, read.index) for read in node.reads] == [(3, None)]
 
 
-def test_r14_only_consents_pass_the_shield_of_a_leader_that_is_alive() -> None:
+def test_r14_only_consents_override_leader_stickiness() -> None:
     for signed, granted in (((), False), (consents(2, B), False), (consents(2, A, B), True)):
         voter = Node(C)
         voter.receive(A, m.Heartbeat(1, 0, 0))
@@ -267,17 +265,17 @@ def test_r14_only_consents_pass_the_shield_of_a_leader_that_is_alive() -> None:
         assert voter.raft.term == (2 if granted else 1)
 
 
-def test_a_target_whose_log_is_too_short_gets_no_vote() -> None:
+def test_target_with_short_log_gets_no_vote() -> None:
     voter = Node(C, log=make_log(1, 1), term=1)
     voter.receive(A, m.Heartbeat(1, 0, 0))
     request = m.VoteRequest(2, 1, 1, 0, consents(2, A, B))
     assert voter.receive(B, request) == [(B, m.VoteReply(2, False))]
 
 
-# A term that nobody could prove to a newcomer.
+# Terms whose consents a new member cannot verify.
 
 
-def test_a_leader_begins_a_new_term_once_the_voters_who_opened_its_own_are_gone() -> None:
+def test_leader_starts_new_term_once_its_consenting_voters_are_removed() -> None:
     before, after = Configuration((A, B, C)), Configuration((A, D, b"e"))
     joint = Configuration((A, B, C), (A, D, b"e"))
     everyone = Configuration((A, B, C), (), (D, b"e"))
@@ -297,7 +295,7 @@ def test_a_leader_begins_a_new_term_once_the_voters_who_opened_its_own_are_gone(
     assert newcomer.raft.term == 2
 
 
-def test_who_cannot_check_the_consents_of_a_term_is_told_of_it_once_a_heartbeat() -> None:
+def test_peer_unable_to_verify_term_is_notified_once_per_heartbeat() -> None:
     joint, after = Configuration((A, B, C), (A, D, b"e")), Configuration((A, D, b"e"), (), (B, C))
     cluster = Cluster(Configuration((A, B, C), (), (D, b"e")))
     cluster.steps(enter=joint, leave=after)
@@ -314,7 +312,7 @@ def test_who_cannot_check_the_consents_of_a_term_is_told_of_it_once_a_heartbeat(
     assert leader.raft.role is Role.LEADER
 
 
-def test_a_stranger_in_an_older_term_is_sent_nothing_but_the_newer_one() -> None:
+def test_non_member_in_older_term_is_sent_only_current_term() -> None:
     node = leader_of_three()
     node.propose(b"x" * 1_000)
     node.settle()
@@ -326,7 +324,7 @@ def test_a_stranger_in_an_older_term_is_sent_nothing_but_the_newer_one() -> None
 # Versions.
 
 
-def test_a_peer_is_told_only_what_its_version_knows() -> None:
+def test_peer_is_sent_only_messages_its_version_supports() -> None:
     now, offer = m.TimeoutNow(1), m.SnapshotOffer(1, 1, 1, bytes(32))
     assert (m.for_version(now, 1), m.for_version(now, 2)) == (None, now)
     assert (m.for_version(offer, 1), m.for_version(offer, 2)) == (None, offer)
@@ -336,7 +334,7 @@ def test_a_peer_is_told_only_what_its_version_knows() -> None:
     assert (m.min_version(m.TimeoutNow), m.min_version(m.Append)) == (2, 1)
 
 
-def test_in_a_mixed_cluster_leadership_moves_between_those_who_know_how() -> None:
+def test_mixed_version_cluster_transfers_between_supporting_nodes() -> None:
     cluster = Cluster(FIVE)
     for node in cluster.nodes.values():
         for old in (C, D):

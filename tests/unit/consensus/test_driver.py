@@ -1,7 +1,7 @@
-"""A whole driver in 40 lines: what a newcomer has to write to run Raft over a network of their own.
+"""A complete driver in 40 lines: all that is needed to run Raft over your own network.
 
-Here the network is a list and the disk is memory; elsewhere `send` is a socket, `write` is an fsync
-and `tick` is a timer. Everything else stays as it is.
+Here the network is a list and the disk is memory. A real driver sends over a socket, syncs each
+write and calls `tick` from a timer. The rest stays the same.
 """
 
 from consensus import Configuration, Raft, Role, Settings, messages
@@ -22,8 +22,8 @@ class Driver:
             random_ticks=lambda n: min(draw, n - 1),
         )
 
-    def turn(self) -> list[tuple[bytes, messages.AnyMessage]]:
-        """Everything that is due now; the messages to send."""
+    def process_ready(self) -> list[tuple[bytes, messages.AnyMessage]]:
+        """Persist and apply what is ready, and return the messages to send."""
         unwritten = self.raft.take_unwritten()
         if unwritten is not None:
             self.storage.write(unwritten)
@@ -41,12 +41,12 @@ def run(drivers: dict[bytes, Driver], ticks: int) -> None:
     for _ in range(ticks):
         for driver in drivers.values():
             driver.raft.tick()
-        while sent := [(name, *each) for name in drivers for each in drivers[name].turn()]:
+        while sent := [(name, *each) for name in drivers for each in drivers[name].process_ready()]:
             for sender, to, message in sent:
                 drivers[to].raft.step(sender, message)
 
 
-def test_forty_lines_drive_three_nodes_to_agreement() -> None:
+def test_minimal_driver_replicates_across_three_nodes() -> None:
     names = (b"a", b"b", b"c")
     drivers = {name: Driver(name, names, draw) for draw, name in enumerate(names)}
     run(drivers, 20)

@@ -1,23 +1,23 @@
-"""Ledgers for the contracts' tests; each proves itself whole when its test is over."""
+"""Ledger fixtures for the contract tests. Each is verified on teardown."""
 
 from collections.abc import Iterator
 
 import pytest
 
-from unit.contracts.harness import Ledger, Stage
+from unit.contracts.harness import Ledger, Scenario
 
 
 @pytest.fixture
 def ledger() -> Iterator[Ledger]:
     """A ledger at genesis."""
-    made = Ledger()
-    yield made
-    made.verify()
+    instance = Ledger()
+    yield instance
+    instance.verify()
 
 
 @pytest.fixture
-def stage() -> Iterator[Stage]:
+def scenario() -> Iterator[Scenario]:
     """A ledger with a dataset and an approved grant."""
-    made = Stage()
-    yield made
-    made.verify()
+    instance = Scenario()
+    yield instance
+    instance.verify()

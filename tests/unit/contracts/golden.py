@@ -1,6 +1,6 @@
-"""A scripted ledger with every kind of record; run as a program it prints where it ends.
+"""A scripted ledger with every record kind. Run as a script, it prints the final hashes.
 
-Whatever changes the end of this ledger makes nodes of two versions disagree.
+Any change to these hashes means that nodes of different versions would diverge.
 """
 
 from contracts.admin_events import AdminEvent
@@ -12,140 +12,142 @@ from contracts.keys import NodeMove
 from contracts.membership import SuspendDepartment, UpgradeRules
 from contracts.policies import PolicyWithdraw
 from contracts.usage_index import SubjectsIndex, SubjectsRecount
-from unit.contracts.acts import (
+from unit.contracts.builders import (
+    add_confirmed_emergency,
     amendment,
-    asked_why,
-    co_approved,
-    confirmed,
-    permitted,
-    policy_of,
-    put_forward,
+    calendar_adoption,
+    open_inquiry,
+    policy_decision,
+    policy_record,
+    publish_co_approved,
     review,
 )
-from unit.contracts.council import Council
+from unit.contracts.governance_harness import GovernanceScenario
 from unit.contracts.harness import (
     CONSUMER,
     DAY_MS,
     PROVIDER,
-    STRANGER,
+    THIRD_PARTY,
     description,
+    fake_id,
+    grant_request,
     offer,
     receipt,
-    token,
-    wanted,
 )
 
 
-def golden_ledger(stage: Council | None = None) -> Council:
-    """The ledger, always the same: two grants, their exchanges and ends, a change of the voters.
-
-    stage: a new one, to execute it on.
-    """
-    stage = stage or Council()
+def golden_ledger(scenario: GovernanceScenario | None = None) -> GovernanceScenario:
+    """Build the deterministic ledger, on `scenario` if given, which must be new."""
+    scenario = scenario or GovernanceScenario()
     document = description(("district", "income", "insured", "person"), income="decimal")
-    stage.accept(stage.sign(PROVIDER, "dataset.change", offer(), document=document))
-    second = stage.sign(STRANGER, "grant.request", wanted(exchanges_max=0, rows_max=0))
-    approval = stage.sign(PROVIDER, "grant.approve", GrantApprove(second.record_id))
-    stage.accept(second, approval, stage.tag_key(second.record_id))
+    scenario.accept(scenario.sign(PROVIDER, "dataset.change", offer(), document=document))
+    second = scenario.sign(THIRD_PARTY, "grant.request", grant_request(exchanges_max=0, rows_max=0))
+    approval = scenario.sign(PROVIDER, "grant.approve", GrantApprove(second.record_id))
+    scenario.accept(second, approval, scenario.tag_key(second.record_id))
     batches = {
-        stage.grant_id: [receipt(1, rows=2), receipt(2)],
+        scenario.grant_id: [receipt(1, rows=2), receipt(2)],
         second.record_id: [receipt(3, rows=9)],
     }
-    stage.accept(stage.receipts_for(batches))
-    stage.accept(
-        stage.acknowledgements(),
-        stage.acknowledgements(grant_id=second.record_id, department=STRANGER),
-        stage.voids(),
+    scenario.accept(scenario.receipts_for(batches))
+    scenario.accept(
+        scenario.acknowledgements(),
+        scenario.acknowledgements(grant_id=second.record_id, department=THIRD_PARTY),
+        scenario.voids(),
     )
-    stage.execute()
-    assert stage.codes(
-        stage.receipts(),
-        stage.decide(PROVIDER, "revoke"),
-        stage.receipts(),
+    scenario.execute()
+    assert scenario.codes(
+        scenario.receipts(),
+        scenario.decide(PROVIDER, "revoke"),
+        scenario.receipts(),
         b"no record",
-        stage.denials(2),
-        stage.denials(grant_id=token("none")),
+        scenario.denials(2),
+        scenario.denials(grant_id=fake_id("none")),
     ) == ["grant-revoked", "malformed-record"]
-    stage.accept(stage.decide(STRANGER, "withdraw", second.record_id))
-    stage.accept(stage.reply(PROVIDER, "refuse", stage.requested()))
-    _lives(stage)
-    withdrawal = DatasetWithdraw(wanted().dataset, "superseded")
-    stage.accept(stage.sign(PROVIDER, "dataset.withdraw", withdrawal))
-    until_ms = stage.time_ms - stage.time_ms % DAY_MS
-    stage.accept(stage.sign(PROVIDER, "subjects.index", SubjectsIndex(until_ms, bytes(32), 0)))
-    counted = SubjectsRecount(PROVIDER, until_ms, bytes(32), 0)
-    stage.accept(stage.sign(CONSUMER, "subjects.recount", counted))
-    _change_the_council(stage)
-    stage.verify()
-    return stage
+    scenario.accept(scenario.decide(THIRD_PARTY, "withdraw", second.record_id))
+    scenario.accept(scenario.reply(PROVIDER, "refuse", scenario.add_request()))
+    _append_grant_lifecycles(scenario)
+    withdrawal = DatasetWithdraw(grant_request().dataset, "superseded")
+    scenario.accept(scenario.sign(PROVIDER, "dataset.withdraw", withdrawal))
+    until_ms = scenario.time_ms - scenario.time_ms % DAY_MS
+    scenario.accept(
+        scenario.sign(PROVIDER, "subjects.index", SubjectsIndex(until_ms, bytes(32), 0))
+    )
+    recount_body = SubjectsRecount(PROVIDER, until_ms, bytes(32), 0)
+    scenario.accept(scenario.sign(CONSUMER, "subjects.recount", recount_body))
+    _append_governance(scenario)
+    scenario.verify()
+    return scenario
 
 
-def _change_the_council(stage: Council) -> None:
-    """A newcomer votes in place of STRANGER's node, and PROVIDER rotates its key."""
-    learner = stage.admit()
-    stage.change_voters((learner,), (stage.node_of(STRANGER),))
-    stage.step()
-    stage.step()
-    publication, adoption = put_forward(stage)
-    stage.accept(publication)
-    stage.decide_to(adoption)
-    stage.accept(stage.key_add(PROVIDER))
-    stage.accept(stage.key_revoke(PROVIDER))
-    knows_more = NodeSupports(stage.node_of("civil-affairs"), 2)
-    stage.accept(stage.sign("civil-affairs", "node.supports", knows_more))
-    stage.decide_to(UpgradeRules(2))
-    stage.decide_to(UpgradeRules(2, cancel=True))
-    moved = NodeMove(stage.node_of("civil-affairs"), "civil-affairs.example:7401")
-    stage.accept(stage.sign("civil-affairs", "node.move", moved))
-    look = AdminEvent("queries-shown", (stage.grant_id.hex(),), "a complaint")
-    stage.accept(stage.sign("civil-affairs", "node.admin-event", look))
-    question = asked_why(stage)
-    answer = InquiryReply(question.record_id, "a new clerk learned the register")
-    stage.accept(question, stage.sign(CONSUMER, "inquiry.reply", answer))
-    proposal_id = stage.opened(SuspendDepartment(STRANGER))
-    stage.accept(stage.withdrawal("civil-affairs", proposal_id))
-    stage.accept(stage.key_recover(STRANGER))
+def _append_governance(scenario: GovernanceScenario) -> None:
+    """Append governance records, including a voter replacement and a key rotation."""
+    learner = scenario.admit()
+    scenario.change_voters((learner,), (scenario.node_of(THIRD_PARTY),))
+    scenario.step()
+    scenario.step()
+    publication, adoption = calendar_adoption(scenario)
+    scenario.accept(publication)
+    scenario.pass_proposal(adoption)
+    scenario.accept(scenario.key_add(PROVIDER))
+    scenario.accept(scenario.key_revoke(PROVIDER))
+    support = NodeSupports(scenario.node_of("civil-affairs"), 2)
+    scenario.accept(scenario.sign("civil-affairs", "node.supports", support))
+    scenario.pass_proposal(UpgradeRules(2))
+    scenario.pass_proposal(UpgradeRules(2, cancel=True))
+    moved = NodeMove(scenario.node_of("civil-affairs"), "civil-affairs.example:7401")
+    scenario.accept(scenario.sign("civil-affairs", "node.move", moved))
+    event = AdminEvent("queries-shown", (scenario.grant_id.hex(),), "a complaint")
+    scenario.accept(scenario.sign("civil-affairs", "node.admin-event", event))
+    inquiry_record = open_inquiry(scenario)
+    reply = InquiryReply(inquiry_record.record_id, "a new clerk learned the register")
+    scenario.accept(inquiry_record, scenario.sign(CONSUMER, "inquiry.reply", reply))
+    proposal_id = scenario.open_proposal(SuspendDepartment(THIRD_PARTY))
+    scenario.accept(scenario.withdrawal("civil-affairs", proposal_id))
+    scenario.accept(scenario.key_recover(THIRD_PARTY))
 
 
-def _lives(stage: Council) -> None:
-    """A grant that is asked about, amended, suspended and resumed; two emergencies; and a grant
-    that two departments suspended."""
-    grant_id = stage.requested()
-    for department, word in (
+def _append_grant_lifecycles(scenario: GovernanceScenario) -> None:
+    """Append every grant transition, policy decisions, two emergencies and a double suspension."""
+    grant_id = scenario.add_request()
+    for department, verb in (
         (PROVIDER, "accept"),
         (PROVIDER, "ask"),
         (CONSUMER, "answer"),
         (PROVIDER, "approve"),
     ):
-        stage.accept(stage.reply(department, word, grant_id))
-    stage.accept(stage.decide(PROVIDER, "suspend", grant_id))
-    stage.accept(stage.decide(PROVIDER, "resume", grant_id))
-    stage.accept(amendment(stage, grant_id=grant_id))
-    stage.accept(stage.reply(CONSUMER, "retract", grant_id, version=2))
-    deferred = stage.granted(disclosure="deferred", deferred_until_ms=stage.time_ms + DAY_MS)
-    longer = GrantDefer(deferred, stage.time_ms + 2 * DAY_MS, "a witness is still to be heard")
-    stage.accept(stage.sign(PROVIDER, "grant.defer", longer))
-    stage.accept(policy_of(stage))
+        scenario.accept(scenario.reply(department, verb, grant_id))
+    scenario.accept(scenario.decide(PROVIDER, "suspend", grant_id))
+    scenario.accept(scenario.decide(PROVIDER, "resume", grant_id))
+    scenario.accept(amendment(scenario, grant_id=grant_id))
+    scenario.accept(scenario.reply(CONSUMER, "retract", grant_id, version=2))
+    deferred_id = scenario.add_grant(
+        disclosure="deferred", deferred_until_ms=scenario.time_ms + DAY_MS
+    )
+    longer = GrantDefer(
+        deferred_id, scenario.time_ms + 2 * DAY_MS, "a witness is still to be heard"
+    )
+    scenario.accept(scenario.sign(PROVIDER, "grant.defer", longer))
+    scenario.accept(policy_record(scenario))
     for kind in ("grant.permit", "grant.forbid"):
-        stage.accept(permitted(stage, stage.requested(), kind=kind))
-    body = PolicyWithdraw(wanted().dataset, "stewards decide")
-    stage.accept(stage.sign(PROVIDER, "policy.withdraw", body))
+        scenario.accept(policy_decision(scenario, scenario.add_request(), kind=kind))
+    body = PolicyWithdraw(grant_request().dataset, "stewards decide")
+    scenario.accept(scenario.sign(PROVIDER, "policy.withdraw", body))
     for verdict in ("justified", "unjustified"):
-        stage.accept(review(stage, confirmed(stage), verdict=verdict))
-    stopped = stage.requested(dataset=co_approved(stage))
-    for department in (PROVIDER, STRANGER):
-        stage.accept(stage.reply(department, "approve", stopped))
-    for department in (PROVIDER, STRANGER):
-        stage.accept(stage.decide(department, "suspend", stopped))
+        scenario.accept(review(scenario, add_confirmed_emergency(scenario), verdict=verdict))
+    stopped = scenario.add_request(dataset=publish_co_approved(scenario))
+    for department in (PROVIDER, THIRD_PARTY):
+        scenario.accept(scenario.reply(department, "approve", stopped))
+    for department in (PROVIDER, THIRD_PARTY):
+        scenario.accept(scenario.decide(department, "suspend", stopped))
 
 
-def ends() -> str:
-    """Height, tree size, tree root, state root and block hash of the golden ledger, one a line."""
+def summarize_tip() -> str:
+    """Return the height, tree size, tree root, state root and block hash, one per line."""
     tip = golden_ledger().tip
     digests = (tip.tree().root(), tip.state_root, tip.block_hash)
-    words = [str(tip.height), str(tip.tree_size), *(digest.hex() for digest in digests)]
-    return "\n".join(words)
+    lines = [str(tip.height), str(tip.tree_size), *(digest.hex() for digest in digests)]
+    return "\n".join(lines)
 
 
 if __name__ == "__main__":
-    print(ends())
+    print(summarize_tip())

@@ -1,9 +1,11 @@
-"""A ledger in memory for the contracts' tests: it executes entries and checks itself.
+"""An in-memory ledger for the contract tests.
 
-`Ledger` holds what a node derives from blocks (state, pages of its tree, nonces, lists, leaves) in
-dicts and executes entries with `contracts.state_machine.execute_entry`, signatures checked.
-`verify` proves the whole of it again from its leaves and values. `Stage` is a ledger on which a
-dataset is published and a grant on it approved; its methods make the bodies that tests send.
+`Ledger` stores everything that a node derives from blocks (state, state tree pages, nonces, lists,
+leaves) in dictionaries. It executes entries with `contracts.state_machine.execute_entry` and checks
+signatures. `Ledger.verify` recomputes all commitments from the leaves and values.
+
+`Scenario` is a ledger with a published dataset and an approved grant. Its methods build the records
+that tests submit.
 """
 
 from collections.abc import Mapping, Sequence
@@ -61,25 +63,25 @@ from ledger.tree import EMPTY_LIST, leaf_hash, matches_head, parse_list_head, ro
 from ledger.vrf import VrfKey
 
 CITY = Consortium()
-PROVIDER, CONSUMER, STRANGER = "health", "housing", "tourism"
-PEOPLE = "residents"
+PROVIDER, CONSUMER, THIRD_PARTY = "health", "housing", "tourism"
+DATASET = "residents"
 TAG_KEY = VrfKey(bytes(32)).public_key
-"""Of the subject tags under every grant."""
+"""Public key of the subject tags of every grant."""
 DAY_MS = 86_400_000
 FIELDS = ("district", "insured", "person")
 
-Sent = Record | bytes
+Submission = Record | bytes
 
 
 @cache
-def _founded(city: Consortium) -> tuple[dict[bytes, bytes], dict[bytes, bytes], bytes]:
+def _initial_state(city: Consortium) -> tuple[dict[bytes, bytes], dict[bytes, bytes], bytes]:
     state = genesis_state(city.genesis_file.genesis)
     update = StateTree(lambda _: None).update(state)
     return state, update.pages, update.root
 
 
-def judged(sent: Sent) -> Candidate:
-    """Return a sent record as a node hands it to the contracts: parsed, its signature checked."""
+def to_candidate(sent: Submission) -> Candidate:
+    """Parse a record and verify its signature, as a node does before running a contract."""
     parsed = parse_candidate(sent if isinstance(sent, bytes) else sent.to_bytes())
     if parsed.record is None:
         return parsed
@@ -89,17 +91,18 @@ def judged(sent: Sent) -> Candidate:
 
 
 class Ledger:
-    """Genesis and every block so far.
+    """A genesis and the blocks executed on top of it.
 
-    time_ms: of the last entry; each entry is a second after the one before unless it says when.
+    Attributes:
+        time_ms: Time of the last entry. By default each entry is one second after the previous.
     """
 
-    rules_known = RULES_SUPPORTED
-    """The newest rules that this ledger's software knows."""
+    rules_supported = RULES_SUPPORTED
+    """The highest rules version that the simulated software supports."""
 
     def __init__(self, city: Consortium = CITY) -> None:
         self.city = city
-        state, pages, root = _founded(city)
+        state, pages, root = _initial_state(city)
         self.state, self.pages = dict(state), dict(pages)
         self.tree = StateTree(self.pages.get)
         self.tip = genesis_tip(city.genesis_file, state_root=root)
@@ -112,7 +115,7 @@ class Ledger:
         self.signed = 0
 
     def fork(self) -> Self:
-        """A ledger of the same blocks that goes its own way from here."""
+        """Return an independent copy of this ledger."""
         other = copy(self)
         other.state, other.pages = dict(self.state), dict(self.pages)
         other.tree = StateTree(other.pages.get)
@@ -122,20 +125,20 @@ class Ledger:
         return other
 
     def sign(self, department: str, kind: str, body: Any, **changes: Any) -> Record:
-        """A record of the department, each with a nonce of its own, created at `time_ms`."""
+        """Sign a record with a fresh nonce, created at `time_ms`."""
         self.signed += 1
         nonce = sha256(b"nonce" + self.signed.to_bytes(8, "big")).digest()[:16]
-        made = {"created_ms": self.time_ms, "nonce": nonce} | changes
-        return self.city.record(department, kind, body, **made)
+        fields = {"created_ms": self.time_ms, "nonce": nonce} | changes
+        return self.city.record(department, kind, body, **fields)
 
     def execute(
         self,
-        *sent: Sent,
+        *sent: Submission,
         time_ms: int | None = None,
         pruned: bool = False,
         step: ConfigChange | None = None,
     ) -> ExecutedBlock:
-        """Appends the block of one entry. pruned: execute as an auditor without attachments."""
+        """Execute one entry and append its block. `pruned` drops items, as on an auditor's copy."""
         self.time_ms = self.time_ms + 1_000 if time_ms is None else time_ms
         raw = tuple(each if isinstance(each, bytes) else each.to_bytes() for each in sent)
         entry = Entry(self.time_ms, step, raw)
@@ -146,7 +149,7 @@ class Ledger:
             previous_hash=self.entry_hash,
             data=encode(entry),
         )
-        candidates = [judged(each) for each in raw]
+        candidates = [to_candidate(each) for each in raw]
         if pruned:
             candidates = [without_items(each) for each in candidates]
         block = execute_entry(
@@ -160,24 +163,26 @@ class Ledger:
             state_tree=self.tree,
             nonce_used=lambda key, nonce: (key, nonce) in self.nonces,
             attachments_may_be_missing=pruned,
-            rules_supported=self.rules_known,
+            rules_supported=self.rules_supported,
         )
         self._append(block)
         return block
 
-    def accept(self, *sent: Sent, time_ms: int | None = None) -> ExecutedBlock:
-        """Appends a block whose every record is accepted."""
+    def accept(self, *sent: Submission, time_ms: int | None = None) -> ExecutedBlock:
+        """Append a block and assert that all its records are accepted."""
         block = self.execute(*sent, time_ms=time_ms)
         assert not block.refused, [each.refusal for each in block.refused]
         return block
 
-    def codes(self, *sent: Sent, time_ms: int | None = None, pruned: bool = False) -> list[str]:
-        """Appends a block; the codes of the refused records in order."""
+    def codes(
+        self, *sent: Submission, time_ms: int | None = None, pruned: bool = False
+    ) -> list[str]:
+        """Append a block and return its refusal codes in order."""
         block = self.execute(*sent, time_ms=time_ms, pruned=pruned)
         return [each.refusal.code for each in block.refused]
 
     def verify(self) -> None:
-        """Leaves, chain, state and lists are what the tip and the heads commit to."""
+        """Assert that leaves, state and lists match their commitments and limits are respected."""
         assert self.tip.tree().root() == root_of([leaf_hash(leaf) for leaf in self.leaves])
         assert StateTree(lambda _: None).update(self.state).root == self.tip.state_root
         assert self.tree.root() == self.tip.state_root
@@ -186,23 +191,23 @@ class Ledger:
             for key, value in self.state.items()
             if key.startswith(b"list/")
         }
-        for known in self.grants():
-            heads[grant_events_list(known.grant_id)] = known.events
-            if known.receipts != EMPTY_LIST:
-                heads[receipts_list(known.grant_id)] = known.receipts
+        for grant in self.grants():
+            heads[grant_events_list(grant.grant_id)] = grant.events
+            if grant.receipts != EMPTY_LIST:
+                heads[receipts_list(grant.grant_id)] = grant.receipts
         assert heads.keys() == self.lists.keys()
         for key, items in self.lists.items():
             assert matches_head(heads[key], items)
         assert len(self.record_ids) == len(set(self.record_ids)) == len(self.nonces)
-        for known in self.grants():
-            limits, used = known.request.limits, known.used()
+        for grant in self.grants():
+            limits, used = grant.request.limits, grant.used()
             assert not limits.exchanges_max or used.exchanges <= limits.exchanges_max
             assert not limits.rows_max or used.rows <= limits.rows_max
             assert not limits.size_bytes_max or used.size_bytes <= limits.size_bytes_max
-            assert max(known.acknowledged, known.voided) <= known.exchanges
+            assert max(grant.acknowledged, grant.voided) <= grant.exchanges
 
     def grants(self) -> list[Grant]:
-        """Every grant, by id."""
+        """Return all grants, sorted by ID."""
         keys = sorted(key for key in self.state if key.startswith(b"grant/"))
         return [parse_grant(self.state[key]) for key in keys]
 
@@ -226,51 +231,54 @@ class Ledger:
         self.tip = block.tip
 
 
-def without_items(each: Candidate) -> Candidate:
-    """The candidate without the items that travelled beside its header."""
-    record = each.record
+def without_items(candidate: Candidate) -> Candidate:
+    """Return the candidate without its attached items."""
+    record = candidate.record
     assert record is not None
     announced = record.header.attached
     if announced is None or announced.form == "document":
-        return each
+        return candidate
     return Candidate(
-        msgspec.structs.replace(record, attached=None), "", signature_valid=each.signature_valid
+        msgspec.structs.replace(record, attached=None),
+        "",
+        signature_valid=candidate.signature_valid,
     )
 
 
 def description(
     names: Sequence[str] = FIELDS, subject: str | None = "person", **types: str
 ) -> bytes:
-    """A dataset's document; types: of the fields that are not text, by name."""
+    """Encode a dataset description. `types` maps field names to types other than text."""
     fields = tuple(Field(name, types.get(name, "text"), f"the {name}") for name in names)
     return encode(Description("Residents", "Everyone who lives in the city.", fields, subject))
 
 
 def offer(
-    name: str = PEOPLE,
+    name: str = DATASET,
     *,
     classification: str = "personal",
     sharing: str = "conditional",
-    **more: Any,
+    **extra: Any,
 ) -> DatasetOffer:
-    """The body of a dataset's publication or change."""
-    return DatasetOffer(name, classification, sharing, authoritative=True, **more)
+    """Build the body that publishes or changes a dataset."""
+    return DatasetOffer(name, classification, sharing, authoritative=True, **extra)
 
 
 PURPOSE, LEGAL_BASIS = "dpv:ServiceProvision", "dpv:LegalObligation"
 
 
-def wanted(**changes: Any) -> GrantRequest:
-    """The body of a request for a grant, for a day, on two of the fields; 5 exchanges, 50 rows.
+def grant_request(**changes: Any) -> GrantRequest:
+    """Build a request for two fields, one day, 5 exchanges and 50 rows.
 
-    changes: fields of the request, or of its limits.
+    Args:
+        changes: Overrides for fields of the request or its limits.
     """
     limits = {"exchanges_max": 5, "rows_max": 50}
     names = Limits.__struct_fields__
     limits |= {name: changes.pop(name) for name in names if name in changes}
-    asked = GrantRequest(
+    request = GrantRequest(
         provider=PROVIDER,
-        dataset=PEOPLE,
+        dataset=DATASET,
         fields=("district", "person"),
         purpose=PURPOSE,
         description="allocate social housing",
@@ -281,39 +289,39 @@ def wanted(**changes: Any) -> GrantRequest:
         limits=Limits(**limits),
         onward=False,
     )
-    return msgspec.structs.replace(asked, **changes)
+    return msgspec.structs.replace(request, **changes)
 
 
-def token(*parts: object) -> bytes:
-    """32 bytes that stand for a digest or an id nobody looks into."""
+def fake_id(*parts: object) -> bytes:
+    """Derive 32 bytes to use as an opaque digest or ID."""
     return sha256(repr(parts).encode()).digest()
 
 
 def receipt(number: int, *, rows: int = 1) -> Receipt:
-    """One exchange's receipt."""
+    """Build the receipt of one exchange."""
     return Receipt(
-        exchange_id=token("exchange", number),
-        request=token("request", number),
-        response=token("response", number),
-        case=token("case", number),
+        exchange_id=fake_id("exchange", number),
+        request=fake_id("request", number),
+        response=fake_id("response", number),
+        case=fake_id("case", number),
         rows=rows,
         size_bytes=100 * rows,
         subjects=rows,
-        subjects_root=token("subjects", number),
+        subjects_root=fake_id("subjects", number),
     )
 
 
 Batches = Mapping[bytes, Sequence[Item]]
-"""Items by grant; whatever the order here, lines are sorted by grant."""
+"""Items by grant ID. Lines are sorted by grant ID regardless of the order here."""
 
 
 def items_of(batches: Batches) -> tuple[bytes, ...]:
-    """The attachment's items, grant by grant in the order of the lines."""
+    """Encode the attachment's items in the order of the lines."""
     return tuple(encode(item) for grant_id in sorted(batches) for item in batches[grant_id])
 
 
 def lines_of(batches: Batches) -> tuple[Line, ...]:
-    """One line for each grant."""
+    """Build one line per grant."""
     return tuple(
         Line(grant_id, len(batches[grant_id]), items_root(items_of({grant_id: batches[grant_id]})))
         for grant_id in sorted(batches)
@@ -321,14 +329,15 @@ def lines_of(batches: Batches) -> tuple[Line, ...]:
 
 
 def receipt_lines(
-    batches: Mapping[bytes, Sequence[Receipt]], **right: Any
+    batches: Mapping[bytes, Sequence[Receipt]], **terms: Any
 ) -> tuple[ReceiptLine, ...]:
-    """One line for each grant, with the rows and bytes that its receipts add up to.
+    """Build one receipt line per grant, with its row and byte totals.
 
-    right: version, purpose, legal_basis or subjects_epoch, if not those of `wanted`.
+    Args:
+        terms: Overrides for `version`, `purpose`, `legal_basis` or `subjects_epoch`.
     """
-    subjects_epoch = right.pop("subjects_epoch", 1)
-    stated = {"version": 1, "purpose": PURPOSE, "legal_basis": LEGAL_BASIS} | right
+    subjects_epoch = terms.pop("subjects_epoch", 1)
+    stated = {"version": 1, "purpose": PURPOSE, "legal_basis": LEGAL_BASIS} | terms
     return tuple(
         ReceiptLine(
             line.grant_id,
@@ -343,63 +352,66 @@ def receipt_lines(
     )
 
 
-class Stage(Ledger):
-    """A ledger on which PROVIDER offers PEOPLE and CONSUMER holds an approved grant, `grant_id`."""
+class Scenario(Ledger):
+    """A ledger on which PROVIDER publishes DATASET and CONSUMER has the grant `grant_id`."""
 
     def __init__(self, city: Consortium = CITY) -> None:
         super().__init__(city)
         self.accept(self.publish())
-        self.grant_id = self.granted()
+        self.grant_id = self.add_grant()
 
-    def publish(self, name: str = PEOPLE, *, sharing: str = "conditional", **more: Any) -> Record:
-        """PROVIDER's offer of a dataset. more: further fields of the offer."""
-        body = offer(name, sharing=sharing, **more)
+    def publish(self, name: str = DATASET, *, sharing: str = "conditional", **extra: Any) -> Record:
+        """Build PROVIDER's publication of a dataset, with `extra` fields in the offer."""
+        body = offer(name, sharing=sharing, **extra)
         return self.sign(PROVIDER, "dataset.publish", body, document=description())
 
-    def requested(self, **changes: Any) -> bytes:
-        """Appends CONSUMER's request, and the key of its subject tags; the grant's id."""
-        body = wanted(**changes)
-        asked = self.sign(CONSUMER, "grant.request", body)
-        self.accept(asked, self.tag_key(asked.record_id, department=body.provider))
-        return asked.record_id
+    def add_request(self, **changes: Any) -> bytes:
+        """Append CONSUMER's request and its subject tag key; return the grant ID."""
+        body = grant_request(**changes)
+        request = self.sign(CONSUMER, "grant.request", body)
+        self.accept(request, self.tag_key(request.record_id, department=body.provider))
+        return request.record_id
 
     def tag_key(self, grant_id: bytes, *, epoch: int = 1, department: str = PROVIDER) -> Record:
-        """The key of the grant's subject tags in an epoch."""
+        """Build the record that sets a grant's subject tag key for an epoch."""
         return self.sign(department, "subjects.key", SubjectsKey(grant_id, epoch, TAG_KEY))
 
-    def granted(self, **changes: Any) -> bytes:
-        """Appends a request and its approval; the grant's id."""
-        grant_id = self.requested(**changes)
+    def add_grant(self, **changes: Any) -> bytes:
+        """Append a request and its approval; return the grant ID."""
+        grant_id = self.add_request(**changes)
         self.accept(self.sign(PROVIDER, "grant.approve", GrantApprove(grant_id)))
         return grant_id
 
-    def decide(self, department: str, word: str, grant_id: bytes | None = None) -> Record:
-        """A decision on a grant: word is "suspend", "resume", "revoke" or "withdraw"."""
+    def decide(self, department: str, verb: str, grant_id: bytes | None = None) -> Record:
+        """Build a decision on a grant: "suspend", "resume", "revoke" or "withdraw"."""
         body = GrantDecision(grant_id or self.grant_id, "as agreed")
-        return self.sign(department, f"grant.{word}", body)
+        return self.sign(department, f"grant.{verb}", body)
 
     def approve_part(self, department: str, grant_id: bytes, **changes: Any) -> Record:
-        """An approval of the waiting version as requested but for these changes."""
-        asked = self.grant(grant_id).latest_request
+        """Build a partial approval of the pending version, narrowed by `changes`."""
+        request = self.grant(grant_id).latest_request
         names = Limits.__struct_fields__
         limits = {name: changes.pop(name) for name in names if name in changes}
         part = PartialApproval(
-            asked.fields,
-            asked.valid_until_ms,
-            msgspec.structs.replace(asked.limits, **limits),
-            asked.onward,
+            request.fields,
+            request.valid_until_ms,
+            msgspec.structs.replace(request.limits, **limits),
+            request.onward,
         )
         body = GrantApprove(grant_id, part=msgspec.structs.replace(part, **changes))
         return self.sign(department, "grant.approve", body)
 
-    def reply(self, department: str, word: str, grant_id: bytes, version: int = 1) -> Record:
-        """Say something about a waiting version: "accept", "approve"; or "ask", "answer", "refuse",
-        "retract" with words."""
-        if word in ("accept", "approve"):
-            form = GrantAccept if word == "accept" else GrantApprove
-            return self.sign(department, f"grant.{word}", form(grant_id, version))
+    def reply(self, department: str, verb: str, grant_id: bytes, version: int = 1) -> Record:
+        """Build a record about a pending version.
+
+        Args:
+            verb: "accept", "approve", "ask", "answer", "refuse" or "retract".
+        """
+        if verb in ("accept", "approve"):
+            body_type = GrantAccept if verb == "accept" else GrantApprove
+            return self.sign(department, f"grant.{verb}", body_type(grant_id, version))
         body = GrantReply(grant_id, "as agreed", version)
-        return self.sign(department, f"grant.{word}", body)
+        return self.sign(department, f"grant.{verb}", body)
 
     def receipts(
         self,
@@ -408,50 +420,53 @@ class Stage(Ledger):
         rows: int = 1,
         grant_id: bytes | None = None,
         department: str = PROVIDER,
-        **right: Any,
+        **terms: Any,
     ) -> Record:
-        """Receipts of `count` exchanges under one grant, each of so many rows."""
-        made = [receipt(100 * self.signed + place, rows=rows) for place in range(count)]
-        batches = {grant_id or self.grant_id: made}
-        return self.receipts_for(batches, department=department, **right)
+        """Build a batch of `count` receipts under one grant, each for `rows` rows."""
+        receipts = [receipt(100 * self.signed + index, rows=rows) for index in range(count)]
+        batches = {grant_id or self.grant_id: receipts}
+        return self.receipts_for(batches, department=department, **terms)
 
     def receipts_for(
         self,
         batches: Mapping[bytes, Sequence[Receipt]],
         *,
         department: str = PROVIDER,
-        **right: Any,
+        **terms: Any,
     ) -> Record:
-        """Receipts under several grants in one record. right: see `receipt_lines`."""
-        body = Receipts(receipt_lines(batches, **right))
+        """Build a batch of receipts under several grants. See `receipt_lines` for `terms`."""
+        body = Receipts(receipt_lines(batches, **terms))
         return self.sign(department, "exchange.receipts", body, items=items_of(batches))
 
     def acknowledgements(
         self, count: int = 1, *, grant_id: bytes | None = None, department: str = CONSUMER
     ) -> Record:
-        """The consumer's halves of `count` exchanges."""
+        """Build a batch of `count` acknowledgements."""
         batches = {
             grant_id or self.grant_id: [
-                Acknowledgement(token(place), token("record"), token("asked"), token("answered"))
-                for place in range(count)
+                Acknowledgement(
+                    fake_id(index), fake_id("record"), fake_id("asked"), fake_id("answered")
+                )
+                for index in range(count)
             ]
         }
         body = Acknowledgements(lines_of(batches))
         return self.sign(department, "exchange.acknowledgements", body, items=items_of(batches))
 
-    def sensitive(self, **more: Any) -> bytes:
-        """Appends a sensitive dataset and an approved grant on it; the grant's id."""
-        body = DatasetOffer("illnesses", "sensitive", "conditional", authoritative=True, **more)
+    def add_sensitive_grant(self, **extra: Any) -> bytes:
+        """Append a sensitive dataset and an approved grant on it; return the grant ID."""
+        body = DatasetOffer("illnesses", "sensitive", "conditional", authoritative=True, **extra)
         self.accept(self.sign(PROVIDER, "dataset.publish", body, document=description()))
-        return self.granted(dataset="illnesses")
+        return self.add_grant(dataset="illnesses")
 
     def voids(
         self, count: int = 1, *, grant_id: bytes | None = None, department: str = PROVIDER
     ) -> Record:
-        """`count` receipts whose data did not go out."""
+        """Build a batch of `count` voids."""
         batches = {
             grant_id or self.grant_id: [
-                Void(token(place), token("record"), 0, "the line broke") for place in range(count)
+                Void(fake_id(index), fake_id("record"), 0, "the line broke")
+                for index in range(count)
             ]
         }
         body = Voids(lines_of(batches))
@@ -460,16 +475,16 @@ class Stage(Ledger):
     def denials(
         self, count: int = 1, *, grant_id: bytes | None = None, department: str = PROVIDER
     ) -> Record:
-        """`count` requests that were not served."""
+        """Build a batch of `count` denials."""
         batches = {
             grant_id or self.grant_id: [
-                Denial(token(place), CONSUMER, token("asked"), "grant-revoked", 1)
-                for place in range(count)
+                Denial(fake_id(index), CONSUMER, fake_id("asked"), "grant-revoked", 1)
+                for index in range(count)
             ]
         }
         body = Denials(lines_of(batches))
         return self.sign(department, "exchange.denials", body, items=items_of(batches))
 
     def grant(self, grant_id: bytes | None = None) -> Grant:
-        """The grant's state now."""
+        """Return the grant's current state."""
         return parse_grant(self.state[grant_key(grant_id or self.grant_id)])

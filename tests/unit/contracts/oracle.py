@@ -1,9 +1,8 @@
-"""The rules of sharing once more, dumb and plain, from the documentation: what must come out.
+"""A naive reference model of the data-sharing rules, written from the documentation.
 
-Nothing here is taken from the contracts but the formats of bodies. `Oracle.judge` gives *all*
-reasons for which a record has to be refused, in no order; none means that it has to be accepted,
-and then it remembers what the record changed. Calendars are counted with `datetime`, one day after
-the other, Monday to Friday in UTC.
+It shares only the body formats with the contracts. `Oracle.apply` returns the set of *all* reasons
+to refuse a record. If the set is empty, the record must be accepted and the oracle applies it.
+Working days are Monday to Friday in UTC, counted one at a time with `datetime`.
 """
 
 from dataclasses import dataclass, field
@@ -13,13 +12,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from unit.contracts.ruled import Asked, Rules, said, text
+from unit.contracts.policy_oracle import PolicyInput, Rules, evaluate, to_cedar
 
 PURPOSES = {"dpv:ServiceProvision", "dpv:PublicBenefit", "dpv:LegalCompliance"}
-"""Those that the city uses; the vocabulary has more."""
+"""The subset of the vocabulary that the workload uses."""
 LEGAL_BASES = {"dpv:LegalObligation", "dpv:PublicInterest", "dpv:VitalInterest"}
 
-YEARS_MS = 5 * 366 * 86_400_000
+VALIDITY_MAX_MS = 5 * 366 * 86_400_000
 HOUR_MS = 3_600_000
 SKEW_MS = 5_000
 DAY_MS = 86_400_000
@@ -29,8 +28,8 @@ DECIDE_DAYS = {"open": 1, "conditional": 10, "closed": 20}
 
 
 @dataclass
-class Data:
-    """A dataset."""
+class Dataset:
+    """The oracle's view of a dataset."""
 
     fields: set[str]
     subject: str | None
@@ -45,13 +44,13 @@ class Data:
 
 
 @dataclass
-class Waiting:
-    """A version of a grant that nobody has decided yet."""
+class PendingVersion:
+    """A grant version that awaits a decision."""
 
     version: int
     request: Any
     sharing: str
-    deciders: set[str]
+    approvers: set[str]
     clock_ms: int
     stage: str = "received"
     approved: set[str] = field(default_factory=set)
@@ -59,17 +58,17 @@ class Waiting:
 
 
 @dataclass
-class Right:
-    """A grant."""
+class Grant:
+    """The oracle's view of a grant."""
 
     consumer: str
     request: Any
-    stoppers: set[str]
-    asked_ms: int
+    approvers: set[str]
+    requested_ms: int
     status: str = "requested"
     version: int = 1
     versions: int = 1
-    waiting: Waiting | None = None
+    pending: PendingVersion | None = None
     suspended_by: list[str] = field(default_factory=list)
     emergency: bool = False
     confirmed_ms: int | None = None
@@ -83,47 +82,53 @@ class Right:
     epoch: int = 0
 
     @property
-    def is_used_up(self) -> bool:
-        """Whether not one more exchange fits, or no row."""
+    def is_exhausted(self) -> bool:
+        """Whether the exchange, row or byte limit has been reached."""
         limits = self.request.limits
         used = [total - before for total, before in zip(self.total, self.before, strict=True)]
-        most = (limits.exchanges_max, limits.rows_max, limits.size_bytes_max)
-        return any(limit and got >= limit for got, limit in zip(used, most, strict=True))
+        maxima = (limits.exchanges_max, limits.rows_max, limits.size_bytes_max)
+        return any(limit and got >= limit for got, limit in zip(used, maxima, strict=True))
 
 
 def _minutes(hours: Any) -> set[int]:
-    """The minutes of the day, in UTC, that some hours contain."""
+    """Return the UTC minutes of the day that `hours` covers."""
     if hours is None:
         return set(range(1_440))
     first, stop = hours.from_minute, hours.until_minute
     return {each % 1_440 for each in range(first, stop if first < stop else stop + 1_440)}
 
 
-def _no_part(asked: Any, part: Any, subject: str | None) -> set[str]:
-    """Why a part cannot be approved, whatever the others approve."""
-    codes, wanted, given = set(), asked.limits, part.limits
-    if subject is None and (given.subjects_max or given.subjects_named):
+def _check_partial_approval(request: Any, part: Any, subject: str | None) -> set[str]:
+    """Return the reasons to refuse a partial approval, regardless of other approvals."""
+    codes, requested, approved = set(), request.limits, part.limits
+    if subject is None and (approved.subjects_max or approved.subjects_named):
         codes.add("invalid-limits")
     amounts = ("exchanges_max", "rows_max", "size_bytes_max", "subjects_max")
     wider = [
-        getattr(wanted, name) and not 0 < getattr(given, name) <= getattr(wanted, name)
+        getattr(requested, name) and not 0 < getattr(approved, name) <= getattr(requested, name)
         for name in amounts
     ]
     if (
-        not set(part.fields) <= set(asked.fields)
-        or part.valid_until_ms > asked.valid_until_ms
-        or (part.onward and not asked.onward)
+        not set(part.fields) <= set(request.fields)
+        or part.valid_until_ms > request.valid_until_ms
+        or (part.onward and not request.onward)
         or any(wider)
-        or (wanted.rate and (not given.rate or given.rate.exchanges > wanted.rate.exchanges))
-        or not _minutes(given.hours) <= _minutes(wanted.hours)
-        or (wanted.subjects_named and not given.subjects_named)
+        or (
+            requested.rate
+            and (not approved.rate or approved.rate.exchanges > requested.rate.exchanges)
+        )
+        or not _minutes(approved.hours) <= _minutes(requested.hours)
+        or (requested.subjects_named and not approved.subjects_named)
     ):
         codes.add("exceeds-request")
     return codes
 
 
-def _both(allowed: Any, part: Any) -> Any:
-    """Return what both allow, or None. The city's hours are equal or have nothing in common."""
+def _intersect(allowed: Any, part: Any) -> Any:
+    """Return the intersection of two approvals, or None if it is empty.
+
+    The workload's hours are always either equal or disjoint.
+    """
     one, other = allowed.limits, part.limits
     fields = tuple(sorted(set(allowed.fields) & set(part.fields)))
     if not fields or not _minutes(one.hours) & _minutes(other.hours):
@@ -146,24 +151,28 @@ def _both(allowed: Any, part: Any) -> Any:
 
 
 class Oracle:
-    """Everything that the rules have to remember."""
+    """The state of all datasets, policies and grants."""
 
     def __init__(self) -> None:
-        self.data: dict[tuple[str, str], Data] = {}
-        self.rights: dict[bytes, Right] = {}
+        self.datasets: dict[tuple[str, str], Dataset] = {}
+        self.grants: dict[bytes, Grant] = {}
 
-    def judge(
+    def apply(
         self, kind: str, by: str, body: Any, *, record_id: bytes, time_ms: int, fields: Any = None
     ) -> set[str]:
-        """Every reason to refuse; if there is none, the record counts. fields: of a description."""
+        """Return all reasons to refuse a record, and apply it if there are none.
+
+        Args:
+            fields: The field names and subject field of a dataset, or the rules of a policy.
+        """
         name = "_" + kind.replace(".", "_")
         codes: set[str]
         if kind == "dataset.publish":
             codes = self._publish(by, body, fields, time_ms)
         elif kind == "policy.publish":
-            codes = self._rule(by, body, fields)
+            codes = self._publish_policy(by, body, fields)
         elif kind in ("grant.request", "emergency.start"):
-            codes = self._ask(kind, by, body, record_id, time_ms)
+            codes = self._request(kind, by, body, record_id, time_ms)
         elif kind == "exchange.receipts":
             codes = self._receipts(by, body, time_ms)
         else:
@@ -174,23 +183,23 @@ class Oracle:
 
     def _publish(self, by: str, body: Any, fields: Any, time_ms: int) -> set[str]:
         codes = set()
-        if (by, body.name) in self.data:
+        if (by, body.name) in self.datasets:
             codes.add("dataset-exists")
         for origin in body.derived_from:
-            right = self.rights.get(origin)
-            if right is None:
+            grant = self.grants.get(origin)
+            if grant is None:
                 codes.add("unknown-grant")
             else:
-                if right.consumer != by:
+                if grant.consumer != by:
                     codes.add("not-the-consumer")
-                codes |= self._stops(right, time_ms)
-                if not right.request.onward:
+                codes |= self._check_grant_valid(grant, time_ms)
+                if not grant.request.onward:
                     codes.add("onward-not-allowed")
         if not codes:
             names, subject = fields
             approvers = set(body.co_approvers)
             origins = list(body.derived_from)
-            self.data[by, body.name] = Data(
+            self.datasets[by, body.name] = Dataset(
                 fields=set(names),
                 subject=subject,
                 sharing=body.sharing,
@@ -202,193 +211,200 @@ class Oracle:
         return codes
 
     def _dataset_withdraw(self, by: str, body: Any, time_ms: int) -> set[str]:
-        data = self.data.get((by, body.name))
-        if data is None:
+        dataset = self.datasets.get((by, body.name))
+        if dataset is None:
             return {"unknown-dataset"}
-        if data.withdrawn:
+        if dataset.withdrawn:
             return {"dataset-withdrawn"}
-        data.withdrawn = True
+        dataset.withdrawn = True
         return set()
 
     # Policies.
 
-    def _rule(self, by: str, body: Any, rules: Rules) -> set[str]:
-        data = self.data.get((by, body.dataset))
-        if data is None:
+    def _publish_policy(self, by: str, body: Any, rules: Rules) -> set[str]:
+        dataset = self.datasets.get((by, body.dataset))
+        if dataset is None:
             return {"unknown-dataset"}
-        if data.withdrawn:
+        if dataset.withdrawn:
             return {"dataset-withdrawn"}
-        data.rules, data.document = rules, sha256(text(rules).encode()).digest()
+        dataset.rules, dataset.document = rules, sha256(to_cedar(rules).encode()).digest()
         return set()
 
     def _policy_withdraw(self, by: str, body: Any, time_ms: int) -> set[str]:
-        data = self.data.get((by, body.dataset))
-        if data is None or data.rules is None:
+        dataset = self.datasets.get((by, body.dataset))
+        if dataset is None or dataset.rules is None:
             return {"policy-mismatch"}
-        data.rules = data.document = None
+        dataset.rules = dataset.document = None
         return set()
 
-    def by_policy(self, grant_id: bytes) -> tuple[str, tuple[str, ...]]:
-        """Return the decision of the policy in force about the version of a grant that waits."""
-        right = self.rights[grant_id]
-        assert right.waiting is not None
-        asked = right.waiting.request
-        data = self.data[asked.provider, asked.dataset]
-        if data.rules is None:
+    def policy_verdict(self, grant_id: bytes) -> tuple[str, tuple[str, ...]]:
+        """Return the active policy's verdict and matching rules for a grant's pending version."""
+        grant = self.grants[grant_id]
+        assert grant.pending is not None
+        request = grant.pending.request
+        dataset = self.datasets[request.provider, request.dataset]
+        if dataset.rules is None:
             return "steward", ()
-        return said(data.rules, Asked(right.consumer, asked, data.classification, data.sharing))
+        return evaluate(
+            dataset.rules,
+            PolicyInput(grant.consumer, request, dataset.classification, dataset.sharing),
+        )
 
-    def _cited(self, by: str, body: Any) -> set[str]:
-        right = self.rights.get(body.grant_id)
-        if right is None:
+    def _check_citation(self, by: str, body: Any) -> set[str]:
+        grant = self.grants.get(body.grant_id)
+        if grant is None:
             return {"unknown-grant"}
         codes = set()
-        if by != right.request.provider:
+        if by != grant.request.provider:
             codes.add("not-the-provider")
         if (
-            self.data[right.request.provider, right.request.dataset].document
+            self.datasets[grant.request.provider, grant.request.dataset].document
             != body.citation.document
         ):
             codes.add("policy-mismatch")
         return codes
 
     def _grant_permit(self, by: str, body: Any, time_ms: int) -> set[str]:
-        return self._cited(by, body) or self._grant_approve(by, body, time_ms)
+        return self._check_citation(by, body) or self._grant_approve(by, body, time_ms)
 
     def _grant_forbid(self, by: str, body: Any, time_ms: int) -> set[str]:
-        return self._cited(by, body) or self._grant_refuse(by, body, time_ms)
+        return self._check_citation(by, body) or self._grant_refuse(by, body, time_ms)
 
     # Grants.
 
-    def _terms(self, by: str, asked: Any, time_ms: int) -> set[str]:
-        data = self.data.get((asked.provider, asked.dataset))
-        if data is None:
+    def _check_terms(self, by: str, request: Any, time_ms: int) -> set[str]:
+        dataset = self.datasets.get((request.provider, request.dataset))
+        if dataset is None:
             return {"unknown-dataset"}
-        span = asked.valid_until_ms - asked.valid_from_ms
-        limits = asked.limits
+        span = request.valid_until_ms - request.valid_from_ms
+        limits = request.limits
         broken = {
-            "dataset-withdrawn": data.withdrawn,
-            "own-dataset": asked.provider == by,
-            "self-approval": by in data.approvers,
-            "unknown-field": not set(asked.fields) <= data.fields,
-            "unknown-purpose": asked.purpose not in PURPOSES,
-            "unknown-legal-basis": asked.legal_basis not in LEGAL_BASES,
-            "invalid-limits": data.subject is None
+            "dataset-withdrawn": dataset.withdrawn,
+            "own-dataset": request.provider == by,
+            "self-approval": by in dataset.approvers,
+            "unknown-field": not set(request.fields) <= dataset.fields,
+            "unknown-purpose": request.purpose not in PURPOSES,
+            "unknown-legal-basis": request.legal_basis not in LEGAL_BASES,
+            "invalid-limits": dataset.subject is None
             and bool(limits.subjects_max or limits.subjects_named),
-            "invalid-validity": span <= 0 or span > YEARS_MS or asked.valid_until_ms <= time_ms,
+            "invalid-validity": span <= 0
+            or span > VALIDITY_MAX_MS
+            or request.valid_until_ms <= time_ms,
         }
-        return {code for code, is_so in broken.items() if is_so}
+        return {code for code, applies in broken.items() if applies}
 
-    def _ask(self, kind: str, by: str, body: Any, record_id: bytes, time_ms: int) -> set[str]:
+    def _request(self, kind: str, by: str, body: Any, record_id: bytes, time_ms: int) -> set[str]:
         emergency = kind == "emergency.start"
-        asked = body.request if emergency else body
-        codes = self._terms(by, asked, time_ms)
-        data = self.data.get((asked.provider, asked.dataset))
-        if data is not None and data.sharing == "closed":
+        request = body.request if emergency else body
+        codes = self._check_terms(by, request, time_ms)
+        dataset = self.datasets.get((request.provider, request.dataset))
+        if dataset is not None and dataset.sharing == "closed":
             codes.add("not-shared")
         if emergency:
-            if any(self._review_late(each, time_ms) for each in self._unreviewed(by)):
+            if any(self._is_review_overdue(each, time_ms) for each in self._unreviewed(by)):
                 codes.add("review-missing")
             narrow = (
-                len(asked.fields) <= 8
-                and 0 < asked.limits.exchanges_max <= 1_000
-                and (asked.limits.subjects_named or data is None or data.subject is None)
-                and not asked.onward
-                and asked.valid_until_ms <= time_ms + 3 * DAY_MS
+                len(request.fields) <= 8
+                and 0 < request.limits.exchanges_max <= 1_000
+                and (request.limits.subjects_named or dataset is None or dataset.subject is None)
+                and not request.onward
+                and request.valid_until_ms <= time_ms + 3 * DAY_MS
             )
             if not narrow:
                 codes.add("emergency-too-broad")
         if not codes:
-            assert data is not None
-            right = Right(by, asked, {asked.provider} | data.approvers, time_ms)
-            right.emergency = emergency
+            assert dataset is not None
+            grant = Grant(by, request, {request.provider} | dataset.approvers, time_ms)
+            grant.emergency = emergency
             if not emergency:
-                right.waiting = self._wait(asked, data, 1, time_ms)
-            self.rights[record_id] = right
+                grant.pending = self._new_pending(request, dataset, 1, time_ms)
+            self.grants[record_id] = grant
         return codes
 
     @staticmethod
-    def _wait(asked: Any, data: Data, version: int, time_ms: int) -> Waiting:
-        return Waiting(version, asked, data.sharing, {asked.provider} | data.approvers, time_ms)
+    def _new_pending(request: Any, dataset: Dataset, version: int, time_ms: int) -> PendingVersion:
+        return PendingVersion(
+            version, request, dataset.sharing, {request.provider} | dataset.approvers, time_ms
+        )
 
     def _grant_amend(self, by: str, body: Any, time_ms: int) -> set[str]:
-        right = self.rights.get(body.grant_id)
-        if right is None:
+        grant = self.grants.get(body.grant_id)
+        if grant is None:
             return {"unknown-grant"}
-        asked = body.request
-        codes = self._terms(by, asked, time_ms)
-        if right.consumer != by:
+        request = body.request
+        codes = self._check_terms(by, request, time_ms)
+        if grant.consumer != by:
             codes.add("not-the-consumer")
-        if (asked.provider, asked.dataset) != (right.request.provider, right.request.dataset):
+        if (request.provider, request.dataset) != (grant.request.provider, grant.request.dataset):
             codes.add("dataset-mismatch")
-        if right.status not in ("approved", "suspended") or right.emergency:
+        if grant.status not in ("approved", "suspended") or grant.emergency:
             codes.add("already-decided")
-        if right.waiting is not None:
+        if grant.pending is not None:
             codes.add("already-pending")
-        if asked.valid_from_ms > time_ms + SKEW_MS:
+        if request.valid_from_ms > time_ms + SKEW_MS:
             codes.add("invalid-validity")
         if not codes:
-            right.versions += 1
-            data = self.data[asked.provider, asked.dataset]
-            right.waiting = self._wait(asked, data, right.versions, time_ms)
+            grant.versions += 1
+            dataset = self.datasets[request.provider, request.dataset]
+            grant.pending = self._new_pending(request, dataset, grant.versions, time_ms)
         return codes
 
-    def _about(
-        self, by: str, body: Any, stages: tuple[str, ...], *, whose: str
-    ) -> tuple[set[str], Right | None]:
-        """Why nobody, or not this department, can say this about what waits."""
-        right = self.rights.get(body.grant_id)
-        if right is None:
+    def _check_pending(
+        self, by: str, body: Any, stages: tuple[str, ...], *, role: str
+    ) -> tuple[set[str], Grant | None]:
+        """Return the reasons to refuse a record about a pending version, and the grant."""
+        grant = self.grants.get(body.grant_id)
+        if grant is None:
             return {"unknown-grant"}, None
         codes = set()
-        waiting = right.waiting
-        deciders = right.stoppers if waiting is None else waiting.deciders
-        if whose == "consumer" and by != right.consumer:
+        pending = grant.pending
+        approvers = grant.approvers if pending is None else pending.approvers
+        if role == "consumer" and by != grant.consumer:
             codes.add("not-the-consumer")
-        if whose == "provider" and by != right.request.provider:
+        if role == "provider" and by != grant.request.provider:
             codes.add("not-the-provider")
-        if whose == "deciders" and by not in deciders:
+        if role == "approvers" and by not in approvers:
             codes.add("not-the-provider")
-        if waiting is None:
-            return codes | {"already-decided"}, right
-        if waiting.version != body.version:
+        if pending is None:
+            return codes | {"already-decided"}, grant
+        if pending.version != body.version:
             codes.add("version-mismatch")
-        if waiting.stage not in stages:
+        if pending.stage not in stages:
             codes.add("already-decided")
-        return codes, right
+        return codes, grant
 
     def _grant_accept(self, by: str, body: Any, time_ms: int) -> set[str]:
-        codes, right = self._about(by, body, ("received",), whose="provider")
-        if not codes and right is not None and right.waiting is not None:
-            right.waiting.stage = "in-review"
+        codes, grant = self._check_pending(by, body, ("received",), role="provider")
+        if not codes and grant is not None and grant.pending is not None:
+            grant.pending.stage = "in-review"
         return codes
 
     def _grant_ask(self, by: str, body: Any, time_ms: int) -> set[str]:
-        codes, right = self._about(by, body, ("received", "in-review"), whose="deciders")
-        if not codes and right is not None and right.waiting is not None:
-            right.waiting.stage = "information-asked"
+        codes, grant = self._check_pending(by, body, ("received", "in-review"), role="approvers")
+        if not codes and grant is not None and grant.pending is not None:
+            grant.pending.stage = "information-asked"
         return codes
 
     def _grant_answer(self, by: str, body: Any, time_ms: int) -> set[str]:
-        codes, right = self._about(by, body, ("information-asked",), whose="consumer")
-        if not codes and right is not None and right.waiting is not None:
-            right.waiting.stage, right.waiting.clock_ms = "in-review", time_ms
+        codes, grant = self._check_pending(by, body, ("information-asked",), role="consumer")
+        if not codes and grant is not None and grant.pending is not None:
+            grant.pending.stage, grant.pending.clock_ms = "in-review", time_ms
         return codes
 
     def _grant_approve(self, by: str, body: Any, time_ms: int) -> set[str]:
-        codes, right = self._about(by, body, ("received", "in-review"), whose="deciders")
-        if right is None or right.waiting is None:
+        codes, grant = self._check_pending(by, body, ("received", "in-review"), role="approvers")
+        if grant is None or grant.pending is None:
             return codes
-        waiting = right.waiting
-        if by in waiting.approved:
+        pending = grant.pending
+        if by in pending.approved:
             codes.add("already-decided")
-        if right.status == "suspended":
+        if grant.status == "suspended":
             codes.add("grant-suspended")
-        allowed = waiting.allowed or waiting.request
+        allowed = pending.allowed or pending.request
         if getattr(body, "part", None) is not None:
-            data = self.data[right.request.provider, right.request.dataset]
-            codes |= _no_part(waiting.request, body.part, data.subject)
-            allowed = _both(allowed, body.part)
+            dataset = self.datasets[grant.request.provider, grant.request.dataset]
+            codes |= _check_partial_approval(pending.request, body.part, dataset.subject)
+            allowed = _intersect(allowed, body.part)
         if allowed is None:
             return codes | {"approvals-disjoint"}
         if allowed.valid_until_ms <= allowed.valid_from_ms:
@@ -397,140 +413,140 @@ class Oracle:
             codes.add("invalid-validity")
         if codes:
             return codes
-        waiting.allowed = allowed
-        waiting.approved.add(by)
-        waiting.stage = "in-review"
-        if waiting.approved == waiting.deciders:
-            right.request, right.version, right.waiting = allowed, waiting.version, None
-            right.status, right.stoppers = "approved", set(waiting.deciders)
-            right.before, right.windows = list(right.total), {}
+        pending.allowed = allowed
+        pending.approved.add(by)
+        pending.stage = "in-review"
+        if pending.approved == pending.approvers:
+            grant.request, grant.version, grant.pending = allowed, pending.version, None
+            grant.status, grant.approvers = "approved", set(pending.approvers)
+            grant.before, grant.windows = list(grant.total), {}
         return codes
 
     def _grant_refuse(self, by: str, body: Any, time_ms: int) -> set[str]:
-        return self._drop(by, body, "deciders", "refused")
+        return self._discard_pending(by, body, "approvers", "refused")
 
     def _grant_retract(self, by: str, body: Any, time_ms: int) -> set[str]:
-        return self._drop(by, body, "consumer", "withdrawn")
+        return self._discard_pending(by, body, "consumer", "withdrawn")
 
-    def _drop(self, by: str, body: Any, whose: str, after: str) -> set[str]:
-        anywhere = ("received", "in-review", "information-asked")
-        codes, right = self._about(by, body, anywhere, whose=whose)
-        if not codes and right is not None:
-            right.waiting = None
-            if right.status == "requested":
-                right.status = after
+    def _discard_pending(self, by: str, body: Any, role: str, after: str) -> set[str]:
+        all_stages = ("received", "in-review", "information-asked")
+        codes, grant = self._check_pending(by, body, all_stages, role=role)
+        if not codes and grant is not None:
+            grant.pending = None
+            if grant.status == "requested":
+                grant.status = after
         return codes
 
-    def _stop(self, by: str, body: Any, before: tuple[str, ...], after: str) -> set[str]:
-        right = self.rights.get(body.grant_id)
-        if right is None:
+    def _change_status(self, by: str, body: Any, before: tuple[str, ...], after: str) -> set[str]:
+        grant = self.grants.get(body.grant_id)
+        if grant is None:
             return {"unknown-grant"}
         codes = set()
-        if by not in right.stoppers:
+        if by not in grant.approvers:
             codes.add("not-the-provider")
-        if right.status not in before:
+        if grant.status not in before:
             codes.add("already-decided")
         if not codes:
-            right.status = after
+            grant.status = after
         return codes
 
     def _grant_suspend(self, by: str, body: Any, time_ms: int) -> set[str]:
-        right = self.rights.get(body.grant_id)
-        if right is not None and right.status == "suspended" and by in right.suspended_by:
+        grant = self.grants.get(body.grant_id)
+        if grant is not None and grant.status == "suspended" and by in grant.suspended_by:
             return {"already-decided"}
-        codes = self._stop(by, body, ("approved", "suspended"), "suspended")
-        if not codes and right is not None:
-            right.suspended_by.append(by)
+        codes = self._change_status(by, body, ("approved", "suspended"), "suspended")
+        if not codes and grant is not None:
+            grant.suspended_by.append(by)
         return codes
 
     def _grant_resume(self, by: str, body: Any, time_ms: int) -> set[str]:
-        right = self.rights.get(body.grant_id)
-        if right is not None and right.status == "suspended" and by not in right.suspended_by:
+        grant = self.grants.get(body.grant_id)
+        if grant is not None and grant.status == "suspended" and by not in grant.suspended_by:
             return {"not-the-suspender"}
-        codes = self._stop(by, body, ("suspended",), "suspended")
-        if not codes and right is not None:
-            right.suspended_by.remove(by)
-            right.status = "suspended" if right.suspended_by else "approved"
+        codes = self._change_status(by, body, ("suspended",), "suspended")
+        if not codes and grant is not None:
+            grant.suspended_by.remove(by)
+            grant.status = "suspended" if grant.suspended_by else "approved"
         return codes
 
     def _grant_revoke(self, by: str, body: Any, time_ms: int) -> set[str]:
-        codes = self._stop(by, body, ("approved", "suspended"), "revoked")
+        codes = self._change_status(by, body, ("approved", "suspended"), "revoked")
         if not codes:
-            self.rights[body.grant_id].waiting = None
+            self.grants[body.grant_id].pending = None
         return codes
 
     def _grant_withdraw(self, by: str, body: Any, time_ms: int) -> set[str]:
-        right = self.rights.get(body.grant_id)
-        if right is None:
+        grant = self.grants.get(body.grant_id)
+        if grant is None:
             return {"unknown-grant"}
         codes = set()
-        if by != right.consumer:
+        if by != grant.consumer:
             codes.add("not-the-consumer")
-        if right.status in ("refused", "revoked", "withdrawn"):
+        if grant.status in ("refused", "revoked", "withdrawn"):
             codes.add("already-decided")
         if not codes:
-            right.status, right.waiting = "withdrawn", None
+            grant.status, grant.pending = "withdrawn", None
         return codes
 
     # Emergencies.
 
-    def _unreviewed(self, consumer: str) -> list[Right]:
+    def _unreviewed(self, consumer: str) -> list[Grant]:
         return [
-            right
-            for right in self.rights.values()
-            if right.consumer == consumer and right.confirmed_ms is not None and not right.reviewed
+            grant
+            for grant in self.grants.values()
+            if grant.consumer == consumer and grant.confirmed_ms is not None and not grant.reviewed
         ]
 
     @staticmethod
-    def _review_late(right: Right, time_ms: int) -> bool:
-        started = right.confirmed_ms
-        return started is not None and not right.reviewed and time_ms >= started + DAY_MS
+    def _is_review_overdue(grant: Grant, time_ms: int) -> bool:
+        started = grant.confirmed_ms
+        return started is not None and not grant.reviewed and time_ms >= started + DAY_MS
 
     def _emergency_confirm(self, by: str, body: Any, time_ms: int) -> set[str]:
-        right = self.rights.get(body.grant_id)
-        if right is None:
+        grant = self.grants.get(body.grant_id)
+        if grant is None:
             return {"unknown-grant"}
-        if not right.emergency:
+        if not grant.emergency:
             return {"not-an-emergency"}
         codes = set()
-        if by not in right.stoppers:
+        if by not in grant.approvers:
             codes.add("not-the-provider")
-        if right.status != "requested":
+        if grant.status != "requested":
             codes.add("already-decided")
-        if time_ms >= right.asked_ms + HOUR_MS:
+        if time_ms >= grant.requested_ms + HOUR_MS:
             codes.add("emergency-expired")
-        if len(self._unreviewed(right.consumer)) >= 16:
+        if len(self._unreviewed(grant.consumer)) >= 16:
             codes.add("review-missing")
         if not codes:
-            right.status, right.confirmed_ms = "approved", time_ms
+            grant.status, grant.confirmed_ms = "approved", time_ms
         return codes
 
     def _emergency_review(self, by: str, body: Any, time_ms: int) -> set[str]:
-        right = self.rights.get(body.grant_id)
-        if right is None:
+        grant = self.grants.get(body.grant_id)
+        if grant is None:
             return {"unknown-grant"}
-        if not right.emergency:
+        if not grant.emergency:
             return {"not-an-emergency"}
         codes = set()
-        is_late = self._review_late(right, time_ms)
-        if by not in right.stoppers and not is_late:
+        is_late = self._is_review_overdue(grant, time_ms)
+        if by not in grant.approvers and not is_late:
             codes.add("not-the-provider")
-        if by == right.consumer and is_late:
+        if by == grant.consumer and is_late:
             codes.add("self-approval")
-        if right.confirmed_ms is None or right.reviewed:
+        if grant.confirmed_ms is None or grant.reviewed:
             codes.add("already-decided")
         if not codes:
-            right.reviewed = True
-            ends = body.verdict == "unjustified" or by not in right.stoppers
-            if ends and right.status in ("approved", "suspended"):
-                right.status = "revoked"
+            grant.reviewed = True
+            ends = body.verdict == "unjustified" or by not in grant.approvers
+            if ends and grant.status in ("approved", "suspended"):
+                grant.status = "revoked"
         return codes
 
     # Exchanges.
 
-    def _stops(self, right: Right, time_ms: int) -> set[str]:
-        """Every reason for which nothing goes through under a grant now."""
-        asked = right.request
+    def _check_grant_valid(self, grant: Grant, time_ms: int) -> set[str]:
+        """Return all reasons why the grant allows no exchange at `time_ms`."""
+        request = grant.request
         status = {
             "requested": "grant-not-active",
             "refused": "grant-not-active",
@@ -538,132 +554,137 @@ class Oracle:
             "revoked": "grant-revoked",
             "withdrawn": "grant-withdrawn",
         }
-        codes = {status[right.status]} if right.status in status else set()
-        if time_ms < asked.valid_from_ms:
+        codes = {status[grant.status]} if grant.status in status else set()
+        if time_ms < request.valid_from_ms:
             codes.add("grant-not-started")
-        if time_ms >= asked.valid_until_ms:
+        if time_ms >= request.valid_until_ms:
             codes.add("grant-expired")
-        if right.emergency and self._review_late(right, time_ms):
+        if grant.emergency and self._is_review_overdue(grant, time_ms):
             codes.add("review-missing")
-        if asked.limits.hours is not None:
-            moment = datetime.fromtimestamp(time_ms / 1_000, UTC)
-            minute = 60 * moment.hour + moment.minute
-            start, stop = asked.limits.hours.from_minute, asked.limits.hours.until_minute
+        if request.limits.hours is not None:
+            now = datetime.fromtimestamp(time_ms / 1_000, UTC)
+            minute = 60 * now.hour + now.minute
+            start, stop = request.limits.hours.from_minute, request.limits.hours.until_minute
             inside = start <= minute < stop if start < stop else minute >= start or minute < stop
             if not inside:
                 codes.add("outside-hours")
-        data = self.data[asked.provider, asked.dataset]
-        if data.withdrawn:
+        dataset = self.datasets[request.provider, request.dataset]
+        if dataset.withdrawn:
             codes.add("dataset-withdrawn")
-        for origin in data.origins:
-            source = self.rights[origin]
-            if self._stops(source, time_ms) - {"outside-hours"} or not source.request.onward:
+        for origin in dataset.origins:
+            source = self.grants[origin]
+            if (
+                self._check_grant_valid(source, time_ms) - {"outside-hours"}
+                or not source.request.onward
+            ):
                 codes.add("origin-grant-invalid")
         return codes
 
     def _receipts(self, by: str, body: Any, time_ms: int) -> set[str]:
-        """A batch counts whole or not at all."""
+        """Check a batch, which is accepted or refused as a whole."""
         codes: set[str] = set()
         for line in body.lines:
-            right = self.rights.get(line.grant_id)
-            if right is None:
+            grant = self.grants.get(line.grant_id)
+            if grant is None:
                 codes.add("unknown-grant")
                 continue
-            asked = right.request
-            data = self.data[asked.provider, asked.dataset]
-            elsewhere = data.delivery == "external"
-            codes |= self._stops(right, time_ms) - ({"outside-hours"} if elsewhere else set())
-            if by != asked.provider:
-                codes.add("not-the-provider")
-            if line.subjects_epoch != right.epoch:
-                codes.add("epoch-mismatch")
-            elif not right.epoch and data.subject is not None and data.delivery == "nodes":
-                codes.add("no-subjects-key")
-            if line.version != right.version:
-                codes.add("version-mismatch")
-            if line.purpose != asked.purpose:
-                codes.add("purpose-mismatch")
-            if line.legal_basis != asked.legal_basis:
-                codes.add("legal-basis-mismatch")
-            more = (line.count, line.rows, line.size_bytes)
-            most = (
-                asked.limits.exchanges_max,
-                asked.limits.rows_max,
-                asked.limits.size_bytes_max,
+            request = grant.request
+            dataset = self.datasets[request.provider, request.dataset]
+            is_external = dataset.delivery == "external"
+            codes |= self._check_grant_valid(grant, time_ms) - (
+                {"outside-hours"} if is_external else set()
             )
-            words = ("exchanges-exhausted", "rows-exhausted", "bytes-exhausted")
+            if by != request.provider:
+                codes.add("not-the-provider")
+            if line.subjects_epoch != grant.epoch:
+                codes.add("epoch-mismatch")
+            elif not grant.epoch and dataset.subject is not None and dataset.delivery == "nodes":
+                codes.add("no-subjects-key")
+            if line.version != grant.version:
+                codes.add("version-mismatch")
+            if line.purpose != request.purpose:
+                codes.add("purpose-mismatch")
+            if line.legal_basis != request.legal_basis:
+                codes.add("legal-basis-mismatch")
+            added = (line.count, line.rows, line.size_bytes)
+            maxima = (
+                request.limits.exchanges_max,
+                request.limits.rows_max,
+                request.limits.size_bytes_max,
+            )
+            limit_codes = ("exchanges-exhausted", "rows-exhausted", "bytes-exhausted")
             for code, used, old, new, limit in zip(
-                words, right.total, right.before, more, most, strict=True
+                limit_codes, grant.total, grant.before, added, maxima, strict=True
             ):
                 if limit and used - old + new > limit:
                     codes.add(code)
-            rate = asked.limits.rate
-            if rate is not None and not elsewhere:
+            rate = request.limits.rate
+            if rate is not None and not is_external:
                 window = (rate.window_ms, time_ms // rate.window_ms)
-                if right.windows.get(window, 0) + line.count > rate.exchanges:
+                if grant.windows.get(window, 0) + line.count > rate.exchanges:
                     codes.add("rate-exceeded")
         if not codes:
             for line in body.lines:
-                right = self.rights[line.grant_id]
-                more = (line.count, line.rows, line.size_bytes)
-                right.total = [a + b for a, b in zip(right.total, more, strict=True)]
-                rate = right.request.limits.rate
+                grant = self.grants[line.grant_id]
+                added = (line.count, line.rows, line.size_bytes)
+                grant.total = [a + b for a, b in zip(grant.total, added, strict=True)]
+                rate = grant.request.limits.rate
                 if rate is not None:
                     window = (rate.window_ms, time_ms // rate.window_ms)
-                    right.windows[window] = right.windows.get(window, 0) + line.count
+                    grant.windows[window] = grant.windows.get(window, 0) + line.count
         return codes
 
     def _subjects_key(self, by: str, body: Any, time_ms: int) -> set[str]:
-        right = self.rights[body.grant_id]
+        grant = self.grants[body.grant_id]
         codes = set()
-        if by != right.request.provider:
+        if by != grant.request.provider:
             codes.add("not-the-provider")
-        if body.epoch != right.epoch + 1:
+        if body.epoch != grant.epoch + 1:
             codes.add("epoch-mismatch")
         if body.epoch > 100:
             codes.add("epochs-exhausted")
         if body.key == bytes(32):
             codes.add("invalid-key")
         if not codes:
-            right.epoch += 1
+            grant.epoch += 1
         return codes
 
     def _exchange_acknowledgements(self, by: str, body: Any, time_ms: int) -> set[str]:
         [line] = body.lines
-        right = self.rights[line.grant_id]
-        if by != right.consumer:
+        grant = self.grants[line.grant_id]
+        if by != grant.consumer:
             return {"not-the-consumer"}
-        if right.acknowledged + line.count > right.total[0]:
+        if grant.acknowledged + line.count > grant.total[0]:
             return {"exceeds-receipts"}
-        right.acknowledged += line.count
+        grant.acknowledged += line.count
         return set()
 
     def _exchange_voids(self, by: str, body: Any, time_ms: int) -> set[str]:
         [line] = body.lines
-        right = self.rights[line.grant_id]
-        if by != right.request.provider:
+        grant = self.grants[line.grant_id]
+        if by != grant.request.provider:
             return {"not-the-provider"}
-        if right.voided + line.count > right.total[0]:
+        if grant.voided + line.count > grant.total[0]:
             return {"exceeds-receipts"}
-        right.voided += line.count
+        grant.voided += line.count
         return set()
 
     def _exchange_denials(self, by: str, body: Any, time_ms: int) -> set[str]:
         [line] = body.lines
-        right = self.rights[line.grant_id]
-        if by == right.request.provider:
-            right.denied += line.count
+        grant = self.grants[line.grant_id]
+        if by == grant.request.provider:
+            grant.denied += line.count
         return set()
 
-    # Clocks.
+    # Deadlines.
 
-    def is_overdue(self, right: Right, time_ms: int) -> bool:
-        """Whether the deciders are late; days are counted one after the other."""
-        waiting = right.waiting
-        if waiting is None or waiting.stage == "information-asked":
+    def is_overdue(self, grant: Grant, time_ms: int) -> bool:
+        """Return whether the decision on the pending version is overdue."""
+        pending = grant.pending
+        if pending is None or pending.stage == "information-asked":
             return False
-        days = (ACCEPT_DAYS if waiting.stage == "received" else DECIDE_DAYS)[waiting.sharing]
-        day = datetime.fromtimestamp(waiting.clock_ms / 1_000, UTC).date()
+        days = (ACCEPT_DAYS if pending.stage == "received" else DECIDE_DAYS)[pending.sharing]
+        day = datetime.fromtimestamp(pending.clock_ms / 1_000, UTC).date()
         while days:
             day += timedelta(days=1)
             days -= day.isoweekday() <= 5

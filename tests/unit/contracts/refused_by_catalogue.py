@@ -1,138 +1,138 @@
-"""Cases that a contract refuses: of the catalogue."""
+"""Refusal cases for the catalogue contracts."""
 
-from unit.contracts.acts import with_dataset_withdrawn
+from unit.contracts.builders import with_dataset_withdrawn
 from unit.contracts.harness import (
     CONSUMER,
     PROVIDER,
-    STRANGER,
-    Sent,
-    Stage,
+    THIRD_PARTY,
+    Scenario,
+    Submission,
     description,
+    grant_request,
     offer,
-    wanted,
 )
-from unit.contracts.refused_by_machine import refused, withdrawal
+from unit.contracts.refused_by_state_machine import refused, withdrawal
 
 
 @refused("dataset-exists")
-def a_second_publication_under_one_name(stage: Stage) -> Sent:
-    return stage.publish()
+def duplicate_dataset_name(scenario: Scenario) -> Submission:
+    return scenario.publish()
 
 
 @refused("dataset-exists")
-def a_publication_under_a_withdrawn_name(stage: Stage) -> Sent:
-    return with_dataset_withdrawn(stage).publish()
+def publication_under_withdrawn_name(scenario: Scenario) -> Submission:
+    return with_dataset_withdrawn(scenario).publish()
 
 
 @refused("unknown-dataset")
-def a_change_of_what_nobody_published(stage: Stage) -> Sent:
-    return stage.sign(PROVIDER, "dataset.change", offer("pupils"), document=description())
+def change_of_unpublished_dataset(scenario: Scenario) -> Submission:
+    return scenario.sign(PROVIDER, "dataset.change", offer("pupils"), document=description())
 
 
 @refused("unknown-dataset")
-def a_change_of_another_departments_dataset(stage: Stage) -> Sent:
-    return stage.sign(STRANGER, "dataset.change", offer(), document=description())
+def change_of_other_departments_dataset(scenario: Scenario) -> Submission:
+    return scenario.sign(THIRD_PARTY, "dataset.change", offer(), document=description())
 
 
 @refused("unknown-dataset")
-def a_withdrawal_of_another_departments_dataset(stage: Stage) -> Sent:
-    return withdrawal(stage, department=STRANGER)
+def withdrawal_of_other_departments_dataset(scenario: Scenario) -> Submission:
+    return withdrawal(scenario, department=THIRD_PARTY)
 
 
 @refused("unknown-dataset")
-def a_request_for_a_dataset_nobody_published(stage: Stage) -> Sent:
-    return stage.sign(CONSUMER, "grant.request", wanted(dataset="pupils"))
+def request_for_unpublished_dataset(scenario: Scenario) -> Submission:
+    return scenario.sign(CONSUMER, "grant.request", grant_request(dataset="pupils"))
 
 
 @refused("dataset-withdrawn")
-def a_change_of_a_withdrawn_dataset(stage: Stage) -> Sent:
-    with_dataset_withdrawn(stage)
-    return stage.sign(PROVIDER, "dataset.change", offer(), document=description())
+def change_of_withdrawn_dataset(scenario: Scenario) -> Submission:
+    with_dataset_withdrawn(scenario)
+    return scenario.sign(PROVIDER, "dataset.change", offer(), document=description())
 
 
 @refused("dataset-withdrawn")
-def a_second_withdrawal(stage: Stage) -> Sent:
-    return withdrawal(with_dataset_withdrawn(stage))
+def second_withdrawal(scenario: Scenario) -> Submission:
+    return withdrawal(with_dataset_withdrawn(scenario))
 
 
 @refused("dataset-withdrawn")
-def a_request_for_a_withdrawn_dataset(stage: Stage) -> Sent:
-    return with_dataset_withdrawn(stage).sign(CONSUMER, "grant.request", wanted())
+def request_for_withdrawn_dataset(scenario: Scenario) -> Submission:
+    return with_dataset_withdrawn(scenario).sign(CONSUMER, "grant.request", grant_request())
 
 
 @refused("dataset-withdrawn")
-def a_receipt_of_a_withdrawn_dataset(stage: Stage) -> Sent:
-    return with_dataset_withdrawn(stage).receipts()
+def receipt_for_withdrawn_dataset(scenario: Scenario) -> Submission:
+    return with_dataset_withdrawn(scenario).receipts()
 
 
 @refused("invalid-dataset")
-def a_document_that_is_no_description(stage: Stage) -> Sent:
-    return stage.sign(PROVIDER, "dataset.publish", offer("pupils"), document=b"words")
+def malformed_description(scenario: Scenario) -> Submission:
+    return scenario.sign(PROVIDER, "dataset.publish", offer("pupils"), document=b"words")
 
 
 @refused("invalid-dataset")
-def a_description_with_one_field_twice(stage: Stage) -> Sent:
+def duplicate_field(scenario: Scenario) -> Submission:
     document = description(("person", "person"))
-    return stage.sign(PROVIDER, "dataset.publish", offer("pupils"), document=document)
+    return scenario.sign(PROVIDER, "dataset.publish", offer("pupils"), document=document)
 
 
 @refused("invalid-dataset")
-def a_description_whose_subject_is_no_field(stage: Stage) -> Sent:
+def unknown_subject_field(scenario: Scenario) -> Submission:
     document = description(("district",))
-    return stage.sign(PROVIDER, "dataset.publish", offer("pupils"), document=document)
+    return scenario.sign(PROVIDER, "dataset.publish", offer("pupils"), document=document)
 
 
 @refused("invalid-dataset")
-def subjects_whose_identifiers_are_written_in_several_ways(stage: Stage) -> Sent:
+def subject_field_with_ambiguous_type(scenario: Scenario) -> Submission:
     document = description(person="decimal")
-    return stage.sign(PROVIDER, "dataset.publish", offer("pupils"), document=document)
+    return scenario.sign(PROVIDER, "dataset.publish", offer("pupils"), document=document)
 
 
 @refused("invalid-dataset")
-def personal_data_that_names_no_subject(stage: Stage) -> Sent:
+def personal_data_without_subject_field(scenario: Scenario) -> Submission:
     document = description(subject=None)
-    return stage.sign(PROVIDER, "dataset.publish", offer("pupils"), document=document)
+    return scenario.sign(PROVIDER, "dataset.publish", offer("pupils"), document=document)
 
 
 @refused("invalid-dataset")
-def sensitive_data_that_names_no_subject(stage: Stage) -> Sent:
+def sensitive_data_without_subject_field(scenario: Scenario) -> Submission:
     body = offer("patients", classification="sensitive")
-    return stage.sign(PROVIDER, "dataset.publish", body, document=description(subject=None))
+    return scenario.sign(PROVIDER, "dataset.publish", body, document=description(subject=None))
 
 
 @refused("invalid-dataset")
-def public_data_without_a_subject_that_turns_personal(stage: Stage) -> Sent:
+def reclassification_as_personal_without_subject_field(scenario: Scenario) -> Submission:
     document = description(subject=None)
     body = offer("streets", classification="public")
-    stage.accept(stage.sign(PROVIDER, "dataset.publish", body, document=document))
-    return stage.sign(PROVIDER, "dataset.change", offer("streets"), document=document)
+    scenario.accept(scenario.sign(PROVIDER, "dataset.publish", body, document=document))
+    return scenario.sign(PROVIDER, "dataset.change", offer("streets"), document=document)
 
 
 @refused("invalid-dataset")
-def a_change_to_a_description_of_no_fields(stage: Stage) -> Sent:
+def change_to_description_without_fields(scenario: Scenario) -> Submission:
     document = description((), subject=None)
-    return stage.sign(PROVIDER, "dataset.change", offer(), document=document)
+    return scenario.sign(PROVIDER, "dataset.change", offer(), document=document)
 
 
 @refused("incompatible-change")
-def a_change_that_takes_a_field_away(stage: Stage) -> Sent:
+def change_that_removes_field(scenario: Scenario) -> Submission:
     document = description(("district", "person"))
-    return stage.sign(PROVIDER, "dataset.change", offer(), document=document)
+    return scenario.sign(PROVIDER, "dataset.change", offer(), document=document)
 
 
 @refused("incompatible-change")
-def a_change_of_who_carries_a_dataset(stage: Stage) -> Sent:
+def change_of_delivery_mode(scenario: Scenario) -> Submission:
     change = offer(delivery="external")
-    return stage.sign(PROVIDER, "dataset.change", change, document=description())
+    return scenario.sign(PROVIDER, "dataset.change", change, document=description())
 
 
 @refused("incompatible-change")
-def a_change_of_a_fields_type(stage: Stage) -> Sent:
+def change_of_field_type(scenario: Scenario) -> Submission:
     document = description(insured="boolean")
-    return stage.sign(PROVIDER, "dataset.change", offer(), document=document)
+    return scenario.sign(PROVIDER, "dataset.change", offer(), document=document)
 
 
 @refused("incompatible-change")
-def a_change_of_the_field_that_names_the_subject(stage: Stage) -> Sent:
+def change_of_subject_field(scenario: Scenario) -> Submission:
     document = description(subject="insured")
-    return stage.sign(PROVIDER, "dataset.change", offer(), document=document)
+    return scenario.sign(PROVIDER, "dataset.change", offer(), document=document)

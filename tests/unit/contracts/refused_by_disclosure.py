@@ -1,179 +1,183 @@
-"""Cases that a contract refuses: of what persons see of exchanges, and of indexes of uses."""
+"""Refusal cases for disclosure deferrals and usage indexes."""
 
 from support.factories import START_MS
 
 from contracts.grants import GrantApprove, GrantDefer
 from contracts.usage_index import SubjectsIndex
 from ledger.records import Record
-from unit.contracts.acts import (
+from unit.contracts.builders import (
+    add_deferred_grant,
     amendment,
-    co_approved,
     deferral,
-    deferred,
     emergency,
-    indexed,
-    recounted,
+    index_record,
+    publish_co_approved,
+    recount_record,
 )
 from unit.contracts.harness import (
     CONSUMER,
     DAY_MS,
     PROVIDER,
-    STRANGER,
-    Sent,
-    Stage,
+    THIRD_PARTY,
+    Scenario,
+    Submission,
     description,
+    fake_id,
+    grant_request,
     offer,
-    token,
-    wanted,
 )
-from unit.contracts.refused_by_machine import refused
+from unit.contracts.refused_by_state_machine import refused
 
 LATEST_MS = START_MS + 366 * DAY_MS
-"""The end of the longest deferral of a grant that begins with the ledger."""
+"""The latest possible end of a deferral for a grant that starts at genesis."""
 
 
-def requested(stage: Stage, disclosure: str, until_ms: int) -> Record:
-    """CONSUMER's request for a grant with a disclosure."""
-    body = wanted(disclosure=disclosure, deferred_until_ms=until_ms)
-    return stage.sign(CONSUMER, "grant.request", body)
-
-
-@refused("invalid-disclosure")
-def a_deferral_without_an_end(stage: Stage) -> Sent:
-    return requested(stage, "deferred", 0)
+def disclosure_request(scenario: Scenario, disclosure: str, until_ms: int) -> Record:
+    """Build CONSUMER's request for a grant with the given disclosure mode."""
+    body = grant_request(disclosure=disclosure, deferred_until_ms=until_ms)
+    return scenario.sign(CONSUMER, "grant.request", body)
 
 
 @refused("invalid-disclosure")
-def an_end_without_a_deferral(stage: Stage) -> Sent:
-    return requested(stage, "folded", START_MS + DAY_MS)
+def deferral_without_end(scenario: Scenario) -> Submission:
+    return disclosure_request(scenario, "deferred", 0)
 
 
 @refused("invalid-disclosure")
-def a_deferral_that_is_over(stage: Stage) -> Sent:
-    return requested(stage, "deferred", stage.time_ms)
+def end_without_deferral(scenario: Scenario) -> Submission:
+    return disclosure_request(scenario, "folded", START_MS + DAY_MS)
 
 
 @refused("invalid-disclosure")
-def a_deferral_beyond_the_setting(stage: Stage) -> Sent:
-    return requested(stage, "deferred", max(LATEST_MS, stage.time_ms + 366 * DAY_MS) + 1_001)
+def expired_deferral(scenario: Scenario) -> Submission:
+    return disclosure_request(scenario, "deferred", scenario.time_ms)
 
 
 @refused("invalid-disclosure")
-def a_deferral_for_data_that_names_nobody(stage: Stage) -> Sent:
+def deferral_beyond_maximum(scenario: Scenario) -> Submission:
+    return disclosure_request(
+        scenario, "deferred", max(LATEST_MS, scenario.time_ms + 366 * DAY_MS) + 1_001
+    )
+
+
+@refused("invalid-disclosure")
+def deferral_for_dataset_without_subjects(scenario: Scenario) -> Submission:
     document = description(subject=None)
     published = offer("streets", classification="internal")
-    stage.accept(stage.sign(PROVIDER, "dataset.publish", published, document=document))
-    body = wanted(
-        dataset="streets", disclosure="deferred", deferred_until_ms=stage.time_ms + DAY_MS
+    scenario.accept(scenario.sign(PROVIDER, "dataset.publish", published, document=document))
+    body = grant_request(
+        dataset="streets", disclosure="deferred", deferred_until_ms=scenario.time_ms + DAY_MS
     )
-    return stage.sign(CONSUMER, "grant.request", body)
+    return scenario.sign(CONSUMER, "grant.request", body)
 
 
 @refused("disclosure-mismatch")
-def an_amendment_that_would_hide_what_persons_see(stage: Stage) -> Sent:
-    until_ms = stage.time_ms + DAY_MS
-    return amendment(stage, disclosure="deferred", deferred_until_ms=until_ms)
+def amendment_that_adds_deferral(scenario: Scenario) -> Submission:
+    until_ms = scenario.time_ms + DAY_MS
+    return amendment(scenario, disclosure="deferred", deferred_until_ms=until_ms)
 
 
 @refused("invalid-disclosure")
-def an_amendment_that_defers_earlier_exchanges_beyond_the_setting(stage: Stage) -> Sent:
-    start_ms = stage.time_ms + 900 * DAY_MS
+def amendment_that_defers_earlier_exchanges_beyond_maximum(scenario: Scenario) -> Submission:
+    start_ms = scenario.time_ms + 900 * DAY_MS
     later = {"valid_from_ms": start_ms, "valid_until_ms": start_ms + DAY_MS}
     hidden = {"disclosure": "deferred", "deferred_until_ms": start_ms + DAY_MS}
-    return amendment(stage, grant_id=stage.granted(**later, **hidden), **hidden)
+    return amendment(scenario, grant_id=scenario.add_grant(**later, **hidden), **hidden)
 
 
 @refused("emergency-too-broad")
-def an_emergency_that_persons_do_not_see(stage: Stage) -> Sent:
-    until_ms = stage.time_ms + DAY_MS
-    return emergency(stage, disclosure="deferred", deferred_until_ms=until_ms)
+def deferred_emergency(scenario: Scenario) -> Submission:
+    until_ms = scenario.time_ms + DAY_MS
+    return emergency(scenario, disclosure="deferred", deferred_until_ms=until_ms)
 
 
 @refused("unknown-grant")
-def a_longer_deferral_of_no_grant(stage: Stage) -> Sent:
-    return deferral(stage, token("none"))
+def extension_for_unknown_grant(scenario: Scenario) -> Submission:
+    return deferral(scenario, fake_id("none"))
 
 
 @refused("not-the-provider")
-def a_longer_deferral_by_the_consumer(stage: Stage) -> Sent:
-    return deferral(stage, deferred(stage), department=CONSUMER)
+def extension_by_consumer(scenario: Scenario) -> Submission:
+    return deferral(scenario, add_deferred_grant(scenario), department=CONSUMER)
 
 
 @refused("already-decided")
-def a_longer_deferral_of_a_grant_that_nobody_approved(stage: Stage) -> Sent:
-    until_ms = stage.time_ms + DAY_MS
-    return deferral(stage, stage.requested(disclosure="deferred", deferred_until_ms=until_ms))
+def extension_for_unapproved_grant(scenario: Scenario) -> Submission:
+    until_ms = scenario.time_ms + DAY_MS
+    return deferral(
+        scenario, scenario.add_request(disclosure="deferred", deferred_until_ms=until_ms)
+    )
 
 
 @refused("not-deferred")
-def a_deferral_of_what_persons_see(stage: Stage) -> Sent:
-    return deferral(stage, stage.grant_id)
+def extension_for_undeferred_grant(scenario: Scenario) -> Submission:
+    return deferral(scenario, scenario.grant_id)
 
 
 @refused("not-deferred")
-def a_longer_deferral_once_it_has_ended(stage: Stage) -> Sent:
-    grant_id = deferred(stage)
-    stage.execute(time_ms=stage.grant(grant_id).disclosed_from_ms - 1_000)
-    return deferral(stage, grant_id)
+def extension_after_deferral_ended(scenario: Scenario) -> Submission:
+    grant_id = add_deferred_grant(scenario)
+    scenario.execute(time_ms=scenario.grant(grant_id).disclosed_from_ms - 1_000)
+    return deferral(scenario, grant_id)
 
 
 @refused("nothing-to-change")
-def the_end_of_a_deferral_that_is_in_force(stage: Stage) -> Sent:
-    grant_id = deferred(stage)
-    body = GrantDefer(grant_id, stage.grant(grant_id).disclosed_from_ms, "as before")
-    return stage.sign(PROVIDER, "grant.defer", body)
+def extension_to_current_end(scenario: Scenario) -> Submission:
+    grant_id = add_deferred_grant(scenario)
+    body = GrantDefer(grant_id, scenario.grant(grant_id).disclosed_from_ms, "as before")
+    return scenario.sign(PROVIDER, "grant.defer", body)
 
 
 @refused("invalid-disclosure")
-def a_longer_deferral_beyond_the_setting(stage: Stage) -> Sent:
-    return deferral(stage, deferred(stage), days=367)
+def extension_beyond_maximum(scenario: Scenario) -> Submission:
+    return deferral(scenario, add_deferred_grant(scenario), days=367)
 
 
 @refused("self-approval")
-def a_longer_deferral_by_the_consumers_host(stage: Stage) -> Sent:
-    name = co_approved(stage)
-    until_ms = stage.time_ms + DAY_MS
-    grant_id = stage.requested(dataset=name, disclosure="deferred", deferred_until_ms=until_ms)
-    for department in (PROVIDER, STRANGER):
-        stage.accept(stage.sign(department, "grant.approve", GrantApprove(grant_id)))
-    stage.accept(stage.key_add(CONSUMER, host=STRANGER))  # type: ignore[attr-defined]
-    return deferral(stage, grant_id, department=STRANGER)
+def extension_by_consumers_host(scenario: Scenario) -> Submission:
+    name = publish_co_approved(scenario)
+    until_ms = scenario.time_ms + DAY_MS
+    grant_id = scenario.add_request(dataset=name, disclosure="deferred", deferred_until_ms=until_ms)
+    for department in (PROVIDER, THIRD_PARTY):
+        scenario.accept(scenario.sign(department, "grant.approve", GrantApprove(grant_id)))
+    scenario.accept(scenario.key_add(CONSUMER, host=THIRD_PARTY))  # type: ignore[attr-defined]
+    return deferral(scenario, grant_id, department=THIRD_PARTY)
 
 
 @refused("invalid-index")
-def an_index_that_ends_within_a_day(stage: Stage) -> Sent:
-    until_ms = stage.time_ms - stage.time_ms % DAY_MS - 1
-    return stage.sign(PROVIDER, "subjects.index", SubjectsIndex(until_ms, bytes(32), 0))
+def index_not_ending_at_midnight(scenario: Scenario) -> Submission:
+    until_ms = scenario.time_ms - scenario.time_ms % DAY_MS - 1
+    return scenario.sign(PROVIDER, "subjects.index", SubjectsIndex(until_ms, bytes(32), 0))
 
 
 @refused("invalid-index")
-def an_index_of_what_is_to_come(stage: Stage) -> Sent:
-    return indexed(stage, day=1)
+def future_index(scenario: Scenario) -> Submission:
+    return index_record(scenario, day=1)
 
 
 @refused("invalid-index")
-def an_index_of_long_ago(stage: Stage) -> Sent:
-    return indexed(stage, day=-2)
+def outdated_index(scenario: Scenario) -> Submission:
+    return index_record(scenario, day=-2)
 
 
 @refused("invalid-index")
-def a_second_index_of_a_day(stage: Stage) -> Sent:
-    stage.accept(indexed(stage))
-    return indexed(stage, root=token("other"))
+def second_index_for_same_day(scenario: Scenario) -> Submission:
+    scenario.accept(index_record(scenario))
+    return index_record(scenario, root=fake_id("other"))
 
 
 @refused("unknown-index")
-def a_count_of_no_index(stage: Stage) -> Sent:
-    return recounted(stage)
+def recount_of_unknown_index(scenario: Scenario) -> Submission:
+    return recount_record(scenario)
 
 
 @refused("self-recount")
-def a_count_of_ones_own_index(stage: Stage) -> Sent:
-    stage.accept(indexed(stage))
-    return recounted(stage, department=PROVIDER)
+def recount_of_own_index(scenario: Scenario) -> Submission:
+    scenario.accept(index_record(scenario))
+    return recount_record(scenario, department=PROVIDER)
 
 
 @refused("already-recounted")
-def a_second_count_of_an_index(stage: Stage) -> Sent:
-    stage.accept(indexed(stage), recounted(stage))
-    return recounted(stage, root=token("other"))
+def second_recount(scenario: Scenario) -> Submission:
+    scenario.accept(index_record(scenario), recount_record(scenario))
+    return recount_record(scenario, root=fake_id("other"))

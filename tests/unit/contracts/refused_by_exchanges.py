@@ -1,24 +1,24 @@
-"""Cases that a contract refuses: of exchanges."""
+"""Refusal cases for the exchange contracts."""
 
 from support.factories import START_MS
 
 from contracts.exchanges import Receipts
 from contracts.limits import Hours, Rate
 from contracts.subjects import SubjectsKey
-from unit.contracts.acts import amendment, shared_onward, with_dataset_withdrawn
+from unit.contracts.builders import amendment, share_onward, with_dataset_withdrawn
 from unit.contracts.harness import (
     CONSUMER,
     DAY_MS,
     PROVIDER,
-    Sent,
-    Stage,
+    Scenario,
+    Submission,
+    fake_id,
+    grant_request,
     items_of,
     receipt,
     receipt_lines,
-    token,
-    wanted,
 )
-from unit.contracts.refused_by_machine import refused
+from unit.contracts.refused_by_state_machine import refused
 
 HOUR_MS = 3_600_000
 
@@ -27,197 +27,197 @@ HOUR_MS = 3_600_000
 
 
 @refused("grant-not-active")
-def a_receipt_before_the_approval(stage: Stage) -> Sent:
-    return stage.receipts(grant_id=stage.requested())
+def receipt_before_approval(scenario: Scenario) -> Submission:
+    return scenario.receipts(grant_id=scenario.add_request())
 
 
 @refused("grant-not-active")
-def a_receipt_after_the_provider_said_no(stage: Stage) -> Sent:
-    grant_id = stage.requested()
-    stage.accept(stage.reply(PROVIDER, "refuse", grant_id))
-    return stage.receipts(grant_id=grant_id)
+def receipt_after_refusal(scenario: Scenario) -> Submission:
+    grant_id = scenario.add_request()
+    scenario.accept(scenario.reply(PROVIDER, "refuse", grant_id))
+    return scenario.receipts(grant_id=grant_id)
 
 
 @refused("grant-revoked")
-def a_receipt_after_the_revocation(stage: Stage) -> Sent:
-    stage.accept(stage.decide(PROVIDER, "revoke"))
-    return stage.receipts()
+def receipt_after_revocation(scenario: Scenario) -> Submission:
+    scenario.accept(scenario.decide(PROVIDER, "revoke"))
+    return scenario.receipts()
 
 
 @refused("grant-withdrawn")
-def a_receipt_after_the_consumer_withdrew(stage: Stage) -> Sent:
-    stage.accept(stage.decide(CONSUMER, "withdraw"))
-    return stage.receipts()
+def receipt_after_withdrawal(scenario: Scenario) -> Submission:
+    scenario.accept(scenario.decide(CONSUMER, "withdraw"))
+    return scenario.receipts()
 
 
 @refused("grant-not-started")
-def a_receipt_before_the_validity(stage: Stage) -> Sent:
-    return stage.receipts(grant_id=stage.granted(valid_from_ms=START_MS + HOUR_MS))
+def receipt_before_validity_starts(scenario: Scenario) -> Submission:
+    return scenario.receipts(grant_id=scenario.add_grant(valid_from_ms=START_MS + HOUR_MS))
 
 
 @refused("grant-expired")
-def a_receipt_as_the_validity_ends(stage: Stage) -> Sent:
-    ends = stage.time_ms + 3_000
-    return stage.receipts(grant_id=stage.granted(valid_until_ms=ends))
+def receipt_at_end_of_validity(scenario: Scenario) -> Submission:
+    ends = scenario.time_ms + 3_000
+    return scenario.receipts(grant_id=scenario.add_grant(valid_until_ms=ends))
 
 
 @refused("exchanges-exhausted")
-def one_exchange_more_than_the_limit(stage: Stage) -> Sent:
-    stage.accept(stage.receipts(5))
-    return stage.receipts()
+def one_exchange_over_limit(scenario: Scenario) -> Submission:
+    scenario.accept(scenario.receipts(5))
+    return scenario.receipts()
 
 
 @refused("exchanges-exhausted")
-def a_batch_that_passes_the_limit_of_exchanges(stage: Stage) -> Sent:
-    return stage.receipts(6)
+def batch_over_exchange_limit(scenario: Scenario) -> Submission:
+    return scenario.receipts(6)
 
 
 @refused("rows-exhausted")
-def one_row_more_than_the_limit(stage: Stage) -> Sent:
-    stage.accept(stage.receipts(rows=50))
-    return stage.receipts()
+def one_row_over_limit(scenario: Scenario) -> Submission:
+    scenario.accept(scenario.receipts(rows=50))
+    return scenario.receipts()
 
 
 @refused("invalid-lines")
-def two_lines_for_one_grant(stage: Stage) -> Sent:
-    line = receipt_lines({stage.grant_id: [receipt(1)]})[0]
-    items = 2 * items_of({stage.grant_id: [receipt(1)]})
-    return stage.sign(PROVIDER, "exchange.receipts", Receipts((line, line)), items=items)
+def two_lines_for_one_grant(scenario: Scenario) -> Submission:
+    line = receipt_lines({scenario.grant_id: [receipt(1)]})[0]
+    items = 2 * items_of({scenario.grant_id: [receipt(1)]})
+    return scenario.sign(PROVIDER, "exchange.receipts", Receipts((line, line)), items=items)
 
 
 @refused("invalid-lines")
-def lines_out_of_order(stage: Stage) -> Sent:
-    first, second = sorted([stage.grant_id, stage.granted()])
+def unsorted_lines(scenario: Scenario) -> Submission:
+    first, second = sorted([scenario.grant_id, scenario.add_grant()])
     lines = receipt_lines({first: [receipt(1)], second: [receipt(2)]})
     items = tuple(reversed(items_of({first: [receipt(1)], second: [receipt(2)]})))
     body = Receipts((lines[1], lines[0]))
-    return stage.sign(PROVIDER, "exchange.receipts", body, items=items)
+    return scenario.sign(PROVIDER, "exchange.receipts", body, items=items)
 
 
 @refused("exceeds-receipts")
-def an_acknowledgement_of_more_than_was_exchanged(stage: Stage) -> Sent:
-    stage.accept(stage.receipts())
-    return stage.acknowledgements(2)
+def more_acknowledgements_than_receipts(scenario: Scenario) -> Submission:
+    scenario.accept(scenario.receipts())
+    return scenario.acknowledgements(2)
 
 
 @refused("exceeds-receipts")
-def a_void_of_more_than_was_exchanged(stage: Stage) -> Sent:
-    stage.accept(stage.receipts())
-    return stage.voids(2)
+def more_voids_than_receipts(scenario: Scenario) -> Submission:
+    scenario.accept(scenario.receipts())
+    return scenario.voids(2)
 
 
-# Exchanges: under another right than the grant gives, at the wrong hour, beyond a limit
-
-
-@refused("version-mismatch")
-def a_receipt_under_a_version_that_was_replaced(stage: Stage) -> Sent:
-    stage.accept(amendment(stage))
-    stage.accept(stage.reply(PROVIDER, "approve", stage.grant_id, version=2))
-    return stage.receipts(version=1)
+# Exchanges outside the grant's terms, hours or limits
 
 
 @refused("version-mismatch")
-def a_receipt_under_a_version_that_only_waits(stage: Stage) -> Sent:
-    stage.accept(amendment(stage))
-    return stage.receipts(version=2)
+def receipt_for_superseded_version(scenario: Scenario) -> Submission:
+    scenario.accept(amendment(scenario))
+    scenario.accept(scenario.reply(PROVIDER, "approve", scenario.grant_id, version=2))
+    return scenario.receipts(version=1)
+
+
+@refused("version-mismatch")
+def receipt_for_pending_version(scenario: Scenario) -> Submission:
+    scenario.accept(amendment(scenario))
+    return scenario.receipts(version=2)
 
 
 @refused("purpose-mismatch")
-def a_receipt_for_another_purpose(stage: Stage) -> Sent:
-    return stage.receipts(purpose="dpv:ScientificResearch")
+def receipt_for_other_purpose(scenario: Scenario) -> Submission:
+    return scenario.receipts(purpose="dpv:ScientificResearch")
 
 
 @refused("legal-basis-mismatch")
-def a_receipt_on_another_legal_basis(stage: Stage) -> Sent:
-    return stage.receipts(legal_basis="dpv:Consent")
+def receipt_with_other_legal_basis(scenario: Scenario) -> Submission:
+    return scenario.receipts(legal_basis="dpv:Consent")
 
 
 @refused("grant-suspended")
-def a_receipt_while_the_grant_is_suspended(stage: Stage) -> Sent:
-    stage.accept(stage.decide(PROVIDER, "suspend"))
-    return stage.receipts()
+def receipt_while_suspended(scenario: Scenario) -> Submission:
+    scenario.accept(scenario.decide(PROVIDER, "suspend"))
+    return scenario.receipts()
 
 
 @refused("outside-hours")
-def a_receipt_outside_the_hours_of_the_grant(stage: Stage) -> Sent:
-    minute = (stage.time_ms // 60_000) % 1_440
+def receipt_outside_hours(scenario: Scenario) -> Submission:
+    minute = (scenario.time_ms // 60_000) % 1_440
     hours = Hours((minute + 10) % 1_440, (minute + 20) % 1_440 or 1_440, "+00:00")
-    return stage.receipts(grant_id=stage.granted(hours=hours))
+    return scenario.receipts(grant_id=scenario.add_grant(hours=hours))
 
 
 @refused("origin-grant-invalid")
-def a_receipt_of_what_was_derived_under_a_revoked_grant(stage: Stage) -> Sent:
-    origin, grant_id = shared_onward(stage)
-    stage.accept(stage.decide(PROVIDER, "revoke", origin))
-    return stage.receipts(grant_id=grant_id, department=CONSUMER)
+def derived_receipt_after_origin_revoked(scenario: Scenario) -> Submission:
+    origin, grant_id = share_onward(scenario)
+    scenario.accept(scenario.decide(PROVIDER, "revoke", origin))
+    return scenario.receipts(grant_id=grant_id, department=CONSUMER)
 
 
 @refused("origin-grant-invalid")
-def a_receipt_of_what_was_derived_from_a_withdrawn_dataset(stage: Stage) -> Sent:
-    _, grant_id = shared_onward(stage)
-    with_dataset_withdrawn(stage)
-    return stage.receipts(grant_id=grant_id, department=CONSUMER)
+def derived_receipt_after_origin_dataset_withdrawn(scenario: Scenario) -> Submission:
+    _, grant_id = share_onward(scenario)
+    with_dataset_withdrawn(scenario)
+    return scenario.receipts(grant_id=grant_id, department=CONSUMER)
 
 
 @refused("origin-grant-invalid")
-def a_receipt_after_an_amendment_ended_onward_sharing(stage: Stage) -> Sent:
-    origin, grant_id = shared_onward(stage)
-    stage.accept(amendment(stage, grant_id=origin))
-    stage.accept(stage.reply(PROVIDER, "approve", origin, version=2))
-    return stage.receipts(grant_id=grant_id, department=CONSUMER)
+def derived_receipt_after_onward_sharing_ended(scenario: Scenario) -> Submission:
+    origin, grant_id = share_onward(scenario)
+    scenario.accept(amendment(scenario, grant_id=origin))
+    scenario.accept(scenario.reply(PROVIDER, "approve", origin, version=2))
+    return scenario.receipts(grant_id=grant_id, department=CONSUMER)
 
 
 @refused("bytes-exhausted")
-def a_receipt_of_more_bytes_than_the_grant_allows(stage: Stage) -> Sent:
-    return stage.receipts(rows=3, grant_id=stage.granted(size_bytes_max=299))
+def receipt_over_byte_limit(scenario: Scenario) -> Submission:
+    return scenario.receipts(rows=3, grant_id=scenario.add_grant(size_bytes_max=299))
 
 
 @refused("rate-exceeded")
-def one_exchange_more_than_the_rate(stage: Stage) -> Sent:
-    grant_id = stage.granted(rate=Rate(2, DAY_MS))
-    stage.accept(stage.receipts(2, grant_id=grant_id))
-    return stage.receipts(grant_id=grant_id)
+def one_exchange_over_rate_limit(scenario: Scenario) -> Submission:
+    grant_id = scenario.add_grant(rate=Rate(2, DAY_MS))
+    scenario.accept(scenario.receipts(2, grant_id=grant_id))
+    return scenario.receipts(grant_id=grant_id)
 
 
 # Subject tags
 
 
 @refused("no-subjects-key")
-def a_receipt_about_persons_whose_tags_have_no_key(stage: Stage) -> Sent:
-    asked = stage.sign(CONSUMER, "grant.request", wanted())
-    stage.accept(asked, stage.reply(PROVIDER, "approve", asked.record_id))
-    return stage.receipts(grant_id=asked.record_id, subjects_epoch=0)
+def receipt_without_tag_key(scenario: Scenario) -> Submission:
+    asked = scenario.sign(CONSUMER, "grant.request", grant_request())
+    scenario.accept(asked, scenario.reply(PROVIDER, "approve", asked.record_id))
+    return scenario.receipts(grant_id=asked.record_id, subjects_epoch=0)
 
 
 @refused("epoch-mismatch")
-def a_receipt_with_tags_under_a_lost_key(stage: Stage) -> Sent:
-    stage.accept(stage.tag_key(stage.grant_id, epoch=2))
-    return stage.receipts(subjects_epoch=1)
+def receipt_with_superseded_tag_key(scenario: Scenario) -> Submission:
+    scenario.accept(scenario.tag_key(scenario.grant_id, epoch=2))
+    return scenario.receipts(subjects_epoch=1)
 
 
 @refused("epoch-mismatch")
-def a_second_key_of_one_epoch(stage: Stage) -> Sent:
-    return stage.tag_key(stage.grant_id, epoch=1)
+def second_tag_key_for_epoch(scenario: Scenario) -> Submission:
+    return scenario.tag_key(scenario.grant_id, epoch=1)
 
 
 @refused("epochs-exhausted")
-def a_key_that_gives_everybody_yet_another_tag(stage: Stage) -> Sent:
+def too_many_tag_key_epochs(scenario: Scenario) -> Submission:
     for epoch in range(2, 101):
-        stage.accept(stage.tag_key(stage.grant_id, epoch=epoch))
-    return stage.tag_key(stage.grant_id, epoch=101)
+        scenario.accept(scenario.tag_key(scenario.grant_id, epoch=epoch))
+    return scenario.tag_key(scenario.grant_id, epoch=101)
 
 
 @refused("invalid-key")
-def a_key_of_low_order(stage: Stage) -> Sent:
-    body = SubjectsKey(stage.grant_id, 2, b"\x01" + bytes(31))
-    return stage.sign(PROVIDER, "subjects.key", body)
+def low_order_tag_key(scenario: Scenario) -> Submission:
+    body = SubjectsKey(scenario.grant_id, 2, b"\x01" + bytes(31))
+    return scenario.sign(PROVIDER, "subjects.key", body)
 
 
 @refused("not-the-provider")
-def a_key_for_the_tags_of_anothers_people(stage: Stage) -> Sent:
-    return stage.tag_key(stage.grant_id, epoch=2, department=CONSUMER)
+def tag_key_by_consumer(scenario: Scenario) -> Submission:
+    return scenario.tag_key(scenario.grant_id, epoch=2, department=CONSUMER)
 
 
 @refused("unknown-grant")
-def a_key_for_the_tags_under_no_grant(stage: Stage) -> Sent:
-    return stage.tag_key(token("none"))
+def tag_key_for_unknown_grant(scenario: Scenario) -> Submission:
+    return scenario.tag_key(fake_id("none"))

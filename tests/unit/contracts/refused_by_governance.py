@@ -1,4 +1,4 @@
-"""Cases about the consortium that a contract refuses, and those of a suspended department."""
+"""Refusal cases for governance and for suspended or retired departments."""
 
 import msgspec
 from support.factories import (
@@ -34,557 +34,570 @@ from unit.contracts import (
     refused_by_disclosure,
     refused_by_exchanges,
     refused_by_grants,
+    refused_by_inquiries,
     refused_by_policies,
-    refused_by_questions,
 )
-from unit.contracts.acts import indexed, recounted
-from unit.contracts.council import NEWCOMER, Council
-from unit.contracts.harness import CONSUMER, PROVIDER, STRANGER, Sent, token, wanted
-from unit.contracts.refused_by_machine import CASES, refused
+from unit.contracts.builders import index_record, recount_record
+from unit.contracts.governance_harness import NEWCOMER, GovernanceScenario
+from unit.contracts.harness import (
+    CONSUMER,
+    PROVIDER,
+    THIRD_PARTY,
+    Submission,
+    fake_id,
+    grant_request,
+)
+from unit.contracts.refused_by_state_machine import CASES, refused
 
 PURPOSES = ("checkpoint", "proposal", "tls", "publication")
 
 
-def suspended(council: Council, name: str = STRANGER) -> Council:
-    """The council after a department was suspended."""
-    council.decide_to(SuspendDepartment(name))
-    return council
+def with_suspended(governance: GovernanceScenario, name: str = THIRD_PARTY) -> GovernanceScenario:
+    """Suspend a department and return the scenario."""
+    governance.pass_proposal(SuspendDepartment(name))
+    return governance
 
 
-def retired(council: Council, name: str = STRANGER) -> Council:
-    """The council after a department was retired."""
-    council.decide_to(RetireDepartment(name))
-    return council
+def with_retired(governance: GovernanceScenario, name: str = THIRD_PARTY) -> GovernanceScenario:
+    """Retire a department and return the scenario."""
+    governance.pass_proposal(RetireDepartment(name))
+    return governance
 
 
-def alone(council: Council) -> Council:
-    """The council after every department but transport was suspended."""
-    for name in council.names:
+def with_one_active_department(governance: GovernanceScenario) -> GovernanceScenario:
+    """Suspend every department except transport and return the scenario."""
+    for name in governance.names:
         if name != "transport":
-            council.decide_to(SuspendDepartment(name), "transport")
-    return council
+            governance.pass_proposal(SuspendDepartment(name), "transport")
+    return governance
 
 
-def of_nodes(council: Council, name: str, count: int) -> SignedEnrolment:
-    """An enrolment of one record key and so many nodes."""
+def enrolment_with_nodes(governance: GovernanceScenario, name: str, count: int) -> SignedEnrolment:
+    """Build an enrolment with one record key and `count` nodes."""
     key = signer(f"{name}/9/records")
     department = EnrolledDepartment(
         department=name,
         title=name,
         record_keys=(RecordKey(key.public_key, "the node"),),
-        nodes=tuple(node_description(name, 10 + place) for place in range(count)),
+        nodes=tuple(node_description(name, 10 + index) for index in range(count)),
     )
     signers = [key]
-    for place in range(count):
-        signers += [signer(f"{name}/{10 + place}/{purpose}") for purpose in PURPOSES]
-    made = sign_enrolment(department, council.city.ledger_id, signers)
-    return SignedEnrolment(made.enrolment_bytes, made.signatures)
+    for index in range(count):
+        signers += [signer(f"{name}/{10 + index}/{purpose}") for purpose in PURPOSES]
+    signed = sign_enrolment(department, governance.city.ledger_id, signers)
+    return SignedEnrolment(signed.enrolment_bytes, signed.signatures)
 
 
 # Departments
 
 
 @refused("department-exists")
-def a_newcomer_with_a_members_name(council: Council) -> Sent:
-    return council.proposal(AdmitDepartment(council.enrolment("health", 1)))
+def admission_with_existing_name(governance: GovernanceScenario) -> Submission:
+    return governance.proposal(AdmitDepartment(governance.enrolment("health", 1)))
 
 
 @refused("department-exists")
-def a_newcomer_with_a_retired_members_name(council: Council) -> Sent:
-    enrolment = council.enrolment(STRANGER, 1)
-    return retired(council).proposal(AdmitDepartment(enrolment))
+def admission_with_retired_name(governance: GovernanceScenario) -> Submission:
+    enrolment = governance.enrolment(THIRD_PARTY, 1)
+    return with_retired(governance).proposal(AdmitDepartment(enrolment))
 
 
 @refused("unknown-department")
-def a_suspension_of_nobody(council: Council) -> Sent:
-    return council.proposal(SuspendDepartment(NEWCOMER))
+def suspension_of_unknown_department(governance: GovernanceScenario) -> Submission:
+    return governance.proposal(SuspendDepartment(NEWCOMER))
 
 
 @refused("unknown-department")
-def a_node_for_nobody(council: Council) -> Sent:
-    return council.proposal(AdmitNode(council.enrolment()))
+def node_for_unknown_department(governance: GovernanceScenario) -> Submission:
+    return governance.proposal(AdmitNode(governance.enrolment()))
 
 
 @refused("department-retired")
-def a_resumption_of_a_retired_department(council: Council) -> Sent:
-    return retired(council).proposal(ResumeDepartment(STRANGER))
+def resumption_of_retired_department(governance: GovernanceScenario) -> Submission:
+    return with_retired(governance).proposal(ResumeDepartment(THIRD_PARTY))
 
 
 @refused("department-retired")
-def a_node_for_a_retired_department(council: Council) -> Sent:
-    return retired(council).proposal(AdmitNode(council.enrolment(STRANGER, 1)))
+def node_for_retired_department(governance: GovernanceScenario) -> Submission:
+    return with_retired(governance).proposal(AdmitNode(governance.enrolment(THIRD_PARTY, 1)))
 
 
 @refused("department-retired")
-def a_record_of_a_retired_department(council: Council) -> Sent:
-    return retired(council).key_add(STRANGER)
+def record_by_retired_department(governance: GovernanceScenario) -> Submission:
+    return with_retired(governance).key_add(THIRD_PARTY)
 
 
 @refused("department-retired")
-def a_receipt_under_a_retired_consumers_grant(council: Council) -> Sent:
-    return retired(council, CONSUMER).receipts()
+def receipt_for_retired_consumer(governance: GovernanceScenario) -> Submission:
+    return with_retired(governance, CONSUMER).receipts()
 
 
 @refused("department-suspended")
-def a_request_of_a_suspended_department(council: Council) -> Sent:
-    return suspended(council, CONSUMER).sign(CONSUMER, "grant.request", wanted())
+def request_by_suspended_department(governance: GovernanceScenario) -> Submission:
+    return with_suspended(governance, CONSUMER).sign(CONSUMER, "grant.request", grant_request())
 
 
 @refused("department-suspended")
-def a_request_to_a_suspended_provider(council: Council) -> Sent:
-    return suspended(council, PROVIDER).sign(CONSUMER, "grant.request", wanted())
+def request_to_suspended_provider(governance: GovernanceScenario) -> Submission:
+    return with_suspended(governance, PROVIDER).sign(CONSUMER, "grant.request", grant_request())
 
 
 @refused("department-suspended")
-def a_receipt_under_a_suspended_consumers_grant(council: Council) -> Sent:
-    return suspended(council, CONSUMER).receipts()
+def receipt_for_suspended_consumer(governance: GovernanceScenario) -> Submission:
+    return with_suspended(governance, CONSUMER).receipts()
 
 
 @refused("department-suspended")
-def a_receipt_of_a_suspended_provider(council: Council) -> Sent:
-    return suspended(council, PROVIDER).receipts()
+def receipt_by_suspended_provider(governance: GovernanceScenario) -> Submission:
+    return with_suspended(governance, PROVIDER).receipts()
 
 
 @refused("department-suspended")
-def a_ballot_of_a_suspended_department(council: Council) -> Sent:
-    proposal_id = council.opened(SuspendDepartment(PROVIDER))
-    return suspended(council).ballot(STRANGER, proposal_id)
+def ballot_by_suspended_department(governance: GovernanceScenario) -> Submission:
+    proposal_id = governance.open_proposal(SuspendDepartment(PROVIDER))
+    return with_suspended(governance).ballot(THIRD_PARTY, proposal_id)
 
 
 @refused("department-suspended")
-def a_key_that_a_suspended_department_adds(council: Council) -> Sent:
-    return suspended(council).key_add(STRANGER)
+def key_added_by_suspended_department(governance: GovernanceScenario) -> Submission:
+    return with_suspended(governance).key_add(THIRD_PARTY)
 
 
 @refused("last-department")
-def a_suspension_of_the_last_department(council: Council) -> Sent:
-    return alone(council).proposal(SuspendDepartment("transport"), "transport")
+def suspension_of_last_department(governance: GovernanceScenario) -> Submission:
+    return with_one_active_department(governance).proposal(
+        SuspendDepartment("transport"), "transport"
+    )
 
 
 @refused("last-department")
-def a_retirement_of_the_last_department(council: Council) -> Sent:
-    return alone(council).proposal(RetireDepartment("transport"), "transport")
+def retirement_of_last_department(governance: GovernanceScenario) -> Submission:
+    return with_one_active_department(governance).proposal(
+        RetireDepartment("transport"), "transport"
+    )
 
 
 @refused("nothing-to-change")
-def a_suspension_of_a_suspended_department(council: Council) -> Sent:
-    return suspended(council).proposal(SuspendDepartment(STRANGER))
+def suspension_of_suspended_department(governance: GovernanceScenario) -> Submission:
+    return with_suspended(governance).proposal(SuspendDepartment(THIRD_PARTY))
 
 
 @refused("nothing-to-change")
-def a_resumption_of_an_active_department(council: Council) -> Sent:
-    return council.proposal(ResumeDepartment(STRANGER))
+def resumption_of_active_department(governance: GovernanceScenario) -> Submission:
+    return governance.proposal(ResumeDepartment(THIRD_PARTY))
 
 
 # Enrolments and nodes
 
 
 @refused("invalid-enrolment")
-def an_enrolment_for_no_ledger_yet(council: Council) -> Sent:
-    return council.proposal(AdmitDepartment(joining_enrolment(NO_LEDGER, NEWCOMER).signed()))
+def enrolment_without_ledger_id(governance: GovernanceScenario) -> Submission:
+    return governance.proposal(AdmitDepartment(joining_enrolment(NO_LEDGER, NEWCOMER).signed()))
 
 
 @refused("invalid-enrolment")
-def an_enrolment_that_one_key_did_not_sign(council: Council) -> Sent:
-    whole = council.enrolment()
-    forged = SignedEnrolment(whole.enrolment, (*whole.signatures[:-1], bytes(64)))
-    return council.proposal(AdmitDepartment(forged))
+def enrolment_with_invalid_signature(governance: GovernanceScenario) -> Submission:
+    valid = governance.enrolment()
+    forged = SignedEnrolment(valid.enrolment, (*valid.signatures[:-1], bytes(64)))
+    return governance.proposal(AdmitDepartment(forged))
 
 
 @refused("invalid-enrolment")
-def an_enrolment_without_all_signatures(council: Council) -> Sent:
-    whole = council.enrolment()
-    short = SignedEnrolment(whole.enrolment, whole.signatures[:-1])
-    return council.proposal(AdmitDepartment(short))
+def enrolment_with_missing_signature(governance: GovernanceScenario) -> Submission:
+    valid = governance.enrolment()
+    short = SignedEnrolment(valid.enrolment, valid.signatures[:-1])
+    return governance.proposal(AdmitDepartment(short))
 
 
 @refused("invalid-enrolment")
-def an_enrolment_that_is_none(council: Council) -> Sent:
-    return council.proposal(AdmitDepartment(SignedEnrolment(b"words", ())))
+def malformed_enrolment(governance: GovernanceScenario) -> Submission:
+    return governance.proposal(AdmitDepartment(SignedEnrolment(b"words", ())))
 
 
 @refused("invalid-enrolment")
-def a_further_node_without_a_node(council: Council) -> Sent:
-    return council.proposal(AdmitNode(of_nodes(council, "health", 0)))
+def node_admission_without_node(governance: GovernanceScenario) -> Submission:
+    return governance.proposal(AdmitNode(enrolment_with_nodes(governance, "health", 0)))
 
 
 @refused("invalid-enrolment")
-def a_successor_of_another_department(council: Council) -> Sent:
-    enrolment = council.enrolment("housing", 1)
-    return council.proposal(ReplaceNode(council.node_of("health"), enrolment, True))
+def replacement_node_from_other_department(governance: GovernanceScenario) -> Submission:
+    enrolment = governance.enrolment("housing", 1)
+    return governance.proposal(ReplaceNode(governance.node_of("health"), enrolment, True))
 
 
 @refused("invalid-enrolment")
-def two_successors_of_one_node(council: Council) -> Sent:
-    enrolment = of_nodes(council, "health", 2)
-    return council.proposal(ReplaceNode(council.node_of("health"), enrolment, True))
+def two_replacements_for_one_node(governance: GovernanceScenario) -> Submission:
+    enrolment = enrolment_with_nodes(governance, "health", 2)
+    return governance.proposal(ReplaceNode(governance.node_of("health"), enrolment, True))
 
 
 @refused("invalid-enrolment")
-def a_new_key_that_did_not_sign(council: Council) -> Sent:
-    record = council.key_add("health")
+def new_key_with_invalid_proof(governance: GovernanceScenario) -> Submission:
+    record = governance.key_add("health")
     body = msgspec.msgpack.decode(record.header.body)
-    return council.sign("health", "key.add", [body[0], bytes(64), None])
+    return governance.sign("health", "key.add", [body[0], bytes(64), None])
 
 
 @refused("invalid-enrolment")
-def a_new_key_that_signed_for_another_department(council: Council) -> Sent:
-    return council.key_add("health", key_of="housing")
+def new_key_with_proof_for_other_department(governance: GovernanceScenario) -> Submission:
+    return governance.key_add("health", key_of="housing")
 
 
 @refused("invalid-enrolment")
-def a_new_key_outside_the_signature_rule(council: Council) -> Sent:
-    return council.sign("health", "key.add", [[b"\x01" + bytes(31), "a thief"], bytes(64), None])
+def new_key_of_low_order(governance: GovernanceScenario) -> Submission:
+    return governance.sign("health", "key.add", [[b"\x01" + bytes(31), "a thief"], bytes(64), None])
 
 
 @refused("invalid-enrolment")
-def a_recovery_with_anothers_recovery_key(council: Council) -> Sent:
-    return council.key_recover("health", recovery="housing")
+def recovery_with_other_departments_key(governance: GovernanceScenario) -> Submission:
+    return governance.key_recover("health", recovery="housing")
 
 
 @refused("invalid-enrolment")
-def a_recovered_key_that_did_not_sign(council: Council) -> Sent:
-    body = msgspec.msgpack.decode(council.key_recover("health").header.body)
-    return council.sign("transport", "key.recover", [*body[:3], bytes(64), body[4]])
+def recovered_key_with_invalid_proof(governance: GovernanceScenario) -> Submission:
+    body = msgspec.msgpack.decode(governance.key_recover("health").header.body)
+    return governance.sign("transport", "key.recover", [*body[:3], bytes(64), body[4]])
 
 
 @refused("recovery-superseded")
-def a_recovery_that_is_handed_in_twice(council: Council) -> Sent:
-    council.accept(council.key_recover("health"))
-    return council.key_recover("health", by="housing")
+def replayed_recovery(governance: GovernanceScenario) -> Submission:
+    governance.accept(governance.key_recover("health"))
+    return governance.key_recover("health", by="housing")
 
 
 @refused("department-retired")
-def a_recovery_for_a_retired_department(council: Council) -> Sent:
-    return retired(council).key_recover(STRANGER, by="health")
+def recovery_for_retired_department(governance: GovernanceScenario) -> Submission:
+    return with_retired(governance).key_recover(THIRD_PARTY, by="health")
 
 
 @refused("unknown-department")
-def a_recovery_for_no_department(council: Council) -> Sent:
-    return council.key_recover("parks")
+def recovery_for_unknown_department(governance: GovernanceScenario) -> Submission:
+    return governance.key_recover("parks")
 
 
 @refused("unknown-key")
-def a_recovery_without_a_recovery_key(council: Council) -> Sent:
-    council.decide_to(AdmitDepartment(of_nodes(council, "parks", 1)))
-    return council.key_recover("parks")
+def recovery_without_recovery_key(governance: GovernanceScenario) -> Submission:
+    governance.pass_proposal(AdmitDepartment(enrolment_with_nodes(governance, "parks", 1)))
+    return governance.key_recover("parks")
 
 
 @refused("key-in-use")
-def an_enrolment_with_a_founders_keys(council: Council) -> Sent:
-    return council.proposal(AdmitNode(council.enrolment("health", 0)))
+def enrolment_reusing_founder_keys(governance: GovernanceScenario) -> Submission:
+    return governance.proposal(AdmitNode(governance.enrolment("health", 0)))
 
 
 @refused("key-in-use")
-def a_key_that_is_added_twice(council: Council) -> Sent:
-    council.accept(council.key_add("health"))
-    return council.key_add("health")
+def key_added_twice(governance: GovernanceScenario) -> Submission:
+    governance.accept(governance.key_add("health"))
+    return governance.key_add("health")
 
 
 @refused("key-in-use")
-def a_key_that_was_revoked(council: Council) -> Sent:
-    council.accept(council.key_add("health"))
-    council.accept(council.key_revoke("health", signer("health/more/1").public_key))
-    return council.key_add("health")
+def revoked_key_added_again(governance: GovernanceScenario) -> Submission:
+    governance.accept(governance.key_add("health"))
+    governance.accept(governance.key_revoke("health", signer("health/more/1").public_key))
+    return governance.key_add("health")
 
 
 @refused("unknown-node")
-def a_retirement_of_no_node(council: Council) -> Sent:
-    return council.proposal(RetireNode(token("node")))
+def retirement_of_unknown_node(governance: GovernanceScenario) -> Submission:
+    return governance.proposal(RetireNode(fake_id("node")))
 
 
 @refused("unknown-node")
-def a_retirement_of_a_retired_node(council: Council) -> Sent:
-    council.decide_to(RetireNode(council.node_of(STRANGER)))
-    return council.proposal(RetireNode(council.node_of(STRANGER)))
+def retirement_of_retired_node(governance: GovernanceScenario) -> Submission:
+    governance.pass_proposal(RetireNode(governance.node_of(THIRD_PARTY)))
+    return governance.proposal(RetireNode(governance.node_of(THIRD_PARTY)))
 
 
 @refused("unknown-node")
-def a_replacement_of_no_node(council: Council) -> Sent:
-    return council.proposal(ReplaceNode(token("node"), council.enrolment("health", 1), False))
+def replacement_of_unknown_node(governance: GovernanceScenario) -> Submission:
+    return governance.proposal(
+        ReplaceNode(fake_id("node"), governance.enrolment("health", 1), False)
+    )
 
 
 @refused("unknown-node")
-def a_voter_that_is_no_node(council: Council) -> Sent:
-    return council.proposal(ChangeVoters((token("node"),), ()))
+def unknown_node_as_voter(governance: GovernanceScenario) -> Submission:
+    return governance.proposal(ChangeVoters((fake_id("node"),), ()))
 
 
 @refused("unknown-node")
-def a_voter_that_was_retired(council: Council) -> Sent:
-    council.decide_to(RetireNode(council.node_of(STRANGER)))
-    return council.proposal(ChangeVoters((council.node_of(STRANGER),), ()))
+def retired_node_as_voter(governance: GovernanceScenario) -> Submission:
+    governance.pass_proposal(RetireNode(governance.node_of(THIRD_PARTY)))
+    return governance.proposal(ChangeVoters((governance.node_of(THIRD_PARTY),), ()))
 
 
 @refused("limit-reached")
-def more_nodes_than_a_department_may_have(council: Council) -> Sent:
+def too_many_nodes_in_department(governance: GovernanceScenario) -> Submission:
     for start in range(1, DEPARTMENT_NODES_MAX):
-        council.decide_to(AdmitNode(council.enrolment("health", start)))
-    return council.proposal(AdmitNode(council.enrolment("health", DEPARTMENT_NODES_MAX)))
+        governance.pass_proposal(AdmitNode(governance.enrolment("health", start)))
+    return governance.proposal(AdmitNode(governance.enrolment("health", DEPARTMENT_NODES_MAX)))
 
 
 @refused("limit-reached")
-def more_keys_than_a_department_may_have(council: Council) -> Sent:
+def too_many_keys_in_department(governance: GovernanceScenario) -> Submission:
     for number in range(1, DEPARTMENT_KEYS_MAX):
-        council.accept(council.key_add("health", number))
-    return council.key_add("health", DEPARTMENT_KEYS_MAX)
+        governance.accept(governance.key_add("health", number))
+    return governance.key_add("health", DEPARTMENT_KEYS_MAX)
 
 
 # Sign-in issuers
 
 
 @refused("invalid-issuer")
-def an_issuer_whose_key_is_no_point(council: Council) -> Sent:
+def issuer_with_invalid_key(governance: GovernanceScenario) -> Submission:
     issuer = sign_in_issuer("health")
     broken = msgspec.structs.replace(issuer.keys[0], algorithm="ES256", key=bytes(64))
-    return council.proposal(AddIssuer(msgspec.structs.replace(issuer, keys=(broken,))))
+    return governance.proposal(AddIssuer(msgspec.structs.replace(issuer, keys=(broken,))))
 
 
 @refused("unknown-issuer")
-def an_end_of_an_issuer_that_nobody_named(council: Council) -> Sent:
-    return council.proposal(RemoveIssuer("https://id.example"))
+def removal_of_unknown_issuer(governance: GovernanceScenario) -> Submission:
+    return governance.proposal(RemoveIssuer("https://id.example"))
 
 
 # Voters
 
 
 @refused("nothing-to-change")
-def a_voter_that_is_one(council: Council) -> Sent:
-    return council.proposal(ChangeVoters((council.node_of("health"),), ()))
+def promotion_of_existing_voter(governance: GovernanceScenario) -> Submission:
+    return governance.proposal(ChangeVoters((governance.node_of("health"),), ()))
 
 
 @refused("nothing-to-change")
-def a_change_of_no_voter(council: Council) -> Sent:
-    return council.proposal(ChangeVoters((), ()))
+def empty_voter_change(governance: GovernanceScenario) -> Submission:
+    return governance.proposal(ChangeVoters((), ()))
 
 
 @refused("not-a-voter")
-def a_learner_that_is_to_vote_no_more(council: Council) -> Sent:
-    learner = council.admit()
-    return council.proposal(ChangeVoters((), (learner,)))
+def demotion_of_learner(governance: GovernanceScenario) -> Submission:
+    learner = governance.admit()
+    return governance.proposal(ChangeVoters((), (learner,)))
 
 
 @refused("not-a-voter")
-def a_successor_to_a_place_that_is_none(council: Council) -> Sent:
-    learner = council.admit()
-    return council.proposal(ReplaceNode(learner, council.enrolment(NEWCOMER, 1), True))
+def voting_replacement_for_learner(governance: GovernanceScenario) -> Submission:
+    learner = governance.admit()
+    return governance.proposal(ReplaceNode(learner, governance.enrolment(NEWCOMER, 1), True))
 
 
 @refused("invalid-voters")
-def fewer_voters_than_allowed(council: Council) -> Sent:
-    leaving = tuple(sorted(council.node_of(name) for name in council.names[:3]))
-    return council.proposal(ChangeVoters((), leaving))
+def too_few_voters(governance: GovernanceScenario) -> Submission:
+    leaving = tuple(sorted(governance.node_of(name) for name in governance.names[:3]))
+    return governance.proposal(ChangeVoters((), leaving))
 
 
 @refused("invalid-voters")
-def more_voters_than_allowed(council: Council) -> Sent:
-    council.decide_to(ChangeSetting("voters-max", 5))
-    return council.proposal(ChangeVoters((council.admit(),), ()))
+def too_many_voters(governance: GovernanceScenario) -> Submission:
+    governance.pass_proposal(ChangeSetting("voters-max", 5))
+    return governance.proposal(ChangeVoters((governance.admit(),), ()))
 
 
 @refused("invalid-voters")
-def voters_out_of_order(council: Council) -> Sent:
-    leaving = sorted((council.node_of(name) for name in council.names[:2]), reverse=True)
-    return council.proposal(ChangeVoters((), tuple(leaving)))
+def unsorted_voters(governance: GovernanceScenario) -> Submission:
+    leaving = sorted((governance.node_of(name) for name in governance.names[:2]), reverse=True)
+    return governance.proposal(ChangeVoters((), tuple(leaving)))
 
 
 @refused("invalid-voters")
-def a_retirement_that_leaves_too_few_voters(council: Council) -> Sent:
-    council.decide_to(ChangeSetting("voters-min", 5))
-    return council.proposal(RetireDepartment(STRANGER))
+def retirement_leaving_too_few_voters(governance: GovernanceScenario) -> Submission:
+    governance.pass_proposal(ChangeSetting("voters-min", 5))
+    return governance.proposal(RetireDepartment(THIRD_PARTY))
 
 
 @refused("voter-change-in-progress")
-def another_change_while_the_voters_are_joint(council: Council) -> Sent:
-    council.change_voters((), (council.node_of(STRANGER),))
-    council.step()
-    return council.proposal(RetireNode(council.node_of("health")))
+def voter_change_while_joint(governance: GovernanceScenario) -> Submission:
+    governance.change_voters((), (governance.node_of(THIRD_PARTY),))
+    governance.step()
+    return governance.proposal(RetireNode(governance.node_of("health")))
 
 
 # Keys and settings
 
 
 @refused("unknown-key")
-def a_revocation_of_another_departments_key(council: Council) -> Sent:
-    return council.key_revoke("health", council.city.record_signer("housing").public_key)
+def revocation_of_other_departments_key(governance: GovernanceScenario) -> Submission:
+    return governance.key_revoke("health", governance.city.record_signer("housing").public_key)
 
 
 @refused("unknown-key")
-def a_revocation_of_no_key(council: Council) -> Sent:
-    return council.proposal(RevokeKey(token("key")))
+def revocation_of_unknown_key(governance: GovernanceScenario) -> Submission:
+    return governance.proposal(RevokeKey(fake_id("key")))
 
 
 @refused("unknown-key")
-def a_record_with_a_revoked_key(council: Council) -> Sent:
-    council.accept(council.key_add(STRANGER))
-    council.accept(council.key_revoke(STRANGER))
-    return council.sign(STRANGER, "grant.request", wanted())
+def record_signed_with_revoked_key(governance: GovernanceScenario) -> Submission:
+    governance.accept(governance.key_add(THIRD_PARTY))
+    governance.accept(governance.key_revoke(THIRD_PARTY))
+    return governance.sign(THIRD_PARTY, "grant.request", grant_request())
 
 
 @refused("unknown-node")
-def an_address_of_another_departments_node(council: Council) -> Sent:
-    body = NodeMove(council.node_of("housing"), "health.example:7400")
-    return council.sign("health", "node.move", body)
+def move_of_other_departments_node(governance: GovernanceScenario) -> Submission:
+    body = NodeMove(governance.node_of("housing"), "health.example:7400")
+    return governance.sign("health", "node.move", body)
 
 
 @refused("nothing-to-change")
-def the_address_that_a_node_has(council: Council) -> Sent:
-    node_id = council.node_of("health")
-    known = get_node(council.state, node_id)
+def move_to_current_address(governance: GovernanceScenario) -> Submission:
+    node_id = governance.node_of("health")
+    known = get_node(governance.state, node_id)
     assert known is not None
-    return council.sign("health", "node.move", NodeMove(node_id, known.description.rpc_address))
+    return governance.sign("health", "node.move", NodeMove(node_id, known.description.rpc_address))
 
 
 @refused("nothing-to-change")
-def a_revocation_of_a_revoked_key(council: Council) -> Sent:
-    key = council.city.record_signer(STRANGER).public_key
-    council.accept(council.key_add(STRANGER))
-    council.accept(council.key_revoke(STRANGER))
-    return council.proposal(RevokeKey(key))
+def revocation_of_revoked_key(governance: GovernanceScenario) -> Submission:
+    key = governance.city.record_signer(THIRD_PARTY).public_key
+    governance.accept(governance.key_add(THIRD_PARTY))
+    governance.accept(governance.key_revoke(THIRD_PARTY))
+    return governance.proposal(RevokeKey(key))
 
 
 @refused("last-key")
-def a_revocation_of_the_last_key(council: Council) -> Sent:
-    return council.key_revoke("health")
+def revocation_of_last_key(governance: GovernanceScenario) -> Submission:
+    return governance.key_revoke("health")
 
 
 @refused("no-own-node")
-def a_count_of_an_index_by_a_department_without_a_node(council: Council) -> Sent:
-    council.decide_to(RetireNode(council.node_of(STRANGER)))
-    council.accept(indexed(council))
-    return recounted(council, department=STRANGER)
+def recount_by_department_without_node(governance: GovernanceScenario) -> Submission:
+    governance.pass_proposal(RetireNode(governance.node_of(THIRD_PARTY)))
+    governance.accept(index_record(governance))
+    return recount_record(governance, department=THIRD_PARTY)
 
 
 @refused("host-key-not-allowed")
-def a_ballot_by_the_departments_host(council: Council) -> Sent:
-    council.accept(council.key_add("health", host="housing"))
-    return council.proposal(ChangeSetting("voters-min", 1), "health", by=signer("health/more/1"))
+def proposal_signed_by_host(governance: GovernanceScenario) -> Submission:
+    governance.accept(governance.key_add("health", host="housing"))
+    return governance.proposal(ChangeSetting("voters-min", 1), "health", by=signer("health/more/1"))
 
 
 @refused("host-key-not-allowed")
-def a_key_that_the_departments_host_adds(council: Council) -> Sent:
-    council.accept(council.key_add("health", host="housing"))
-    return council.key_add("health", 2, by=signer("health/more/1"))
+def key_added_by_host(governance: GovernanceScenario) -> Submission:
+    governance.accept(governance.key_add("health", host="housing"))
+    return governance.key_add("health", 2, by=signer("health/more/1"))
 
 
 @refused("host-key-not-allowed")
-def a_request_that_a_suspended_host_signs_for_its_guest(council: Council) -> Sent:
-    council.accept(council.key_add("housing", host=STRANGER))
+def request_signed_by_suspended_host(governance: GovernanceScenario) -> Submission:
+    governance.accept(governance.key_add("housing", host=THIRD_PARTY))
     by = signer("housing/more/1")
-    return suspended(council).sign("housing", "grant.request", wanted(), by=by)
+    return with_suspended(governance).sign("housing", "grant.request", grant_request(), by=by)
 
 
 @refused("host-key-not-allowed")
-def an_approval_that_a_retired_host_signs_for_its_guest(council: Council) -> Sent:
-    council.accept(council.key_add(PROVIDER, host=STRANGER))
-    body, by = GrantApprove(council.requested()), signer(f"{PROVIDER}/more/1")
-    return retired(council).sign(PROVIDER, "grant.approve", body, by=by)
+def approval_signed_by_retired_host(governance: GovernanceScenario) -> Submission:
+    governance.accept(governance.key_add(PROVIDER, host=THIRD_PARTY))
+    body, by = GrantApprove(governance.add_request()), signer(f"{PROVIDER}/more/1")
+    return with_retired(governance).sign(PROVIDER, "grant.approve", body, by=by)
 
 
 @refused("department-suspended")
-def a_host_that_is_suspended(council: Council) -> Sent:
-    return suspended(council).key_add("health", host=STRANGER)
+def suspended_department_as_host(governance: GovernanceScenario) -> Submission:
+    return with_suspended(governance).key_add("health", host=THIRD_PARTY)
 
 
 @refused("unknown-node")
-def a_host_without_a_node(council: Council) -> Sent:
-    return council.key_add("health", host="nobody")
+def host_without_node(governance: GovernanceScenario) -> Submission:
+    return governance.key_add("health", host="nobody")
 
 
 @refused("invalid-setting")
-def a_setting_that_there_is_not(council: Council) -> Sent:
-    return council.proposal(ChangeSetting("colour", 1))
+def unknown_setting(governance: GovernanceScenario) -> Submission:
+    return governance.proposal(ChangeSetting("colour", 1))
 
 
 @refused("invalid-setting")
-def a_setting_out_of_its_bounds(council: Council) -> Sent:
-    return council.proposal(ChangeSetting("voters-min", 65))
+def setting_out_of_bounds(governance: GovernanceScenario) -> Submission:
+    return governance.proposal(ChangeSetting("voters-min", 65))
 
 
 @refused("invalid-setting")
-def a_least_number_of_voters_above_the_most(council: Council) -> Sent:
-    return council.proposal(ChangeSetting("voters-min", 8))
+def voter_minimum_above_maximum(governance: GovernanceScenario) -> Submission:
+    return governance.proposal(ChangeSetting("voters-min", 8))
 
 
 @refused("invalid-setting")
-def a_setting_that_genesis_fixed(council: Council) -> Sent:
-    return council.proposal(ChangeSetting("byzantine-voters", 1))
+def setting_fixed_by_genesis(governance: GovernanceScenario) -> Submission:
+    return governance.proposal(ChangeSetting("byzantine-voters", 1))
 
 
 @refused("nothing-to-change")
-def a_setting_that_has_this_value(council: Council) -> Sent:
-    return council.proposal(ChangeSetting("voters-min", 3))
+def unchanged_setting(governance: GovernanceScenario) -> Submission:
+    return governance.proposal(ChangeSetting("voters-min", 3))
 
 
 # Proposals
 
 
 @refused("unknown-proposal")
-def a_ballot_on_nothing(council: Council) -> Sent:
-    return council.ballot("health", token("proposal"))
+def ballot_on_unknown_proposal(governance: GovernanceScenario) -> Submission:
+    return governance.ballot("health", fake_id("proposal"))
 
 
 @refused("unknown-proposal")
-def a_withdrawal_of_nothing(council: Council) -> Sent:
-    return council.withdrawal("health", token("proposal"))
+def withdrawal_of_unknown_proposal(governance: GovernanceScenario) -> Submission:
+    return governance.withdrawal("health", fake_id("proposal"))
 
 
 @refused("proposal-closed")
-def a_ballot_on_what_is_decided(council: Council) -> Sent:
-    proposal_id = council.almost(ChangeSetting("voters-min", 1))
-    council.accept(council.ballot("tourism", proposal_id))
-    return council.ballot("transport", proposal_id)
+def ballot_on_decided_proposal(governance: GovernanceScenario) -> Submission:
+    proposal_id = governance.open_almost_passed(ChangeSetting("voters-min", 1))
+    governance.accept(governance.ballot("tourism", proposal_id))
+    return governance.ballot("transport", proposal_id)
 
 
 @refused("proposal-closed")
-def a_ballot_on_what_was_rejected(council: Council) -> Sent:
-    proposal_id = council.opened(ChangeSetting("voters-min", 1))
-    council.accept(council.ballot("health", proposal_id, False))
-    council.accept(council.ballot("housing", proposal_id, False))
-    return council.ballot("transport", proposal_id)
+def ballot_on_rejected_proposal(governance: GovernanceScenario) -> Submission:
+    proposal_id = governance.open_proposal(ChangeSetting("voters-min", 1))
+    governance.accept(governance.ballot("health", proposal_id, False))
+    governance.accept(governance.ballot("housing", proposal_id, False))
+    return governance.ballot("transport", proposal_id)
 
 
 @refused("proposal-closed")
-def a_ballot_on_what_was_withdrawn(council: Council) -> Sent:
-    proposal_id = council.opened(ChangeSetting("voters-min", 1))
-    council.accept(council.withdrawal("civil-affairs", proposal_id))
-    return council.ballot("transport", proposal_id)
+def ballot_on_withdrawn_proposal(governance: GovernanceScenario) -> Submission:
+    proposal_id = governance.open_proposal(ChangeSetting("voters-min", 1))
+    governance.accept(governance.withdrawal("civil-affairs", proposal_id))
+    return governance.ballot("transport", proposal_id)
 
 
 @refused("proposal-closed")
-def a_withdrawal_of_what_is_decided(council: Council) -> Sent:
-    proposal_id = council.almost(ChangeSetting("voters-min", 1))
-    council.accept(council.ballot("tourism", proposal_id))
-    return council.withdrawal("civil-affairs", proposal_id)
+def withdrawal_of_decided_proposal(governance: GovernanceScenario) -> Submission:
+    proposal_id = governance.open_almost_passed(ChangeSetting("voters-min", 1))
+    governance.accept(governance.ballot("tourism", proposal_id))
+    return governance.withdrawal("civil-affairs", proposal_id)
 
 
 @refused("already-voted")
-def the_same_ballot_again(council: Council) -> Sent:
-    proposal_id = council.opened(ChangeSetting("voters-min", 1))
-    return council.ballot("civil-affairs", proposal_id)
+def repeated_ballot(governance: GovernanceScenario) -> Submission:
+    proposal_id = governance.open_proposal(ChangeSetting("voters-min", 1))
+    return governance.ballot("civil-affairs", proposal_id)
 
 
 @refused("not-the-proposer")
-def a_withdrawal_of_anothers_proposal(council: Council) -> Sent:
-    proposal_id = council.opened(ChangeSetting("voters-min", 1))
-    return council.withdrawal("health", proposal_id)
+def withdrawal_of_other_departments_proposal(governance: GovernanceScenario) -> Submission:
+    proposal_id = governance.open_proposal(ChangeSetting("voters-min", 1))
+    return governance.withdrawal("health", proposal_id)
 
 
 @refused("too-many-proposals")
-def more_open_proposals_than_a_department_may_have(council: Council) -> Sent:
+def too_many_open_proposals(governance: GovernanceScenario) -> Submission:
     for value in range(OPEN_PROPOSALS_MAX):
-        council.opened(ChangeSetting("record-skew-ms", value))
-    return council.proposal(ChangeSetting("voters-min", 1))
+        governance.open_proposal(ChangeSetting("record-skew-ms", value))
+    return governance.proposal(ChangeSetting("voters-min", 1))
 
 
-OTHERS = (
+CASE_MODULES = (
     refused_by_catalogue,
     refused_by_disclosure,
     refused_by_grants,
     refused_by_policies,
     refused_by_exchanges,
-    refused_by_questions,
+    refused_by_inquiries,
 )
-"""Their cases enter the table as they are imported."""
+"""Imported so that their cases are registered."""
 
 ALL_CASES = tuple(CASES)
-"""The whole table: the machine's cases and the contracts'."""
+"""Every registered case, for the state machine and all contracts."""

@@ -1,29 +1,29 @@
-"""Cases that a contract refuses: of policies and of emergencies."""
+"""Refusal cases for policies and emergencies."""
 
 from contracts.emergencies import EmergencyConfirm
 from contracts.policies import (
     PolicyWithdraw,
 )
-from unit.contracts.acts import (
-    co_approved,
-    confirmed,
+from unit.contracts.builders import (
+    add_confirmed_emergency,
     emergency,
-    permitted,
-    policy_of,
+    policy_decision,
+    policy_record,
+    publish_co_approved,
     review,
     with_dataset_withdrawn,
 )
 from unit.contracts.harness import (
     CONSUMER,
+    DATASET,
     DAY_MS,
-    PEOPLE,
     PROVIDER,
-    STRANGER,
-    Sent,
-    Stage,
-    token,
+    THIRD_PARTY,
+    Scenario,
+    Submission,
+    fake_id,
 )
-from unit.contracts.refused_by_machine import refused
+from unit.contracts.refused_by_state_machine import refused
 
 HOUR_MS = 3_600_000
 
@@ -32,193 +32,194 @@ HOUR_MS = 3_600_000
 
 
 @refused("unknown-dataset")
-def a_policy_for_no_dataset(stage: Stage) -> Sent:
-    return policy_of(stage, name="pupils")
+def policy_for_unknown_dataset(scenario: Scenario) -> Submission:
+    return policy_record(scenario, name="pupils")
 
 
 @refused("unknown-dataset")
-def a_policy_for_another_departments_dataset(stage: Stage) -> Sent:
-    return policy_of(stage, department=STRANGER)
+def policy_for_other_departments_dataset(scenario: Scenario) -> Submission:
+    return policy_record(scenario, department=THIRD_PARTY)
 
 
 @refused("dataset-withdrawn")
-def a_policy_for_a_withdrawn_dataset(stage: Stage) -> Sent:
-    return policy_of(with_dataset_withdrawn(stage))
+def policy_for_withdrawn_dataset(scenario: Scenario) -> Submission:
+    return policy_record(with_dataset_withdrawn(scenario))
 
 
 @refused("invalid-document")
-def a_policy_that_is_too_long(stage: Stage) -> Sent:
-    return policy_of(stage, document=b" " * (64 * 1024 + 1))
+def oversized_policy(scenario: Scenario) -> Submission:
+    return policy_record(scenario, document=b" " * (64 * 1024 + 1))
 
 
 @refused("invalid-document")
-def a_policy_that_is_no_text(stage: Stage) -> Sent:
-    return policy_of(stage, document=b"\xff")
+def non_utf8_policy(scenario: Scenario) -> Submission:
+    return policy_record(scenario, document=b"\xff")
 
 
 @refused("policy-mismatch")
-def a_withdrawal_of_no_policy(stage: Stage) -> Sent:
-    body = PolicyWithdraw(PEOPLE, "stewards decide")
-    return stage.sign(PROVIDER, "policy.withdraw", body)
+def withdrawal_of_missing_policy(scenario: Scenario) -> Submission:
+    body = PolicyWithdraw(DATASET, "stewards decide")
+    return scenario.sign(PROVIDER, "policy.withdraw", body)
 
 
 @refused("policy-mismatch")
-def a_decision_that_cites_a_policy_where_there_is_none(stage: Stage) -> Sent:
-    return permitted(stage, stage.requested())
+def decision_citing_missing_policy(scenario: Scenario) -> Submission:
+    return policy_decision(scenario, scenario.add_request())
 
 
 @refused("policy-mismatch")
-def a_decision_that_cites_a_policy_that_was_replaced(stage: Stage) -> Sent:
-    stage.accept(
-        policy_of(stage), policy_of(stage, document=b"permit(principal, action, resource);")
+def decision_citing_superseded_policy(scenario: Scenario) -> Submission:
+    scenario.accept(
+        policy_record(scenario),
+        policy_record(scenario, document=b"permit(principal, action, resource);"),
     )
-    return permitted(stage, stage.requested())
+    return policy_decision(scenario, scenario.add_request())
 
 
 @refused("policy-mismatch")
-def a_decision_that_cites_policies_out_of_order(stage: Stage) -> Sent:
-    stage.accept(policy_of(stage))
-    return permitted(stage, stage.requested(), policies=("b", "a"))
+def decision_citing_unsorted_policies(scenario: Scenario) -> Submission:
+    scenario.accept(policy_record(scenario))
+    return policy_decision(scenario, scenario.add_request(), policies=("b", "a"))
 
 
 @refused("not-the-provider")
-def a_decision_by_a_co_approvers_policy(stage: Stage) -> Sent:
-    grant_id = stage.requested(dataset=co_approved(stage))
-    return permitted(stage, grant_id, department=STRANGER)
+def policy_decision_by_co_approver(scenario: Scenario) -> Submission:
+    grant_id = scenario.add_request(dataset=publish_co_approved(scenario))
+    return policy_decision(scenario, grant_id, department=THIRD_PARTY)
 
 
 @refused("unknown-grant")
-def a_decision_about_no_grant(stage: Stage) -> Sent:
-    stage.accept(policy_of(stage))
-    return permitted(stage, token("none"))
+def policy_decision_on_unknown_grant(scenario: Scenario) -> Submission:
+    scenario.accept(policy_record(scenario))
+    return policy_decision(scenario, fake_id("none"))
 
 
 @refused("already-decided")
-def a_decision_after_a_steward_was_faster(stage: Stage) -> Sent:
-    stage.accept(policy_of(stage))
-    return permitted(stage, stage.grant_id)
+def policy_decision_after_steward_decision(scenario: Scenario) -> Submission:
+    scenario.accept(policy_record(scenario))
+    return policy_decision(scenario, scenario.grant_id)
 
 
 # Emergencies
 
 
 @refused("emergency-too-broad")
-def an_emergency_for_more_fields_than_the_setting(stage: Stage) -> Sent:
+def emergency_with_too_many_fields(scenario: Scenario) -> Submission:
     names = tuple(f"f{number}" for number in range(9))
-    return emergency(stage, fields=names)
+    return emergency(scenario, fields=names)
 
 
 @refused("emergency-too-broad")
-def an_emergency_without_a_limit_of_exchanges(stage: Stage) -> Sent:
-    return emergency(stage, exchanges_max=0)
+def emergency_without_exchange_limit(scenario: Scenario) -> Submission:
+    return emergency(scenario, exchanges_max=0)
 
 
 @refused("emergency-too-broad")
-def an_emergency_for_longer_than_the_setting(stage: Stage) -> Sent:
-    return emergency(stage, valid_until_ms=stage.time_ms + 3 * DAY_MS + 2_000)
+def emergency_beyond_maximum_validity(scenario: Scenario) -> Submission:
+    return emergency(scenario, valid_until_ms=scenario.time_ms + 3 * DAY_MS + 2_000)
 
 
 @refused("emergency-too-broad")
-def an_emergency_that_need_not_name_its_subjects(stage: Stage) -> Sent:
-    return emergency(stage, subjects_named=False)
+def emergency_without_named_subjects(scenario: Scenario) -> Submission:
+    return emergency(scenario, subjects_named=False)
 
 
 @refused("emergency-too-broad")
-def an_emergency_whose_data_may_be_shared_onward(stage: Stage) -> Sent:
-    return emergency(stage, onward=True)
+def emergency_with_onward_sharing(scenario: Scenario) -> Submission:
+    return emergency(scenario, onward=True)
 
 
 @refused("not-shared")
-def an_emergency_on_a_closed_dataset(stage: Stage) -> Sent:
-    stage.accept(stage.publish("pupils", sharing="closed"))
-    return emergency(stage, dataset="pupils")
+def emergency_on_closed_dataset(scenario: Scenario) -> Submission:
+    scenario.accept(scenario.publish("pupils", sharing="closed"))
+    return emergency(scenario, dataset="pupils")
 
 
 @refused("unknown-grant")
-def a_confirmation_of_no_grant(stage: Stage) -> Sent:
-    return stage.sign(PROVIDER, "emergency.confirm", EmergencyConfirm(token("none")))
+def confirmation_of_unknown_grant(scenario: Scenario) -> Submission:
+    return scenario.sign(PROVIDER, "emergency.confirm", EmergencyConfirm(fake_id("none")))
 
 
 @refused("unknown-grant")
-def a_review_of_no_grant(stage: Stage) -> Sent:
-    return review(stage, token("none"))
+def review_of_unknown_grant(scenario: Scenario) -> Submission:
+    return review(scenario, fake_id("none"))
 
 
 @refused("not-an-emergency")
-def a_confirmation_of_an_ordinary_grant(stage: Stage) -> Sent:
-    return stage.sign(PROVIDER, "emergency.confirm", EmergencyConfirm(stage.requested()))
+def confirmation_of_ordinary_grant(scenario: Scenario) -> Submission:
+    return scenario.sign(PROVIDER, "emergency.confirm", EmergencyConfirm(scenario.add_request()))
 
 
 @refused("not-an-emergency")
-def a_review_of_an_ordinary_grant(stage: Stage) -> Sent:
-    return review(stage, stage.grant_id)
+def review_of_ordinary_grant(scenario: Scenario) -> Submission:
+    return review(scenario, scenario.grant_id)
 
 
 @refused("not-the-provider")
-def an_emergency_that_its_own_department_confirms(stage: Stage) -> Sent:
-    started = emergency(stage)
-    stage.accept(started)
-    return stage.sign(CONSUMER, "emergency.confirm", EmergencyConfirm(started.record_id))
+def confirmation_by_consumer(scenario: Scenario) -> Submission:
+    started = emergency(scenario)
+    scenario.accept(started)
+    return scenario.sign(CONSUMER, "emergency.confirm", EmergencyConfirm(started.record_id))
 
 
 @refused("not-the-provider")
-def a_review_by_the_department_that_used_the_emergency(stage: Stage) -> Sent:
-    return review(stage, confirmed(stage), CONSUMER)
+def review_by_consumer(scenario: Scenario) -> Submission:
+    return review(scenario, add_confirmed_emergency(scenario), CONSUMER)
 
 
 @refused("already-decided")
-def a_second_confirmation(stage: Stage) -> Sent:
-    grant_id = confirmed(stage)
-    return stage.sign(PROVIDER, "emergency.confirm", EmergencyConfirm(grant_id))
+def second_confirmation(scenario: Scenario) -> Submission:
+    grant_id = add_confirmed_emergency(scenario)
+    return scenario.sign(PROVIDER, "emergency.confirm", EmergencyConfirm(grant_id))
 
 
 @refused("already-decided")
-def an_ordinary_approval_of_an_emergency(stage: Stage) -> Sent:
-    started = emergency(stage)
-    stage.accept(started)
-    return stage.reply(PROVIDER, "approve", started.record_id)
+def ordinary_approval_of_emergency(scenario: Scenario) -> Submission:
+    started = emergency(scenario)
+    scenario.accept(started)
+    return scenario.reply(PROVIDER, "approve", started.record_id)
 
 
 @refused("already-decided")
-def a_review_before_the_confirmation(stage: Stage) -> Sent:
-    started = emergency(stage)
-    stage.accept(started)
-    return review(stage, started.record_id)
+def review_before_confirmation(scenario: Scenario) -> Submission:
+    started = emergency(scenario)
+    scenario.accept(started)
+    return review(scenario, started.record_id)
 
 
 @refused("already-decided")
-def a_second_review(stage: Stage) -> Sent:
-    grant_id = confirmed(stage)
-    stage.accept(review(stage, grant_id))
-    return review(stage, grant_id)
+def second_review(scenario: Scenario) -> Submission:
+    grant_id = add_confirmed_emergency(scenario)
+    scenario.accept(review(scenario, grant_id))
+    return review(scenario, grant_id)
 
 
 @refused("emergency-expired")
-def a_confirmation_after_the_hour(stage: Stage) -> Sent:
-    started = emergency(stage)
-    stage.accept(started)
-    stage.execute(time_ms=stage.time_ms + HOUR_MS - 1_000)
-    return stage.sign(PROVIDER, "emergency.confirm", EmergencyConfirm(started.record_id))
+def confirmation_after_deadline(scenario: Scenario) -> Submission:
+    started = emergency(scenario)
+    scenario.accept(started)
+    scenario.execute(time_ms=scenario.time_ms + HOUR_MS - 1_000)
+    return scenario.sign(PROVIDER, "emergency.confirm", EmergencyConfirm(started.record_id))
 
 
 @refused("review-missing")
-def a_receipt_under_an_emergency_whose_review_is_missing(stage: Stage) -> Sent:
-    grant_id = confirmed(stage)
-    stage.execute(time_ms=stage.time_ms + DAY_MS - 1_000)
-    return stage.receipts(grant_id=grant_id)
+def receipt_while_review_is_overdue(scenario: Scenario) -> Submission:
+    grant_id = add_confirmed_emergency(scenario)
+    scenario.execute(time_ms=scenario.time_ms + DAY_MS - 1_000)
+    return scenario.receipts(grant_id=grant_id)
 
 
 @refused("review-missing")
-def another_emergency_while_a_review_is_missing(stage: Stage) -> Sent:
-    confirmed(stage)
-    stage.execute(time_ms=stage.time_ms + DAY_MS)
-    return emergency(stage)
+def new_emergency_while_review_is_overdue(scenario: Scenario) -> Submission:
+    add_confirmed_emergency(scenario)
+    scenario.execute(time_ms=scenario.time_ms + DAY_MS)
+    return emergency(scenario)
 
 
 @refused("review-missing")
-def a_seventeenth_emergency_while_none_is_reviewed(stage: Stage) -> Sent:
+def seventeenth_unreviewed_emergency(scenario: Scenario) -> Submission:
     for _ in range(16):
-        confirmed(stage)
-    started = emergency(stage)
-    stage.accept(started)
-    return stage.sign(PROVIDER, "emergency.confirm", EmergencyConfirm(started.record_id))
+        add_confirmed_emergency(scenario)
+    started = emergency(scenario)
+    scenario.accept(started)
+    return scenario.sign(PROVIDER, "emergency.confirm", EmergencyConfirm(started.record_id))

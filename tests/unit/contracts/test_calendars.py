@@ -1,4 +1,4 @@
-"""Calendars: working days, holidays, make-up working days, and the deadlines they make."""
+"""Tests for working-day calendars and the deadlines computed from them."""
 
 from datetime import UTC, datetime
 
@@ -27,14 +27,14 @@ AUTUMN = Calendar(
 )
 
 
-def at(text: str) -> int:
+def timestamp_ms(text: str) -> int:
     return int(datetime.fromisoformat(text).timestamp() * 1_000)
 
 
-def due(calendar: Calendar, start: str, days: int) -> str:
-    """The deadline in the calendar's local time."""
+def deadline(calendar: Calendar, start: str, days: int) -> str:
+    """Return the deadline in the calendar's local time."""
     counted = WorkingDays.from_calendar(calendar)
-    end = counted.deadline_ms(from_ms=at(start), days=days)
+    end = counted.deadline_ms(from_ms=timestamp_ms(start), days=days)
     return datetime.fromtimestamp((end + counted.offset_ms) / 1_000, UTC).strftime("%m-%d %H:%M")
 
 
@@ -48,10 +48,8 @@ def due(calendar: Calendar, start: str, days: int) -> str:
         ("2026-09-21T09:00+00:00", 10, "10-06 00:00"),
     ],
 )
-def test_by_default_monday_to_friday_count_and_the_first_day_does_not(
-    start: str, days: int, end: str
-) -> None:
-    assert due(DEFAULT_CALENDAR, start, days) == end
+def test_default_calendar_counts_weekdays_after_start_day(start: str, days: int, end: str) -> None:
+    assert deadline(DEFAULT_CALENDAR, start, days) == end
 
 
 @pytest.mark.parametrize(
@@ -63,20 +61,20 @@ def test_by_default_monday_to_friday_count_and_the_first_day_does_not(
         ("2026-10-03T09:00+08:00", 1, "10-09 00:00"),
     ],
 )
-def test_holidays_do_not_count_and_days_made_up_do(start: str, days: int, end: str) -> None:
-    assert due(AUTUMN, start, days) == end
+def test_holidays_are_skipped_and_make_up_days_count(start: str, days: int, end: str) -> None:
+    assert deadline(AUTUMN, start, days) == end
 
 
-def test_a_day_begins_where_the_calendar_says() -> None:
+def test_day_boundary_follows_calendar_utc_offset() -> None:
     evening = "2026-09-21T23:00+00:00"
-    assert due(DEFAULT_CALENDAR, evening, 1) == "09-23 00:00"
-    assert due(AUTUMN, evening, 1) == "09-24 00:00"
+    assert deadline(DEFAULT_CALENDAR, evening, 1) == "09-23 00:00"
+    assert deadline(AUTUMN, evening, 1) == "09-24 00:00"
     west = Calendar("West", "-05:30", (6, 7), (), ())
-    assert due(west, "2026-09-22T05:00+00:00", 1) == "09-23 00:00"
+    assert deadline(west, "2026-09-22T05:00+00:00", 1) == "09-23 00:00"
 
 
 @given(st.integers(0, 2**41), st.integers(0, 250))
-def test_a_deadline_is_so_many_working_days_away(start_ms: int, days: int) -> None:
+def test_deadline_is_given_number_of_working_days_away(start_ms: int, days: int) -> None:
     counted = WorkingDays.from_calendar(AUTUMN)
     end = counted.deadline_ms(from_ms=start_ms, days=days)
     first, last = counted.day_of(start_ms), counted.day_of(end - 1)
@@ -101,7 +99,7 @@ def test_a_deadline_is_so_many_working_days_away(start_ms: int, days: int) -> No
         ({"utc_offset": "+15:00"}, "match"),
     ],
 )
-def test_a_calendar_that_contradicts_itself_is_malformed(changes: dict, fault: str) -> None:
+def test_inconsistent_calendar_is_malformed(changes: dict, fault: str) -> None:
     import msgspec
 
     assert parse_calendar(encode(AUTUMN)) == AUTUMN
@@ -111,11 +109,11 @@ def test_a_calendar_that_contradicts_itself_is_malformed(changes: dict, fault: s
 
 
 @given(st.binary(max_size=100))
-def test_foreign_bytes_are_malformed(data: bytes) -> None:
+def test_arbitrary_bytes_are_malformed(data: bytes) -> None:
     with pytest.raises(Malformed):
         parse_calendar(data)
 
 
-def test_the_adopted_calendar_is_in_force() -> None:
+def test_adopted_calendar_is_in_force() -> None:
     assert get_calendar({}) == DEFAULT_CALENDAR
     assert get_calendar({adopted_document_key("calendar"): encode(AUTUMN)}) == AUTUMN

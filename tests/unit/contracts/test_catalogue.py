@@ -1,4 +1,4 @@
-"""The catalogue: what a publication, a change and a withdrawal leave in the state."""
+"""Tests for the state written by publishing, changing and withdrawing a dataset."""
 
 from hashlib import sha256
 
@@ -11,28 +11,28 @@ from ledger.errors import Malformed
 from ledger.records import Record
 from unit.contracts.harness import (
     CONSUMER,
+    DATASET,
     FIELDS,
-    PEOPLE,
     PROVIDER,
-    STRANGER,
+    THIRD_PARTY,
     Ledger,
-    Stage,
+    Scenario,
     description,
     offer,
 )
 
 
-def change(stage: Stage, document: bytes, *, sharing: str = "conditional") -> Record:
+def change(scenario: Scenario, document: bytes, *, sharing: str = "conditional") -> Record:
     body = offer(sharing=sharing)
-    return stage.sign(PROVIDER, "dataset.change", body, document=document)
+    return scenario.sign(PROVIDER, "dataset.change", body, document=document)
 
 
-def test_a_publication_leaves_the_offer_the_fields_and_the_documents_digest(
+def test_publication_stores_offer_fields_and_document_digest(
     ledger: Ledger,
 ) -> None:
     document = description(insured="boolean")
     ledger.accept(ledger.sign(PROVIDER, "dataset.publish", offer(), document=document))
-    known = get_dataset(ledger.state, PROVIDER, PEOPLE)
+    known = get_dataset(ledger.state, PROVIDER, DATASET)
     assert known is not None
     assert (known.publisher, known.offer, known.title) == (PROVIDER, offer(), "Residents")
     assert known.document == sha256(document).digest()
@@ -40,39 +40,39 @@ def test_a_publication_leaves_the_offer_the_fields_and_the_documents_digest(
     assert known.subject_field == "person"
     assert [name for name, _ in known.fields] == list(FIELDS)
     assert dict(known.fields)["insured"] == "boolean" and "income" not in dict(known.fields)
-    assert ledger.lists[b"list/datasets/health"] == [PEOPLE.encode()]
+    assert ledger.lists[b"list/datasets/health"] == [DATASET.encode()]
 
 
-def test_there_is_no_dataset_where_none_was_published(ledger: Ledger) -> None:
-    assert get_dataset(ledger.state, PROVIDER, PEOPLE) is None
+def test_unpublished_dataset_is_not_found(ledger: Ledger) -> None:
+    assert get_dataset(ledger.state, PROVIDER, DATASET) is None
 
 
-def test_two_departments_may_use_one_name(ledger: Ledger) -> None:
-    for department in (PROVIDER, STRANGER):
+def test_two_departments_may_use_same_dataset_name(ledger: Ledger) -> None:
+    for department in (PROVIDER, THIRD_PARTY):
         document = description()
         ledger.accept(ledger.sign(department, "dataset.publish", offer(), document=document))
-    assert get_dataset(ledger.state, PROVIDER, PEOPLE) != get_dataset(
-        ledger.state, STRANGER, PEOPLE
+    assert get_dataset(ledger.state, PROVIDER, DATASET) != get_dataset(
+        ledger.state, THIRD_PARTY, DATASET
     )
 
 
-def test_a_change_may_add_fields_reorder_them_and_rewrite_the_offer(stage: Stage) -> None:
+def test_change_may_add_and_reorder_fields_and_replace_offer(scenario: Scenario) -> None:
     more = description(("person", "income", "insured", "district"), income="decimal")
-    stage.accept(change(stage, more, sharing="open"))
-    known = get_dataset(stage.state, PROVIDER, PEOPLE)
+    scenario.accept(change(scenario, more, sharing="open"))
+    known = get_dataset(scenario.state, PROVIDER, DATASET)
     assert known is not None
-    assert (known.version, known.changed_height) == (2, stage.tip.height)
+    assert (known.version, known.changed_height) == (2, scenario.tip.height)
     assert dict(known.fields)["income"] == "decimal"
     assert known.offer.sharing == "open"
-    assert stage.lists[b"list/datasets/health"] == [PEOPLE.encode()]
+    assert scenario.lists[b"list/datasets/health"] == [DATASET.encode()]
 
 
-def test_a_change_never_takes_away_what_the_change_before_added(stage: Stage) -> None:
-    stage.accept(change(stage, description((*FIELDS, "income"))))
-    assert stage.codes(change(stage, description())) == ["incompatible-change"]
+def test_change_cannot_remove_previously_added_field(scenario: Scenario) -> None:
+    scenario.accept(change(scenario, description((*FIELDS, "income"))))
+    assert scenario.codes(change(scenario, description())) == ["incompatible-change"]
 
 
-def test_a_dataset_may_name_no_subject_but_then_never_gets_one(ledger: Ledger) -> None:
+def test_dataset_without_subject_field_cannot_gain_one(ledger: Ledger) -> None:
     nobody = description(("line",), subject=None)
     trips = offer("trips", classification="public")
     ledger.accept(ledger.sign("transport", "dataset.publish", trips, document=nobody))
@@ -81,23 +81,23 @@ def test_a_dataset_may_name_no_subject_but_then_never_gets_one(ledger: Ledger) -
     assert ledger.codes(record) == ["incompatible-change"]
 
 
-def test_a_withdrawal_keeps_the_dataset_and_stops_its_grants(stage: Stage) -> None:
-    before = get_dataset(stage.state, PROVIDER, PEOPLE)
+def test_withdrawal_retains_dataset_and_stops_its_grants(scenario: Scenario) -> None:
+    before = get_dataset(scenario.state, PROVIDER, DATASET)
     assert before is not None
-    withdrawal = stage.sign(PROVIDER, "dataset.withdraw", DatasetWithdraw(PEOPLE, "superseded"))
-    assert stage.codes(withdrawal, stage.receipts()) == ["dataset-withdrawn"]
-    after = get_dataset(stage.state, PROVIDER, PEOPLE)
+    withdrawal = scenario.sign(PROVIDER, "dataset.withdraw", DatasetWithdraw(DATASET, "superseded"))
+    assert scenario.codes(withdrawal, scenario.receipts()) == ["dataset-withdrawn"]
+    after = get_dataset(scenario.state, PROVIDER, DATASET)
     assert after is not None
-    assert (after.status, after.changed_height) == ("withdrawn", stage.tip.height)
+    assert (after.status, after.changed_height) == ("withdrawn", scenario.tip.height)
     assert (after.fields, after.document, after.version) == (
         before.fields,
         before.document,
         before.version,
     )
-    assert stage.grant().status == "approved"
+    assert scenario.grant().status == "approved"
 
 
-def test_a_dataset_has_at_most_so_many_fields(ledger: Ledger) -> None:
+def test_field_count_is_limited(ledger: Ledger) -> None:
     most = tuple(f"field_{number}" for number in range(FIELDS_MAX))
     for name, names, codes in (
         ("most", most, []),
@@ -110,12 +110,12 @@ def test_a_dataset_has_at_most_so_many_fields(ledger: Ledger) -> None:
 
 
 @pytest.mark.parametrize("name", ["", "1st", "Name", "a-b", "a" * 64, "ä"])
-def test_a_field_has_a_name_that_every_language_takes(ledger: Ledger, name: str) -> None:
+def test_field_name_must_be_portable_identifier(ledger: Ledger, name: str) -> None:
     with pytest.raises(Malformed):
         parse_description(description((name,), subject=None))
 
 
-def test_a_description_in_a_second_spelling_is_refused(ledger: Ledger) -> None:
+def test_non_canonical_description_is_refused(ledger: Ledger) -> None:
     document = description()
     assert document[:1] == b"\x94"
     second = b"\xdc\x00\x04" + document[1:]
@@ -123,7 +123,7 @@ def test_a_description_in_a_second_spelling_is_refused(ledger: Ledger) -> None:
     assert ledger.codes(record) == ["invalid-dataset"]
 
 
-def test_a_publication_without_its_document_is_no_description(ledger: Ledger) -> None:
+def test_publication_without_document_is_refused(ledger: Ledger) -> None:
     context = Context(
         ledger_id=ledger.city.ledger_id,
         voters=ledger.tip.voters,

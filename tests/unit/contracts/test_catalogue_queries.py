@@ -1,4 +1,4 @@
-"""`contracts.catalogue`: what a query names, and what is no query."""
+"""Tests for query validation in `contracts.catalogue`."""
 
 import pytest
 
@@ -23,7 +23,7 @@ FIELDS = [
         (b"{}", None),
     ],
 )
-def test_a_query_names_its_subjects_by_equality_alone(text: bytes, named: set[str] | None) -> None:
+def test_query_identifies_subjects_by_equality_only(text: bytes, named: set[str] | None) -> None:
     query = parse_query(text, FIELDS)
     assert named_subjects(query, "id_number") == named
     assert named_subjects(query, None) is None
@@ -65,7 +65,7 @@ def test_a_query_names_its_subjects_by_equality_alone(text: bytes, named: set[st
         ),
     ],
 )
-def test_what_is_no_query_is_refused_with_the_reason(text: bytes, why: str) -> None:
+def test_invalid_query_is_refused_with_reason(text: bytes, why: str) -> None:
     with pytest.raises(QueryRefused, match=why):
         parse_query(text, FIELDS, published=[*FIELDS, SourceField("name", "text")])
 
@@ -74,10 +74,10 @@ def test_what_is_no_query_is_refused_with_the_reason(text: bytes, why: str) -> N
     ("given", "travels"),
     [("-1.50", "-1.50"), ("12e2", "1200"), ("1e999", "1" + "0" * 999), ("1e-1000", f"0.{1:01000}")],
 )
-def test_a_decimal_travels_without_its_exponent(given: str, travels: str) -> None:
+def test_decimal_is_canonicalized_without_exponent(given: str, travels: str) -> None:
     assert canonicalize(SourceField("fee", "decimal"), given) == travels
 
 
-def test_an_empty_where_is_told_from_none() -> None:
+def test_empty_where_differs_from_missing_where() -> None:
     assert parse_query(b'{"where": {}}', ()).has_where
     assert not parse_query(b"{}", ()).has_where

@@ -1,4 +1,4 @@
-"""The consortium: genesis becomes the state at height 0 once its keys and settings are checked."""
+"""Tests for validating a genesis and deriving the state at height 0 from it."""
 
 import msgspec
 import pytest
@@ -22,7 +22,7 @@ from contracts.consortium import (
 )
 from ledger.errors import BadKey, Malformed
 from ledger.genesis import Genesis, RecordKey, Setting
-from unit.contracts.harness import CITY, token
+from unit.contracts.harness import CITY, fake_id
 
 GENESIS = CITY.genesis_file.genesis
 STATE = genesis_state(GENESIS)
@@ -32,7 +32,7 @@ def with_setting(name: str, value: int) -> Genesis:
     return msgspec.structs.replace(GENESIS, settings=(Setting(name, value),))
 
 
-def test_genesis_makes_every_department_a_member_with_its_keys_and_nodes() -> None:
+def test_genesis_registers_departments_with_keys_and_nodes() -> None:
     check_genesis(GENESIS)
     for name, title in DEPARTMENTS.items():
         known = get_member(STATE, name)
@@ -46,25 +46,25 @@ def test_genesis_makes_every_department_a_member_with_its_keys_and_nodes() -> No
         assert stands.description == CITY.department(name).nodes[0]
 
 
-def test_who_is_not_in_genesis_is_nobody() -> None:
+def test_lookup_of_non_member_returns_none() -> None:
     assert get_member(STATE, "fisheries") is None
     assert department_of_key(STATE, signer("nobody").public_key) is None
     assert department_of_key(STATE, CITY.proposal_signer("health").public_key) is None
-    assert get_node(STATE, token("node")) is None
+    assert get_node(STATE, fake_id("node")) is None
 
 
-def test_the_voters_of_genesis_vote_alone() -> None:
+def test_only_genesis_voters_vote() -> None:
     voters = genesis_voters(Consortium(voter_count=3).genesis_file.genesis)
     assert voters.voters == tuple(sorted(CITY.node_ids[:3]))
     assert voters.incoming == ()
 
 
 IMPOSSIBLE = (("voters-min", 64), ("voters-max", 1), ("byzantine-voters", 21))
-"""Bounds of settings that do not go with the others' defaults and five voters."""
+"""Setting bounds that conflict with five voters and the other settings' defaults."""
 
 
 @pytest.mark.parametrize("name", SETTINGS)
-def test_a_setting_has_its_default_unless_genesis_names_another_value(name: str) -> None:
+def test_setting_has_default_unless_genesis_overrides_it(name: str) -> None:
     rule = SETTINGS[name]
     assert rule.minimum <= rule.default <= rule.maximum
     assert rule.meaning
@@ -76,26 +76,26 @@ def test_a_setting_has_its_default_unless_genesis_names_another_value(name: str)
         assert get_setting(genesis_state(changed), name) == value
 
 
-def test_a_genesis_in_which_all_voters_may_lie_is_refused() -> None:
+def test_genesis_allowing_all_voters_to_be_byzantine_is_refused() -> None:
     check_genesis(with_setting("byzantine-voters", 4))
     with pytest.raises(Malformed, match="byzantine-voters = 5 needs more than 5 voters"):
         check_genesis(with_setting("byzantine-voters", 5))
 
 
 @pytest.mark.parametrize(("name", "value"), [("voters-min", 8), ("voters-max", 2)])
-def test_a_genesis_that_allows_no_number_of_voters_is_refused(name: str, value: int) -> None:
+def test_genesis_with_empty_voter_count_range_is_refused(name: str, value: int) -> None:
     with pytest.raises(Malformed, match="voters-min is greater than voters-max"):
         check_genesis(with_setting(name, value))
 
 
-def test_a_genesis_of_more_nodes_than_a_consortium_may_have_is_refused() -> None:
+def test_genesis_with_too_many_nodes_is_refused() -> None:
     names = tuple(f"department-{number:02}" for number in range(NODES_MAX + 1))
     check_genesis(Consortium(names[:-1]).genesis_file.genesis)
     with pytest.raises(Malformed, match="65 nodes"):
         check_genesis(Consortium(names).genesis_file.genesis)
 
 
-def test_genesis_lists_who_is_in_force_and_who_votes() -> None:
+def test_genesis_lists_active_members_and_voters() -> None:
     genesis = Consortium(voter_count=3).genesis_file.genesis
     state = genesis_state(genesis)
     assert get_active_departments(state) == tuple(sorted(DEPARTMENTS))
@@ -105,25 +105,25 @@ def test_genesis_lists_who_is_in_force_and_who_votes() -> None:
 
 
 @pytest.mark.parametrize("name", SETTINGS)
-def test_a_setting_outside_its_bounds_is_refused(name: str) -> None:
+def test_out_of_bounds_setting_is_refused(name: str) -> None:
     rule = SETTINGS[name]
     for value in (rule.minimum - 1, rule.maximum + 1):
         with pytest.raises(Malformed, match="is not within|does not know its rules 2"):
             check_genesis(with_setting(name, value))
 
 
-def test_a_setting_that_does_not_exist_is_refused_with_those_that_do() -> None:
+def test_unknown_setting_error_lists_valid_names() -> None:
     with pytest.raises(Malformed, match="record-skew-ms") as refused:
         check_genesis(with_setting("colour", 1))
     assert "unknown setting colour" in refused.value.why
 
 
-def test_a_setting_that_genesis_did_not_make_is_our_mistake() -> None:
+def test_reading_setting_missing_from_state_is_programming_error() -> None:
     with pytest.raises(AssertionError, match="genesis sets"):
         get_setting({}, "record-skew-ms")
 
 
-def test_a_key_outside_the_signature_rule_is_refused_with_whose_it_is() -> None:
+def test_invalid_record_key_error_identifies_owner() -> None:
     weak = RecordKey(b"\x01" + bytes(31), "the node")
     first, *others = GENESIS.departments
     weakened = msgspec.structs.replace(first, record_keys=(weak,))
@@ -132,7 +132,7 @@ def test_a_key_outside_the_signature_rule_is_refused_with_whose_it_is() -> None:
         check_genesis(changed)
 
 
-def test_a_node_key_outside_the_signature_rule_is_refused_too() -> None:
+def test_invalid_node_key_is_refused() -> None:
     first, *others = GENESIS.departments
     weak = msgspec.structs.replace(first.nodes[0], tls_key=bytes(32))
     weakened = msgspec.structs.replace(first, nodes=(weak,))

@@ -1,4 +1,4 @@
-"""Exchanges: what batches count on their grants, and the formats of items and requests."""
+"""Tests for exchange batches, the grant counters they update, and item and request formats."""
 
 import msgspec
 import pytest
@@ -25,103 +25,103 @@ from unit.contracts.harness import (
     CONSUMER,
     PROVIDER,
     PURPOSE,
-    STRANGER,
-    Stage,
+    THIRD_PARTY,
+    Scenario,
+    fake_id,
     items_of,
     lines_of,
     receipt,
     receipt_lines,
-    token,
 )
 
 COUNTER_MAX = 2**63 - 1
 
 ITEMS: tuple[Item, ...] = (
     receipt(1),
-    Acknowledgement(token("exchange"), token("record"), token("asked"), token("answered")),
-    Void(token("exchange"), token("record"), 17, "the line broke"),
-    Denial(token("exchange"), CONSUMER, token("asked"), "grant-revoked", 3),
+    Acknowledgement(fake_id("exchange"), fake_id("record"), fake_id("asked"), fake_id("answered")),
+    Void(fake_id("exchange"), fake_id("record"), 17, "the line broke"),
+    Denial(fake_id("exchange"), CONSUMER, fake_id("asked"), "grant-revoked", 3),
 )
 
 
-def test_receipts_count_on_each_grant_and_stand_on_its_list(stage: Stage) -> None:
-    other = stage.granted()
-    record = stage.receipts_for(
-        {stage.grant_id: [receipt(1, rows=2), receipt(2, rows=3)], other: [receipt(3, rows=7)]}
+def test_receipts_update_counters_and_list_of_each_grant(scenario: Scenario) -> None:
+    other = scenario.add_grant()
+    record = scenario.receipts_for(
+        {scenario.grant_id: [receipt(1, rows=2), receipt(2, rows=3)], other: [receipt(3, rows=7)]}
     )
-    stage.accept(record)
-    mine, its = stage.grant(), stage.grant(other)
+    scenario.accept(record)
+    mine, its = scenario.grant(), scenario.grant(other)
     assert (mine.exchanges, mine.rows, mine.size_bytes) == (2, 5, 500)
     assert (its.exchanges, its.rows, its.size_bytes) == (1, 7, 700)
-    for number, grant_id in enumerate(sorted([stage.grant_id, other])):
+    for number, grant_id in enumerate(sorted([scenario.grant_id, other])):
         place = record.record_id + number.to_bytes(2, "big")
-        assert stage.lists[b"list/receipts/" + grant_id] == [place]
+        assert scenario.lists[b"list/receipts/" + grant_id] == [place]
 
 
-def test_an_answer_without_rows_still_counts_as_an_exchange(stage: Stage) -> None:
-    stage.accept(stage.receipts(rows=50), stage.receipts(rows=0))
-    assert (stage.grant().exchanges, stage.grant().rows) == (2, 50)
+def test_empty_response_counts_as_exchange(scenario: Scenario) -> None:
+    scenario.accept(scenario.receipts(rows=50), scenario.receipts(rows=0))
+    assert (scenario.grant().exchanges, scenario.grant().rows) == (2, 50)
 
 
-def test_what_is_acknowledged_and_voided_never_exceeds_what_was_exchanged(stage: Stage) -> None:
-    stage.accept(stage.receipts(3))
-    stage.accept(stage.acknowledgements(2), stage.acknowledgements(), stage.voids(3))
-    codes = stage.codes(stage.acknowledgements(), stage.voids())
+def test_acknowledgements_and_voids_cannot_exceed_receipts(scenario: Scenario) -> None:
+    scenario.accept(scenario.receipts(3))
+    scenario.accept(scenario.acknowledgements(2), scenario.acknowledgements(), scenario.voids(3))
+    codes = scenario.codes(scenario.acknowledgements(), scenario.voids())
     assert codes == ["exceeds-receipts", "exceeds-receipts"]
-    known = stage.grant()
+    known = scenario.grant()
     assert (known.exchanges, known.acknowledged, known.voided) == (3, 3, 3)
 
 
-def test_both_halves_are_completed_after_the_grant_has_ended(stage: Stage) -> None:
-    stage.accept(stage.receipts(2), stage.decide(PROVIDER, "revoke"))
-    stage.accept(stage.acknowledgements(), stage.voids())
-    known = stage.grant()
+def test_receipts_can_be_settled_after_grant_ends(scenario: Scenario) -> None:
+    scenario.accept(scenario.receipts(2), scenario.decide(PROVIDER, "revoke"))
+    scenario.accept(scenario.acknowledgements(), scenario.voids())
+    known = scenario.grant()
     assert (known.status, known.acknowledged, known.voided) == ("revoked", 1, 1)
 
 
-def test_a_void_gives_no_exchange_back(stage: Stage) -> None:
-    stage.accept(stage.receipts(5), stage.voids(5))
-    assert stage.codes(stage.receipts()) == ["exchanges-exhausted"]
+def test_void_does_not_restore_quota(scenario: Scenario) -> None:
+    scenario.accept(scenario.receipts(5), scenario.voids(5))
+    assert scenario.codes(scenario.receipts()) == ["exchanges-exhausted"]
 
 
-def test_denials_count_on_the_providers_own_grant(stage: Stage) -> None:
-    stage.accept(stage.denials(3))
-    assert stage.grant().denied == 3
+def test_denials_are_counted_on_providers_grant(scenario: Scenario) -> None:
+    scenario.accept(scenario.denials(3))
+    assert scenario.grant().denied == 3
 
 
-@pytest.mark.parametrize("department", [CONSUMER, STRANGER])
-def test_denials_of_another_than_the_provider_leave_the_grant_alone(
-    stage: Stage, department: str
+@pytest.mark.parametrize("department", [CONSUMER, THIRD_PARTY])
+def test_denials_by_other_department_leave_grant_unchanged(
+    scenario: Scenario, department: str
 ) -> None:
-    assert stage.accept(stage.denials(department=department)).writes == {}
+    assert scenario.accept(scenario.denials(department=department)).writes == {}
 
 
-def test_denials_under_a_grant_that_does_not_exist_are_kept_and_change_no_state(
-    stage: Stage,
+def test_denials_for_unknown_grant_are_accepted_without_state_change(
+    scenario: Scenario,
 ) -> None:
-    block = stage.accept(stage.denials(grant_id=token("none")))
+    block = scenario.accept(scenario.denials(grant_id=fake_id("none")))
     assert len(block.accepted) == 1
     assert block.writes == {}
 
 
-def test_a_line_counts_at_most_what_fits_an_attachment_and_at_least_one(stage: Stage) -> None:
-    [line] = receipt_lines({stage.grant_id: [receipt(1)]})
+def test_line_item_count_is_bounded(scenario: Scenario) -> None:
+    [line] = receipt_lines({scenario.grant_id: [receipt(1)]})
     for count in (0, 10_001):
         body = Receipts((msgspec.structs.replace(line, count=count),))
-        items = items_of({stage.grant_id: [receipt(1)]})
-        record = stage.sign(PROVIDER, "exchange.receipts", body, items=items)
-        assert stage.codes(record) == ["malformed-body"]
+        items = items_of({scenario.grant_id: [receipt(1)]})
+        record = scenario.sign(PROVIDER, "exchange.receipts", body, items=items)
+        assert scenario.codes(record) == ["malformed-body"]
 
 
-def test_a_batch_has_at_least_one_line(stage: Stage) -> None:
-    record = stage.sign(PROVIDER, "exchange.receipts", Receipts(()), items=(b"item",))
-    assert stage.codes(record) == ["malformed-body"]
+def test_batch_requires_at_least_one_line(scenario: Scenario) -> None:
+    record = scenario.sign(PROVIDER, "exchange.receipts", Receipts(()), items=(b"item",))
+    assert scenario.codes(record) == ["malformed-body"]
 
 
 @given(st.lists(st.integers(1, 4), min_size=1, max_size=LINES_MAX), st.data())
-def test_lines_fit_their_items_and_no_others(counts: list[int], draw: st.DataObject) -> None:
+def test_lines_match_only_their_own_items(counts: list[int], draw: st.DataObject) -> None:
     batches = {
-        token(number): [receipt(100 * number + place) for place in range(count)]
+        fake_id(number): [receipt(100 * number + place) for place in range(count)]
         for number, count in enumerate(counts)
     }
     lines, items = lines_of(batches), list(items_of(batches))
@@ -133,8 +133,8 @@ def test_lines_fit_their_items_and_no_others(counts: list[int], draw: st.DataObj
         assert find_items_mismatch(lines, others) is not None
 
 
-def test_the_fault_of_lines_says_whether_items_are_over_or_wrong() -> None:
-    batches = {token("g"): [receipt(1)]}
+def test_line_error_distinguishes_surplus_from_wrong_items() -> None:
+    batches = {fake_id("g"): [receipt(1)]}
     lines, items = lines_of(batches), items_of(batches)
     assert (
         find_items_mismatch(lines, [*items, b"more"])
@@ -146,7 +146,7 @@ def test_the_fault_of_lines_says_whether_items_are_over_or_wrong() -> None:
 
 
 @pytest.mark.parametrize("item", ITEMS, ids=lambda item: type(item).__name__)
-def test_an_item_reads_back_and_has_one_spelling(item: Item) -> None:
+def test_item_round_trips_and_has_one_encoding(item: Item) -> None:
     raw = encode(item)
     assert parse_item(raw) == item
     with pytest.raises(Malformed):
@@ -156,52 +156,54 @@ def test_an_item_reads_back_and_has_one_spelling(item: Item) -> None:
 
 
 @given(st.binary(max_size=200))
-def test_foreign_bytes_are_a_request_or_malformed(data: bytes) -> None:
+def test_arbitrary_bytes_parse_as_request_or_are_malformed(data: bytes) -> None:
     for parse in (parse_item, parse_request, parse_signed_request):
         with pytest.raises(Malformed):
             parse(data)
 
 
-def test_a_request_and_its_signed_form_read_back() -> None:
+def test_request_and_signed_request_round_trip() -> None:
     request = ExchangeRequest(
         version=1,
-        ledger_id=token("ledger"),
-        grant_id=token("grant"),
-        exchange_id=token("exchange"),
+        ledger_id=fake_id("ledger"),
+        grant_id=fake_id("grant"),
+        exchange_id=fake_id("exchange"),
         consumer=CONSUMER,
         actor=bytes(32),
         grant_version=1,
         purpose=PURPOSE,
         fields=("person",),
         query=b"{}",
-        request_blinding=token("blinding"),
-        case=token("case"),
+        request_blinding=fake_id("blinding"),
+        case=fake_id("case"),
         created_ms=1,
     )
     raw = encode(request)
     assert parse_request(raw) == request
-    signed = SignedRequest(raw, token("key"), 2 * token("signature"))
+    signed = SignedRequest(raw, fake_id("key"), 2 * fake_id("signature"))
     assert parse_signed_request(encode(signed)) == signed
 
 
 @pytest.mark.parametrize("field", ["rows", "size_bytes"])
-def test_no_receipt_makes_its_grant_unreadable(field: str) -> None:
-    stage = Stage()
-    grant_id = stage.granted(exchanges_max=0, rows_max=0)
+def test_receipts_cannot_overflow_grant_counters(field: str) -> None:
+    scenario = Scenario()
+    grant_id = scenario.add_grant(exchanges_max=0, rows_max=0)
     for number in range(3):
         batches = {grant_id: [receipt(number)]}
         [line] = receipt_lines(batches)
         body = Receipts((msgspec.structs.replace(line, **{field: COUNTER_MAX}),))
-        stage.execute(stage.sign(PROVIDER, "exchange.receipts", body, items=items_of(batches)))
-    assert getattr(stage.grant(grant_id), field) <= COUNTER_MAX
-    stage.verify()
+        scenario.execute(
+            scenario.sign(PROVIDER, "exchange.receipts", body, items=items_of(batches))
+        )
+    assert getattr(scenario.grant(grant_id), field) <= COUNTER_MAX
+    scenario.verify()
 
 
-def test_a_sensitive_dataset_that_its_publisher_carries_itself_has_receipts(
-    stage: Stage,
+def test_externally_delivered_sensitive_dataset_accepts_receipts(
+    scenario: Scenario,
 ) -> None:
-    grant_id = stage.sensitive(delivery="external")
-    stage.accept(stage.receipts(2, grant_id=grant_id))
-    stage.accept(stage.acknowledgements(2, grant_id=grant_id))
-    known = stage.grant(grant_id)
+    grant_id = scenario.add_sensitive_grant(delivery="external")
+    scenario.accept(scenario.receipts(2, grant_id=grant_id))
+    scenario.accept(scenario.acknowledgements(2, grant_id=grant_id))
+    known = scenario.grant(grant_id)
     assert (known.exchanges, known.acknowledged) == (2, 2)

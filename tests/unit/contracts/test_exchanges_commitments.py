@@ -1,4 +1,4 @@
-"""Commitments open with their blinding and content alone; a tag names a person in one grant."""
+"""Tests for content commitments and per-grant subject tags."""
 
 from hashlib import sha256
 
@@ -22,14 +22,14 @@ LEDGER, BLINDING = bytes(range(32)), bytes(range(32, 64))
 ROLES: tuple[Role, ...] = ("request", "response", "case")
 
 
-def test_a_commitment_is_the_digest_that_the_format_says() -> None:
+def test_commitment_matches_specified_digest() -> None:
     made = commitment(LEDGER, role="request", blinding=BLINDING, content=b"query")
     preimage = b"concordat/commitment/v1\x00request\x00" + LEDGER + BLINDING + b"query"
     assert made == sha256(preimage).digest()
 
 
 @given(st.binary(max_size=40), st.binary(max_size=40), st.binary(min_size=32, max_size=32))
-def test_a_commitment_opens_to_its_content_under_its_blinding_only(
+def test_commitment_opens_only_with_its_content_and_blinding(
     content: bytes, other: bytes, blinding: bytes
 ) -> None:
     made = commitment(LEDGER, role="response", blinding=BLINDING, content=content)
@@ -41,25 +41,25 @@ def test_a_commitment_opens_to_its_content_under_its_blinding_only(
     assert not verify_opening(made, bytes(32), role="response", blinding=BLINDING, content=content)
 
 
-def test_each_role_has_commitments_of_its_own() -> None:
+def test_commitments_are_domain_separated_by_role() -> None:
     made = {commitment(LEDGER, role=role, blinding=BLINDING, content=b"x") for role in ROLES}
     assert len(made) == len(ROLES)
 
 
 @pytest.mark.parametrize("size", [0, BLINDING_BYTES - 1, BLINDING_BYTES + 1])
-def test_a_blinding_or_ledger_id_of_another_length_is_a_mistake(size: int) -> None:
+def test_committing_with_wrong_length_blinding_or_ledger_id_raises(size: int) -> None:
     with pytest.raises(ValueError, match="^the ledger id and the blinding must be 32 bytes each$"):
         commitment(LEDGER, role="case", blinding=bytes(size), content=b"")
     with pytest.raises(ValueError, match="^the ledger id and the blinding must be 32 bytes each$"):
         commitment(bytes(size), role="case", blinding=BLINDING, content=b"")
 
 
-def test_a_foreign_blinding_of_another_length_opens_nothing() -> None:
+def test_opening_with_wrong_length_blinding_fails() -> None:
     made = commitment(LEDGER, role="case", blinding=BLINDING, content=b"")
     assert not verify_opening(made, LEDGER, role="case", blinding=BLINDING[:-1], content=b"")
 
 
-def test_a_person_has_one_tag_under_a_grant_and_its_proof_fits_nobody_else() -> None:
+def test_subject_tag_is_unique_and_proof_matches_only_its_subject() -> None:
     key, name = VrfKey(BLINDING), "110101199003070000"
     tag, proof = subject_tag(key, LEDGER, name), tag_proof(key, LEDGER, name)
     message = b"concordat/subject/v1\x00" + LEDGER + name.encode()
@@ -74,7 +74,7 @@ def test_a_person_has_one_tag_under_a_grant_and_its_proof_fits_nobody_else() -> 
         assert verify_tag_proof(public_key, grant_id, identifier, proof) is None
 
 
-def test_a_receipts_tags_are_blinded_afresh_and_opened_one_by_one() -> None:
+def test_receipt_tags_are_freshly_blinded_and_opened_individually() -> None:
     tags = [sha256(name).digest() for name in (b"one", b"other")]
     root = subjects_root(LEDGER, BLINDING, tags, count=10)
     assert root != subjects_root(LEDGER, LEDGER, tags, count=10)

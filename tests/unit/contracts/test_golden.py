@@ -1,4 +1,4 @@
-"""The golden ledger ends where it always has, in every process."""
+"""Tests that the golden ledger has the same hashes in every version and process."""
 
 import os
 import subprocess
@@ -9,7 +9,7 @@ import pytest
 
 from contracts.registry import CONTRACTS
 from ledger.records import parse_leaf
-from unit.contracts.golden import ends, golden_ledger
+from unit.contracts.golden import golden_ledger, summarize_tip
 
 HEIGHT, TREE_SIZE = 77, 168
 TREE_ROOT = "02d94b3e6c7cefaea372913acaf268e92ed5cb192a973594b70cfe47531e5eee"
@@ -17,7 +17,7 @@ STATE_ROOT = "d047439469bd6bd0404172a1d7ba9dcaa9bd101a34ea32ebe6336e091761d7f4"
 BLOCK_HASH = "6ef53ec58bd57de788ebb2ff1349077f099cf8ceffd679b4cd64913c9f2ad045"
 
 
-def test_the_golden_ledger_ends_where_it_always_has() -> None:
+def test_golden_ledger_matches_pinned_hashes() -> None:
     tip = golden_ledger().tip
     assert (tip.height, tip.tree_size) == (HEIGHT, TREE_SIZE)
     assert tip.state_root.hex() == STATE_ROOT
@@ -25,13 +25,13 @@ def test_the_golden_ledger_ends_where_it_always_has() -> None:
     assert tip.block_hash.hex() == BLOCK_HASH
 
 
-def test_the_golden_ledger_has_every_kind_of_record() -> None:
+def test_golden_ledger_contains_every_record_kind() -> None:
     records = [leaf for leaf in golden_ledger().leaves if leaf[1] == 1]
     assert {parse_leaf(leaf).header.kind for leaf in records} == set(CONTRACTS)
 
 
 @pytest.mark.parametrize("seed", ["0", "1", "4294967295"])
-def test_the_golden_ledger_ends_there_under_any_hash_seed(project: Path, seed: str) -> None:
+def test_golden_ledger_is_independent_of_hash_seed(project: Path, seed: str) -> None:
     here = Path(__file__).parent
     folders = [str(folder) for folder in (project, project / "tests")]
     environment = os.environ | {"PYTHONHASHSEED": seed, "PYTHONPATH": os.pathsep.join(folders)}
@@ -42,5 +42,5 @@ def test_the_golden_ledger_ends_there_under_any_hash_seed(project: Path, seed: s
         text=True,
         check=True,
     )
-    assert run.stdout.strip() == ends()
+    assert run.stdout.strip() == summarize_tip()
     assert STATE_ROOT in run.stdout

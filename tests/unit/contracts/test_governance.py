@@ -1,4 +1,4 @@
-"""Proposals and ballots: what decides, when, and where it takes effect."""
+"""Tests for proposals and ballots: when a vote is decided and when its action takes effect."""
 
 import msgspec
 import pytest
@@ -39,263 +39,282 @@ from contracts.membership import (
 )
 from ledger.blocks import ConfigChange, VoterSets
 from ledger.genesis import EnrolledDepartment, RecordKey
-from unit.contracts.council import NEWCOMER, Council
+from unit.contracts.governance_harness import NEWCOMER, GovernanceScenario
 from unit.contracts.harness import (
     CONSUMER,
     DAY_MS,
     PROVIDER,
-    STRANGER,
+    THIRD_PARTY,
     description,
+    fake_id,
+    grant_request,
     offer,
-    token,
-    wanted,
 )
 
 CHANGE = ChangeSetting("record-skew-ms", 7_000)
 
 
 @pytest.fixture
-def council() -> Council:
-    return Council()
+def governance() -> GovernanceScenario:
+    return GovernanceScenario()
 
 
-def status(council: Council, name: str) -> str:
-    known = get_member(council.state, name)
+def status(governance: GovernanceScenario, name: str) -> str:
+    known = get_member(governance.state, name)
     assert known is not None
     return known.status
 
 
-# What decides
+# Voting
 
 
-def test_it_is_decided_exactly_with_the_ballot_that_reaches_the_threshold(
-    council: Council,
+def test_proposal_is_decided_by_ballot_that_reaches_threshold(
+    governance: GovernanceScenario,
 ) -> None:
-    proposal_id = council.almost(CHANGE)
-    assert get_setting(council.state, "record-skew-ms") == 5_000
-    block = council.accept(council.ballot("tourism", proposal_id))
-    known = council.standing(proposal_id)
+    proposal_id = governance.open_almost_passed(CHANGE)
+    assert get_setting(governance.state, "record-skew-ms") == 5_000
+    block = governance.accept(governance.ballot("tourism", proposal_id))
+    known = governance.proposal_state(proposal_id)
     assert (known.status, known.decided_height) == ("decided", block.height)
-    assert get_setting(council.state, "record-skew-ms") == 7_000
+    assert get_setting(governance.state, "record-skew-ms") == 7_000
 
 
-def test_what_is_decided_counts_from_the_next_record_of_the_same_block_on(
-    council: Council,
+def test_decision_applies_from_next_record_in_same_block(
+    governance: GovernanceScenario,
 ) -> None:
-    proposal_id = council.almost(SuspendDepartment(STRANGER))
-    before = council.sign(STRANGER, "grant.request", wanted())
-    after = council.sign(STRANGER, "grant.request", wanted(description="another one"))
-    deciding = council.ballot("transport", proposal_id)
-    assert council.codes(before, deciding, after) == ["department-suspended"]
-    assert council.standing(proposal_id).status == "decided"
+    proposal_id = governance.open_almost_passed(SuspendDepartment(THIRD_PARTY))
+    before = governance.sign(THIRD_PARTY, "grant.request", grant_request())
+    after = governance.sign(THIRD_PARTY, "grant.request", grant_request(description="another one"))
+    deciding = governance.ballot("transport", proposal_id)
+    assert governance.codes(before, deciding, after) == ["department-suspended"]
+    assert governance.proposal_state(proposal_id).status == "decided"
 
 
 @pytest.mark.parametrize(
     ("percent", "departments", "needed"),
     [(50, 1, 1), (50, 2, 2), (50, 4, 3), (66, 3, 2), (66, 6, 4), (66, 50, 34), (99, 5, 5)],
 )
-def test_more_than_the_percentage_of_the_departments_has_to_approve(
+def test_approvals_must_exceed_threshold_percentage(
     percent: int, departments: int, needed: int
 ) -> None:
     names = tuple(f"department-{number:02}" for number in range(departments))
     percents = (("setting-threshold-percent", percent),)
-    council = Council(Consortium(names, 1, percents), staged=False)
-    record = council.proposal(CHANGE, names[0])
-    council.accept(record)
+    governance = GovernanceScenario(Consortium(names, 1, percents), with_grant=False)
+    record = governance.proposal(CHANGE, names[0])
+    governance.accept(record)
     for count, name in enumerate(names[1:], 1):
-        known = council.standing(record.record_id)
-        assert tally(council.state, known).needed == needed
+        known = governance.proposal_state(record.record_id)
+        assert tally(governance.state, known).needed == needed
         assert (known.status == "decided") is (count >= needed)
         if known.status == "decided":
             break
-        council.accept(council.ballot(name, record.record_id))
-    assert council.standing(record.record_id).status == "decided"
+        governance.accept(governance.ballot(name, record.record_id))
+    assert governance.proposal_state(record.record_id).status == "decided"
 
 
-def test_a_proposal_is_rejected_once_the_threshold_is_out_of_reach(council: Council) -> None:
-    proposal_id = council.opened(CHANGE)
-    council.accept(council.ballot("health", proposal_id, False))
-    assert council.standing(proposal_id).status == "open"
-    block = council.accept(council.ballot("housing", proposal_id, False))
-    known = council.standing(proposal_id)
+def test_proposal_is_rejected_once_threshold_is_unreachable(governance: GovernanceScenario) -> None:
+    proposal_id = governance.open_proposal(CHANGE)
+    governance.accept(governance.ballot("health", proposal_id, False))
+    assert governance.proposal_state(proposal_id).status == "open"
+    block = governance.accept(governance.ballot("housing", proposal_id, False))
+    known = governance.proposal_state(proposal_id)
     assert (known.status, known.decided_height) == ("rejected", block.height)
 
 
-def test_a_department_may_change_its_ballot_and_has_only_one(council: Council) -> None:
-    proposal_id = council.opened(CHANGE)
-    council.accept(council.ballot("health", proposal_id, False))
-    council.accept(council.ballot("health", proposal_id))
-    council.accept(council.ballot("civil-affairs", proposal_id, False))
-    now_ms = council.time_ms
-    assert council.standing(proposal_id).ballots == (
+def test_new_ballot_replaces_departments_earlier_ballot(governance: GovernanceScenario) -> None:
+    proposal_id = governance.open_proposal(CHANGE)
+    governance.accept(governance.ballot("health", proposal_id, False))
+    governance.accept(governance.ballot("health", proposal_id))
+    governance.accept(governance.ballot("civil-affairs", proposal_id, False))
+    now_ms = governance.time_ms
+    assert governance.proposal_state(proposal_id).ballots == (
         CastVote("civil-affairs", False, now_ms - 1_000),
         CastVote("health", True, now_ms - 2_000),
     )
 
 
-def test_a_refused_ballot_does_not_come_back_after_a_later_one(council: Council) -> None:
-    proposal_id = council.almost(CHANGE)
-    refused = council.ballot("health", proposal_id)
-    council.execute()
-    council.accept(council.ballot("health", proposal_id, False))
-    assert council.codes(refused) == ["already-voted"]
-    assert council.standing(proposal_id).status == "open"
+def test_older_ballot_cannot_override_newer_one(governance: GovernanceScenario) -> None:
+    proposal_id = governance.open_almost_passed(CHANGE)
+    refused = governance.ballot("health", proposal_id)
+    governance.execute()
+    governance.accept(governance.ballot("health", proposal_id, False))
+    assert governance.codes(refused) == ["already-voted"]
+    assert governance.proposal_state(proposal_id).status == "open"
 
 
-def test_only_ballots_of_departments_in_force_count(council: Council) -> None:
-    proposal_id = council.almost(CHANGE)
-    council.decide_to(SuspendDepartment("health"))
-    counted = tally(council.state, council.standing(proposal_id))
+def test_only_ballots_of_active_departments_count(governance: GovernanceScenario) -> None:
+    proposal_id = governance.open_almost_passed(CHANGE)
+    governance.pass_proposal(SuspendDepartment("health"))
+    counted = tally(governance.state, governance.proposal_state(proposal_id))
     assert (counted.approvals, counted.departments, counted.needed) == (2, 4, 3)
-    council.accept(council.ballot("tourism", proposal_id))
-    assert council.standing(proposal_id).status == "decided"
+    governance.accept(governance.ballot("tourism", proposal_id))
+    assert governance.proposal_state(proposal_id).status == "decided"
 
 
-def test_a_threshold_that_falls_decides_with_the_next_ballot_and_not_by_itself(
-    council: Council,
+def test_lowered_threshold_applies_only_on_next_ballot(
+    governance: GovernanceScenario,
 ) -> None:
-    proposal_id = council.almost(CHANGE)
-    council.decide_to(SuspendDepartment("transport"))
-    known = council.standing(proposal_id)
+    proposal_id = governance.open_almost_passed(CHANGE)
+    governance.pass_proposal(SuspendDepartment("transport"))
+    known = governance.proposal_state(proposal_id)
     assert known.status == "open"
-    assert tally(council.state, known).is_decided
-    council.accept(council.ballot("health", proposal_id))
-    assert council.standing(proposal_id).status == "decided"
+    assert tally(governance.state, known).is_decided
+    governance.accept(governance.ballot("health", proposal_id))
+    assert governance.proposal_state(proposal_id).status == "decided"
 
 
-def test_a_newcomer_counts_and_decides_as_the_founders_do(council: Council) -> None:
-    council.admit()
-    proposal_id = council.opened(CHANGE, by=NEWCOMER)
-    counted = tally(council.state, council.standing(proposal_id))
+def test_admitted_department_votes_like_founders(governance: GovernanceScenario) -> None:
+    governance.admit()
+    proposal_id = governance.open_proposal(CHANGE, by=NEWCOMER)
+    counted = tally(governance.state, governance.proposal_state(proposal_id))
     assert (counted.departments, counted.needed) == (6, 4)
     for name in ("health", "housing"):
-        council.accept(council.ballot(name, proposal_id))
-    assert council.standing(proposal_id).status == "open"
-    council.accept(council.ballot("tourism", proposal_id))
-    assert council.standing(proposal_id).status == "decided"
+        governance.accept(governance.ballot(name, proposal_id))
+    assert governance.proposal_state(proposal_id).status == "open"
+    governance.accept(governance.ballot("tourism", proposal_id))
+    assert governance.proposal_state(proposal_id).status == "decided"
 
 
-def test_a_proposal_takes_no_ballot_from_the_moment_on_that_it_expires(council: Council) -> None:
-    proposal_id = council.opened(CHANGE)
-    known = council.standing(proposal_id)
-    assert known.expires_ms == council.time_ms + 30 * DAY_MS
+def test_expired_proposal_accepts_no_ballots(governance: GovernanceScenario) -> None:
+    proposal_id = governance.open_proposal(CHANGE)
+    known = governance.proposal_state(proposal_id)
+    assert known.expires_ms == governance.time_ms + 30 * DAY_MS
     assert is_open(known, time_ms=known.expires_ms - 1)
     assert not is_open(known, time_ms=known.expires_ms)
     late = known.expires_ms
-    council.accept(council.ballot("health", proposal_id, created_ms=late - 1), time_ms=late - 1)
-    last = council.ballot("housing", proposal_id, created_ms=late)
-    assert council.codes(last, time_ms=late) == ["proposal-closed"]
-
-
-def test_expired_and_closed_proposals_make_room_for_others(council: Council) -> None:
-    ids = [council.opened(ChangeSetting("record-skew-ms", value)) for value in range(16)]
-    council.accept(council.withdrawal("civil-affairs", ids[0]))
-    council.opened(CHANGE)
-    assert council.codes(council.proposal(CHANGE)) == ["too-many-proposals"]
-    later = START_MS + 40 * DAY_MS
-    council.accept(council.proposal(CHANGE, created_ms=later), time_ms=later)
-
-
-def test_every_proposal_is_in_the_list_in_order(council: Council) -> None:
-    ids = [council.opened(CHANGE, name) for name in council.names]
-    assert council.lists[b"list/proposals"] == ids
-    council.verify()
-
-
-def test_an_action_that_cannot_be_done_any_more_refuses_the_deciding_ballot(
-    council: Council,
-) -> None:
-    stranger = council.node_of(STRANGER)
-    proposal_id = council.almost(RetireNode(stranger))
-    council.decide_to(ChangeSetting("voters-min", 5))
-    assert council.codes(council.ballot("tourism", proposal_id)) == ["invalid-voters"]
-    assert council.standing(proposal_id).status == "open"
-    council.decide_to(ChangeSetting("voters-min", 4))
-    council.accept(council.ballot("tourism", proposal_id))
-    assert stranger not in get_active_nodes(council.state)
-
-
-def test_so_many_voters_are_left_that_not_all_of_them_may_lie() -> None:
-    council = Council(
-        Consortium(settings=(("byzantine-voters", 1), ("voters-min", 1))), staged=False
+    governance.accept(
+        governance.ballot("health", proposal_id, created_ms=late - 1), time_ms=late - 1
     )
-    leaving = sorted(council.node_of(name) for name in council.names[1:])
-    assert council.codes(council.proposal(ChangeVoters((), tuple(leaving)))) == ["invalid-voters"]
-    council.accept(council.proposal(ChangeVoters((), tuple(leaving[1:]))))
+    last = governance.ballot("housing", proposal_id, created_ms=late)
+    assert governance.codes(last, time_ms=late) == ["proposal-closed"]
 
 
-def test_one_department_alone_decides_with_its_proposal() -> None:
-    council = Council(Consortium(("health",), 1), staged=False)
-    record = council.proposal(AdmitDepartment(council.enrolment()), "health")
-    council.accept(record)
-    assert council.standing(record.record_id).status == "decided"
-    assert get_active_departments(council.state) == (NEWCOMER, "health")
+def test_expired_and_closed_proposals_do_not_count_towards_limit(
+    governance: GovernanceScenario,
+) -> None:
+    ids = [governance.open_proposal(ChangeSetting("record-skew-ms", value)) for value in range(16)]
+    governance.accept(governance.withdrawal("civil-affairs", ids[0]))
+    governance.open_proposal(CHANGE)
+    assert governance.codes(governance.proposal(CHANGE)) == ["too-many-proposals"]
+    later = START_MS + 40 * DAY_MS
+    governance.accept(governance.proposal(CHANGE, created_ms=later), time_ms=later)
 
 
-def test_every_action_has_a_threshold_of_its_own_kind(council: Council) -> None:
+def test_proposals_are_listed_in_order(governance: GovernanceScenario) -> None:
+    ids = [governance.open_proposal(CHANGE, name) for name in governance.names]
+    assert governance.lists[b"list/proposals"] == ids
+    governance.verify()
+
+
+def test_deciding_ballot_is_refused_if_action_is_no_longer_possible(
+    governance: GovernanceScenario,
+) -> None:
+    stranger = governance.node_of(THIRD_PARTY)
+    proposal_id = governance.open_almost_passed(RetireNode(stranger))
+    governance.pass_proposal(ChangeSetting("voters-min", 5))
+    assert governance.codes(governance.ballot("tourism", proposal_id)) == ["invalid-voters"]
+    assert governance.proposal_state(proposal_id).status == "open"
+    governance.pass_proposal(ChangeSetting("voters-min", 4))
+    governance.accept(governance.ballot("tourism", proposal_id))
+    assert stranger not in get_active_nodes(governance.state)
+
+
+def test_voters_must_outnumber_byzantine_voters() -> None:
+    governance = GovernanceScenario(
+        Consortium(settings=(("byzantine-voters", 1), ("voters-min", 1))), with_grant=False
+    )
+    leaving = sorted(governance.node_of(name) for name in governance.names[1:])
+    assert governance.codes(governance.proposal(ChangeVoters((), tuple(leaving)))) == [
+        "invalid-voters"
+    ]
+    governance.accept(governance.proposal(ChangeVoters((), tuple(leaving[1:]))))
+
+
+def test_sole_department_decides_by_proposing() -> None:
+    governance = GovernanceScenario(Consortium(("health",), 1), with_grant=False)
+    record = governance.proposal(AdmitDepartment(governance.enrolment()), "health")
+    governance.accept(record)
+    assert governance.proposal_state(record.record_id).status == "decided"
+    assert get_active_departments(governance.state) == (NEWCOMER, "health")
+
+
+def test_each_action_uses_threshold_of_its_category(governance: GovernanceScenario) -> None:
     assert len(ACTIONS) == 14
     for rule in ACTIONS.values():
-        assert 50 <= get_setting(council.state, rule.threshold) <= 99
-    council.almost(RevokeKey(council.city.record_signer("health").public_key), ballots=2)
+        assert 50 <= get_setting(governance.state, rule.threshold) <= 99
+    governance.open_almost_passed(
+        RevokeKey(governance.city.record_signer("health").public_key), ballots=2
+    )
 
 
 # Departments
 
 
-def test_an_admitted_department_takes_part_and_its_node_is_a_learner(council: Council) -> None:
-    learner = council.admit()
-    assert status(council, NEWCOMER) == "active"
-    known = get_node(council.state, learner)
+def test_admitted_department_participates_with_learner_node(governance: GovernanceScenario) -> None:
+    learner = governance.admit()
+    assert status(governance, NEWCOMER) == "active"
+    known = get_node(governance.state, learner)
     assert known is not None
     assert (known.department, known.retired_height) == (NEWCOMER, None)
-    assert known.since_height == council.tip.height
-    assert learner in get_member_nodes(council.state)
-    assert learner not in get_target_voters(council.state)
-    publish = council.sign(NEWCOMER, "dataset.publish", offer("boats"), document=description())
-    council.accept(publish, council.sign(NEWCOMER, "grant.request", wanted()))
+    assert known.since_height == governance.tip.height
+    assert learner in get_member_nodes(governance.state)
+    assert learner not in get_target_voters(governance.state)
+    publish = governance.sign(NEWCOMER, "dataset.publish", offer("boats"), document=description())
+    governance.accept(publish, governance.sign(NEWCOMER, "grant.request", grant_request()))
 
 
-def test_a_suspended_department_may_only_end_and_settle(council: Council) -> None:
-    grant_id = council.granted(exchanges_max=0, rows_max=0)
-    council.accept(council.receipts(2, grant_id=grant_id))
-    council.accept(council.key_add(PROVIDER))
-    council.decide_to(SuspendDepartment(PROVIDER))
-    assert council.codes(
-        council.sign(PROVIDER, "dataset.publish", offer("beds"), document=description()),
-        council.receipts(grant_id=grant_id),
-        council.proposal(CHANGE, PROVIDER),
+def test_suspended_department_may_only_terminate_and_settle(governance: GovernanceScenario) -> None:
+    grant_id = governance.add_grant(exchanges_max=0, rows_max=0)
+    governance.accept(governance.receipts(2, grant_id=grant_id))
+    governance.accept(governance.key_add(PROVIDER))
+    governance.pass_proposal(SuspendDepartment(PROVIDER))
+    assert governance.codes(
+        governance.sign(PROVIDER, "dataset.publish", offer("beds"), document=description()),
+        governance.receipts(grant_id=grant_id),
+        governance.proposal(CHANGE, PROVIDER),
     ) == 3 * ["department-suspended"]
-    council.accept(council.voids(grant_id=grant_id), council.denials(grant_id=grant_id))
-    council.accept(council.acknowledgements(grant_id=grant_id))
-    council.accept(council.decide(PROVIDER, "revoke", grant_id), council.key_revoke(PROVIDER))
+    governance.accept(governance.voids(grant_id=grant_id), governance.denials(grant_id=grant_id))
+    governance.accept(governance.acknowledgements(grant_id=grant_id))
+    governance.accept(
+        governance.decide(PROVIDER, "revoke", grant_id), governance.key_revoke(PROVIDER)
+    )
 
 
-def test_a_grant_lets_nothing_through_while_a_side_is_suspended(council: Council) -> None:
+def test_grant_allows_no_exchange_while_either_party_is_suspended(
+    governance: GovernanceScenario,
+) -> None:
     for name in (PROVIDER, CONSUMER):
-        council.decide_to(SuspendDepartment(name))
-        refusal = check_grant_valid(council.state, council.grant(), time_ms=council.time_ms)
+        governance.pass_proposal(SuspendDepartment(name))
+        refusal = check_grant_valid(
+            governance.state, governance.grant(), time_ms=governance.time_ms
+        )
         assert refusal is not None
         assert refusal.code == "department-suspended"
-        council.decide_to(ResumeDepartment(name))
-        assert check_grant_valid(council.state, council.grant(), time_ms=council.time_ms) is None
-        council.accept(council.receipts())
+        governance.pass_proposal(ResumeDepartment(name))
+        assert (
+            check_grant_valid(governance.state, governance.grant(), time_ms=governance.time_ms)
+            is None
+        )
+        governance.accept(governance.receipts())
 
 
-def test_a_retired_department_leaves_with_its_nodes_and_for_good(council: Council) -> None:
-    stranger = council.node_of(STRANGER)
-    council.decide_to(RetireDepartment(STRANGER))
-    assert status(council, STRANGER) == "retired"
-    assert STRANGER not in get_active_departments(council.state)
-    assert stranger not in get_active_nodes(council.state)
-    assert stranger not in get_target_voters(council.state)
-    assert get_departing_nodes(council.state) == (stranger,)
-    assert stranger in get_member_nodes(council.state)
-    assert council.codes(council.key_add(STRANGER)) == ["department-retired"]
+def test_retirement_removes_department_and_its_nodes_permanently(
+    governance: GovernanceScenario,
+) -> None:
+    stranger = governance.node_of(THIRD_PARTY)
+    governance.pass_proposal(RetireDepartment(THIRD_PARTY))
+    assert status(governance, THIRD_PARTY) == "retired"
+    assert THIRD_PARTY not in get_active_departments(governance.state)
+    assert stranger not in get_active_nodes(governance.state)
+    assert stranger not in get_target_voters(governance.state)
+    assert get_departing_nodes(governance.state) == (stranger,)
+    assert stranger in get_member_nodes(governance.state)
+    assert governance.codes(governance.key_add(THIRD_PARTY)) == ["department-retired"]
 
 
-def test_a_retired_providers_grants_let_nothing_through(council: Council) -> None:
-    council.decide_to(RetireDepartment(PROVIDER))
-    refusal = check_grant_valid(council.state, council.grant(), time_ms=council.time_ms)
+def test_grants_of_retired_provider_allow_no_exchange(governance: GovernanceScenario) -> None:
+    governance.pass_proposal(RetireDepartment(PROVIDER))
+    refusal = check_grant_valid(governance.state, governance.grant(), time_ms=governance.time_ms)
     assert refusal is not None
     assert refusal.code == "department-retired"
 
@@ -303,301 +322,315 @@ def test_a_retired_providers_grants_let_nothing_through(council: Council) -> Non
 # Nodes and voters
 
 
-def test_a_further_node_is_a_learner_and_brings_its_record_key(council: Council) -> None:
-    council.decide_to(AdmitNode(council.enrolment("health", 1)))
+def test_additional_node_is_learner_and_adds_its_record_key(governance: GovernanceScenario) -> None:
+    governance.pass_proposal(AdmitNode(governance.enrolment("health", 1)))
     second = signer("health/1/checkpoint").public_key
-    known = get_member(council.state, "health")
+    known = get_member(governance.state, "health")
     assert known is not None
-    assert known.nodes == (council.node_of("health"), second)
-    assert department_of_key(council.state, signer("health/1/records").public_key) == "health"
-    by_new_key = council.sign(
-        "health", "grant.request", wanted(provider="none"), by=signer("health/1/records")
+    assert known.nodes == (governance.node_of("health"), second)
+    assert department_of_key(governance.state, signer("health/1/records").public_key) == "health"
+    by_new_key = governance.sign(
+        "health", "grant.request", grant_request(provider="none"), by=signer("health/1/records")
     )
-    assert council.codes(by_new_key) == ["unknown-dataset"]
+    assert governance.codes(by_new_key) == ["unknown-dataset"]
 
 
-def test_voters_change_by_two_steps_and_only_by_those_that_are_due(council: Council) -> None:
-    before = council.tip.voters
-    learner, leaves = council.admit(), council.node_of(STRANGER)
-    council.change_voters((learner,), (leaves,))
+def test_voter_change_takes_two_steps_and_ignores_others(governance: GovernanceScenario) -> None:
+    before = governance.tip.voters
+    learner, leaves = governance.admit(), governance.node_of(THIRD_PARTY)
+    governance.change_voters((learner,), (leaves,))
     target = tuple(sorted({*before.voters, learner} - {leaves}))
-    assert get_target_voters(council.state) == target
-    assert council.tip.voters == before
+    assert get_target_voters(governance.state) == target
+    assert governance.tip.voters == before
     enter = ConfigChange("enter-joint", before.voters, target)
     leave = ConfigChange("leave-joint", target, ())
-    assert next_config_change(council.state, council.tip.voters) == enter
-    assert council.execute(step=leave).header.voters == before
-    assert council.execute(step=enter).header.voters == VoterSets(before.voters, target)
-    assert next_config_change(council.state, council.tip.voters) == leave
-    assert council.execute(step=enter).header.voters == VoterSets(before.voters, target)
-    assert council.execute(step=leave).header.voters == VoterSets(target)
-    assert next_config_change(council.state, council.tip.voters) is None
-    assert council.execute(step=leave).header.voters == VoterSets(target)
+    assert next_config_change(governance.state, governance.tip.voters) == enter
+    assert governance.execute(step=leave).header.voters == before
+    assert governance.execute(step=enter).header.voters == VoterSets(before.voters, target)
+    assert next_config_change(governance.state, governance.tip.voters) == leave
+    assert governance.execute(step=enter).header.voters == VoterSets(before.voters, target)
+    assert governance.execute(step=leave).header.voters == VoterSets(target)
+    assert next_config_change(governance.state, governance.tip.voters) is None
+    assert governance.execute(step=leave).header.voters == VoterSets(target)
 
 
-def test_a_step_counts_only_if_an_earlier_block_decided_it(council: Council) -> None:
-    before = council.tip.voters
-    leaves = council.node_of(STRANGER)
-    proposal_id = council.almost(RetireNode(leaves))
+def test_config_change_must_be_decided_in_earlier_block(governance: GovernanceScenario) -> None:
+    before = governance.tip.voters
+    leaves = governance.node_of(THIRD_PARTY)
+    proposal_id = governance.open_almost_passed(RetireNode(leaves))
     target = tuple(node_id for node_id in before.voters if node_id != leaves)
     enter = ConfigChange("enter-joint", before.voters, target)
-    block = council.execute(council.ballot("tourism", proposal_id), step=enter)
-    assert get_target_voters(council.state) == target
+    block = governance.execute(governance.ballot("tourism", proposal_id), step=enter)
+    assert get_target_voters(governance.state) == target
     assert block.header.voters == before
-    assert council.execute(step=enter).header.voters == VoterSets(before.voters, target)
+    assert governance.execute(step=enter).header.voters == VoterSets(before.voters, target)
 
 
-def test_until_a_change_is_entered_another_decision_replaces_it(council: Council) -> None:
-    before = council.tip.voters
-    first, second = council.node_of(STRANGER), council.node_of("health")
-    council.change_voters((), (first,))
-    stale = next_config_change(council.state, before)
-    council.change_voters((first,), (second,))
-    assert council.execute(step=stale).header.voters == before
-    council.step()
-    council.step()
-    assert second not in council.tip.voters.voters
-    assert first in council.tip.voters.voters
-
-
-def test_a_change_that_is_taken_back_before_it_is_entered_leaves_no_step(
-    council: Council,
+def test_later_decision_replaces_voter_change_not_yet_entered(
+    governance: GovernanceScenario,
 ) -> None:
-    leaves = council.node_of(STRANGER)
-    council.change_voters((), (leaves,))
-    council.change_voters((leaves,), ())
-    assert next_config_change(council.state, council.tip.voters) is None
+    before = governance.tip.voters
+    first, second = governance.node_of(THIRD_PARTY), governance.node_of("health")
+    governance.change_voters((), (first,))
+    stale = next_config_change(governance.state, before)
+    governance.change_voters((first,), (second,))
+    assert governance.execute(step=stale).header.voters == before
+    governance.step()
+    governance.step()
+    assert second not in governance.tip.voters.voters
+    assert first in governance.tip.voters.voters
 
 
-def test_while_joint_no_voter_changes_and_a_ballot_may_be_cast_again_later(
-    council: Council,
+def test_voter_change_reverted_before_entry_needs_no_step(
+    governance: GovernanceScenario,
 ) -> None:
-    council.change_voters((), (council.node_of(STRANGER),))
-    proposal_id = council.almost(RetireNode(council.node_of("health")))
-    council.step()
-    ballot = council.ballot("tourism", proposal_id)
-    assert council.codes(ballot) == ["voter-change-in-progress"]
-    council.step()
-    council.accept(council.ballot("tourism", proposal_id))
-    council.step()
-    council.step()
-    assert len(council.tip.voters.voters) == 3
+    leaves = governance.node_of(THIRD_PARTY)
+    governance.change_voters((), (leaves,))
+    governance.change_voters((leaves,), ())
+    assert next_config_change(governance.state, governance.tip.voters) is None
 
 
-def test_a_learner_comes_and_goes_while_the_voters_are_joint(council: Council) -> None:
-    council.change_voters((), (council.node_of(STRANGER),))
-    council.step()
-    learner = council.admit()
-    council.decide_to(RetireNode(learner))
-    council.step()
-    assert learner not in get_active_nodes(council.state)
+def test_voter_change_is_refused_while_joint_and_can_be_retried(
+    governance: GovernanceScenario,
+) -> None:
+    governance.change_voters((), (governance.node_of(THIRD_PARTY),))
+    proposal_id = governance.open_almost_passed(RetireNode(governance.node_of("health")))
+    governance.step()
+    ballot = governance.ballot("tourism", proposal_id)
+    assert governance.codes(ballot) == ["voter-change-in-progress"]
+    governance.step()
+    governance.accept(governance.ballot("tourism", proposal_id))
+    governance.step()
+    governance.step()
+    assert len(governance.tip.voters.voters) == 3
 
 
-def test_the_block_that_leaves_joint_may_decide_the_next_change(council: Council) -> None:
-    council.change_voters((), (council.node_of(STRANGER),))
-    proposal_id = council.almost(RetireNode(council.node_of("health")))
-    council.step()
-    leave = next_config_change(council.state, council.tip.voters)
-    block = council.execute(council.ballot("tourism", proposal_id), step=leave)
+def test_learners_can_be_added_and_removed_while_joint(governance: GovernanceScenario) -> None:
+    governance.change_voters((), (governance.node_of(THIRD_PARTY),))
+    governance.step()
+    learner = governance.admit()
+    governance.pass_proposal(RetireNode(learner))
+    governance.step()
+    assert learner not in get_active_nodes(governance.state)
+
+
+def test_block_leaving_joint_config_may_decide_next_change(governance: GovernanceScenario) -> None:
+    governance.change_voters((), (governance.node_of(THIRD_PARTY),))
+    proposal_id = governance.open_almost_passed(RetireNode(governance.node_of("health")))
+    governance.step()
+    leave = next_config_change(governance.state, governance.tip.voters)
+    block = governance.execute(governance.ballot("tourism", proposal_id), step=leave)
     assert not block.refused
     assert len(block.header.voters.voters) == 4
-    assert len(get_target_voters(council.state)) == 3
+    assert len(get_target_voters(governance.state)) == 3
 
 
 @pytest.mark.parametrize("votes", [True, False])
-def test_a_successor_takes_the_place_or_starts_as_a_learner(council: Council, votes: bool) -> None:
-    old, new = council.node_of("health"), signer("health/1/checkpoint").public_key
-    council.decide_to(ReplaceNode(old, council.enrolment("health", 1), votes))
-    target = get_target_voters(council.state)
+def test_replacement_node_becomes_voter_or_learner(
+    governance: GovernanceScenario, votes: bool
+) -> None:
+    old, new = governance.node_of("health"), signer("health/1/checkpoint").public_key
+    governance.pass_proposal(ReplaceNode(old, governance.enrolment("health", 1), votes))
+    target = get_target_voters(governance.state)
     assert (new in target) is votes
     assert old not in target
-    assert new in get_active_nodes(council.state)
-    known = get_member(council.state, "health")
+    assert new in get_active_nodes(governance.state)
+    known = get_member(governance.state, "health")
     assert known is not None
     assert known.nodes == (new,)
-    assert may_act_for(council.state, new, "health")
-    assert not may_act_for(council.state, old, "health")
-    retired = get_node(council.state, old)
+    assert may_act_for(governance.state, new, "health")
+    assert not may_act_for(governance.state, old, "health")
+    retired = get_node(governance.state, old)
     assert retired is not None
-    assert retired.retired_height == council.tip.height
+    assert retired.retired_height == governance.tip.height
 
 
-def test_a_learner_is_replaced_without_touching_the_voters(council: Council) -> None:
-    learner, before = council.admit(), get_target_voters(council.state)
-    council.decide_to(ReplaceNode(learner, council.enrolment(NEWCOMER, 1), False))
-    assert get_target_voters(council.state) == before
-    assert learner not in get_active_nodes(council.state)
+def test_replacing_learner_leaves_voters_unchanged(governance: GovernanceScenario) -> None:
+    learner, before = governance.admit(), get_target_voters(governance.state)
+    governance.pass_proposal(ReplaceNode(learner, governance.enrolment(NEWCOMER, 1), False))
+    assert get_target_voters(governance.state) == before
+    assert learner not in get_active_nodes(governance.state)
 
 
-def test_a_step_can_be_told_from_the_voters_around_it(council: Council) -> None:
-    council.change_voters((), (council.node_of(STRANGER),))
+def test_config_change_can_be_derived_from_voter_sets(governance: GovernanceScenario) -> None:
+    governance.change_voters((), (governance.node_of(THIRD_PARTY),))
     for _ in range(2):
-        before, state = council.tip.voters, dict(council.state)
-        council.step()
-        made = config_change_between(before, council.tip.voters)
-        assert voters_after(state, before, made) == council.tip.voters
-    assert config_change_between(council.tip.voters, council.tip.voters) is None
+        before, state = governance.tip.voters, dict(governance.state)
+        governance.step()
+        made = config_change_between(before, governance.tip.voters)
+        assert voters_after(state, before, made) == governance.tip.voters
+    assert config_change_between(governance.tip.voters, governance.tip.voters) is None
 
 
 # Keys
 
 
-def test_a_key_counts_exactly_where_the_state_just_before_the_record_says_so(
-    council: Council,
+def test_key_validity_is_checked_against_state_before_record(
+    governance: GovernanceScenario,
 ) -> None:
     new = signer("housing/more/1")
     early, late = (
-        council.sign("housing", "grant.request", wanted(description=purpose), by=new)
+        governance.sign("housing", "grant.request", grant_request(description=purpose), by=new)
         for purpose in ("early", "late")
     )
-    assert council.codes(early, council.key_add("housing"), late) == ["unknown-key"]
-    old = council.sign("housing", "grant.request", wanted(description="with the old key"))
-    revoke = council.key_revoke("housing")
-    stale = council.sign(
-        "housing", "grant.request", wanted(description="created before"), created_ms=START_MS
+    assert governance.codes(early, governance.key_add("housing"), late) == ["unknown-key"]
+    old = governance.sign("housing", "grant.request", grant_request(description="with the old key"))
+    revoke = governance.key_revoke("housing")
+    stale = governance.sign(
+        "housing", "grant.request", grant_request(description="created before"), created_ms=START_MS
     )
-    assert council.codes(old, revoke, stale) == ["unknown-key"]
+    assert governance.codes(old, revoke, stale) == ["unknown-key"]
 
 
-def test_a_rotation_has_an_overlap_in_which_both_keys_count(council: Council) -> None:
-    council.accept(council.key_add("housing"))
+def test_both_keys_are_valid_during_rotation(governance: GovernanceScenario) -> None:
+    governance.accept(governance.key_add("housing"))
     new = signer("housing/more/1")
-    council.accept(
-        council.sign("housing", "grant.request", wanted(description="old key")),
-        council.sign("housing", "grant.request", wanted(description="new key"), by=new),
+    governance.accept(
+        governance.sign("housing", "grant.request", grant_request(description="old key")),
+        governance.sign("housing", "grant.request", grant_request(description="new key"), by=new),
     )
-    revoked = council.city.record_signer("housing").public_key
-    council.accept(council.key_revoke("housing", revoked, by=new))
-    assert department_of_key(council.state, revoked) is None
-    assert department_of_key(council.state, new.public_key) == "housing"
+    revoked = governance.city.record_signer("housing").public_key
+    governance.accept(governance.key_revoke("housing", revoked, by=new))
+    assert department_of_key(governance.state, revoked) is None
+    assert department_of_key(governance.state, new.public_key) == "housing"
 
 
-def test_a_key_may_revoke_itself_if_another_one_is_left(council: Council) -> None:
-    council.accept(council.key_add("housing"))
-    council.accept(council.key_revoke("housing"))
-    assert council.codes(council.key_revoke("housing")) == ["unknown-key"]
+def test_key_may_revoke_itself_if_another_remains(governance: GovernanceScenario) -> None:
+    governance.accept(governance.key_add("housing"))
+    governance.accept(governance.key_revoke("housing"))
+    assert governance.codes(governance.key_revoke("housing")) == ["unknown-key"]
 
 
-def test_a_host_signs_for_a_department_until_that_revokes_the_hosts_key(council: Council) -> None:
-    council.accept(council.key_add("housing", host="health"))
+def test_host_signs_for_department_until_its_key_is_revoked(governance: GovernanceScenario) -> None:
+    governance.accept(governance.key_add("housing", host="health"))
     first = signer("housing/more/1")
-    asked = council.sign("housing", "grant.request", wanted(description="hosted"), by=first)
-    council.accept(asked)
-    assert get_serving_department(council.state, "housing") == "health"
-    assert may_act_for(council.state, council.node_of("health"), "housing")
-    assert may_act_for(council.state, council.node_of("housing"), "housing")
-    assert not may_act_for(council.state, council.node_of("housing"), "health")
-    assert council.codes(council.key_revoke("housing")) == ["last-key"]
-    council.accept(council.key_add("housing", 2, host="transport"))
-    assert get_serving_department(council.state, "housing") == "transport"
-    assert department_of_key(council.state, first.public_key) is None
+    asked = governance.sign(
+        "housing", "grant.request", grant_request(description="hosted"), by=first
+    )
+    governance.accept(asked)
+    assert get_serving_department(governance.state, "housing") == "health"
+    assert may_act_for(governance.state, governance.node_of("health"), "housing")
+    assert may_act_for(governance.state, governance.node_of("housing"), "housing")
+    assert not may_act_for(governance.state, governance.node_of("housing"), "health")
+    assert governance.codes(governance.key_revoke("housing")) == ["last-key"]
+    governance.accept(governance.key_add("housing", 2, host="transport"))
+    assert get_serving_department(governance.state, "housing") == "transport"
+    assert department_of_key(governance.state, first.public_key) is None
     second = signer("housing/more/2").public_key
-    council.accept(council.key_revoke("housing", second))
-    assert get_serving_department(council.state, "housing") == "housing"
-    assert department_of_key(council.state, second) is None
+    governance.accept(governance.key_revoke("housing", second))
+    assert get_serving_department(governance.state, "housing") == "housing"
+    assert department_of_key(governance.state, second) is None
 
 
-def test_a_host_serves_its_guests_only_while_it_is_active(council: Council) -> None:
-    council.accept(council.key_add("housing", host="transport"))
-    host, by = council.node_of("transport"), signer("housing/more/1")
-    council.decide_to(SuspendDepartment("transport"))
-    assert not may_act_for(council.state, host, "housing")
-    ended = council.sign("housing", "grant.withdraw", GrantDecision(council.grant_id, "?"), by=by)
-    assert council.codes(ended) == ["host-key-not-allowed"]
-    council.decide_to(ResumeDepartment("transport"))
-    assert may_act_for(council.state, host, "housing")
-    council.decide_to(RetireDepartment("transport"))
-    assert get_serving_department(council.state, "housing") == "housing"
-    assert not may_act_for(council.state, host, "housing")
-
-
-def test_a_guest_acts_with_its_own_key_while_its_host_is_suspended(council: Council) -> None:
-    council.accept(council.key_add("housing", host="transport"))
-    council.decide_to(SuspendDepartment("transport"))
-    council.accept(council.decide("housing", "withdraw"))
-    council.accept(council.key_add("housing", 2, host="health"))
-    assert may_act_for(council.state, council.node_of("health"), "housing")
-
-
-def test_a_suspended_department_takes_its_keys_back_from_a_thief(council: Council) -> None:
-    council.decide_to(SuspendDepartment(PROVIDER))
-    council.accept(council.key_recover(PROVIDER, by=PROVIDER))
-    assert council.codes(council.decide(PROVIDER, "revoke")) == ["unknown-key"]
-    council.accept(council.key_recover(PROVIDER, 2, by="transport", signed_ms=2))
-
-
-def test_a_recovery_ends_hosting(council: Council) -> None:
-    council.accept(council.key_add("health", host="housing"))
-    council.accept(council.key_recover("health"))
-    assert get_serving_department(council.state, "health") == "health"
-    assert department_of_key(council.state, signer("health/more/1").public_key) is None
-
-
-def test_ballots_revoke_even_the_last_key_and_an_enrolment_brings_another(
-    council: Council,
+def test_host_signs_for_hosted_departments_only_while_active(
+    governance: GovernanceScenario,
 ) -> None:
-    key = council.city.record_signer("health").public_key
-    council.decide_to(RevokeKey(key))
-    known = get_member(council.state, "health")
+    governance.accept(governance.key_add("housing", host="transport"))
+    host, by = governance.node_of("transport"), signer("housing/more/1")
+    governance.pass_proposal(SuspendDepartment("transport"))
+    assert not may_act_for(governance.state, host, "housing")
+    ended = governance.sign(
+        "housing", "grant.withdraw", GrantDecision(governance.grant_id, "?"), by=by
+    )
+    assert governance.codes(ended) == ["host-key-not-allowed"]
+    governance.pass_proposal(ResumeDepartment("transport"))
+    assert may_act_for(governance.state, host, "housing")
+    governance.pass_proposal(RetireDepartment("transport"))
+    assert get_serving_department(governance.state, "housing") == "housing"
+    assert not may_act_for(governance.state, host, "housing")
+
+
+def test_hosted_department_uses_own_key_while_host_is_suspended(
+    governance: GovernanceScenario,
+) -> None:
+    governance.accept(governance.key_add("housing", host="transport"))
+    governance.pass_proposal(SuspendDepartment("transport"))
+    governance.accept(governance.decide("housing", "withdraw"))
+    governance.accept(governance.key_add("housing", 2, host="health"))
+    assert may_act_for(governance.state, governance.node_of("health"), "housing")
+
+
+def test_suspended_department_can_replace_stolen_keys(governance: GovernanceScenario) -> None:
+    governance.pass_proposal(SuspendDepartment(PROVIDER))
+    governance.accept(governance.key_recover(PROVIDER, by=PROVIDER))
+    assert governance.codes(governance.decide(PROVIDER, "revoke")) == ["unknown-key"]
+    governance.accept(governance.key_recover(PROVIDER, 2, by="transport", signed_ms=2))
+
+
+def test_key_recovery_ends_hosting(governance: GovernanceScenario) -> None:
+    governance.accept(governance.key_add("health", host="housing"))
+    governance.accept(governance.key_recover("health"))
+    assert get_serving_department(governance.state, "health") == "health"
+    assert department_of_key(governance.state, signer("health/more/1").public_key) is None
+
+
+def test_vote_may_revoke_last_key_and_enrolment_adds_new_one(
+    governance: GovernanceScenario,
+) -> None:
+    key = governance.city.record_signer("health").public_key
+    governance.pass_proposal(RevokeKey(key))
+    known = get_member(governance.state, "health")
     assert known is not None
     assert known.record_keys == ()
-    assert council.codes(council.key_add("health")) == ["unknown-key"]
-    council.decide_to(ReplaceNode(council.node_of("health"), council.enrolment("health", 1), True))
-    again = council.sign(
+    assert governance.codes(governance.key_add("health")) == ["unknown-key"]
+    governance.pass_proposal(
+        ReplaceNode(governance.node_of("health"), governance.enrolment("health", 1), True)
+    )
+    again = governance.sign(
         "health", "dataset.publish", offer("beds"), document=description(),
         by=signer("health/1/records"),
     )  # fmt: skip
-    council.accept(again)
+    governance.accept(again)
 
 
-# Formats
+# Key recovery and formats
 
 
-def test_a_department_whose_keys_are_lost_adds_one_with_its_recovery_key(council: Council) -> None:
-    lost = council.city.record_signer("housing")
-    council.decide_to(RevokeKey(lost.public_key))
-    assert council.codes(council.key_add("housing")) == ["unknown-key"]
-    council.accept(council.key_recover("housing"))
+def test_recovery_key_replaces_lost_record_keys(governance: GovernanceScenario) -> None:
+    lost = governance.city.record_signer("housing")
+    governance.pass_proposal(RevokeKey(lost.public_key))
+    assert governance.codes(governance.key_add("housing")) == ["unknown-key"]
+    governance.accept(governance.key_recover("housing"))
     by = signer("housing/recovered/1")
-    council.accept(council.key_add("housing", by=by))
+    governance.accept(governance.key_add("housing", by=by))
 
 
-def test_a_thief_of_a_record_key_cannot_prevent_a_recovery(council: Council) -> None:
+def test_stolen_record_key_cannot_prevent_recovery(governance: GovernanceScenario) -> None:
     thief = signer("health/more/1")
     for number in range(1, DEPARTMENT_KEYS_MAX):
-        council.accept(council.key_add("health", number))
-    recovery = council.key_recover("health")
+        governance.accept(governance.key_add("health", number))
+    recovery = governance.key_recover("health")
     body = msgspec.msgpack.decode(recovery.header.body, type=KeyRecover)
-    council.accept(council.key_revoke("health", by=thief))
-    early = council.sign("health", "key.add", KeyAdd(body.key, body.signature), by=thief)
-    assert council.codes(early) == ["invalid-enrolment"]
-    council.accept(recovery)
-    known = get_member(council.state, "health")
+    governance.accept(governance.key_revoke("health", by=thief))
+    early = governance.sign("health", "key.add", KeyAdd(body.key, body.signature), by=thief)
+    assert governance.codes(early) == ["invalid-enrolment"]
+    governance.accept(recovery)
+    known = get_member(governance.state, "health")
     assert known is not None and known.record_keys == (body.key.key,)
-    assert council.codes(council.key_add("health", 40, by=thief)) == ["unknown-key"]
+    assert governance.codes(governance.key_add("health", 40, by=thief)) == ["unknown-key"]
 
 
-def test_a_recovery_that_was_signed_earlier_undoes_no_later_one(council: Council) -> None:
-    """Its file may be in a thief's hands, and the private half of its key lost."""
-    unused = council.key_recover("health", 1, signed_ms=1)
-    council.accept(council.key_recover("health", 2, signed_ms=2))
-    same_time = council.key_recover("health", 3, signed_ms=2)
-    assert council.codes(unused, same_time) == ["recovery-superseded"] * 2
-    council.accept(council.key_add("health", by=signer("health/recovered/2")))
+def test_earlier_recovery_cannot_undo_later_one(governance: GovernanceScenario) -> None:
+    """The earlier recovery file may have been stolen, and its private key lost."""
+    unused = governance.key_recover("health", 1, signed_ms=1)
+    governance.accept(governance.key_recover("health", 2, signed_ms=2))
+    same_time = governance.key_recover("health", 3, signed_ms=2)
+    assert governance.codes(unused, same_time) == ["recovery-superseded"] * 2
+    governance.accept(governance.key_add("health", by=signer("health/recovered/2")))
 
 
-def test_a_recovery_from_the_future_does_not_prevent_later_ones(council: Council) -> None:
-    assert council.codes(council.key_recover("health", signed_ms=2**62)) == ["not-yet-valid"]
+def test_future_dated_recovery_does_not_block_later_ones(governance: GovernanceScenario) -> None:
+    assert governance.codes(governance.key_recover("health", signed_ms=2**62)) == ["not-yet-valid"]
 
 
-def test_the_member_that_hands_in_a_recovery_cannot_name_another_holder(council: Council) -> None:
-    body = msgspec.msgpack.decode(council.key_recover("health").header.body, type=KeyRecover)
+def test_submitter_of_recovery_cannot_change_key_holder(governance: GovernanceScenario) -> None:
+    body = msgspec.msgpack.decode(governance.key_recover("health").header.body, type=KeyRecover)
     renamed = msgspec.structs.replace(body, key=RecordKey(body.key.key, "somebody else"))
-    changed = council.sign("transport", "key.recover", renamed)
-    assert council.codes(changed) == ["invalid-enrolment"]
+    changed = governance.sign("transport", "key.recover", renamed)
+    assert governance.codes(changed) == ["invalid-enrolment"]
 
 
-def test_the_recovery_key_and_the_title_that_are_enrolled_last_count(council: Council) -> None:
+def test_latest_enrolment_sets_recovery_key_and_title(governance: GovernanceScenario) -> None:
     new = signer("health/7/recovery")
     described = EnrolledDepartment(
         "health",
@@ -608,19 +641,19 @@ def test_the_recovery_key_and_the_title_that_are_enrolled_last_count(council: Co
     )
     purposes = ("records", "checkpoint", "proposal", "tls", "publication", "recovery")
     signers = [signer(f"health/7/{purpose}") for purpose in purposes]
-    enrolment = sign_enrolment(described, council.city.ledger_id, signers).signed()
-    council.decide_to(AdmitNode(enrolment))
-    known = get_member(council.state, "health")
+    enrolment = sign_enrolment(described, governance.city.ledger_id, signers).signed()
+    governance.pass_proposal(AdmitNode(enrolment))
+    known = get_member(governance.state, "health")
     assert known is not None and known.title == "Health"
-    assert council.codes(council.key_recover("health")) == ["invalid-enrolment"]
-    council.accept(council.key_recover("health", recovery="health/7"))
+    assert governance.codes(governance.key_recover("health")) == ["invalid-enrolment"]
+    governance.accept(governance.key_recover("health", recovery="health/7"))
 
 
-def test_a_proposal_in_the_state_says_what_its_record_said(council: Council) -> None:
-    action = ChangeVoters((), (council.node_of(STRANGER),))
-    record = council.proposal(action)
-    block = council.accept(record)
-    known = council.standing(record.record_id)
+def test_stored_proposal_matches_its_record(governance: GovernanceScenario) -> None:
+    action = ChangeVoters((), (governance.node_of(THIRD_PARTY),))
+    record = governance.proposal(action)
+    block = governance.accept(record)
+    known = governance.proposal_state(record.record_id)
     assert msgspec.structs.asdict(known) == {
         "proposal_id": record.record_id,
         "proposer": "civil-affairs",
@@ -632,5 +665,5 @@ def test_a_proposal_in_the_state_says_what_its_record_said(council: Council) -> 
         "expires_ms": block.header.time_ms + 30 * DAY_MS,
         "ballots": (CastVote("civil-affairs", True, record.header.created_ms),),
     }
-    assert get_member(council.state, "nobody") is None
-    assert get_node(council.state, token("nobody")) is None
+    assert get_member(governance.state, "nobody") is None
+    assert get_node(governance.state, fake_id("nobody")) is None

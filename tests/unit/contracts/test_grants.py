@@ -1,4 +1,4 @@
-"""Grants: who may take them from one state to the next, and when they let an exchange through."""
+"""Tests for stored grants, their validity period and their limits."""
 
 import pytest
 from msgspec import structs
@@ -22,27 +22,27 @@ from ledger.errors import Malformed
 from ledger.tree import EMPTY_LIST, ListHead
 from unit.contracts.harness import (
     CONSUMER,
+    DATASET,
     DAY_MS,
-    PEOPLE,
     PROVIDER,
-    Stage,
+    Scenario,
     description,
+    fake_id,
+    grant_request,
     offer,
-    token,
-    wanted,
 )
 
 
-def test_a_request_leaves_a_grant_with_the_records_id_on_both_lists(stage: Stage) -> None:
-    record = stage.sign(CONSUMER, "grant.request", wanted(), actor="clerk-7")
-    stage.accept(record)
-    known = stage.grant(record.record_id)
-    asked = GrantEvent(stage.tip.height, stage.tip.time_ms, CONSUMER, "clerk-7")
-    waits = PendingVersion(1, None, "conditional", (), "received", (), asked, stage.tip.time_ms)
+def test_request_creates_grant_with_record_id_on_both_lists(scenario: Scenario) -> None:
+    record = scenario.sign(CONSUMER, "grant.request", grant_request(), actor="clerk-7")
+    scenario.accept(record)
+    known = scenario.grant(record.record_id)
+    asked = GrantEvent(scenario.tip.height, scenario.tip.time_ms, CONSUMER, "clerk-7")
+    waits = PendingVersion(1, None, "conditional", (), "received", (), asked, scenario.tip.time_ms)
     assert known == Grant(
         grant_id=record.record_id,
         consumer=CONSUMER,
-        request=wanted(),
+        request=grant_request(),
         version=1,
         versions=1,
         co_approvers=(),
@@ -54,38 +54,40 @@ def test_a_request_leaves_a_grant_with_the_records_id_on_both_lists(stage: Stage
         emergency=None,
         events=EMPTY_LIST.append([record.record_id]),
     )
-    assert known.latest_request == wanted()
-    where = f"{PROVIDER}/{PEOPLE}".encode()
-    both = [stage.grant_id, record.record_id]
-    assert stage.lists[b"list/grants/" + where] == both
-    assert stage.lists[b"list/held/" + CONSUMER.encode() + b"/" + where] == both
+    assert known.latest_request == grant_request()
+    where = f"{PROVIDER}/{DATASET}".encode()
+    both = [scenario.grant_id, record.record_id]
+    assert scenario.lists[b"list/grants/" + where] == both
+    assert scenario.lists[b"list/held/" + CONSUMER.encode() + b"/" + where] == both
 
 
-def test_a_decision_leaves_who_where_and_why(stage: Stage) -> None:
-    approved = stage.grant()
-    stage.accept(stage.decide(PROVIDER, "revoke"))
-    revoked = stage.grant()
+def test_decision_stores_author_position_and_reason(scenario: Scenario) -> None:
+    approved = scenario.grant()
+    scenario.accept(scenario.decide(PROVIDER, "revoke"))
+    revoked = scenario.grant()
     assert (approved.reason, revoked.reason) == ("", "as agreed")
-    assert revoked.decided == GrantEvent(stage.tip.height, stage.tip.time_ms, PROVIDER, "tester")
+    assert revoked.decided == GrantEvent(
+        scenario.tip.height, scenario.tip.time_ms, PROVIDER, "tester"
+    )
     assert approved.decided.height < revoked.decided.height
     assert revoked.requested == approved.requested
     assert revoked.requested.department == CONSUMER
 
 
-def test_an_unknown_grant_is_none_and_a_damaged_one_is_malformed(stage: Stage) -> None:
-    assert get_grant(stage.state, token("none")) is None
+def test_unknown_grant_is_none_and_corrupt_grant_is_malformed(scenario: Scenario) -> None:
+    assert get_grant(scenario.state, fake_id("none")) is None
     with pytest.raises(Malformed, match="grant"):
         parse_grant(b"\xc1")
 
 
-def test_a_request_may_name_every_field_of_the_widest_dataset(stage: Stage) -> None:
-    """And its grant can be read in its largest state, which every later record needs."""
+def test_request_may_list_all_fields_of_largest_dataset(scenario: Scenario) -> None:
+    """The grant must also decode at its maximum size, because every later record reads it."""
     fields = tuple(f"residence_{number:03}_{'x' * 8}" for number in range(FIELDS_MAX))
-    asked = wanted(fields=fields, description="城" * 300, legal_reference="法" * 300)
-    assert bytes(stage.sign(CONSUMER, "grant.request", asked).header.body) == encode(asked)
+    asked = grant_request(fields=fields, description="城" * 300, legal_reference="法" * 300)
+    assert bytes(scenario.sign(CONSUMER, "grant.request", asked).header.body) == encode(asked)
     full = structs.replace(asked, fields=tuple(f"{each}{'x' * 5}" for each in fields))
     with pytest.raises(Malformed, match="at most 8272 allowed"):
-        stage.sign(CONSUMER, "grant.request", full)
+        scenario.sign(CONSUMER, "grant.request", full)
     act = GrantEvent(2**62, 2**62, "d" * 64, "人" * 128)
     deciders = tuple(f"{number}{'d' * 63}" for number in range(9))
     head = ListHead(2**63 - 1, (bytes(32),) * 63)
@@ -114,8 +116,8 @@ def test_a_request_may_name_every_field_of_the_widest_dataset(stage: Stage) -> N
 
 
 @pytest.mark.parametrize("which", ["events", "receipts"])
-def test_a_grants_list_heads_have_a_hash_for_each_set_bit(stage: Stage, which: str) -> None:
-    wrong = structs.replace(stage.grant(), **{which: ListHead(3, (bytes(32),))})
+def test_grant_list_heads_have_one_hash_per_set_bit(scenario: Scenario, which: str) -> None:
+    wrong = structs.replace(scenario.grant(), **{which: ListHead(3, (bytes(32),))})
     with pytest.raises(Malformed, match="one hash per set bit"):
         parse_grant(encode(wrong))
 
@@ -129,34 +131,34 @@ def test_a_grants_list_heads_have_a_hash_for_each_set_bit(stage: Stage, which: s
         (START_MS + DAY_MS, "grant-expired"),
     ],
 )
-def test_a_grant_holds_from_its_start_until_just_before_its_end(
-    stage: Stage, time_ms: int, code: str | None
+def test_validity_includes_start_and_excludes_end(
+    scenario: Scenario, time_ms: int, code: str | None
 ) -> None:
-    refusal = check_grant_valid(stage.state, stage.grant(), time_ms=time_ms)
+    refusal = check_grant_valid(scenario.state, scenario.grant(), time_ms=time_ms)
     assert (None if refusal is None else refusal.code) == code
 
 
-def test_a_receipt_in_a_block_at_the_very_end_of_the_validity_is_refused(stage: Stage) -> None:
+def test_receipt_at_exact_end_of_validity_is_refused(scenario: Scenario) -> None:
     ends = START_MS + 60_000
-    first = stage.granted(valid_until_ms=ends)
-    before, after = stage.receipts(grant_id=first), stage.receipts(grant_id=first)
-    assert stage.codes(before, time_ms=ends - 1) == []
-    assert stage.codes(after, time_ms=ends) == ["grant-expired"]
+    first = scenario.add_grant(valid_until_ms=ends)
+    before, after = scenario.receipts(grant_id=first), scenario.receipts(grant_id=first)
+    assert scenario.codes(before, time_ms=ends - 1) == []
+    assert scenario.codes(after, time_ms=ends) == ["grant-expired"]
 
 
-def test_a_grant_on_a_dataset_that_the_state_lacks_lets_nothing_through(stage: Stage) -> None:
-    refusal = check_grant_valid({}, stage.grant(), time_ms=START_MS)
+def test_grant_on_missing_dataset_allows_no_exchange(scenario: Scenario) -> None:
+    refusal = check_grant_valid({}, scenario.grant(), time_ms=START_MS)
     assert refusal is not None
     assert refusal.code == "dataset-withdrawn"
 
 
-def test_no_limit_means_no_limit(stage: Stage) -> None:
-    known = stage.grant(stage.granted(exchanges_max=0, rows_max=0))
+def test_unset_limits_are_unlimited(scenario: Scenario) -> None:
+    known = scenario.grant(scenario.add_grant(exchanges_max=0, rows_max=0))
     assert check_limits(known, Counts(10**9, 10**9, 10**9), time_ms=START_MS) is None
 
 
-def test_limits_are_inclusive(stage: Stage) -> None:
-    known = stage.grant()
+def test_limits_are_inclusive(scenario: Scenario) -> None:
+    known = scenario.grant()
     assert check_limits(known, Counts(5, 50), time_ms=START_MS) is None
     for exchanges, rows, code in ((6, 50, "exchanges-exhausted"), (5, 51, "rows-exhausted")):
         refusal = check_limits(known, Counts(exchanges, rows), time_ms=START_MS)
@@ -165,22 +167,25 @@ def test_limits_are_inclusive(stage: Stage) -> None:
 
 
 @pytest.mark.parametrize("sharing", ["open", "conditional"])
-def test_a_grant_may_be_requested_of_what_is_shared(stage: Stage, sharing: str) -> None:
-    stage.accept(stage.publish("pupils", sharing=sharing))
-    assert stage.grant(stage.requested(dataset="pupils")).status == "requested"
+def test_shared_dataset_may_be_requested(scenario: Scenario, sharing: str) -> None:
+    scenario.accept(scenario.publish("pupils", sharing=sharing))
+    assert scenario.grant(scenario.add_request(dataset="pupils")).status == "requested"
 
 
-def test_a_validity_may_be_as_long_as_the_setting_and_lie_in_the_future(stage: Stage) -> None:
+def test_validity_may_have_maximum_length_and_start_in_future(scenario: Scenario) -> None:
     longest_ms = 5 * 366 * DAY_MS
     starts = START_MS + DAY_MS
-    stage.requested(valid_from_ms=starts, valid_until_ms=starts + longest_ms)
-    beyond = wanted(valid_from_ms=starts, valid_until_ms=starts + longest_ms + 1)
-    assert stage.codes(stage.sign(CONSUMER, "grant.request", beyond)) == ["invalid-validity"]
+    scenario.add_request(valid_from_ms=starts, valid_until_ms=starts + longest_ms)
+    beyond = grant_request(valid_from_ms=starts, valid_until_ms=starts + longest_ms + 1)
+    assert scenario.codes(scenario.sign(CONSUMER, "grant.request", beyond)) == ["invalid-validity"]
 
 
-def test_a_validity_that_has_a_millisecond_left_is_accepted(stage: Stage) -> None:
-    ends = stage.time_ms + 1_001
-    assert stage.codes(stage.sign(CONSUMER, "grant.request", wanted(valid_until_ms=ends))) == []
+def test_validity_with_one_millisecond_left_is_accepted(scenario: Scenario) -> None:
+    ends = scenario.time_ms + 1_001
+    assert (
+        scenario.codes(scenario.sign(CONSUMER, "grant.request", grant_request(valid_until_ms=ends)))
+        == []
+    )
 
 
 @pytest.mark.parametrize(
@@ -200,17 +205,19 @@ def test_a_validity_that_has_a_millisecond_left_is_accepted(stage: Stage) -> Non
         (0, 10**8, "it ends at 8641790000000000 ms; "),
     ],
 )
-def test_the_detail_of_a_wrong_validity_names_the_cause_and_its_times(
-    stage: Stage, starts: int, ends: int, detail: str
+def test_invalid_validity_detail_reports_cause_and_times(
+    scenario: Scenario, starts: int, ends: int, detail: str
 ) -> None:
     days = {"valid_from_ms": starts, "valid_until_ms": ends}
-    asked = wanted(**{name: START_MS + day * DAY_MS for name, day in days.items()})
-    (refused,) = stage.execute(stage.sign(CONSUMER, "grant.request", asked)).refused
+    asked = grant_request(**{name: START_MS + day * DAY_MS for name, day in days.items()})
+    (refused,) = scenario.execute(scenario.sign(CONSUMER, "grant.request", asked)).refused
     assert refused.refusal.detail.startswith(detail)
 
 
-def test_a_closed_dataset_keeps_the_grants_it_has(stage: Stage) -> None:
+def test_closing_dataset_keeps_existing_grants(scenario: Scenario) -> None:
     body = offer(sharing="closed")
-    stage.accept(stage.sign(PROVIDER, "dataset.change", body, document=description()))
-    assert stage.codes(stage.sign(CONSUMER, "grant.request", wanted())) == ["not-shared"]
-    stage.accept(stage.receipts())
+    scenario.accept(scenario.sign(PROVIDER, "dataset.change", body, document=description()))
+    assert scenario.codes(scenario.sign(CONSUMER, "grant.request", grant_request())) == [
+        "not-shared"
+    ]
+    scenario.accept(scenario.receipts())

@@ -1,30 +1,30 @@
-"""A grant's disclosure: the exchanges that persons see, and from when on."""
+"""Tests for disclosure modes: which exchanges data subjects see, and from when."""
 
 import msgspec
 import pytest
 
 from contracts.membership import ChangeSetting
 from contracts.usage_index import is_disclosed
-from unit.contracts.acts import amendment, deferral, deferred
-from unit.contracts.council import Council
-from unit.contracts.harness import CONSUMER, DAY_MS, PROVIDER, Stage
+from unit.contracts.builders import add_deferred_grant, amendment, deferral
+from unit.contracts.governance_harness import GovernanceScenario
+from unit.contracts.harness import CONSUMER, DAY_MS, PROVIDER, Scenario
 
 
-def test_a_deferral_ends_by_itself_and_never_for_an_earlier_index(stage: Stage) -> None:
-    grant_id = deferred(stage)
-    ends_ms = stage.grant(grant_id).disclosed_from_ms
-    assert not is_disclosed(stage.grant(grant_id), ends_ms - 1)
-    assert is_disclosed(stage.grant(grant_id), ends_ms)
-    assert is_disclosed(stage.grant(), 0)
+def test_deferral_expires_automatically_but_not_for_earlier_index(scenario: Scenario) -> None:
+    grant_id = add_deferred_grant(scenario)
+    ends_ms = scenario.grant(grant_id).disclosed_from_ms
+    assert not is_disclosed(scenario.grant(grant_id), ends_ms - 1)
+    assert is_disclosed(scenario.grant(grant_id), ends_ms)
+    assert is_disclosed(scenario.grant(), 0)
 
 
 @pytest.mark.parametrize("days", [1, 5], ids=["earlier", "later"])
-def test_a_decider_moves_the_end_with_a_reason(stage: Stage, days: int) -> None:
-    grant_id = deferred(stage, days=3)
-    before = stage.grant(grant_id)
-    moved = deferral(stage, grant_id, days=days)
-    stage.accept(moved)
-    known = stage.grant(grant_id)
+def test_approver_moves_end_of_deferral_with_reason(scenario: Scenario, days: int) -> None:
+    grant_id = add_deferred_grant(scenario, days=3)
+    before = scenario.grant(grant_id)
+    moved = deferral(scenario, grant_id, days=days)
+    scenario.accept(moved)
+    known = scenario.grant(grant_id)
     assert known.deferral is not None
     assert known.deferral.reason == "a witness is still to be heard"
     assert known.deferral.event.department == PROVIDER
@@ -33,52 +33,52 @@ def test_a_decider_moves_the_end_with_a_reason(stage: Stage, days: int) -> None:
     assert known.events.count == before.events.count + 1
 
 
-def test_one_decider_hides_no_exchange_for_longer_than_the_setting(stage: Stage) -> None:
-    grant_id = deferred(stage, days=366)
-    stage.execute(time_ms=stage.time_ms + 365 * DAY_MS)
-    assert stage.codes(deferral(stage, grant_id, days=366)) == ["invalid-disclosure"]
-    known = stage.grant(grant_id)
+def test_one_approver_cannot_defer_beyond_maximum(scenario: Scenario) -> None:
+    grant_id = add_deferred_grant(scenario, days=366)
+    scenario.execute(time_ms=scenario.time_ms + 365 * DAY_MS)
+    assert scenario.codes(deferral(scenario, grant_id, days=366)) == ["invalid-disclosure"]
+    known = scenario.grant(grant_id)
     assert known.deferral is None
 
 
-def test_an_end_may_come_earlier_also_if_the_setting_is_shorter_now() -> None:
-    council = Council()
-    grant_id = deferred(council, days=300)
-    council.decide_to(ChangeSetting("deferral-max-ms", DAY_MS))
-    council.execute(time_ms=council.time_ms + 100 * DAY_MS)
-    assert council.codes(deferral(council, grant_id, days=250)) == ["invalid-disclosure"]
-    council.accept(deferral(council, grant_id, days=10))
+def test_deferral_can_be_shortened_after_maximum_is_lowered() -> None:
+    governance = GovernanceScenario()
+    grant_id = add_deferred_grant(governance, days=300)
+    governance.pass_proposal(ChangeSetting("deferral-max-ms", DAY_MS))
+    governance.execute(time_ms=governance.time_ms + 100 * DAY_MS)
+    assert governance.codes(deferral(governance, grant_id, days=250)) == ["invalid-disclosure"]
+    governance.accept(deferral(governance, grant_id, days=10))
 
 
-def test_a_renewal_keeps_the_disclosure_also_when_the_deferral_was_moved(stage: Stage) -> None:
-    grant_id = deferred(stage)
-    stage.accept(deferral(stage, grant_id))
-    ends_ms = stage.grant(grant_id).disclosed_from_ms
-    kept = stage.grant(grant_id).request
+def test_renewal_keeps_disclosure_after_deferral_was_moved(scenario: Scenario) -> None:
+    grant_id = add_deferred_grant(scenario)
+    scenario.accept(deferral(scenario, grant_id))
+    ends_ms = scenario.grant(grant_id).disclosed_from_ms
+    kept = scenario.grant(grant_id).request
     again = amendment(
-        stage,
+        scenario,
         grant_id=grant_id,
         valid_until_ms=kept.valid_until_ms + DAY_MS,
         disclosure=kept.disclosure,
         deferred_until_ms=kept.deferred_until_ms,
     )
-    stage.accept(again, stage.reply(PROVIDER, "approve", grant_id, version=2))
-    renewed = stage.grant(grant_id)
+    scenario.accept(again, scenario.reply(PROVIDER, "approve", grant_id, version=2))
+    renewed = scenario.grant(grant_id)
     assert renewed.version == 2
     assert renewed.disclosed_from_ms == ends_ms
 
 
-def test_a_part_is_approved_with_the_disclosure_that_was_requested(stage: Stage) -> None:
-    until_ms = stage.time_ms + DAY_MS
-    grant_id = stage.requested(disclosure="deferred", deferred_until_ms=until_ms)
-    stage.accept(stage.approve_part(PROVIDER, grant_id, fields=("person",)))
-    allowed = stage.grant(grant_id).request
+def test_partial_approval_keeps_requested_disclosure(scenario: Scenario) -> None:
+    until_ms = scenario.time_ms + DAY_MS
+    grant_id = scenario.add_request(disclosure="deferred", deferred_until_ms=until_ms)
+    scenario.accept(scenario.approve_part(PROVIDER, grant_id, fields=("person",)))
+    allowed = scenario.grant(grant_id).request
     assert (allowed.fields, allowed.disclosure) == (("person",), "deferred")
     assert allowed.deferred_until_ms == until_ms
 
 
-def test_a_grant_for_comparisons_is_folded(stage: Stage) -> None:
-    known = stage.grant(stage.granted(disclosure="folded"))
+def test_comparison_grant_uses_folded_disclosure(scenario: Scenario) -> None:
+    known = scenario.grant(scenario.add_grant(disclosure="folded"))
     assert (known.request.disclosure, known.disclosed_from_ms) == ("folded", 0)
     open_one = msgspec.structs.replace(known.request, disclosure="open")
-    assert stage.codes(stage.sign(CONSUMER, "grant.request", open_one)) == []
+    assert scenario.codes(scenario.sign(CONSUMER, "grant.request", open_one)) == []

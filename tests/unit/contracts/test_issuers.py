@@ -1,4 +1,4 @@
-"""Sign-in issuers that ballots name, replace and end."""
+"""Tests for adding, replacing and removing sign-in issuers by governance vote."""
 
 import msgspec
 import pytest
@@ -16,43 +16,45 @@ from contracts.issuers import (
 from contracts.issuers import issuer_from_json as read
 from contracts.membership import AddIssuer, RemoveIssuer
 from ledger.errors import Malformed
-from unit.contracts.council import Council
+from unit.contracts.governance_harness import GovernanceScenario
 
 
-def test_ballots_name_an_issuer_replace_its_keys_and_end_it() -> None:
-    council, issuer = Council(), sign_in_issuer("health")
-    council.decide_to(AddIssuer(issuer))
-    assert (get_issuers(council.state), get_portal_departments(council.state)) == (
+def test_votes_add_issuer_replace_its_keys_and_remove_it() -> None:
+    governance, issuer = GovernanceScenario(), sign_in_issuer("health")
+    governance.pass_proposal(AddIssuer(issuer))
+    assert (get_issuers(governance.state), get_portal_departments(governance.state)) == (
         (issuer,),
         {"health"},
     )
     key = IssuerKey("2028", "EdDSA", signer("the next key").public_key)
     renewed = msgspec.structs.replace(issuer, keys=(key,))
-    council.decide_to(AddIssuer(renewed))
-    assert get_issuers(council.state) == (renewed,)
-    council.decide_to(RemoveIssuer(issuer.url))
-    assert get_issuers(council.state) == ()
+    governance.pass_proposal(AddIssuer(renewed))
+    assert get_issuers(governance.state) == (renewed,)
+    governance.pass_proposal(RemoveIssuer(issuer.url))
+    assert get_issuers(governance.state) == ()
 
 
-def test_as_many_issuers_count_as_are_allowed() -> None:
-    council, issuer = Council(), sign_in_issuer("health")
+def test_issuer_count_is_limited() -> None:
+    governance, issuer = GovernanceScenario(), sign_in_issuer("health")
     for number in range(ISSUERS_MAX):
-        council.decide_to(AddIssuer(msgspec.structs.replace(issuer, url=f"https://id{number}")))
-    one_more = council.proposal(AddIssuer(issuer))
-    assert council.codes(one_more) == ["limit-reached"]
+        governance.pass_proposal(
+            AddIssuer(msgspec.structs.replace(issuer, url=f"https://id{number}"))
+        )
+    one_more = governance.proposal(AddIssuer(issuer))
+    assert governance.codes(one_more) == ["limit-reached"]
 
 
 @pytest.mark.parametrize("algorithm", id_tokens.KEYS)
-def test_a_published_key_comes_back_as_it_was(algorithm: str) -> None:
+def test_published_key_round_trips(algorithm: str) -> None:
     key = id_tokens.KEYS[algorithm]
     named = id_tokens.issuer_json(key, portals=[{"department": "health", "client_id": "my-data"}])
     issuer = read(named)
     assert [each.algorithm for each in issuer.keys] == [algorithm]
     assert read(issuer_to_json(issuer)) == issuer
-    Council().decide_to(AddIssuer(issuer))
+    GovernanceScenario().pass_proposal(AddIssuer(issuer))
 
 
-def changed(**changes: object) -> Issuer:
+def issuer_with(**changes: object) -> Issuer:
     return msgspec.structs.replace(sign_in_issuer("health"), **changes)
 
 
@@ -62,18 +64,18 @@ KEY = sign_in_issuer().keys[0]
 @pytest.mark.parametrize(
     ("issuer", "code"),
     [
-        (changed(keys=(KEY, KEY)), "invalid-issuer"),
-        (changed(keys=(IssuerKey("", "EdDSA", bytes(32)),)), "invalid-issuer"),
-        (changed(keys=(IssuerKey("", "RS256", b"\xff" * 255),)), "invalid-issuer"),
-        (changed(keys=(IssuerKey("", "RS256", b"\x7f" * 256),)), "invalid-issuer"),
-        (changed(represented_until_claim=""), "invalid-issuer"),
+        (issuer_with(keys=(KEY, KEY)), "invalid-issuer"),
+        (issuer_with(keys=(IssuerKey("", "EdDSA", bytes(32)),)), "invalid-issuer"),
+        (issuer_with(keys=(IssuerKey("", "RS256", b"\xff" * 255),)), "invalid-issuer"),
+        (issuer_with(keys=(IssuerKey("", "RS256", b"\x7f" * 256),)), "invalid-issuer"),
+        (issuer_with(represented_until_claim=""), "invalid-issuer"),
         (sign_in_issuer("housing", "health"), "invalid-issuer"),
         (sign_in_issuer("nobody"), "unknown-department"),
     ],
 )
-def test_a_faulty_issuer_is_refused(issuer: Issuer, code: str) -> None:
-    council = Council()
-    assert council.codes(council.proposal(AddIssuer(issuer))) == [code]
+def test_invalid_issuer_is_refused(issuer: Issuer, code: str) -> None:
+    governance = GovernanceScenario()
+    assert governance.codes(governance.proposal(AddIssuer(issuer))) == [code]
 
 
 @pytest.mark.parametrize(
@@ -87,6 +89,6 @@ def test_a_faulty_issuer_is_refused(issuer: Issuer, code: str) -> None:
         {"kty": "OKP", "crv": "Ed25519"},
     ],
 )
-def test_a_key_of_another_kind_is_named(jwk: dict[str, object]) -> None:
+def test_unsupported_key_type_is_reported(jwk: dict[str, object]) -> None:
     with pytest.raises(Malformed, match="issuer's key"):
         read(id_tokens.issuer_json() | {"keys": {"keys": [jwk]}})

@@ -1,4 +1,4 @@
-"""Limits that a header decides: hours of the day, rate, and what a version has used."""
+"""Tests for limits enforced from record headers: hours, rate and per-version totals."""
 
 from itertools import pairwise
 
@@ -8,12 +8,12 @@ from hypothesis import strategies as st
 from support.factories import START_MS
 
 from contracts.limits import Counts, Hours, Limits, Rate
-from unit.contracts.acts import amendment
-from unit.contracts.harness import DAY_MS, PROVIDER, Stage
+from unit.contracts.builders import amendment
+from unit.contracts.harness import DAY_MS, PROVIDER, Scenario
 
 MINUTE_MS = 60_000
 MONDAY_MS = 1_790_000_000_000 - 1_790_000_000_000 % 86_400_000
-"""Midnight before START_MS, in UTC."""
+"""Midnight UTC before START_MS."""
 
 
 @pytest.mark.parametrize(
@@ -34,41 +34,41 @@ MONDAY_MS = 1_790_000_000_000 - 1_790_000_000_000 % 86_400_000
         (Hours(0, 1_440, "+00:00"), 1_439, True),
     ],
 )
-def test_hours_are_local_and_may_pass_midnight(hours: Hours, minute: int, inside: bool) -> None:
+def test_hours_are_local_and_may_span_midnight(hours: Hours, minute: int, inside: bool) -> None:
     assert hours.contains(MONDAY_MS + minute * MINUTE_MS) is inside
     assert hours.contains(MONDAY_MS + minute * MINUTE_MS + MINUTE_MS - 1) is inside
 
 
-def test_a_rate_counts_in_windows_that_begin_at_multiples_of_their_length(stage: Stage) -> None:
-    grant_id = stage.granted(rate=Rate(2, 60_000), exchanges_max=0)
+def test_rate_limit_uses_aligned_fixed_windows(scenario: Scenario) -> None:
+    grant_id = scenario.add_grant(rate=Rate(2, 60_000), exchanges_max=0)
     start = START_MS - START_MS % 60_000 + 600_000
-    assert stage.codes(stage.receipts(2, grant_id=grant_id), time_ms=start + 59_999) == []
-    assert stage.codes(stage.receipts(grant_id=grant_id), time_ms=start + 59_999) == [
+    assert scenario.codes(scenario.receipts(2, grant_id=grant_id), time_ms=start + 59_999) == []
+    assert scenario.codes(scenario.receipts(grant_id=grant_id), time_ms=start + 59_999) == [
         "rate-exceeded"
     ]
-    assert stage.codes(stage.receipts(grant_id=grant_id), time_ms=start + 60_000) == []
-    known = stage.grant(grant_id)
+    assert scenario.codes(scenario.receipts(grant_id=grant_id), time_ms=start + 60_000) == []
+    known = scenario.grant(grant_id)
     assert (known.window, known.in_window) == ((start + 60_000) // 60_000, 1)
-    assert stage.codes(stage.receipts(2, grant_id=grant_id), time_ms=start + 60_001) == [
+    assert scenario.codes(scenario.receipts(2, grant_id=grant_id), time_ms=start + 60_001) == [
         "rate-exceeded"
     ]
 
 
-def test_a_receipt_counts_within_the_hours_of_its_block(stage: Stage) -> None:
+def test_hours_are_checked_against_block_time(scenario: Scenario) -> None:
     minute = START_MS % 86_400_000 // MINUTE_MS
     until = minute + 30
-    grant_id = stage.granted(hours=Hours(minute, until, "+00:00"))
+    grant_id = scenario.add_grant(hours=Hours(minute, until, "+00:00"))
     end = START_MS - START_MS % 86_400_000 + until * MINUTE_MS
-    before, after = stage.receipts(grant_id=grant_id), stage.receipts(grant_id=grant_id)
-    assert stage.codes(before, time_ms=end - 1) == []
-    assert stage.codes(after, time_ms=end) == ["outside-hours"]
+    before, after = scenario.receipts(grant_id=grant_id), scenario.receipts(grant_id=grant_id)
+    assert scenario.codes(before, time_ms=end - 1) == []
+    assert scenario.codes(after, time_ms=end) == ["outside-hours"]
 
 
 COUNTS = st.builds(Counts, st.integers(0, 9), st.integers(0, 9), st.integers(0, 9))
 
 
 @given(COUNTS, COUNTS, st.tuples(st.integers(0, 9), st.integers(0, 9), st.integers(0, 9)))
-def test_a_limit_is_passed_exactly_when_the_sum_is_beyond_it(
+def test_limit_is_exceeded_only_when_total_is_above_it(
     used: Counts, more: Counts, most: tuple[int, int, int]
 ) -> None:
     limits = Limits(*most)
@@ -78,16 +78,16 @@ def test_a_limit_is_passed_exactly_when_the_sum_is_beyond_it(
     assert (limits.check_quotas(used, more, name="x") is not None) is passed
 
 
-def test_what_is_derived_is_let_through_while_its_origins_stand(stage: Stage) -> None:
-    from unit.contracts.acts import shared_onward
+def test_derived_dataset_is_served_while_origin_grants_are_valid(scenario: Scenario) -> None:
+    from unit.contracts.builders import share_onward
 
-    origin, grant_id = shared_onward(stage)
-    stage.accept(stage.receipts(grant_id=grant_id, department="housing"))
-    stage.accept(stage.decide(PROVIDER, "suspend", origin))
-    late = stage.receipts(grant_id=grant_id, department="housing")
-    assert stage.codes(late) == ["origin-grant-invalid"]
-    stage.accept(stage.decide(PROVIDER, "resume", origin))
-    stage.accept(stage.receipts(grant_id=grant_id, department="housing"))
+    origin, grant_id = share_onward(scenario)
+    scenario.accept(scenario.receipts(grant_id=grant_id, department="housing"))
+    scenario.accept(scenario.decide(PROVIDER, "suspend", origin))
+    late = scenario.receipts(grant_id=grant_id, department="housing")
+    assert scenario.codes(late) == ["origin-grant-invalid"]
+    scenario.accept(scenario.decide(PROVIDER, "resume", origin))
+    scenario.accept(scenario.receipts(grant_id=grant_id, department="housing"))
 
 
 HOURS = st.builds(
@@ -96,12 +96,12 @@ HOURS = st.builds(
 
 
 @given(HOURS, HOURS)
-def test_shared_hours_are_those_that_both_contain(first: Hours, second: Hours) -> None:
+def test_combined_hours_are_intersection(first: Hours, second: Hours) -> None:
     def contained(hours: Hours) -> list[bool]:
         return [hours.contains(minute * MINUTE_MS) for minute in range(1_440)]
 
     if first.from_minute == first.until_minute or second.from_minute == second.until_minute:
-        return  # no limits have such hours
+        return  # Limits never contain such hours.
     both = [x and y for x, y in zip(contained(first), contained(second), strict=True)]
     shared = first.intersect(second)
     if isinstance(shared, Hours):
@@ -110,7 +110,7 @@ def test_shared_hours_are_those_that_both_contain(first: Hours, second: Hours) -
         assert sum(x and not y for x, y in pairwise([both[-1], *both])) != 1
 
 
-def test_shared_limits_are_the_tighter_ones() -> None:
+def test_combined_limits_are_the_stricter_ones() -> None:
     first = Limits(exchanges_max=5, rate=Rate(10, 60_000), subjects_named=True)
     second = Limits(exchanges_max=9, rows_max=20, rate=Rate(3, 60_000))
     both = Limits(exchanges_max=5, rows_max=20, rate=Rate(3, 60_000), subjects_named=True)
@@ -118,25 +118,25 @@ def test_shared_limits_are_the_tighter_ones() -> None:
     assert first.intersect(Limits()) == first
 
 
-def test_a_renewal_begins_its_rate_anew(stage: Stage) -> None:
-    grant_id = stage.granted(rate=Rate(2, DAY_MS))
-    stage.accept(stage.receipts(2, grant_id=grant_id))
-    stage.accept(amendment(stage, grant_id=grant_id, rate=Rate(3, DAY_MS)))
-    stage.accept(stage.reply(PROVIDER, "approve", grant_id, version=2))
-    stage.accept(stage.receipts(3, grant_id=grant_id, version=2))
-    assert stage.codes(stage.receipts(grant_id=grant_id, version=2)) == ["rate-exceeded"]
+def test_renewal_resets_rate_limit(scenario: Scenario) -> None:
+    grant_id = scenario.add_grant(rate=Rate(2, DAY_MS))
+    scenario.accept(scenario.receipts(2, grant_id=grant_id))
+    scenario.accept(amendment(scenario, grant_id=grant_id, rate=Rate(3, DAY_MS)))
+    scenario.accept(scenario.reply(PROVIDER, "approve", grant_id, version=2))
+    scenario.accept(scenario.receipts(3, grant_id=grant_id, version=2))
+    assert scenario.codes(scenario.receipts(grant_id=grant_id, version=2)) == ["rate-exceeded"]
 
 
-def test_neither_hours_nor_rate_bind_receipts_of_data_that_is_carried_elsewhere(
-    stage: Stage,
+def test_hours_and_rate_do_not_apply_to_external_delivery(
+    scenario: Scenario,
 ) -> None:
-    stage.accept(stage.publish("archive", delivery="external"))
+    scenario.accept(scenario.publish("archive", delivery="external"))
     minute = START_MS % DAY_MS // MINUTE_MS
     limits = {"hours": Hours(minute, minute + 1, "+00:00"), "rate": Rate(1, DAY_MS)}
-    grant_id = stage.granted(dataset="archive", **limits)
-    evening_ms = stage.time_ms + 10 * MINUTE_MS
-    assert stage.codes(stage.receipts(5, grant_id=grant_id), time_ms=evening_ms) == []
-    assert stage.grant(grant_id).request.limits.rate == Rate(1, DAY_MS)
-    assert stage.codes(stage.receipts(grant_id=grant_id)) == ["exchanges-exhausted"]
-    stage.accept(stage.decide(PROVIDER, "revoke", grant_id))
-    assert stage.codes(stage.receipts(grant_id=grant_id)) == ["grant-revoked"]
+    grant_id = scenario.add_grant(dataset="archive", **limits)
+    evening_ms = scenario.time_ms + 10 * MINUTE_MS
+    assert scenario.codes(scenario.receipts(5, grant_id=grant_id), time_ms=evening_ms) == []
+    assert scenario.grant(grant_id).request.limits.rate == Rate(1, DAY_MS)
+    assert scenario.codes(scenario.receipts(grant_id=grant_id)) == ["exchanges-exhausted"]
+    scenario.accept(scenario.decide(PROVIDER, "revoke", grant_id))
+    assert scenario.codes(scenario.receipts(grant_id=grant_id)) == ["grant-revoked"]

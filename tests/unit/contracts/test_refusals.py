@@ -1,7 +1,7 @@
-"""Every code in the table of refusals has a case that provokes it, and each case is run here.
+"""Runs the `refused_by_*` cases and checks that they cover every refusal code.
 
-The two codes that only a provider's gateway gives come from `exchanges.check_exchange_request`, on
-a request instead of a record.
+Codes that only a provider's gateway returns are triggered through
+`exchanges.check_exchange_request`, with a request instead of a record.
 """
 
 import msgspec
@@ -15,22 +15,22 @@ from contracts.registry import CONTRACTS, Contract
 from contracts.state import Context
 from ledger.codec import Decoder
 from ledger.records import Record
-from unit.contracts.council import Council
+from unit.contracts.governance_harness import GovernanceScenario
 from unit.contracts.harness import (
     CONSUMER,
     PROVIDER,
     PURPOSE,
-    STRANGER,
-    Stage,
+    THIRD_PARTY,
+    Scenario,
     description,
+    fake_id,
     items_of,
     lines_of,
     offer,
     receipt,
-    token,
 )
 from unit.contracts.refused_by_governance import ALL_CASES
-from unit.contracts.refused_by_machine import Case
+from unit.contracts.refused_by_state_machine import Case
 
 PROVIDER_SIDE = (
     "delivered-externally",
@@ -39,36 +39,38 @@ PROVIDER_SIDE = (
     "subjects-exhausted",
     "query-refused",
 )
-"""Codes that no contract gives, for a contract sees no query; the last three come from the gateway,
-which reads it (`tests/integration/test_refused_exchanges.py`)."""
+"""Codes that no contract returns, because contracts never see the query.
+
+The last three come from the gateway (see `tests/integration/test_refused_exchanges.py`).
+"""
 
 SMALL_BLOCKS = Consortium(settings=(("records-per-block", 2),))
 
 
-def _fails(context: Context, body: object) -> Refusal | None:
+def _write_then_raise(context: Context, body: object) -> Refusal | None:
     context.state.put(b"half", b"done")
     raise ValueError("a mistake in a contract")
 
 
 @pytest.fixture
 def failing_contract(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A kind whose contract writes and then fails."""
+    """Register a record kind whose contract writes to the state and then raises."""
     form = Decoder(DatasetWithdraw, what="test", bytes_max=4096)
-    monkeypatch.setitem(CONTRACTS, "test.fails", Contract(form, _fails, None))
+    monkeypatch.setitem(CONTRACTS, "test.fails", Contract(form, _write_then_raise, None))
 
 
 @pytest.mark.usefixtures("failing_contract")
 @pytest.mark.parametrize(
     ("code", "case"), ALL_CASES, ids=[f"{code}: {case.__name__}" for code, case in ALL_CASES]
 )
-def test_a_record_is_refused_for_its_reason_and_changes_nothing(code: str, case: Case) -> None:
-    stage = Council(SMALL_BLOCKS)
-    given = case(stage)
+def test_record_is_refused_with_expected_code_and_changes_nothing(code: str, case: Case) -> None:
+    scenario = GovernanceScenario(SMALL_BLOCKS)
+    given = case(scenario)
     *before, sent = given if isinstance(given, tuple) else (given,)
-    after = stage.sign("transport", "dataset.publish", offer("trips"), document=description())
-    without = stage.fork().accept(*before, after)
-    block = stage.execute(*before, sent, after)
-    stage.verify()
+    after = scenario.sign("transport", "dataset.publish", offer("trips"), document=description())
+    without = scenario.fork().accept(*before, after)
+    block = scenario.execute(*before, sent, after)
+    scenario.verify()
     record_id = sent.record_id if isinstance(sent, Record) else None
     assert [(each.record_id, each.refusal.code) for each in block.refused] == [(record_id, code)]
     assert block.accepted == without.accepted == (*before, after)
@@ -80,48 +82,48 @@ def test_a_record_is_refused_for_its_reason_and_changes_nothing(code: str, case:
 
 
 @pytest.mark.parametrize("kind", ["acknowledgements", "voids", "denials"])
-def test_every_kind_of_batch_wants_its_lines_sorted(stage: Stage, kind: str) -> None:
-    line = lines_of({stage.grant_id: [receipt(1)]})[0]
-    items = 2 * items_of({stage.grant_id: [receipt(1)]})
-    record = stage.sign(PROVIDER, f"exchange.{kind}", [[line, line]], items=items)
-    assert stage.codes(record) == ["invalid-lines"]
+def test_every_batch_kind_requires_sorted_lines(scenario: Scenario, kind: str) -> None:
+    line = lines_of({scenario.grant_id: [receipt(1)]})[0]
+    items = 2 * items_of({scenario.grant_id: [receipt(1)]})
+    record = scenario.sign(PROVIDER, f"exchange.{kind}", [[line, line]], items=items)
+    assert scenario.codes(record) == ["invalid-lines"]
 
 
-def asked(stage: Stage, **changes: object) -> ExchangeRequest:
-    """What the consumer's node sends to the provider's, within its grant."""
+def exchange_request(scenario: Scenario, **changes: object) -> ExchangeRequest:
+    """Build an exchange request within the scenario's grant."""
     request = ExchangeRequest(
         version=1,
-        ledger_id=stage.city.ledger_id,
-        grant_id=stage.grant_id,
-        exchange_id=token("exchange"),
+        ledger_id=scenario.city.ledger_id,
+        grant_id=scenario.grant_id,
+        exchange_id=fake_id("exchange"),
         consumer=CONSUMER,
         actor=bytes(32),
         grant_version=1,
         purpose=PURPOSE,
         fields=("person",),
         query=b"{}",
-        request_blinding=token("blinding"),
-        case=token("case"),
-        created_ms=stage.time_ms,
+        request_blinding=fake_id("blinding"),
+        case=fake_id("case"),
+        created_ms=scenario.time_ms,
     )
     return msgspec.structs.replace(request, **changes)
 
 
-def admitted(stage: Stage, provider: str = PROVIDER, **changes: object) -> str | None:
-    """The code with which the provider has to deny the request; None if it may serve it."""
+def denial_code(scenario: Scenario, provider: str = PROVIDER, **changes: object) -> str | None:
+    """Return the code with which the provider must deny the request, or None."""
     refusal = check_exchange_request(
-        stage.state,
-        stage.grant(),
-        asked(stage, **changes),
+        scenario.state,
+        scenario.grant(),
+        exchange_request(scenario, **changes),
         provider=provider,
-        time_ms=stage.time_ms,
+        time_ms=scenario.time_ms,
     )
     return None if refusal is None else refusal.code
 
 
 GATEWAY_CASES = {
-    "not-the-provider": {"provider": STRANGER},
-    "not-the-consumer": {"consumer": STRANGER},
+    "not-the-provider": {"provider": THIRD_PARTY},
+    "not-the-consumer": {"consumer": THIRD_PARTY},
     "version-mismatch": {"grant_version": 2},
     "purpose-mismatch": {"purpose": "dpv:ScientificResearch"},
     "field-not-granted": {"fields": ("insured", "person")},
@@ -129,33 +131,33 @@ GATEWAY_CASES = {
 
 
 @pytest.mark.parametrize(("code", "changes"), GATEWAY_CASES.items(), ids=list(GATEWAY_CASES))
-def test_a_provider_denies_a_request_for_its_reason(
-    stage: Stage, code: str, changes: dict[str, object]
+def test_provider_denies_request_with_expected_code(
+    scenario: Scenario, code: str, changes: dict[str, object]
 ) -> None:
-    assert admitted(stage) is None
-    assert admitted(stage, **changes) == code
+    assert denial_code(scenario) is None
+    assert denial_code(scenario, **changes) == code
 
 
-def test_a_provider_denies_what_a_receipt_would_be_refused_for(stage: Stage) -> None:
-    stage.accept(stage.receipts(5))
-    assert admitted(stage) == "exchanges-exhausted"
-    stage.accept(stage.decide(PROVIDER, "revoke"))
-    assert admitted(stage) == "grant-revoked"
+def test_provider_denies_request_whose_receipt_would_be_refused(scenario: Scenario) -> None:
+    scenario.accept(scenario.receipts(5))
+    assert denial_code(scenario) == "exchanges-exhausted"
+    scenario.accept(scenario.decide(PROVIDER, "revoke"))
+    assert denial_code(scenario) == "grant-revoked"
 
 
-def test_every_code_of_the_table_has_a_test() -> None:
+def test_every_refusal_code_has_test_case() -> None:
     by_contracts = {code for code, _ in ALL_CASES}
     assert by_contracts.isdisjoint(PROVIDER_SIDE)
     assert by_contracts | set(PROVIDER_SIDE) == set(REFUSALS)
     assert tuple(REFUSALS)[-5:] == PROVIDER_SIDE
 
 
-def test_every_code_says_what_it_means_and_what_to_do() -> None:
+def test_every_refusal_code_has_meaning_and_remedy() -> None:
     for code, explanation in REFUSALS.items():
         assert code == code.lower() and " " not in code
         assert explanation.meaning.endswith(".") and explanation.remedy.endswith(".")
 
 
-def test_a_code_outside_the_table_cannot_be_given() -> None:
+def test_unregistered_refusal_code_raises() -> None:
     with pytest.raises(AssertionError, match="not in the table"):
         Refusal("no-reason", "")

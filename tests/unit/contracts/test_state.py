@@ -1,4 +1,4 @@
-"""The state: its keys, and one record's writes over a view."""
+"""Tests for state keys and the overlay that buffers a record's writes."""
 
 import pytest
 from hypothesis import given
@@ -15,7 +15,7 @@ NAMES = st.from_regex(r"[a-z0-9](?:[a-z0-9-]{0,4}[a-z0-9])?", fullmatch=True)
 DIGESTS = st.binary(min_size=32, max_size=32)
 
 
-def test_a_write_shows_in_the_overlay_and_not_in_the_view() -> None:
+def test_write_is_visible_in_overlay_but_not_in_view() -> None:
     view = {b"a": b"1", b"b": b"2"}
     overlay = Overlay(view)
     overlay.put(b"a", b"3")
@@ -24,14 +24,16 @@ def test_a_write_shows_in_the_overlay_and_not_in_the_view() -> None:
     assert (overlay.writes, overlay.items) == ({b"a": b"3"}, [])
 
 
-def test_an_empty_value_hides_what_the_view_has() -> None:
+def test_empty_value_hides_underlying_value() -> None:
     overlay = Overlay({b"a": b"1"})
     overlay.put(b"a", b"")
     assert overlay.get(b"a") == b""
 
 
 @given(st.lists(st.lists(st.binary(max_size=3), max_size=5), max_size=6))
-def test_items_are_numbered_on_and_rebuild_the_head(batches: list[list[bytes]]) -> None:
+def test_appended_items_are_numbered_consecutively_and_match_head(
+    batches: list[list[bytes]],
+) -> None:
     stored: dict[bytes, bytes] = {}
     items: list[bytes] = []
     for batch in batches:
@@ -53,7 +55,7 @@ class Number(Format, frozen=True):
 
 NUMBER: Decoder[Number] = Decoder(Number, what="number", bytes_max=16)
 
-ACTS = st.lists(
+OPERATIONS = st.lists(
     st.tuples(
         st.sampled_from(("put", "value", "read", "get", "append", "keep", "drop", "block")),
         st.sampled_from((b"a", b"b", b"c")),
@@ -63,9 +65,9 @@ ACTS = st.lists(
 )
 
 
-@given(ACTS)
-def test_a_dropped_record_leaves_nothing_and_a_kept_one_everything(acts) -> None:
-    """Against a model that copies everything before each record, over several blocks."""
+@given(OPERATIONS)
+def test_overlay_commits_or_discards_all_writes_of_record(acts) -> None:
+    """Compare over several blocks with a model that copies the state before each record."""
     view = {b"a": encode(Number(7))}
     decoded: dict[bytes, object] = {}
     everything: dict[bytes, list[bytes]] = {}
@@ -112,12 +114,12 @@ def test_a_dropped_record_leaves_nothing_and_a_kept_one_everything(acts) -> None
             assert matches_head(EMPTY_LIST if head is None else parse_list_head(head), listed)
 
 
-def test_a_damaged_head_is_no_mistake_of_the_contract() -> None:
+def test_corrupt_list_head_raises_malformed() -> None:
     with pytest.raises(Malformed):
         Overlay({b"list/x": b"\xc1"}).append(b"list/x", [b"item"])
 
 
-def test_a_record_may_cause_so_many_operations_and_no_more() -> None:
+def test_state_operations_per_record_are_limited() -> None:
     overlay = Overlay({})
     for _ in range(STATE_OPERATIONS_MAX):
         overlay.get(b"a")
@@ -126,7 +128,7 @@ def test_a_record_may_cause_so_many_operations_and_no_more() -> None:
 
 
 @given(NAMES, NAMES, NAMES, NAMES, DIGESTS, DIGESTS)
-def test_no_two_things_share_a_key(
+def test_state_keys_do_not_collide(
     first: str, second: str, third: str, fourth: str, one: bytes, other: bytes
 ) -> None:
     pairs = sorted({(first, second), (third, fourth), (first, fourth), (second, first)})
@@ -158,7 +160,7 @@ def test_no_two_things_share_a_key(
     assert len(keys) == len(set(keys))
 
 
-def test_a_context_reads_settings_and_insists_on_those_of_genesis() -> None:
+def test_context_reads_settings_and_requires_genesis_settings() -> None:
     view = {b"setting/record-skew-ms": (5_000).to_bytes(8, "big")}
     context = Context(
         ledger_id=bytes(32),

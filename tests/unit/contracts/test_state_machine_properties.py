@@ -1,7 +1,8 @@
-"""What holds for every ledger: found by ledgers that Hypothesis writes.
+"""Property-based tests of invariants that every ledger must satisfy.
 
-An `Act` says what somebody tries, sensible or not; `played` turns acts into signed records on a
-stage with three grants. Acts name grants by number, so that one list of acts plays on any stage.
+Hypothesis generates `Operation`s, valid or not, and `sign_entries` turns them into records for a
+scenario with three grants. Operations refer to grants by index, so the same list can run on any
+such scenario.
 """
 
 from collections.abc import Sequence
@@ -18,29 +19,32 @@ from ledger.records import Record
 from ledger.types import Height
 from unit.contracts.harness import (
     CONSUMER,
-    PEOPLE,
+    DATASET,
     PROVIDER,
-    STRANGER,
-    Sent,
-    Stage,
+    THIRD_PARTY,
+    Scenario,
+    Submission,
     description,
-    judged,
+    grant_request,
     offer,
-    wanted,
+    to_candidate,
 )
 
 SHORT_MS = 20_000
-"""Validity of the second grant: short enough to end while a ledger is played."""
+"""Validity of the second grant, short enough to expire during a test."""
 
 
 @dataclass(frozen=True)
-class Act:
-    """One attempt. department: empty for the party whose part it is.
+class Operation:
+    """One attempted operation.
 
-    grant: which of the scene's grants. count: of items, or rows for receipts.
+    Attributes:
+        department: The signer, or empty for the party entitled to the operation.
+        grant: Index into the scenario's grants.
+        count: Number of items, or of rows for receipts.
     """
 
-    word: str
+    verb: str
     department: str
     grant: int
     count: int
@@ -68,9 +72,9 @@ WEIGHTS = {
     "end": 1,
     "nonsense": 1,
 }
-"""Words of acts, and how often each is tried: what ends a grant is rare."""
+"""Relative frequency of each verb. Those that end a grant are rare."""
 
-CONSUMERS_WORDS = (
+CONSUMER_VERBS = (
     "acknowledgements",
     "withdraw",
     "request",
@@ -79,159 +83,161 @@ CONSUMERS_WORDS = (
     "retract",
 )
 
-ACTS = st.builds(
-    Act,
-    word=st.sampled_from([word for word, weight in WEIGHTS.items() for _ in range(weight)]),
-    department=st.sampled_from(7 * [""] + [PROVIDER, CONSUMER, STRANGER]),
+OPERATIONS = st.builds(
+    Operation,
+    verb=st.sampled_from([verb for verb, weight in WEIGHTS.items() for _ in range(weight)]),
+    department=st.sampled_from(7 * [""] + [PROVIDER, CONSUMER, THIRD_PARTY]),
     grant=st.integers(0, 2),
     count=st.integers(1, 4),
     nonce=st.integers(0, 99),
 )
 
 BLOCKS = st.lists(
-    st.tuples(st.integers(-2_000, 12_000), st.lists(ACTS, min_size=2, max_size=8)),
+    st.tuples(st.integers(-2_000, 12_000), st.lists(OPERATIONS, min_size=2, max_size=8)),
     min_size=3,
     max_size=7,
 )
-"""Blocks: milliseconds since the block before, and what is in each."""
+"""Blocks as pairs of milliseconds since the previous block and operations."""
 
 
-class Scene(Stage):
-    """A stage with three grants: few exchanges, few rows for a short time, only requested."""
+class ThreeGrantScenario(Scenario):
+    """A scenario with an exchange-limited, a short row-limited and an unapproved grant."""
 
     def __init__(self) -> None:
         super().__init__()
-        small = self.granted(exchanges_max=2, rows_max=0)
-        short = self.granted(valid_until_ms=START_MS + SHORT_MS, exchanges_max=0, rows_max=5)
-        self.grant_ids = (small, short, self.requested(exchanges_max=0, rows_max=0))
+        small = self.add_grant(exchanges_max=2, rows_max=0)
+        short = self.add_grant(valid_until_ms=START_MS + SHORT_MS, exchanges_max=0, rows_max=5)
+        self.grant_ids = (small, short, self.add_request(exchanges_max=0, rows_max=0))
 
-    def record(self, act: Act) -> Sent:
-        """What the act sends; acts with one nonce of one department are replays of each other."""
-        sent = self._sent(act)
+    def record(self, operation: Operation) -> Submission:
+        """Sign an operation. Operations with the same department and nonce are replays."""
+        sent = self._build_record(operation)
         self.signed = 1_000 * (self.signed // 1_000 + 1)
         return sent
 
-    def _sent(self, act: Act) -> Sent:
-        self.signed = 1_000 + act.nonce
-        grant_id = self.grant_ids[act.grant]
-        by = act.department or (CONSUMER if act.word in CONSUMERS_WORDS else PROVIDER)
-        match act.word:
+    def _build_record(self, operation: Operation) -> Submission:
+        self.signed = 1_000 + operation.nonce
+        grant_id = self.grant_ids[operation.grant]
+        by = operation.department or (CONSUMER if operation.verb in CONSUMER_VERBS else PROVIDER)
+        match operation.verb:
             case "receipts":
-                version = self.grant(grant_id).version if act.count < 4 else 2
+                version = self.grant(grant_id).version if operation.count < 4 else 2
                 return self.receipts(
-                    1, rows=act.count, grant_id=grant_id, department=by, version=version
+                    1, rows=operation.count, grant_id=grant_id, department=by, version=version
                 )
             case "acknowledgements" | "voids" | "denials":
-                make = getattr(self, act.word)
-                sent: Record = make(act.count, grant_id=grant_id, department=by)
+                make = getattr(self, operation.verb)
+                sent: Record = make(operation.count, grant_id=grant_id, department=by)
                 return sent
             case "approve" | "accept" | "refuse" | "ask" | "answer" | "retract":
-                return self.reply(by, act.word, grant_id, version=1 + act.count // 2)
+                return self.reply(by, operation.verb, grant_id, version=1 + operation.count // 2)
             case "revoke" | "withdraw" | "suspend" | "resume":
-                return self.decide(by, act.word, grant_id)
+                return self.decide(by, operation.verb, grant_id)
             case "amend":
-                body = GrantAmend(grant_id, wanted(exchanges_max=act.count))
+                body = GrantAmend(grant_id, grant_request(exchanges_max=operation.count))
                 return self.sign(by, "grant.amend", body)
             case "request":
-                return self.sign(by, "grant.request", wanted(exchanges_max=act.count))
+                return self.sign(by, "grant.request", grant_request(exchanges_max=operation.count))
             case "publish":
-                body = offer(f"extra-{act.count}")
+                body = offer(f"extra-{operation.count}")
                 return self.sign(by, "dataset.publish", body, document=description())
             case "end":
-                name = PEOPLE if act.count == 4 else f"extra-{act.count}"
+                name = DATASET if operation.count == 4 else f"extra-{operation.count}"
                 return self.sign(by, "dataset.withdraw", DatasetWithdraw(name, "superseded"))
         return b"nonsense"
 
 
-Written = list[tuple[int, list[Sent]]]
+Entries = list[tuple[int, list[Submission]]]
 
 
-def written(scene: Scene, blocks: Sequence[tuple[int, Sequence[Act]]]) -> Written:
-    """The entries of the blocks: their times and their records, signed."""
-    entries: Written = []
-    time_ms = scene.time_ms
-    for step_ms, acts in blocks:
+def sign_entries(
+    scenario: ThreeGrantScenario, blocks: Sequence[tuple[int, Sequence[Operation]]]
+) -> Entries:
+    """Return each block's time and signed records."""
+    entries: Entries = []
+    time_ms = scenario.time_ms
+    for step_ms, operations in blocks:
         time_ms += step_ms
-        entries.append((time_ms, [scene.record(act) for act in acts]))
+        entries.append((time_ms, [scenario.record(operation) for operation in operations]))
     return entries
 
 
-def played(scene: Scene, entries: Written) -> list[ExecutedBlock]:
-    """Executes the entries in order."""
-    return [scene.execute(*sent, time_ms=time_ms) for time_ms, sent in entries]
+def execute_entries(scenario: ThreeGrantScenario, entries: Entries) -> list[ExecutedBlock]:
+    """Execute the entries in order."""
+    return [scenario.execute(*sent, time_ms=time_ms) for time_ms, sent in entries]
 
 
 def verdicts(block: ExecutedBlock) -> tuple[list[bytes], list[tuple[bytes | None, str]]]:
-    """Ids of the accepted records, and of the refused ones with their codes."""
+    """Return the accepted record IDs, and the refused ones with their codes."""
     refused = [(each.record_id, each.refusal.code) for each in block.refused]
     return [record.record_id for record in block.accepted], refused
 
 
 @given(BLOCKS)
-def test_a_ledger_proves_itself_and_keeps_every_limit(blocks) -> None:
-    scene = Scene()
-    for block in played(scene, written(scene, blocks)):
+def test_ledger_stays_consistent_and_within_limits(blocks) -> None:
+    scenario = ThreeGrantScenario()
+    for block in execute_entries(scenario, sign_entries(scenario, blocks)):
         known = {record.record_id for record in block.accepted}
-        assert known <= set(scene.record_ids)
-    scene.verify()
+        assert known <= set(scenario.record_ids)
+    scenario.verify()
 
 
 @given(BLOCKS)
 def test_refused_records_change_nothing(blocks) -> None:
-    scene = Scene()
-    entries = written(scene, blocks)
-    other = scene.fork()
-    for entry, block in zip(entries, played(scene, entries), strict=True):
+    scenario = ThreeGrantScenario()
+    entries = sign_entries(scenario, blocks)
+    other = scenario.fork()
+    for entry, block in zip(entries, execute_entries(scenario, entries), strict=True):
         without = other.execute(*block.accepted, time_ms=entry[0])
         assert without.refused == ()
         assert without.accepted == block.accepted
         assert without.writes == block.writes
         assert without.list_items == block.list_items
         assert without.header.state_root == block.header.state_root
-    assert other.state == scene.state
+    assert other.state == scenario.state
 
 
 @given(BLOCKS)
-def test_an_execution_is_the_same_twice(blocks) -> None:
-    scene = Scene()
-    entries = written(scene, blocks)
-    other = scene.fork()
-    assert played(scene, entries) == played(other, entries)
-    assert scene.tip == other.tip
+def test_execution_is_deterministic(blocks) -> None:
+    scenario = ThreeGrantScenario()
+    entries = sign_entries(scenario, blocks)
+    other = scenario.fork()
+    assert execute_entries(scenario, entries) == execute_entries(other, entries)
+    assert scenario.tip == other.tip
 
 
 @given(BLOCKS)
-def test_an_auditor_without_attachments_makes_the_same_blocks(blocks) -> None:
-    scene = Scene()
-    entries = written(scene, blocks)
-    other = scene.fork()
-    for (time_ms, _), block in zip(entries, played(scene, entries), strict=True):
+def test_auditor_without_attachments_produces_same_blocks(blocks) -> None:
+    scenario = ThreeGrantScenario()
+    entries = sign_entries(scenario, blocks)
+    other = scenario.fork()
+    for (time_ms, _), block in zip(entries, execute_entries(scenario, entries), strict=True):
         again = other.execute(*block.accepted, time_ms=time_ms, pruned=True)
         assert verdicts(again) == (verdicts(block)[0], [])
         assert again.header.state_root == block.header.state_root
 
 
 @given(BLOCKS)
-def test_what_is_accepted_depends_on_the_state_before_alone(blocks) -> None:
-    """Each record is judged again over a copy of the state just before it, with no history."""
-    scene = Scene()
-    entries = written(scene, blocks)
+def test_acceptance_depends_only_on_preceding_state(blocks) -> None:
+    """Validate each record again on a copy of the preceding state, without history."""
+    scenario = ThreeGrantScenario()
+    entries = sign_entries(scenario, blocks)
     for time_ms, sent in entries:
-        state, nonces = dict(scene.state), set(scene.nonces)
-        block_ms = max(time_ms, scene.tip.time_ms)
-        height = Height(scene.tip.height + 1)
-        block = scene.execute(*sent, time_ms=time_ms)
+        state, nonces = dict(scenario.state), set(scenario.nonces)
+        block_ms = max(time_ms, scenario.tip.time_ms)
+        height = Height(scenario.tip.height + 1)
+        block = scenario.execute(*sent, time_ms=time_ms)
         codes = []
         for each in sent:
             execution = BlockExecution(
-                ledger_id=scene.city.ledger_id,
+                ledger_id=scenario.city.ledger_id,
                 height=height,
                 time_ms=block_ms,
                 view=state,
-                voters=scene.tip.voters,
+                voters=scenario.tip.voters,
                 nonce_used=lambda key, nonce, used=nonces: (key, nonce) in used,
             )
-            refusal = execution.execute_record(judged(each))
+            refusal = execution.execute_record(to_candidate(each))
             if refusal is None:
                 assert isinstance(each, Record)
                 state |= execution.writes
@@ -239,26 +245,26 @@ def test_what_is_accepted_depends_on_the_state_before_alone(blocks) -> None:
             else:
                 codes.append(refusal)
         assert [refused.refusal for refused in block.refused] == codes
-        assert state == scene.state
+        assert state == scenario.state
 
 
-@given(st.lists(ACTS, max_size=5), st.lists(ACTS, max_size=5))
-def test_no_receipt_gets_past_a_revocation(before, after) -> None:
-    scene = Scene()
-    early = [scene.record(act) for act in before]
-    scene.signed = 5_000_000
-    revocation = scene.decide(PROVIDER, "revoke", scene.grant_ids[0])
-    late = [scene.record(act) for act in after]
-    scene.signed = 6_000_000
-    last = scene.receipts(grant_id=scene.grant_ids[0])
-    block = scene.execute(*early, revocation, *late, last)
+@given(st.lists(OPERATIONS, max_size=5), st.lists(OPERATIONS, max_size=5))
+def test_no_receipt_is_accepted_after_revocation(before, after) -> None:
+    scenario = ThreeGrantScenario()
+    early = [scenario.record(operation) for operation in before]
+    scenario.signed = 5_000_000
+    revocation = scenario.decide(PROVIDER, "revoke", scenario.grant_ids[0])
+    late = [scenario.record(operation) for operation in after]
+    scenario.signed = 6_000_000
+    last = scenario.receipts(grant_id=scenario.grant_ids[0])
+    block = scenario.execute(*early, revocation, *late, last)
     refused = {each.record_id: each.refusal.code for each in block.refused}
     if revocation in block.accepted:
-        place = scene.record_ids.index(revocation.record_id)
-        own = scene.lists.get(b"list/receipts/" + scene.grant_ids[0], [])
+        place = scenario.record_ids.index(revocation.record_id)
+        own = scenario.lists.get(b"list/receipts/" + scenario.grant_ids[0], [])
         for item in own:
-            assert scene.record_ids.index(item[:32]) < place
+            assert scenario.record_ids.index(item[:32]) < place
         assert refused[last.record_id] == "grant-revoked"
     else:
         assert refused[revocation.record_id] == "already-decided"
-    scene.verify()
+    scenario.verify()

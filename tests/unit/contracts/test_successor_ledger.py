@@ -1,4 +1,4 @@
-"""A genesis that continues another ledger, and each reason to refuse one."""
+"""Tests for the genesis of a successor ledger and each reason to refuse one."""
 
 from collections.abc import Mapping, Sequence
 
@@ -33,7 +33,7 @@ END = Checkpoint(OLD.ledger_id, 9, 20, b"r" * 32)
 VOTERS = (tuple(sorted(CITY.node_ids)),)
 
 
-def certified(end: Checkpoint = END, by: Sequence[str] = CITY.departments) -> Certificate:
+def certify(end: Checkpoint = END, by: Sequence[str] = CITY.departments) -> Certificate:
     signatures = [
         Cosignature(key.public_key, 1, key.sign(cosignature_message(end, 1)))
         for key in map(CITY.checkpoint_signer, by)
@@ -41,13 +41,13 @@ def certified(end: Checkpoint = END, by: Sequence[str] = CITY.departments) -> Ce
     return Certificate.of(end, signatures)
 
 
-def continued(
+def successor_genesis(
     certificate: Certificate | None = None, *suspended: str, state: Mapping[bytes, bytes] = STATE
 ) -> GenesisFile:
     return build_successor_genesis(
         OLD,
         state,
-        certificate or certified(),
+        certificate or certify(),
         voters=CITY.node_ids[2:],
         suspended=suspended,
         created_ms=START_MS + 1,
@@ -58,7 +58,7 @@ def signed(file: GenesisFile, *departments: str) -> GenesisFile:
     return file.merged(file.signed(name, CITY.record_signer(name)) for name in departments)
 
 
-def changed(file: GenesisFile, **fields: object) -> GenesisFile:
+def with_fields(file: GenesisFile, **fields: object) -> GenesisFile:
     genesis = msgspec.structs.replace(file.genesis, **fields)
     return GenesisFile(genesis, encode(genesis), (), file.predecessor)
 
@@ -69,34 +69,34 @@ def refusal(file: GenesisFile) -> str:
     return str(caught.value)
 
 
-def test_more_than_half_of_the_departments_continue_a_ledger() -> None:
-    file = signed(continued(), *CITY.departments[:3])
+def test_majority_of_departments_approves_successor() -> None:
+    file = signed(successor_genesis(), *CITY.departments[:3])
     file.check()
     assert parse_genesis_file(file.to_json()) == file
     check_predecessor_end(file, END, VOTERS)
     assert is_approved(file, STATE)
 
 
-def test_nobody_adds_a_ledger_of_its_own_to_one_that_the_departments_approved() -> None:
-    approved = signed(continued(), *CITY.departments[:3])
+def test_unapproved_successor_cannot_extend_approved_one() -> None:
+    approved = signed(successor_genesis(), *CITY.departments[:3])
     end = Checkpoint(approved.ledger_id, 11, 30, b"r" * 32)
     again = build_successor_genesis(
-        approved, STATE, certified(end), voters=CITY.node_ids, created_ms=START_MS + 2
+        approved, STATE, certify(end), voters=CITY.node_ids, created_ms=START_MS + 2
     )
     liar = again.genesis.departments[:1]
     voters = tuple(sorted(node.node_id for node in liar[0].nodes))
-    forged = signed(changed(again, departments=liar, voters=voters), liar[0].department)
+    forged = signed(with_fields(again, departments=liar, voters=voters), liar[0].department)
     forged.check()
     assert latest_approved_successor(forged, OLD.ledger_id, STATE) == approved
     right = signed(again, *CITY.departments[:3])
     assert latest_approved_successor(right, OLD.ledger_id, STATE) == right
-    assert latest_approved_successor(continued(), OLD.ledger_id, STATE) is None
+    assert latest_approved_successor(successor_genesis(), OLD.ledger_id, STATE) is None
     assert latest_approved_successor(right, bytes(32), STATE) is None
 
 
-def test_the_state_goes_on_with_other_voters_and_without_those_who_are_gone() -> None:
+def test_successor_inherits_state_with_new_voters_and_absentees_suspended() -> None:
     gone = CITY.departments[0]
-    state = STATE | successor_state_writes(continued(None, gone), STATE)
+    state = STATE | successor_state_writes(successor_genesis(None, gone), STATE)
     assert get_target_voters(state) == tuple(sorted(CITY.node_ids[2:]))
     assert get_active_departments(state) == CITY.departments[1:]
     lost = get_member(state, gone)
@@ -104,27 +104,27 @@ def test_the_state_goes_on_with_other_voters_and_without_those_who_are_gone() ->
     assert lost.status == "suspended"
 
 
-def test_the_key_of_a_departments_host_does_not_sign_for_it() -> None:
+def test_host_key_cannot_sign_for_hosted_department() -> None:
     guest, host = CITY.departments[:2]
     known = get_member(STATE, guest)
     assert known is not None
     hosted = msgspec.structs.replace(known, host=Host(host, signer("the host").public_key))
     state = STATE | {department_key(guest): encode(hosted)}
-    file = continued(state=state)
+    file = successor_genesis(state=state)
     file.signed(guest, CITY.record_signer(guest))
     with pytest.raises(BadSignature):
         file.signed(guest, signer("the host"))
 
 
-def test_a_recovery_key_signs_for_a_department_without_a_machine() -> None:
-    file, name = signed(continued(), *CITY.departments[:2]), CITY.departments[2]
+def test_recovery_key_signs_for_department_without_node() -> None:
+    file, name = signed(successor_genesis(), *CITY.departments[:2]), CITY.departments[2]
     by_paper = file.signed(name, signer(f"{name}/recovery"))
     file.merged([by_paper]).check()
     with pytest.raises(BadSignature):
         OLD.signed(name, signer(f"{name}/recovery"))
 
 
-def test_half_of_the_departments_are_too_few_so_two_halves_cannot_both_go_on() -> None:
+def test_exactly_half_of_departments_is_not_enough() -> None:
     four = Consortium(departments=CITY.departments[:4], voter_count=4)
     old = four.genesis_file
     end = Checkpoint(old.ledger_id, 9, 20, b"r" * 32)
@@ -132,7 +132,7 @@ def test_half_of_the_departments_are_too_few_so_two_halves_cannot_both_go_on() -
         file = build_successor_genesis(
             old,
             genesis_state(old.genesis),
-            certified(end, half),
+            certify(end, half),
             voters=[four.checkpoint_signer(name).public_key for name in half],
             created_ms=START_MS,
         )
@@ -141,28 +141,28 @@ def test_half_of_the_departments_are_too_few_so_two_halves_cannot_both_go_on() -
         assert not is_approved(file, genesis_state(old.genesis))
 
 
-def test_a_signature_counts_once() -> None:
-    file = signed(continued(), *CITY.departments[:2])
+def test_duplicate_signature_counts_once() -> None:
+    file = signed(successor_genesis(), *CITY.departments[:2])
     twice = GenesisFile(file.genesis, file.genesis_bytes, file.signatures * 2, file.predecessor)
     assert "1 more needed" in refusal(twice)
 
 
-def test_what_genesis_fixed_stays() -> None:
-    assert continued().genesis.settings == (Setting("byzantine-voters", 1),)
+def test_successor_cannot_change_fixed_settings() -> None:
+    assert successor_genesis().genesis.settings == (Setting("byzantine-voters", 1),)
     with pytest.raises(Malformed, match="its settings do not match"):
-        successor_state_writes(changed(continued(), settings=()), STATE)
+        successor_state_writes(with_fields(successor_genesis(), settings=()), STATE)
 
 
-def test_the_certificate_threshold_stays() -> None:
+def test_successor_keeps_certificate_threshold() -> None:
     for settings in ((), (Setting("byzantine-voters", 0),)):
-        file = signed(changed(continued(), settings=settings), *CITY.departments)
+        file = signed(with_fields(successor_genesis(), settings=settings), *CITY.departments)
         assert "byzantine-voters = 0, its predecessor has 1" in refusal(file)
 
 
-def test_the_certificate_is_of_the_ledger_that_the_file_contains() -> None:
+def test_certificate_must_belong_to_embedded_predecessor() -> None:
     other = Checkpoint(bytes(32), 9, 20, b"r" * 32)
-    assert "does not belong to its predecessor" in refusal(continued(certified(other)))
-    file = continued()
+    assert "does not belong to its predecessor" in refusal(successor_genesis(certify(other)))
+    file = successor_genesis()
     assert "lacks the genesis" in refusal(GenesisFile(file.genesis, file.genesis_bytes, ()))
 
 
@@ -173,33 +173,33 @@ def test_the_certificate_is_of_the_ledger_that_the_file_contains() -> None:
         (END, CITY.departments[:3], "3 of 5 voters signed, 4 have to"),
     ],
 )
-def test_the_certificate_is_of_the_block_where_the_ledger_ended(
+def test_certificate_must_be_for_final_block(
     end: Checkpoint, signers: tuple[str, ...], why: str
 ) -> None:
     with pytest.raises((Malformed, CertificateRefused), match=why):
-        check_predecessor_end(continued(certified(end, signers)), END, VOTERS)
+        check_predecessor_end(successor_genesis(certify(end, signers)), END, VOTERS)
 
 
-def test_nothing_else_changes_on_the_way() -> None:
-    file = continued()
+def test_successor_cannot_make_other_changes() -> None:
+    file = successor_genesis()
     for fields in (
         {"departments": file.genesis.departments[1:]},
         {"title": "Another city"},
         {"settings": (*file.genesis.settings, Setting("voters-min", 1))},
     ):
         with pytest.raises(Malformed, match=f"its {next(iter(fields))} do not match"):
-            successor_state_writes(changed(file, **fields), STATE)
-    everybody = continued(None, *CITY.departments)
+            successor_state_writes(with_fields(file, **fields), STATE)
+    everybody = successor_genesis(None, *CITY.departments)
     with pytest.raises(Malformed, match="cannot be suspended: last-department"):
         successor_state_writes(everybody, STATE)
 
 
-def test_a_lineage_is_limited_however_deep_a_file_nests() -> None:
+def test_lineage_depth_is_limited() -> None:
     last = OLD
     for _ in range(LINEAGE_MAX - 1):
         end = Checkpoint(last.ledger_id, 9, 20, b"r" * 32)
         last = build_successor_genesis(
-            last, STATE, certified(end), voters=CITY.node_ids, created_ms=START_MS
+            last, STATE, certify(end), voters=CITY.node_ids, created_ms=START_MS
         )
         last = signed(last, *CITY.departments[:3])
     last.check()
@@ -207,7 +207,7 @@ def test_a_lineage_is_limited_however_deep_a_file_nests() -> None:
     end = Checkpoint(last.ledger_id, 9, 20, b"r" * 32)
     with pytest.raises(Malformed, match="length <= 62"):
         build_successor_genesis(
-            last, STATE, certified(end), voters=CITY.node_ids, created_ms=START_MS
+            last, STATE, certify(end), voters=CITY.node_ids, created_ms=START_MS
         )
 
     text = b'{"concordat":"genesis/1","fingerprint":"","genesis":"","signatures":[],"continues":'
@@ -216,7 +216,7 @@ def test_a_lineage_is_limited_however_deep_a_file_nests() -> None:
             parse_genesis_file(text * depth + text[:-13] + b"}" * (depth + 1))
 
 
-def test_a_department_without_a_key_counts_wherever_signatures_are_counted() -> None:
+def test_department_without_keys_counts_towards_total() -> None:
     city = Consortium(departments=(*CITY.departments, "water"), voter_count=5)
     keyless = get_member(genesis_state(city.genesis_file.genesis), "water")
     assert keyless is not None
@@ -224,7 +224,7 @@ def test_a_department_without_a_key_counts_wherever_signatures_are_counted() -> 
     state = genesis_state(city.genesis_file.genesis) | {department_key("water"): encode(keyless)}
     end = Checkpoint(city.ledger_id, 9, 20, b"r" * 32)
     file = build_successor_genesis(
-        city.genesis_file, state, certified(end), voters=city.node_ids[:3], created_ms=START_MS
+        city.genesis_file, state, certify(end), voters=city.node_ids[:3], created_ms=START_MS
     )
     file = parse_genesis_file(file.to_json())
     for number, name in enumerate(CITY.departments, 1):

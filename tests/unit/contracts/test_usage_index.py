@@ -1,4 +1,4 @@
-"""Indexes of uses on the ledger: who publishes them, and who counts them again."""
+"""Tests for publishing usage indexes and selecting the departments that recount them."""
 
 from contracts.catalogue import ACCESS_LOG_DATASET
 from contracts.usage_index import (
@@ -8,100 +8,104 @@ from contracts.usage_index import (
     is_recount_settled,
     must_recount,
 )
-from unit.contracts.acts import indexed, recounted
-from unit.contracts.council import Council
-from unit.contracts.harness import CONSUMER, DAY_MS, PROVIDER, STRANGER, Stage, token
-from unit.contracts.refused_by_governance import suspended
+from unit.contracts.builders import index_record, recount_record
+from unit.contracts.governance_harness import GovernanceScenario
+from unit.contracts.harness import CONSUMER, DAY_MS, PROVIDER, THIRD_PARTY, Scenario, fake_id
+from unit.contracts.refused_by_governance import with_suspended
 
 
-def test_an_index_stays_with_what_other_departments_count(stage: Stage) -> None:
-    first = indexed(stage)
-    until_ms = stage.time_ms - stage.time_ms % DAY_MS
-    stage.accept(first, recounted(stage), recounted(stage, department=STRANGER, unopened=1))
-    known = get_index(stage.state, PROVIDER, until_ms)
+def test_index_is_stored_with_recount_results(scenario: Scenario) -> None:
+    first = index_record(scenario)
+    until_ms = scenario.time_ms - scenario.time_ms % DAY_MS
+    scenario.accept(
+        first,
+        recount_record(scenario),
+        recount_record(scenario, department=THIRD_PARTY, unopened=1),
+    )
+    known = get_index(scenario.state, PROVIDER, until_ms)
     assert known is not None
     assert (known.record_id, known.before_ms) == (first.record_id, 0)
-    assert (known.confirmed, known.differing) == ((CONSUMER,), (STRANGER,))
-    stage.execute(time_ms=until_ms + DAY_MS)
-    stage.accept(indexed(stage, root=token("tree")))
-    newest = get_latest_index(stage.state, PROVIDER)
+    assert (known.confirmed, known.differing) == ((CONSUMER,), (THIRD_PARTY,))
+    scenario.execute(time_ms=until_ms + DAY_MS)
+    scenario.accept(index_record(scenario, root=fake_id("tree")))
+    newest = get_latest_index(scenario.state, PROVIDER)
     assert newest is not None
     assert (newest.index.until_ms, newest.before_ms) == (until_ms + DAY_MS, until_ms)
-    assert get_index(stage.state, PROVIDER, until_ms) == known
-    assert get_latest_index(stage.state, CONSUMER) is None
+    assert get_index(scenario.state, PROVIDER, until_ms) == known
+    assert get_latest_index(scenario.state, CONSUMER) is None
 
 
-def test_a_suspended_provider_still_publishes_and_counts_no_others() -> None:
-    council = suspended(Council(), PROVIDER)
-    council.accept(indexed(council), recounted(council))
-    assert PROVIDER not in get_recounters(council.state, CONSUMER, bytes(32))
+def test_suspended_provider_publishes_but_does_not_recount() -> None:
+    governance = with_suspended(GovernanceScenario(), PROVIDER)
+    governance.accept(index_record(governance), recount_record(governance))
+    assert PROVIDER not in get_recounters(governance.state, CONSUMER, bytes(32))
 
 
-def test_the_block_after_the_index_draws_who_counts_it_among_all_others() -> None:
-    council = Council()
-    others = set(council.names) - {PROVIDER}
-    drawn = {get_recounters(council.state, PROVIDER, token(number))[0] for number in range(99)}
+def test_next_block_draws_recounters_from_other_departments() -> None:
+    governance = GovernanceScenario()
+    others = set(governance.names) - {PROVIDER}
+    drawn = {get_recounters(governance.state, PROVIDER, fake_id(number))[0] for number in range(99)}
     assert drawn == others
-    assert set(get_recounters(council.state, PROVIDER, bytes(32))) == others
-    council.accept(council.key_add("health", host=PROVIDER))
-    able = get_recounters(council.state, PROVIDER, bytes(32))
+    assert set(get_recounters(governance.state, PROVIDER, bytes(32))) == others
+    governance.accept(governance.key_add("health", host=PROVIDER))
+    able = get_recounters(governance.state, PROVIDER, bytes(32))
     assert set(able) == others - {"health"}, "its host could sign for it"
 
 
-def test_a_portal_has_shown_people_their_tags_and_so_counts_after_all_others() -> None:
-    council = Council()
-    council.accept(council.publish(ACCESS_LOG_DATASET))
-    council.requested(dataset=ACCESS_LOG_DATASET)
-    last = {get_recounters(council.state, PROVIDER, token(number))[-1] for number in range(99)}
+def test_portal_department_is_last_recounter() -> None:
+    governance = GovernanceScenario()
+    governance.accept(governance.publish(ACCESS_LOG_DATASET))
+    governance.add_request(dataset=ACCESS_LOG_DATASET)
+    last = {get_recounters(governance.state, PROVIDER, fake_id(number))[-1] for number in range(99)}
     assert last == {CONSUMER}
 
 
-def test_once_an_index_is_confirmed_nobody_else_needs_its_tags() -> None:
-    council = Council()
-    until_ms = council.time_ms - council.time_ms % DAY_MS
-    first, second, third = get_recounters(council.state, PROVIDER, bytes(32))[:3]
+def test_confirmed_index_needs_no_further_recount() -> None:
+    governance = GovernanceScenario()
+    until_ms = governance.time_ms - governance.time_ms % DAY_MS
+    first, second, third = get_recounters(governance.state, PROVIDER, bytes(32))[:3]
 
     def needing() -> list[str]:
-        known = get_index(council.state, PROVIDER, until_ms)
+        known = get_index(governance.state, PROVIDER, until_ms)
         assert known is not None
-        return [each for each in council.names if must_recount(known, each, (first, second))]
+        return [each for each in governance.names if must_recount(known, each, (first, second))]
 
-    council.accept(indexed(council))
+    governance.accept(index_record(governance))
     assert set(needing()) == {first, second}, "not before its turn"
-    council.accept(recounted(council, department=first, unopened=1))
-    assert set(needing()) == {first, second}, "who counts otherwise has to prove it"
-    council.accept(recounted(council, department=second))
+    governance.accept(recount_record(governance, department=first, unopened=1))
+    assert set(needing()) == {first, second}, "a disputing recounter must prove it"
+    governance.accept(recount_record(governance, department=second))
     assert needing() == [first]
-    council.accept(recounted(council, department=third))
+    governance.accept(recount_record(governance, department=third))
     assert needing() == [first]
 
 
-def test_a_false_dispute_opens_no_tags() -> None:
-    council = Council()
-    until_ms = council.time_ms - council.time_ms % DAY_MS
-    turns = get_recounters(council.state, PROVIDER, bytes(32))
-    council.accept(indexed(council), recounted(council, department=turns[0]))
-    council.accept(recounted(council, department=turns[1], unopened=1))
-    known = get_index(council.state, PROVIDER, until_ms)
+def test_false_dispute_reveals_no_tags() -> None:
+    governance = GovernanceScenario()
+    until_ms = governance.time_ms - governance.time_ms % DAY_MS
+    turns = get_recounters(governance.state, PROVIDER, bytes(32))
+    governance.accept(index_record(governance), recount_record(governance, department=turns[0]))
+    governance.accept(recount_record(governance, department=turns[1], unopened=1))
+    known = get_index(governance.state, PROVIDER, until_ms)
     assert known is not None and known.differing == (turns[1],)
     assert not any(must_recount(known, each, turns) for each in turns)
 
 
-def test_a_friend_of_the_provider_spares_nobody_whose_turn_it_is() -> None:
-    council = Council()
-    until_ms = council.time_ms - council.time_ms % DAY_MS
-    drawn = get_recounters(council.state, PROVIDER, bytes(32))
+def test_out_of_order_confirmation_does_not_replace_drawn_recounters() -> None:
+    governance = GovernanceScenario()
+    until_ms = governance.time_ms - governance.time_ms % DAY_MS
+    drawn = get_recounters(governance.state, PROVIDER, bytes(32))
     first, second, third, friend = drawn[:4]
 
     def needed(department: str) -> bool:
-        known = get_index(council.state, PROVIDER, until_ms)
+        known = get_index(governance.state, PROVIDER, until_ms)
         assert known is not None
         return not is_recount_settled(known, department, drawn[: drawn.index(department)])
 
-    council.accept(indexed(council), recounted(council, department=friend))
+    governance.accept(index_record(governance), recount_record(governance, department=friend))
     assert needed(first) and needed(second)
-    council.accept(recounted(council, department=first, unopened=1))
+    governance.accept(recount_record(governance, department=first, unopened=1))
     assert not needed(first)
-    assert needed(second), "one department alone convinces nobody that an index is wrong"
-    council.accept(recounted(council, department=second))
+    assert needed(second), "one dispute does not settle the recount"
+    governance.accept(recount_record(governance, department=second))
     assert not needed(third)

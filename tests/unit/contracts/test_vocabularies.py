@@ -1,4 +1,4 @@
-"""Vocabularies: the terms that a request may name."""
+"""Tests for the vocabularies of purposes and legal bases."""
 
 import msgspec
 import pytest
@@ -16,7 +16,7 @@ from contracts.vocabularies import (
 )
 from ledger.codec import encode
 from ledger.errors import Malformed
-from unit.contracts.harness import CONSUMER, LEGAL_BASIS, PURPOSE, Stage, wanted
+from unit.contracts.harness import CONSUMER, LEGAL_BASIS, PURPOSE, Scenario, grant_request
 
 CITY = Vocabulary(
     title="The city's",
@@ -28,7 +28,7 @@ CITY = Vocabulary(
 )
 
 
-def test_the_terms_of_the_data_privacy_vocabulary_are_in_force_by_default() -> None:
+def test_data_privacy_vocabulary_is_default() -> None:
     assert get_current_terms({}) == DEFAULT_TERMS
     for names in (DEFAULT_TERMS.purposes, DEFAULT_TERMS.legal_bases):
         assert list(names) == sorted(set(names))
@@ -41,9 +41,9 @@ def test_the_terms_of_the_data_privacy_vocabulary_are_in_force_by_default() -> N
     assert term_names(parse_vocabulary(encode(known))) == DEFAULT_TERMS
 
 
-def test_an_adopted_vocabulary_replaces_the_terms_and_grants_keep_theirs(stage: Stage) -> None:
-    old = stage.granted(purpose="dpv:PublicBenefit")
-    view = stage.state | {adopted_document_key("vocabulary"): encode(term_names(CITY))}
+def test_adopted_vocabulary_replaces_terms_but_not_in_existing_grants(scenario: Scenario) -> None:
+    old = scenario.add_grant(purpose="dpv:PublicBenefit")
+    view = scenario.state | {adopted_document_key("vocabulary"): encode(term_names(CITY))}
     assert get_current_terms(view) == Terms(
         ("city:SocialHousing", "dpv:ServiceProvision"), ("dpv:LegalObligation",)
     )
@@ -51,7 +51,7 @@ def test_an_adopted_vocabulary_replaces_the_terms_and_grants_keep_theirs(stage: 
     assert refusal is not None
     assert refusal.code == "unknown-purpose"
     assert check_terms(view, purpose="city:SocialHousing", legal_basis=LEGAL_BASIS) is None
-    assert stage.grant(old).request.purpose == "dpv:PublicBenefit"
+    assert scenario.grant(old).request.purpose == "dpv:PublicBenefit"
 
 
 @pytest.mark.parametrize(
@@ -64,16 +64,16 @@ def test_an_adopted_vocabulary_replaces_the_terms_and_grants_keep_theirs(stage: 
         ({"legal_bases": (Term("consent", None, ""),)}, "match"),
     ],
 )
-def test_a_vocabulary_that_contradicts_itself_is_malformed(changes: dict, fault: str) -> None:
+def test_inconsistent_vocabulary_is_malformed(changes: dict, fault: str) -> None:
     assert parse_vocabulary(encode(CITY)) == CITY
     with pytest.raises(Malformed) as caught:
         parse_vocabulary(encode(msgspec.structs.replace(CITY, **changes)))
     assert fault in str(caught.value)
 
 
-def test_a_request_names_terms_and_says_the_rest_in_words(stage: Stage) -> None:
-    asked = wanted(description="flats for families", legal_reference="Housing Act §12")
-    record = stage.sign(CONSUMER, "grant.request", asked)
-    stage.accept(record)
-    known = stage.grant(record.record_id).request
+def test_request_combines_terms_with_free_text(scenario: Scenario) -> None:
+    asked = grant_request(description="flats for families", legal_reference="Housing Act §12")
+    record = scenario.sign(CONSUMER, "grant.request", asked)
+    scenario.accept(record)
+    known = scenario.grant(record.record_id).request
     assert (known.description, known.legal_reference) == ("flats for families", "Housing Act §12")

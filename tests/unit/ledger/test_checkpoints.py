@@ -1,4 +1,4 @@
-"""The one spelling of a checkpoint, its limits, and which lines of a note are a node's."""
+"""Tests for the canonical checkpoint encoding, its limits, and cosignature lines in notes."""
 
 import base64
 
@@ -22,8 +22,8 @@ CHECKPOINT = Checkpoint(CITY.ledger_id, 7, 20, bytes(range(32)))
 FIRST, SECOND = CITY.node_ids[:2]
 
 
-def spelled(**changes: object) -> bytes:
-    """A checkpoint's text, whatever its members are."""
+def checkpoint_text(**changes: object) -> bytes:
+    """Return a checkpoint's text without validating its fields."""
     return Checkpoint(
         **({"ledger_id": bytes(32), "height": 7, "tree_size": 20, "root": bytes(32)} | changes)
     ).body()
@@ -33,39 +33,39 @@ def spelled(**changes: object) -> bytes:
     ("text", "why"),
     [
         ("concordat/é\n".encode(), "it is not ASCII"),
-        (spelled()[:-1], "it needs origin, size, root and height, a line each"),
-        (spelled() + b"\n", "it needs origin, size, root and height, a line each"),
-        (spelled() + b"x", "it needs origin, size, root and height, a line each"),
+        (checkpoint_text()[:-1], "it needs origin, size, root and height, a line each"),
+        (checkpoint_text() + b"\n", "it needs origin, size, root and height, a line each"),
+        (checkpoint_text() + b"x", "it needs origin, size, root and height, a line each"),
         (
-            spelled().replace(b"height", b"depth"),
+            checkpoint_text().replace(b"height", b"depth"),
             "it needs origin, size, root and height, a line each",
         ),
-        (spelled().replace(b"height 7", b"height x"), "a line is unreadable"),
-        (spelled().replace(b"\n20\n", b"\nx\n"), "a line is unreadable"),
-        (spelled().replace(b"=\n", b"!\n"), "a line is unreadable"),
-        (spelled().replace(b"=\n", b"\n"), "a line is unreadable"),
-        (spelled().replace(b"concordat/", b"concordat/x"), "a line is unreadable"),
-        (spelled().replace(b"concordat/", b""), "it is not canonically encoded"),
-        (spelled().replace(b"height 7", b"height 07"), "it is not canonically encoded"),
-        (spelled().replace(b"\n20\n", b"\n 20\n"), "it is not canonically encoded"),
-        (spelled(ledger_id=bytes(31)), "it is not canonically encoded"),
-        (spelled(ledger_id=bytes(33)), "it is not canonically encoded"),
-        (spelled(root=bytes(31)), "it is not canonically encoded"),
-        (spelled(root=bytes(33)), "it is not canonically encoded"),
-        (spelled(height=0), "it is not canonically encoded"),
-        (spelled(height=2**63), "it is not canonically encoded"),
-        (spelled(tree_size=0), "it is not canonically encoded"),
-        (spelled(tree_size=2**63), "it is not canonically encoded"),
+        (checkpoint_text().replace(b"height 7", b"height x"), "a line is unreadable"),
+        (checkpoint_text().replace(b"\n20\n", b"\nx\n"), "a line is unreadable"),
+        (checkpoint_text().replace(b"=\n", b"!\n"), "a line is unreadable"),
+        (checkpoint_text().replace(b"=\n", b"\n"), "a line is unreadable"),
+        (checkpoint_text().replace(b"concordat/", b"concordat/x"), "a line is unreadable"),
+        (checkpoint_text().replace(b"concordat/", b""), "it is not canonically encoded"),
+        (checkpoint_text().replace(b"height 7", b"height 07"), "it is not canonically encoded"),
+        (checkpoint_text().replace(b"\n20\n", b"\n 20\n"), "it is not canonically encoded"),
+        (checkpoint_text(ledger_id=bytes(31)), "it is not canonically encoded"),
+        (checkpoint_text(ledger_id=bytes(33)), "it is not canonically encoded"),
+        (checkpoint_text(root=bytes(31)), "it is not canonically encoded"),
+        (checkpoint_text(root=bytes(33)), "it is not canonically encoded"),
+        (checkpoint_text(height=0), "it is not canonically encoded"),
+        (checkpoint_text(height=2**63), "it is not canonically encoded"),
+        (checkpoint_text(tree_size=0), "it is not canonically encoded"),
+        (checkpoint_text(tree_size=2**63), "it is not canonically encoded"),
     ],
 )
-def test_what_is_wrong_with_a_checkpoints_text_is_said(text: bytes, why: str) -> None:
+def test_malformed_checkpoint_reports_reason(text: bytes, why: str) -> None:
     with pytest.raises(Malformed) as caught:
         parse_checkpoint(text)
     assert str(caught.value) == f"checkpoint: {why}"
 
 
 @pytest.mark.parametrize("number", [1, 127, 2**63 - 1])
-def test_heights_and_sizes_reach_from_one_to_the_largest_natural(number: int) -> None:
+def test_height_and_size_range_from_one_to_maximum(number: int) -> None:
     for made in (
         Checkpoint(CITY.ledger_id, number, 20, bytes(32)),
         Checkpoint(CITY.ledger_id, 7, number, bytes(32)),
@@ -81,7 +81,7 @@ def signed(node_id: bytes, timestamp_s: int = 99) -> Cosignature:
     return Cosignature(node_id, timestamp_s, bytes(64))
 
 
-def test_lines_that_are_no_nodes_are_skipped_wherever_they_stand() -> None:
+def test_non_node_signature_lines_are_skipped() -> None:
     own = cosigner_name(CITY.ledger_id, FIRST)
     wanted = lines_of(signed(FIRST), signed(SECOND))
     strangers = (
@@ -97,8 +97,8 @@ def test_lines_that_are_no_nodes_are_skipped_wherever_they_stand() -> None:
         assert from_note(note) == (CHECKPOINT, (signed(FIRST), signed(SECOND)))
 
 
-def test_a_name_in_capitals_is_another_key() -> None:
-    """Hexadecimal in capitals reads as the same bytes, and is another spelling of them."""
+def test_uppercase_key_name_is_different_key() -> None:
+    """Uppercase hex decodes to the same bytes but is not canonical."""
     name = cosigner_name(CITY.ledger_id, FIRST)
     prefix, _, node = name.rpartition("/")
     capital = f"{prefix}/{node.upper()}"
@@ -106,7 +106,7 @@ def test_a_name_in_capitals_is_another_key() -> None:
     assert from_note(Note(CHECKPOINT.body(), (line,))) == (CHECKPOINT, ())
 
 
-def test_a_root_in_the_spelling_of_other_base64_is_refused() -> None:
+def test_root_in_other_base64_variant_is_refused() -> None:
     root = base64.b64encode(CHECKPOINT.root)
     loose = CHECKPOINT.body().replace(root, root[:-2] + b"9=")
     assert loose != CHECKPOINT.body()
@@ -116,7 +116,7 @@ def test_a_root_in_the_spelling_of_other_base64_is_refused() -> None:
 
 @pytest.mark.parametrize("height", [6, 7, 8])
 @pytest.mark.parametrize("tree_size", [19, 20, 21])
-def test_only_a_later_larger_or_an_earlier_smaller_tree_can_be_of_one_ledger(
+def test_checkpoints_are_compatible_only_if_size_grows_with_height(
     height: int, tree_size: int
 ) -> None:
     other = Checkpoint(CITY.ledger_id, height, tree_size, CHECKPOINT.root)

@@ -1,4 +1,4 @@
-"""Notes, checkpoints and certificates: their text by hand, and every way to cheat with one."""
+"""Tests for the wire formats of checkpoints and certificates, and for forged certificates."""
 
 import base64
 from hashlib import sha256
@@ -55,7 +55,7 @@ def certificate(*nodes: bytes, checkpoint: Checkpoint = CHECKPOINT) -> Certifica
     return Certificate.of(checkpoint, [cosign(node, checkpoint) for node in nodes])
 
 
-def test_a_checkpoint_and_its_signature_are_what_the_c2sp_pages_say() -> None:
+def test_checkpoint_and_cosignature_match_c2sp_specification() -> None:
     root = base64.b64encode(CHECKPOINT.root).decode()
     body = f"concordat/{CITY.ledger_id.hex()}\n20\n{root}\nheight 7\n".encode()
     assert CHECKPOINT.body() == body
@@ -70,7 +70,7 @@ def test_a_checkpoint_and_its_signature_are_what_the_c2sp_pages_say() -> None:
     assert note == body + b"\n" + f"\u2014 {name} {line}\n".encode()
 
 
-def test_a_verifier_key_is_spelled_as_note_tools_take_it() -> None:
+def test_verifier_key_uses_signed_note_format() -> None:
     spelled = verifier_key("example.org/x", ED25519_TYPE, bytes(32))
     name, identifier, encoded = spelled.split("+", 2)
     assert name == "example.org/x"
@@ -78,14 +78,14 @@ def test_a_verifier_key_is_spelled_as_note_tools_take_it() -> None:
     assert base64.b64decode(encoded) == b"\x01" + bytes(32)
 
 
-def test_a_certificate_reads_back_from_bytes_and_from_a_note() -> None:
+def test_certificate_round_trips_through_bytes_and_note() -> None:
     made = certificate(*VOTERS[:3])
     assert parse_certificate(made.to_bytes()) == made
     assert certificate_from_note(parse_note(made.to_note().to_bytes())) == made
     assert all(check_cosignature(made.checkpoint, entry) for entry in made.signers)
 
 
-def test_a_majority_of_the_voters_makes_a_certificate() -> None:
+def test_certificate_signed_by_majority_is_valid() -> None:
     for count in (3, 4, 5):
         check_certificate(
             certificate(*VOTERS[:count]),
@@ -95,7 +95,7 @@ def test_a_majority_of_the_voters_makes_a_certificate() -> None:
         )
 
 
-def refused(
+def refusal_reason(
     made: Certificate, voter_sets, ledger_id: bytes = CITY.ledger_id, byzantine_voters: int = 0
 ) -> str:
     with pytest.raises(CertificateRefused) as caught:
@@ -105,49 +105,49 @@ def refused(
     return caught.value.why
 
 
-def test_every_false_certificate_is_refused() -> None:
-    """A5. A certificate counts without enough valid signatures of the right voters."""
+def test_every_forged_certificate_is_refused() -> None:
+    """A5. Attempt to pass a certificate without enough valid signatures of current voters."""
     good = certificate(*VOTERS[:3])
-    assert "2 of 5" in refused(certificate(*VOTERS[:2]), [VOTERS])
-    assert "1 of 6" in refused(good, [VOTERS[:3], VOTERS[2:] + (bytes([9] * 32),) * 3])
-    assert "does not vote" in refused(good, [VOTERS[:2]])
-    assert "another ledger" in refused(good, [VOTERS], bytes(32))
-    assert "no voters" in refused(good, [])
-    assert "no voters" in refused(good, [VOTERS, ()])
+    assert "2 of 5" in refusal_reason(certificate(*VOTERS[:2]), [VOTERS])
+    assert "1 of 6" in refusal_reason(good, [VOTERS[:3], VOTERS[2:] + (bytes([9] * 32),) * 3])
+    assert "does not vote" in refusal_reason(good, [VOTERS[:2]])
+    assert "another ledger" in refusal_reason(good, [VOTERS], bytes(32))
+    assert "no voters" in refusal_reason(good, [])
+    assert "no voters" in refusal_reason(good, [VOTERS, ()])
     twice = Certificate(*encode_fields(good, signers=(good.signers[0], *good.signers)))
-    assert "sorted and unique" in refused(twice, [VOTERS])
+    assert "sorted and unique" in refusal_reason(twice, [VOTERS])
     mixed = Certificate(*encode_fields(good, signers=good.signers[::-1]))
-    assert "sorted and unique" in refused(mixed, [VOTERS])
+    assert "sorted and unique" in refusal_reason(mixed, [VOTERS])
     moved = Certificate(*encode_fields(good, height=8))
-    assert "is invalid" in refused(moved, [VOTERS])
+    assert "is invalid" in refusal_reason(moved, [VOTERS])
 
 
-def test_a_learners_signature_beside_a_majority_is_refused() -> None:
-    assert "does not vote" in refused(certificate(*VOTERS[:4]), [VOTERS[:3]])
+def test_extra_learner_signature_is_refused() -> None:
+    assert "does not vote" in refusal_reason(certificate(*VOTERS[:4]), [VOTERS[:3]])
 
 
-def test_a_signature_on_another_ledgers_checkpoint_is_refused() -> None:
+def test_signature_for_other_ledger_is_refused() -> None:
     elsewhere = Checkpoint(bytes(32), CHECKPOINT.height, CHECKPOINT.tree_size, CHECKPOINT.root)
     lent = Certificate.of(
         CHECKPOINT, [*map(cosign, VOTERS[:2]), cosign(VOTERS[2], checkpoint=elsewhere)]
     )
-    assert "is invalid" in refused(lent, [VOTERS])
+    assert "is invalid" in refusal_reason(lent, [VOTERS])
 
 
-def test_a_signature_made_for_another_purpose_is_refused() -> None:
+def test_signature_for_other_purpose_is_refused() -> None:
     raw = BY_NODE[VOTERS[2]].sign(record_statement(CITY.ledger_id, CHECKPOINT.body()))
     made = Certificate.of(CHECKPOINT, [*map(cosign, VOTERS[:2]), Cosignature(VOTERS[2], 99, raw)])
-    assert "is invalid" in refused(made, [VOTERS])
+    assert "is invalid" in refusal_reason(made, [VOTERS])
 
 
-def test_a_signature_in_another_nodes_name_is_refused() -> None:
+def test_signature_attributed_to_other_node_is_refused() -> None:
     own = cosign(VOTERS[0])
     lent = Cosignature(VOTERS[1], own.timestamp_s, own.signature)
     made = Certificate.of(CHECKPOINT, [own, lent, cosign(VOTERS[2])])
-    assert "is invalid" in refused(made, [VOTERS])
+    assert "is invalid" in refusal_reason(made, [VOTERS])
 
 
-def test_a_certificate_in_a_second_spelling_is_malformed() -> None:
+def test_non_canonical_certificate_is_malformed() -> None:
     data = certificate(*VOTERS[:3]).to_bytes()
     height = data.index(b"\x07", 34)
     with pytest.raises(Malformed, match="not canonically encoded"):
@@ -169,7 +169,7 @@ def test_a_certificate_in_a_second_spelling_is_malformed() -> None:
     ],
     ids=["unchanged", "entering", "joint", "leaving", "in one step"],
 )
-def test_a_block_needs_a_majority_of_each_set_before_and_after_it(before, after, wanted) -> None:
+def test_block_needs_majority_of_voter_sets_before_and_after_it(before, after, wanted) -> None:
     assert required_sets(before, after) == wanted
 
 
@@ -178,21 +178,21 @@ def encode_fields(made: Certificate, **changes):
     return [changes.get(name, getattr(made, name)) for name in names]
 
 
-def test_a_signature_for_another_purpose_is_no_cosignature() -> None:
+def test_cosignatures_are_domain_separated() -> None:
     raw = BY_NODE[VOTERS[0]].sign(CHECKPOINT.body())
     assert not check_cosignature(CHECKPOINT, Cosignature(VOTERS[0], 99, raw))
 
 
-def test_while_joint_both_sets_need_a_majority() -> None:
+def test_joint_configuration_needs_majority_of_both_sets() -> None:
     made = certificate(*VOTERS[:3])
     both = [VOTERS[:3], VOTERS[1:4]]
     check_certificate(made, ledger_id=CITY.ledger_id, voter_sets=both, byzantine_voters=0)
-    assert refused(made, [VOTERS[:3], VOTERS[2:5]]) == "1 of 3 voters signed, 2 have to"
-    assert refused(made, both, byzantine_voters=1) == "2 of 3 voters signed, 3 have to"
+    assert refusal_reason(made, [VOTERS[:3], VOTERS[2:5]]) == "1 of 3 voters signed, 2 have to"
+    assert refusal_reason(made, both, byzantine_voters=1) == "2 of 3 voters signed, 3 have to"
 
 
 @pytest.mark.parametrize("place", range(0, 420, 3))
-def test_a_flipped_byte_of_a_certificate_is_refused(place: int) -> None:
+def test_certificate_with_flipped_byte_is_refused(place: int) -> None:
     data = bytearray(certificate(*VOTERS[:3]).to_bytes())
     data[place % len(data)] ^= 1
     with pytest.raises((Malformed, CertificateRefused)):
@@ -205,7 +205,7 @@ def test_a_flipped_byte_of_a_certificate_is_refused(place: int) -> None:
 
 
 @given(st.binary(max_size=200))
-def test_any_bytes_are_a_note_or_malformed(data: bytes) -> None:
+def test_arbitrary_bytes_parse_as_note_or_are_malformed(data: bytes) -> None:
     try:
         note = parse_note(data)
     except Malformed:
@@ -214,7 +214,7 @@ def test_any_bytes_are_a_note_or_malformed(data: bytes) -> None:
 
 
 @given(st.integers(1, 40), st.integers(1, 40), st.booleans())
-def test_checkpoints_contradict_only_if_no_ledger_can_have_both(
+def test_checkpoints_conflict_only_if_no_ledger_can_have_both(
     old: int, new: int, forked: bool
 ) -> None:
     if old >= new:
@@ -239,7 +239,7 @@ def test_checkpoints_contradict_only_if_no_ledger_can_have_both(
     assert not are_conflicting(small, large, [bytes(32) for _ in path])
 
 
-def test_equal_heights_or_sizes_with_other_content_contradict() -> None:
+def test_same_height_or_size_with_different_content_conflicts() -> None:
     other_root = Checkpoint(CITY.ledger_id, 7, 20, bytes(32))
     other_height = Checkpoint(CITY.ledger_id, 8, 20, CHECKPOINT.root)
     smaller_later = Checkpoint(CITY.ledger_id, 8, 19, CHECKPOINT.root)
@@ -251,45 +251,43 @@ def test_equal_heights_or_sizes_with_other_content_contradict() -> None:
     assert not are_conflicting(CHECKPOINT, elsewhere)
 
 
-def test_half_of_an_even_number_of_voters_is_no_majority() -> None:
+def test_exactly_half_of_voters_is_not_majority() -> None:
     four = VOTERS[:4]
     three = certificate(*four[:3])
     check_certificate(three, ledger_id=CITY.ledger_id, voter_sets=[four], byzantine_voters=0)
-    assert refused(certificate(*four[:2]), [four]) == "2 of 4 voters signed, 3 have to"
+    assert refusal_reason(certificate(*four[:2]), [four]) == "2 of 4 voters signed, 3 have to"
 
 
 @pytest.mark.parametrize(
     ("voters", "byzantine_voters", "needed"),
     [(1, 0, 1), (3, 0, 2), (3, 1, 3), (4, 0, 3), (4, 1, 3), (5, 1, 4), (7, 1, 5), (7, 2, 5)],
 )
-def test_the_signatures_that_a_set_of_voters_needs(
-    voters: int, byzantine_voters: int, needed: int
-) -> None:
+def test_required_signature_count(voters: int, byzantine_voters: int, needed: int) -> None:
     assert signatures_needed(voters, byzantine_voters=byzantine_voters) == needed
 
 
 @pytest.mark.parametrize("voters", range(1, 10))
-def test_two_certificates_share_an_honest_voter_and_one_signature_less_would_not_do(
+def test_quorum_is_smallest_that_shares_honest_voter(
     voters: int,
 ) -> None:
     for byzantine_voters in range(voters):
         needed = signatures_needed(voters, byzantine_voters=byzantine_voters)
         assert needed <= voters
-        assert least_shared(voters, needed) > byzantine_voters
-        assert least_shared(voters, needed - 1) <= byzantine_voters
+        assert min_intersection(voters, needed) > byzantine_voters
+        assert min_intersection(voters, needed - 1) <= byzantine_voters
 
 
-def least_shared(voters: int, signers: int) -> int:
-    """How many voters are in both of two groups of so many signers, at least."""
+def min_intersection(voters: int, signers: int) -> int:
+    """Return the minimum intersection size of two groups of `signers` voters."""
     groups = [sum(1 << node for node in each) for each in combinations(range(voters), signers)]
     return min((one & other).bit_count() for one in groups for other in groups)
 
 
 @pytest.mark.parametrize("byzantine_voters", [0, 1, 2])
-def test_two_certificates_for_one_height_share_an_honest_voter_whatever_voters_change(
+def test_quorums_share_honest_voter_across_voter_changes(
     byzantine_voters: int,
 ) -> None:
-    """Every set of four nodes and every two, as the voters before a block and after it."""
+    """Try every voter set, and pair of sets, over four nodes before and after a block."""
     groups = [group for size in range(1, 5) for group in combinations(VOTERS[:4], size)]
     sets = [group for group in groups if len(group) > byzantine_voters]
     enough = {

@@ -1,4 +1,4 @@
-"""One spelling per value, and text that every Python judges alike."""
+"""Tests for canonical encoding, and for text validation across Python versions."""
 
 from hashlib import sha256
 from typing import Annotated, Literal
@@ -48,25 +48,25 @@ def outer(**changes) -> Outer:
     return Outer(**(fields | changes))
 
 
-def test_a_value_reads_back_and_an_independent_decoder_agrees() -> None:
+def test_value_round_trips_and_matches_independent_decoder() -> None:
     data = encode(outer())
     assert OUTER.decode(data) == outer()
     assert msgpack.unpackb(data) == [5, b"\x00", [["é"]], None, 1]
 
 
 @pytest.mark.parametrize(
-    "spelling",
+    "encoding",
     [
         b"\x95\xcc\x05\xc4\x01\x00\x91\x91\xa2\xc3\xa9\xc0\x01",  # 5 in two bytes
-        b"\x95\x05\xc5\x00\x01\x00\x91\x91\xa2\xc3\xa9\xc0\x01",  # a long length of bytes
-        b"\xdc\x00\x05\x05\xc4\x01\x00\x91\x91\xa2\xc3\xa9\xc0\x01",  # a long length of an array
-        b"\x95\x05\xc4\x01\x00\x91\x91\xd9\x02\xc3\xa9\xc0\x01",  # a long length of a text
+        b"\x95\x05\xc5\x00\x01\x00\x91\x91\xa2\xc3\xa9\xc0\x01",  # overlong bytes length
+        b"\xdc\x00\x05\x05\xc4\x01\x00\x91\x91\xa2\xc3\xa9\xc0\x01",  # overlong array length
+        b"\x95\x05\xc4\x01\x00\x91\x91\xd9\x02\xc3\xa9\xc0\x01",  # overlong string length
     ],
 )
-def test_a_second_spelling_of_the_same_value_is_malformed(spelling: bytes) -> None:
-    assert msgpack.unpackb(spelling) == msgpack.unpackb(encode(outer()))
+def test_non_canonical_encoding_is_malformed(encoding: bytes) -> None:
+    assert msgpack.unpackb(encoding) == msgpack.unpackb(encode(outer()))
     with pytest.raises(Malformed, match="not canonically encoded"):
-        OUTER.decode(spelling)
+        OUTER.decode(encoding)
 
 
 @pytest.mark.parametrize(
@@ -81,13 +81,13 @@ def test_a_second_spelling_of_the_same_value_is_malformed(spelling: bytes) -> No
         (b"\x96\x05\xc4\x01\x00\x90\xc0\x01\x02", "at most length 5"),
     ],
 )
-def test_bytes_that_are_not_the_format_are_malformed(data: bytes, why: str) -> None:
+def test_bytes_not_matching_format_are_malformed(data: bytes, why: str) -> None:
     with pytest.raises(Malformed, match=why):
         OUTER.decode(data)
 
 
 @given(st.binary(max_size=60))
-def test_any_bytes_decode_to_their_own_spelling_or_are_malformed(data: bytes) -> None:
+def test_arbitrary_bytes_round_trip_or_are_malformed(data: bytes) -> None:
     try:
         value = OUTER.decode(data)
     except Malformed:
@@ -124,27 +124,27 @@ def test_text_is_nfc_over_unicode_14_without_controls(text: str, fault: str | No
     assert (found is None) if fault is None else fault in (found or "")
 
 
-def test_every_range_that_unicode_added_since_is_later_than_14_and_its_neighbours_are_not() -> None:
-    # Python 3.11 knows none of them; where a later one knows them, this alone refuses them.
+def test_ranges_added_after_unicode_14_have_exact_bounds() -> None:
+    # Unassigned in Python 3.11. In later versions only this check rejects them.
     for first, last in _ASSIGNED_SINCE:
         assert _is_later_than_14(first) and _is_later_than_14(last)
         assert not _is_later_than_14(first - 1) and not _is_later_than_14(last + 1)
     assert not _is_later_than_14(ord("a")) and not _is_later_than_14(0x10FFFF)
 
 
-def test_every_python_accepts_the_same_code_points() -> None:
+def test_accepted_code_points_are_independent_of_python_version() -> None:
     accepted = [each for each in range(0x110000) if text_error(chr(each)) is None]
     digest = sha256(",".join(map(str, accepted)).encode()).hexdigest()
     assert (len(accepted), digest[:16]) == (281_047, "6475a0d686a41d7d")
 
 
 @pytest.mark.parametrize("field", [{"note": "e\u0301"}, {"inner": (Inner("ok"), Inner("\x00"))}])
-def test_text_outside_the_rules_is_malformed_wherever_it_stands(field) -> None:
+def test_invalid_text_is_malformed_in_any_position(field) -> None:
     with pytest.raises(Malformed, match="Normalization|control"):
         OUTER.decode(encode(outer(**field)))
 
 
-def test_limits_in_the_format_are_checked() -> None:
+def test_format_constraints_are_enforced() -> None:
     class Limited(Format, frozen=True):
         digest: Annotated[bytes, msgspec.Meta(min_length=2, max_length=2)]
 
@@ -156,7 +156,7 @@ def test_limits_in_the_format_are_checked() -> None:
         decoder.decode(encode(Limited(b"abc")))
 
 
-def test_a_decoder_that_remembers_gives_the_same_as_one_that_does_not() -> None:
+def test_caching_decoder_matches_uncached_decoder() -> None:
     decoder: Decoder[Inner] = Decoder(Inner, what="inner", bytes_max=100, cache_size=4)
     for _ in range(2):
         for number in range(10):
@@ -186,7 +186,7 @@ def test_a_decoder_that_remembers_gives_the_same_as_one_that_does_not() -> None:
         ("\\A[\t-z]\\Z", False),
     ],
 )
-def test_only_a_pattern_of_plain_ascii_spares_a_text_its_second_look(pattern, plain) -> None:
+def test_only_ascii_only_patterns_skip_text_validation(pattern, plain) -> None:
     assert _is_plain(pattern) is plain
 
 
@@ -194,7 +194,7 @@ class Tagged(Format, frozen=True, tag=2):
     name: str
 
 
-def test_text_is_found_in_every_shape_of_format() -> None:
+def test_text_is_validated_in_every_field_shape() -> None:
     class Shapes(Format, frozen=True):
         either: Tagged | None
         pair: tuple[int, str]
@@ -221,7 +221,7 @@ class Labelled(Format, frozen=True, tag=3):
     several: tuple[str, ...] = ()
 
 
-def test_text_is_found_in_formats_that_may_stand_in_each_others_place() -> None:
+def test_text_is_validated_in_tagged_unions() -> None:
     decoder: Decoder[Tagged | Labelled] = Decoder(
         Tagged | Labelled, what="one of two", bytes_max=200
     )
@@ -237,7 +237,7 @@ def test_text_is_found_in_formats_that_may_stand_in_each_others_place() -> None:
         assert str(caught.value) == "one of two: it contains a control character"
 
 
-def test_a_format_is_named_in_what_is_wrong_with_it() -> None:
+def test_error_message_includes_format_name() -> None:
     for data, why in (
         (bytes(1_001), "1001 bytes, at most 1000 allowed"),
         (b"\x95\xcc\x05\xc4\x01\x00\x91\x91\xa2\xc3\xa9\xc0\x01", "not canonically encoded"),
@@ -249,13 +249,13 @@ def test_a_format_is_named_in_what_is_wrong_with_it() -> None:
         assert str(caught.value).startswith(f"outer: {why}")
 
 
-def test_what_was_decoded_before_is_decoded_again_unchecked() -> None:
+def test_reread_skips_validation() -> None:
     assert OUTER.reread(encode(outer())) == outer()
     assert OUTER.reread(encode(outer(note="\x07"))).note == "\x07"
 
 
-class Grown(Inner, frozen=True):
-    """`Inner` as later versions may have it."""
+class Extended(Inner, frozen=True):
+    """`Inner` with fields added by later rules versions."""
 
     later = (2, 4)
 
@@ -263,44 +263,46 @@ class Grown(Inner, frozen=True):
     count: int = 1
 
 
-class Holder(Format, frozen=True, tag=3):
+class Container(Format, frozen=True, tag=3):
     inner: Inner
     others: tuple[Inner, ...]
     pair: tuple[int, Inner]
     maybe: Inner | None
 
 
-class GrownHolder(Format, frozen=True, tag=3):
-    inner: Grown
-    others: tuple[Grown, ...]
-    pair: tuple[int, Grown]
-    maybe: Grown | None
+class ExtendedContainer(Format, frozen=True, tag=3):
+    inner: Extended
+    others: tuple[Extended, ...]
+    pair: tuple[int, Extended]
+    maybe: Extended | None
 
 
-GROWN: Decoder[GrownHolder] = Decoder(GrownHolder, what="holder", bytes_max=1_000)
+EXTENDED: Decoder[ExtendedContainer] = Decoder(ExtendedContainer, what="holder", bytes_max=1_000)
 
 
-def test_a_format_that_has_grown_reads_and_writes_the_values_of_before() -> None:
-    before = encode(Holder(Inner("a"), (Inner("b"), Inner("c")), (1, Inner("d")), Inner("e")))
-    after = GrownHolder(Grown("a"), (Grown("b"), Grown("c")), (1, Grown("d")), Grown("e"))
-    assert GROWN.decode(before) == after
+def test_extended_format_round_trips_old_values() -> None:
+    before = encode(Container(Inner("a"), (Inner("b"), Inner("c")), (1, Inner("d")), Inner("e")))
+    after = ExtendedContainer(
+        Extended("a"), (Extended("b"), Extended("c")), (1, Extended("d")), Extended("e")
+    )
+    assert EXTENDED.decode(before) == after
     assert encode(after) == before
 
 
-def test_a_message_leaves_out_the_later_fields_of_its_formats() -> None:
+def test_message_omits_later_fields_of_nested_formats() -> None:
     class Message(msgspec.Struct, frozen=True, array_like=True, tag=9):
-        inner: Grown
+        inner: Extended
         note: str | None = None
 
-    assert msgpack.unpackb(encode(Message(Grown("a")))) == [9, ["a"], None]
+    assert msgpack.unpackb(encode(Message(Extended("a")))) == [9, ["a"], None]
 
 
-def test_later_fields_are_left_out_from_the_end_while_they_have_their_defaults() -> None:
-    grown: Decoder[Grown] = Decoder(Grown, what="grown", bytes_max=100)
+def test_trailing_later_fields_with_defaults_are_omitted() -> None:
+    grown: Decoder[Extended] = Decoder(Extended, what="grown", bytes_max=100)
     shown = {
-        Grown("a"): ["a"],
-        Grown("a", "b"): ["a", "b"],
-        Grown("a", count=2): ["a", None, 2],
+        Extended("a"): ["a"],
+        Extended("a", "b"): ["a", "b"],
+        Extended("a", count=2): ["a", None, 2],
     }
     for value, array in shown.items():
         assert msgpack.unpackb(encode(value)) == array
@@ -311,7 +313,7 @@ def test_later_fields_are_left_out_from_the_end_while_they_have_their_defaults()
             grown.decode(msgpack.packb(array))
 
 
-def test_a_value_says_which_rules_it_needs() -> None:
+def test_value_reports_required_rules_version() -> None:
     class Brought(Format, frozen=True, tag=1):
         since = 3
 
@@ -323,21 +325,21 @@ def test_a_value_says_which_rules_it_needs() -> None:
     class Either(Format, frozen=True):
         part: Old | Brought
 
-    def holding(inner: Grown) -> GrownHolder:
-        return GrownHolder(inner, (Grown("b"),), (1, Grown("c")), None)
+    def holding(inner: Extended) -> ExtendedContainer:
+        return ExtendedContainer(inner, (Extended("b"),), (1, Extended("c")), None)
 
     assert (
         required_rules_version(outer())
-        == required_rules_version(holding(Grown("a")))
+        == required_rules_version(holding(Extended("a")))
         == required_rules_version(Either(Old("a")))
         == 1
     )
-    assert required_rules_version(holding(Grown("a", "b"))) == 2
-    assert required_rules_version((Grown("a"), Grown("a", count=2))) == 4
+    assert required_rules_version(holding(Extended("a", "b"))) == 2
+    assert required_rules_version((Extended("a"), Extended("a", count=2))) == 4
     assert required_rules_version(Either(Brought("a"))) == 3
 
 
-def test_fields_that_were_there_at_first_are_never_left_out() -> None:
+def test_original_fields_are_never_omitted() -> None:
     class Early(Format, frozen=True):
         name: str
         note: str | None = None
@@ -348,7 +350,7 @@ def test_fields_that_were_there_at_first_are_never_left_out() -> None:
         early.decode(msgpack.packb(["a"]))
 
 
-def test_a_number_of_a_later_version_asks_for_an_update() -> None:
+def test_newer_version_number_requires_software_update() -> None:
     class Numbered(Format, frozen=True, tag=7):
         version: Literal[1, 2]
         text: str

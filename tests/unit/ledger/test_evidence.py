@@ -1,4 +1,4 @@
-"""`ledger.evidence`: each kind has its number, and reads back as it is kept."""
+"""Tests for the encoding of `ledger.evidence`."""
 
 import pytest
 
@@ -28,12 +28,12 @@ KINDS: tuple[Evidence, ...] = (
 
 
 @pytest.mark.parametrize(("tag", "evidence"), list(enumerate(KINDS, start=1)))
-def test_each_kind_has_its_number_and_reads_back(tag: int, evidence: Evidence) -> None:
+def test_each_kind_has_stable_tag_and_round_trips(tag: int, evidence: Evidence) -> None:
     kept = evidence_bytes(evidence)
     assert kept[1] == tag
     assert parse_evidence(kept) == evidence
 
 
-def test_a_kind_that_nobody_knows_is_malformed() -> None:
+def test_unknown_kind_is_malformed() -> None:
     with pytest.raises(Malformed, match="^evidence: "):
         parse_evidence(b"\x91\x06")

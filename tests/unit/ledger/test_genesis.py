@@ -1,4 +1,4 @@
-"""Genesis and enrolment: the files that people mail, and every way they can be wrong."""
+"""Tests for parsing and validating genesis and enrolment files."""
 
 import json
 from base64 import b64encode
@@ -33,14 +33,14 @@ CITY = Consortium()
 FILE = CITY.genesis_file
 
 
-def test_a_genesis_file_reads_back_and_holds() -> None:
+def test_genesis_file_round_trips_and_is_valid() -> None:
     parsed = parse_genesis_file(FILE.to_json())
     assert parsed == FILE
     parsed.check()
     assert parsed.ledger_id == sha256(FILE.genesis_bytes).digest()
 
 
-def test_a_fingerprint_is_twelve_groups_of_five_digits() -> None:
+def test_fingerprint_is_twelve_groups_of_five_digits() -> None:
     groups = FILE.fingerprint.split(" ")
     assert [len(group) for group in groups] == [5] * 12
     assert FILE.fingerprint.replace(" ", "").isdigit()
@@ -51,7 +51,7 @@ def test_a_fingerprint_is_twelve_groups_of_five_digits() -> None:
     assert groups == expected[::-1], "the lowest five digits first"
 
 
-def test_a_missing_founder_is_named() -> None:
+def test_missing_founder_signature_is_reported() -> None:
     partly = GenesisFile(FILE.genesis, FILE.genesis_bytes, FILE.signatures[1:])
     assert partly.missing_founders() == ("civil-affairs",)
     partly.check_signatures()
@@ -66,7 +66,7 @@ def test_a_missing_founder_is_named() -> None:
     assert str(caught.value) == f"genesis: not signed by {missing}"
 
 
-def test_founders_signatures_count_once_by_their_own_key_and_must_fit() -> None:
+def test_founder_signatures_must_be_unique_and_valid() -> None:
     first = FILE.signatures[0]
     statement = genesis_statement(FILE.ledger_id)
     stranger = CITY.record_signer("housing")
@@ -114,13 +114,13 @@ def test_founders_signatures_count_once_by_their_own_key_and_must_fit() -> None:
         ),
     ],
 )
-def test_a_genesis_outside_its_rules_is_malformed(changes, why: str) -> None:
+def test_invalid_genesis_is_malformed(changes, why: str) -> None:
     with pytest.raises(Malformed) as caught:
         parse_genesis(encode(msgspec.structs.replace(FILE.genesis, **changes)))
     assert str(caught.value) == f"genesis: {why}"
 
 
-def spoiled(made: GenesisFile | EnrolmentFile = FILE, **changes) -> bytes:
+def corrupted(made: GenesisFile | EnrolmentFile = FILE, **changes) -> bytes:
     content = json.loads(made.to_json())
     return json.dumps(content | changes).encode()
 
@@ -131,28 +131,28 @@ def spoiled(made: GenesisFile | EnrolmentFile = FILE, **changes) -> bytes:
         (b"not json", "malformed"),
         (b"\xff", "JSON is malformed|utf-8|invalid"),
         (bytes(5 * 1024 * 1024), "at most"),
-        (spoiled(concordat="genesis/2"), "genesis/2"),
-        (spoiled(extra=1), "unknown field"),
-        (spoiled(fingerprint="0"), "fingerprint"),
-        (spoiled(genesis="é"), "base64"),
-        (spoiled(genesis="AAA"), "base64"),
-        (spoiled(signatures=[{}]), "signature is unreadable"),
+        (corrupted(concordat="genesis/2"), "genesis/2"),
+        (corrupted(extra=1), "unknown field"),
+        (corrupted(fingerprint="0"), "fingerprint"),
+        (corrupted(genesis="é"), "base64"),
+        (corrupted(genesis="AAA"), "base64"),
+        (corrupted(signatures=[{}]), "signature is unreadable"),
         (
-            spoiled(signatures=[{"department": "a", "key": "zz", "signature": ""}]),
+            corrupted(signatures=[{"department": "a", "key": "zz", "signature": ""}]),
             "signature is unreadable",
         ),
         (
-            spoiled(signatures=[{"department": "a", "key": "00", "signature": ""}]),
+            corrupted(signatures=[{"department": "a", "key": "00", "signature": ""}]),
             "signature is unreadable",
         ),
     ],
 )
-def test_a_spoiled_genesis_file_is_malformed(data: bytes, why: str) -> None:
+def test_corrupt_genesis_file_is_malformed(data: bytes, why: str) -> None:
     with pytest.raises(Malformed, match=f"^genesis file: .*({why})"):
         parse_genesis_file(data)
 
 
-MADE = CITY.enrolment_file("housing")
+ENROLMENT_FILE = CITY.enrolment_file("housing")
 NO_BASE64 = "a field is not base64"
 SIGNED = {"department": "a", "key": "00", "signature": "*AA="}
 
@@ -160,28 +160,28 @@ SIGNED = {"department": "a", "key": "00", "signature": "*AA="}
 @pytest.mark.parametrize(
     ("data", "why"),
     [
-        (spoiled(fingerprint="0"), "genesis file: its fingerprint does not match its genesis"),
+        (corrupted(fingerprint="0"), "genesis file: its fingerprint does not match its genesis"),
         (
-            spoiled(genesis="*" + b64encode(FILE.genesis_bytes).decode()),
+            corrupted(genesis="*" + b64encode(FILE.genesis_bytes).decode()),
             f"genesis file: {NO_BASE64}",
         ),
-        (spoiled(signatures=[SIGNED]), f"genesis file: {NO_BASE64}"),
+        (corrupted(signatures=[SIGNED]), f"genesis file: {NO_BASE64}"),
         (
-            spoiled(MADE, fingerprint="0"),
+            corrupted(ENROLMENT_FILE, fingerprint="0"),
             "enrolment file: its fingerprint does not match its content",
         ),
-        (spoiled(MADE, enrolment="é"), f"enrolment file: {NO_BASE64}"),
-        (spoiled(MADE, signatures=["AAA"]), f"enrolment file: {NO_BASE64}"),
+        (corrupted(ENROLMENT_FILE, enrolment="é"), f"enrolment file: {NO_BASE64}"),
+        (corrupted(ENROLMENT_FILE, signatures=["AAA"]), f"enrolment file: {NO_BASE64}"),
     ],
 )
-def test_a_spoiled_file_says_which_part_is_wrong(data: bytes, why: str) -> None:
+def test_corrupt_file_error_identifies_part(data: bytes, why: str) -> None:
     parse = parse_genesis_file if why.startswith("genesis") else parse_enrolment_file
     with pytest.raises(Malformed) as caught:
         parse(data)
     assert str(caught.value) == why
 
 
-def test_a_file_at_its_limit_is_looked_at_and_one_beyond_is_not() -> None:
+def test_file_size_limit_is_inclusive() -> None:
     for parse, what in ((parse_genesis_file, "genesis"), (parse_enrolment_file, "enrolment")):
         with pytest.raises(Malformed, match=f"^{what} file: JSON is malformed"):
             parse(bytes(GENESIS_FILE_BYTES_MAX))
@@ -191,19 +191,19 @@ def test_a_file_at_its_limit_is_looked_at_and_one_beyond_is_not() -> None:
         assert str(caught.value) == f"{what} file: {size}"
 
 
-def test_files_are_written_for_people_to_look_at() -> None:
-    for made in (FILE, MADE):
+def test_files_are_human_readable() -> None:
+    for made in (FILE, ENROLMENT_FILE):
         content = json.loads(made.to_json())
         assert made.to_json() == json.dumps(content, indent=2).encode() + b"\n"
 
 
-def test_an_enrolment_that_fits_travels_in_a_record() -> None:
-    signed = MADE.signed()
-    assert open_enrolment(signed) == MADE
+def test_valid_enrolment_fits_in_record() -> None:
+    signed = ENROLMENT_FILE.signed()
+    assert open_enrolment(signed) == ENROLMENT_FILE
     with pytest.raises(Malformed, match="^enrolment: "):
         open_enrolment(SignedEnrolment(b"\x90", ()))
     largest = EnrolmentFile(
-        MADE.enrolment, bytes(JOINING_BYTES_MAX), (bytes(64),) * JOINING_KEYS_MAX
+        ENROLMENT_FILE.enrolment, bytes(JOINING_BYTES_MAX), (bytes(64),) * JOINING_KEYS_MAX
     )
     assert largest.signed().signatures == largest.signatures
     for size, keys in (
@@ -211,12 +211,12 @@ def test_an_enrolment_that_fits_travels_in_a_record() -> None:
         (JOINING_BYTES_MAX, JOINING_KEYS_MAX + 1),
     ):
         with pytest.raises(Malformed) as caught:
-            EnrolmentFile(MADE.enrolment, bytes(size), (bytes(64),) * keys).signed()
+            EnrolmentFile(ENROLMENT_FILE.enrolment, bytes(size), (bytes(64),) * keys).signed()
         limits = f"at most {JOINING_BYTES_MAX} and {JOINING_KEYS_MAX} can join at once"
         assert str(caught.value) == f"enrolment: {size} bytes and {keys} keys, {limits}"
 
 
-def test_an_enrolment_shows_that_every_private_key_is_held() -> None:
+def test_enrolment_proves_possession_of_every_key() -> None:
     made = CITY.enrolment_file("housing")
     parsed = parse_enrolment_file(made.to_json())
     assert parsed == made
@@ -237,7 +237,7 @@ def test_an_enrolment_shows_that_every_private_key_is_held() -> None:
 
 
 @given(st.binary(max_size=100))
-def test_any_bytes_are_a_genesis_file_or_malformed(data: bytes) -> None:
+def test_arbitrary_bytes_parse_as_genesis_file_or_are_malformed(data: bytes) -> None:
     with pytest.raises(Malformed):
         parse_genesis_file(data)
     with pytest.raises(Malformed):
@@ -245,7 +245,7 @@ def test_any_bytes_are_a_genesis_file_or_malformed(data: bytes) -> None:
 
 
 @pytest.mark.parametrize(("at", "named"), [(0, "version 2"), (6, "suite 2")])
-def test_a_genesis_of_a_later_version_asks_for_an_update(at: int, named: str) -> None:
+def test_newer_genesis_version_requires_software_update(at: int, named: str) -> None:
     fields = msgspec.msgpack.decode(Consortium().genesis_file.genesis_bytes)
     fields[at] = 2
     with pytest.raises(LaterVersion, match=f"does not know its {named}$") as caught:
@@ -253,8 +253,8 @@ def test_a_genesis_of_a_later_version_asks_for_an_update(at: int, named: str) ->
     assert caught.value.remedy == "Install a newer version of Concordat."
 
 
-def test_an_enrolment_needs_a_record_key() -> None:
-    department = msgspec.structs.replace(MADE.enrolment.department, record_keys=())
-    data = encode(msgspec.structs.replace(MADE.enrolment, department=department))
+def test_enrolment_requires_record_key() -> None:
+    department = msgspec.structs.replace(ENROLMENT_FILE.enrolment.department, record_keys=())
+    data = encode(msgspec.structs.replace(ENROLMENT_FILE.enrolment, department=department))
     with pytest.raises(Malformed, match="no record key"):
         open_enrolment(SignedEnrolment(data, ()))

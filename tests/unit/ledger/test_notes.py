@@ -1,4 +1,4 @@
-"""Signed notes (c2sp.org/signed-note): one spelling, limits to the line, words on what failed."""
+"""Tests for signed notes (c2sp.org/signed-note): canonical encoding, limits and errors."""
 
 import base64
 from hashlib import sha256
@@ -19,7 +19,7 @@ from ledger.notes import (
 
 DASH = "\u2014"
 GOOD = f"{DASH} example.org/x AAAAAAA=".encode()
-"""A signature line of the least length, five bytes, without its line feed."""
+"""A signature line with the shortest payload, five bytes, and no line feed."""
 
 
 def refusal(data: bytes) -> str:
@@ -28,7 +28,7 @@ def refusal(data: bytes) -> str:
     return str(caught.value)
 
 
-def test_a_note_reads_back_with_every_line_of_its_text() -> None:
+def test_multi_line_note_round_trips() -> None:
     data = b"one\ntwo\n\nthree\n\n" + GOOD + b"\n"
     note = parse_note(data)
     assert note == Note(
@@ -37,7 +37,7 @@ def test_a_note_reads_back_with_every_line_of_its_text() -> None:
     assert note.to_bytes() == data
 
 
-def test_text_may_hold_any_character_but_controls() -> None:
+def test_text_may_contain_any_non_control_character() -> None:
     accepted = "a b\u00e9\u5e02\n".encode()
     assert parse_note(accepted + b"\n" + GOOD + b"\n").text == accepted
     for control in (b"\x00", b"\t", b"\r", b"\x1f"):
@@ -57,7 +57,7 @@ def test_text_may_hold_any_character_but_controls() -> None:
         (b"text\n\n" + GOOD + b"x", "no empty line separates its text from its signatures"),
     ],
 )
-def test_what_is_wrong_with_a_note_is_said(data: bytes, why: str) -> None:
+def test_malformed_note_reports_reason(data: bytes, why: str) -> None:
     assert refusal(data) == f"note: {why}"
 
 
@@ -78,13 +78,13 @@ def test_what_is_wrong_with_a_note_is_said(data: bytes, why: str) -> None:
         (f"{DASH} name AAAA AAA=", "a signature line is not base64"),
     ],
 )
-def test_what_is_wrong_with_a_signature_line_is_said(line: str, why: str) -> None:
+def test_malformed_signature_line_reports_reason(line: str, why: str) -> None:
     with pytest.raises(Malformed) as caught:
         signature_lines([GOOD.decode(), line])
     assert str(caught.value) == f"note: {why}"
 
 
-def test_limits_are_reached_exactly() -> None:
+def test_limits_are_inclusive() -> None:
     lines = [GOOD.decode()] * SIGNATURES_MAX
     assert len(signature_lines(lines)) == SIGNATURES_MAX
     with pytest.raises(Malformed) as caught:
@@ -95,7 +95,7 @@ def test_limits_are_reached_exactly() -> None:
     assert len(parse_note(text + tail).text) == len(text) + 1
 
 
-def test_a_key_id_is_the_start_of_the_digest_of_name_type_and_key() -> None:
+def test_key_id_is_prefix_of_digest_of_name_type_and_key() -> None:
     made = key_id("example.org/\u00e9", 4, bytes(range(32)))
     assert made == sha256("example.org/\u00e9\n\x04".encode() + bytes(range(32))).digest()[:4]
     spelled = verifier_key("example.org/x", 4, bytes(range(32)))
@@ -105,5 +105,5 @@ def test_a_key_id_is_the_start_of_the_digest_of_name_type_and_key() -> None:
     )
 
 
-def test_a_note_without_signatures_is_its_text_and_an_empty_line() -> None:
+def test_unsigned_note_is_text_and_empty_line() -> None:
     assert Note(b"text\n", ()).to_bytes() == b"text\n\n"

@@ -1,4 +1,4 @@
-"""`ledger.quotas`: what is used stays, and nobody takes all of what several share."""
+"""Tests for the generational cache and fair quotas in `ledger.quotas`."""
 
 from ledger.quotas import (
     FairEvictionIndex,
@@ -9,7 +9,7 @@ from ledger.quotas import (
 )
 
 
-def test_what_is_used_again_and_again_stays_and_the_rest_is_forgotten() -> None:
+def test_cache_retains_frequently_used_values_and_evicts_others() -> None:
     recent: GenerationalCache[int, str] = GenerationalCache(8)
     for number in range(100):
         recent.put(number, str(number))
@@ -20,7 +20,7 @@ def test_what_is_used_again_and_again_stays_and_the_rest_is_forgotten() -> None:
     assert len(found) < 8
 
 
-def test_a_limit_holds_whatever_is_put_and_read() -> None:
+def test_cache_never_exceeds_limit() -> None:
     recent: GenerationalCache[int, str] = GenerationalCache(7)
     for number in range(50):
         recent.put(number % 9, str(number))
@@ -29,7 +29,7 @@ def test_a_limit_holds_whatever_is_put_and_read() -> None:
         assert len(recent._old) <= 3
 
 
-def test_the_newest_value_counts_also_after_its_generation_was_left() -> None:
+def test_cache_returns_latest_value_across_generations() -> None:
     recent: GenerationalCache[str, int] = GenerationalCache(4)
     recent.put("a", 1)
     recent.put("b", 1)
@@ -39,7 +39,7 @@ def test_the_newest_value_counts_also_after_its_generation_was_left() -> None:
     assert recent.get("a") == 2
 
 
-def test_one_gets_half_two_a_third_each_and_a_newcomer_finds_room() -> None:
+def test_fair_quota_always_leaves_capacity_for_new_owner() -> None:
     shares: FairQuota[str] = FairQuota(90)
     assert sum(shares.acquire("a") for _ in range(90)) == 45
     assert sum(shares.acquire("b") for _ in range(90)) == 23
@@ -48,27 +48,27 @@ def test_one_gets_half_two_a_third_each_and_a_newcomer_finds_room() -> None:
     shares.release("a", 45)
     assert shares.acquire("d") and shares.used == 46
     shares.clear()
-    assert shares.used == 0 and shares.acquire("a", 90), "one thing may be larger than a share"
+    assert shares.used == 0 and shares.acquire("a", 90), "a single item may exceed the quota"
 
 
-def test_what_is_kept_makes_room_for_newer_things_of_its_owner() -> None:
+def test_new_item_evicts_older_items_of_same_owner() -> None:
     kept: FairEvictionIndex[int, str] = FairEvictionIndex(count_max=6, size_max=100)
     assert [kept.add(number, "greedy", 10) for number in range(5)] == [[], [], [], [0], [1]]
     assert kept.add(5, "honest", 10) == [] and kept.add(5, "honest", 20) == []
-    assert kept.add(6, "honest", 90) == [6], "it is larger than what others leave"
-    assert kept.add(7, "greedy", 60) == [2, 3], "by size too"
+    assert kept.add(6, "honest", 90) == [6], "the item exceeds the remaining capacity"
+    assert kept.add(7, "greedy", 60) == [2, 3], "size also causes eviction"
     assert all(number in kept for number in (4, 5, 7)) and 6 not in kept
     for number in range(8):
         kept.remove(number)
     assert kept.add(8, "honest", 50) == [] and kept.add(9, "new", 25) == []
 
 
-def test_the_oldest_of_whoever_has_most_makes_room() -> None:
+def test_oldest_item_of_largest_owner_is_evicted() -> None:
     assert select_eviction({1: "honest", 2: "greedy", 3: "greedy"}) == 2
     assert select_eviction({1: "honest"}) == 1
 
 
-def test_a_short_list_has_the_first_things_of_each_owner() -> None:
+def test_fair_selection_takes_first_items_of_each_owner() -> None:
     things = ["x1", "x2", "x3", "a1", "x4", "b1", "a2"]
     chosen = select_fairly(things, 4, owner_of=lambda each: each[0])
     assert chosen == ["x1", "x2", "a1", "b1"]

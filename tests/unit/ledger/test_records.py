@@ -1,4 +1,4 @@
-"""Records, what is attached to them, entries and blocks: layouts, limits, second spellings."""
+"""Tests for the layouts and limits of records, attachments, entries and block headers."""
 
 from hashlib import sha256
 
@@ -44,7 +44,7 @@ from ledger.tree import CompactRange, leaf_hash
 CITY = Consortium()
 
 
-def test_a_record_is_what_the_format_page_says_by_an_independent_decoder() -> None:
+def test_record_layout_matches_specification() -> None:
     record = CITY.record("housing", "test.kind", ["x"], items=(b"one", b"two"))
     leaf, attached = msgpack.unpackb(record.to_bytes())
     tag, header, signature = msgpack.unpackb(leaf)
@@ -62,7 +62,7 @@ def test_a_record_is_what_the_format_page_says_by_an_independent_decoder() -> No
     assert record.record_id == span + sha256(header).digest()[2:]
 
 
-def test_a_record_reads_back_with_the_very_bytes_it_came_in() -> None:
+def test_record_round_trips_byte_for_byte() -> None:
     record = CITY.record("housing", "test.kind", [], document=b"words")
     assert parse_record(record.to_bytes()) == record
     alone = parse_leaf(record.leaf_bytes)
@@ -70,14 +70,14 @@ def test_a_record_reads_back_with_the_very_bytes_it_came_in() -> None:
     assert alone.attached is None
 
 
-def test_bytes_that_the_header_does_not_announce_are_refused() -> None:
+def test_unannounced_attachment_is_refused() -> None:
     record = CITY.record("housing", "test.kind", [])
     with pytest.raises(Malformed, match="does not announce"):
         parse_record(encode([record.leaf_bytes, b"smuggled"]))
 
 
 @given(st.integers(0, 2_000), st.integers(1, 255))
-def test_a_record_with_a_byte_changed_is_malformed_or_another_record(place: int, flip: int) -> None:
+def test_changed_byte_yields_malformed_or_different_record(place: int, flip: int) -> None:
     record = CITY.record("housing", "test.kind", ["body"], items=(b"one", b"two"))
     data = bytearray(record.to_bytes())
     place %= len(data)
@@ -96,17 +96,17 @@ def test_a_record_with_a_byte_changed_is_malformed_or_another_record(place: int,
     ("department", "kind"),
     [("Housing", "a.b"), ("-housing", "a.b"), ("housing", "nodot"), ("housing", "a.b.c")],
 )
-def test_names_outside_their_pattern_are_malformed(department: str, kind: str) -> None:
+def test_invalid_names_are_malformed(department: str, kind: str) -> None:
     with pytest.raises(Malformed):
         CITY.record(department, kind, [])
 
 
-def test_a_header_over_its_limit_is_malformed() -> None:
+def test_oversized_header_is_malformed() -> None:
     with pytest.raises(Malformed):
         CITY.record("housing", "test.kind", ["x" * HEADER_BYTES_MAX])
 
 
-def test_attached_bytes_must_be_what_the_header_says() -> None:
+def test_attachment_must_match_header() -> None:
     attached, data = attach_items([b"one", b"two"])
     assert attachment_error(attached, data) is None
     assert "but 12 are attached" in (attachment_error(attached, data + b"!") or "")
@@ -119,7 +119,7 @@ def test_attached_bytes_must_be_what_the_header_says() -> None:
     assert three.count == 3
 
 
-def test_a_document_is_addressed_by_its_digest_and_bounded() -> None:
+def test_document_is_addressed_by_digest_and_size_limited() -> None:
     attached, data = attach_document(b"words")
     assert attachment_error(attached, data) is None
     assert attachment_error(attached, b"sword") == "the document's digest differs"
@@ -130,12 +130,12 @@ def test_a_document_is_addressed_by_its_digest_and_bounded() -> None:
 
 
 @pytest.mark.parametrize("items", [[], [b""] * (ITEMS_MAX + 1), [bytes(4_097)]])
-def test_attachments_without_items_or_over_their_limits_are_malformed(items: list[bytes]) -> None:
+def test_empty_or_oversized_attachments_are_malformed(items: list[bytes]) -> None:
     with pytest.raises(Malformed):
         attach_items(items)
 
 
-def test_items_are_under_the_rfc_6962_root() -> None:
+def test_items_root_is_rfc_6962_root() -> None:
     items = [b"%d" % number for number in range(9)]
     assert items_root(items) == CompactRange().extend(map(leaf_hash, items)).root()
     assert parse_items(attach_items(items)[1]) == tuple(items)
@@ -159,7 +159,7 @@ def header(**changes) -> BlockHeader:
     return BlockHeader(**(fields | changes))
 
 
-def test_a_block_header_is_a_leaf_of_its_own_kind() -> None:
+def test_block_header_is_distinct_leaf_kind() -> None:
     data = header().to_bytes()
     assert parse_block_header(data) == header()
     assert isinstance(parse_any_leaf(data), BlockHeader)
@@ -173,13 +173,13 @@ def test_a_block_header_is_a_leaf_of_its_own_kind() -> None:
         parse_leaf(data)
 
 
-def test_voters_count_in_every_set_that_is_not_empty() -> None:
+def test_voter_sets_include_every_non_empty_set() -> None:
     one, two = (bytes(32),), (bytes([1] * 32),)
     assert VoterSets(one).sets() == (one,)
     assert VoterSets(one, two).sets() == (one, two)
 
 
-def test_an_entry_reads_back() -> None:
+def test_entry_round_trips() -> None:
     step = ConfigChange("enter-joint", (bytes(32),), (bytes([1] * 32),))
     for entry in (Entry(START_MS, None, ()), Entry(START_MS, step, (b"raw",))):
         assert parse_entry(encode(entry)) == entry
@@ -187,7 +187,7 @@ def test_an_entry_reads_back() -> None:
         parse_entry(encode([START_MS, ["jump", [bytes(32)], []], []]))
 
 
-def test_what_was_read_before_is_read_again_as_it_was() -> None:
+def test_reread_record_equals_parsed_record() -> None:
     record = CITY.record("housing", "test.kind", ["x"], items=(b"one",))
     leaf = parse_any_leaf(record.leaf_bytes)
     assert isinstance(leaf, RecordLeaf)

@@ -1,4 +1,4 @@
-"""The signature rule against public vectors, each of which some library judges differently."""
+"""Tests of Ed25519 verification against public vectors on which libraries disagree."""
 
 import json
 from pathlib import Path
@@ -14,7 +14,7 @@ from ledger.signatures import Signer, check_public_key, self_test, sign, verify
 L = 2**252 + 27742317777372353535851937790883648493
 
 
-def valid_key(public_key: bytes) -> bool:
+def is_valid_key(public_key: bytes) -> bool:
     try:
         check_public_key(public_key)
     except BadKey:
@@ -22,7 +22,7 @@ def valid_key(public_key: bytes) -> bool:
     return True
 
 
-def test_every_cctv_case_that_passes_rule_and_enrolment_is_free_of_every_oddity(
+def test_accepted_cctv_vectors_have_no_edge_case_flags(
     shared: Path,
 ) -> None:
     cases = json.loads((shared / "vectors/cctv-ed25519/ed25519/ed25519vectors.json").read_text())
@@ -30,13 +30,13 @@ def test_every_cctv_case_that_passes_rule_and_enrolment_is_free_of_every_oddity(
         tuple(case["flags"] or ())
         for case in cases
         if verify(bytes.fromhex(case["key"]), case["msg"].encode(), bytes.fromhex(case["sig"]))
-        and valid_key(bytes.fromhex(case["key"]))
+        and is_valid_key(bytes.fromhex(case["key"]))
     ]
     assert len(cases) == 914
     assert accepted == [()]
 
 
-def test_the_equation_is_cofactorless_and_refuses_low_order_and_second_encodings(
+def test_verification_is_cofactorless_and_rejects_low_order_and_non_canonical(
     shared: Path,
 ) -> None:
     cases = json.loads((shared / "vectors/cctv-ed25519/ed25519/ed25519vectors.json").read_text())
@@ -55,7 +55,7 @@ def test_the_equation_is_cofactorless_and_refuses_low_order_and_second_encodings
         assert not (judged and refused_flags & set(case["flags"] or ())), case["number"]
 
 
-def test_every_wycheproof_case_is_judged_as_it_says(shared: Path) -> None:
+def test_wycheproof_vectors_give_expected_results(shared: Path) -> None:
     path = shared / "vectors/wycheproof/testvectors_v1/ed25519_test.json"
     content = json.loads(path.read_text())
     judged = 0
@@ -69,8 +69,8 @@ def test_every_wycheproof_case_is_judged_as_it_says(shared: Path) -> None:
     assert judged == content["numberOfTests"]
 
 
-def test_the_identity_as_r_is_refused_although_openssl_takes_it() -> None:
-    # With r = 0, S = k·a: only whoever holds the key can make it, and the rule has no room for it.
+def test_identity_as_r_is_rejected_although_openssl_accepts_it() -> None:
+    # With r = 0, S = k·a. Only the key's owner can produce this, but it is still invalid.
     seed = bytes(range(32))
     from hashlib import sha512
 
@@ -84,7 +84,7 @@ def test_the_identity_as_r_is_refused_although_openssl_takes_it() -> None:
     assert not verify(public_key, b"m", forged)
 
 
-def test_signatures_are_those_of_rfc_8032_and_of_an_independent_library() -> None:
+def test_signatures_match_rfc_8032_and_independent_library() -> None:
     seed = bytes.fromhex("9d61b19deffd5a60ba844af492ec2cc44449c5697b326919703bac031cae7f60")
     assert sign(seed, b"").hex() == (
         "e5564300c360ac729086e2cc806e828a84877f1eb8e5d974d873e06522490155"
@@ -94,7 +94,7 @@ def test_signatures_are_those_of_rfc_8032_and_of_an_independent_library() -> Non
     assert verify(Signer(seed).public_key, b"abc", Signer(seed).sign(b"abc"))
 
 
-def test_a_signature_of_another_message_key_or_length_is_refused() -> None:
+def test_signature_with_wrong_message_key_or_length_is_rejected() -> None:
     signer = Signer(bytes(32))
     signature = signer.sign(b"message")
     assert verify(signer.public_key, b"message", signature)
@@ -115,30 +115,30 @@ def test_a_signature_of_another_message_key_or_length_is_refused() -> None:
         bytes.fromhex("eeffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f"),
     ],
 )
-def test_keys_of_low_order_or_in_a_second_encoding_cannot_be_enrolled(public_key: bytes) -> None:
+def test_low_order_or_non_canonical_keys_cannot_be_enrolled(public_key: bytes) -> None:
     with pytest.raises(BadKey):
         check_public_key(public_key)
 
 
-def test_a_key_of_mixed_order_cannot_be_enrolled(shared: Path) -> None:
+def test_mixed_order_key_cannot_be_enrolled(shared: Path) -> None:
     cases = json.loads((shared / "vectors/cctv-ed25519/ed25519/ed25519vectors.json").read_text())
     mixed = [case for case in cases if "low_order_component_A" in (case["flags"] or ())]
     assert mixed
-    assert not any(valid_key(bytes.fromhex(case["key"])) for case in mixed)
+    assert not any(is_valid_key(bytes.fromhex(case["key"])) for case in mixed)
 
 
-def test_a_seed_of_another_length_is_the_callers_mistake() -> None:
+def test_seed_of_wrong_length_raises() -> None:
     with pytest.raises(ValueError, match="32 bytes"):
         Signer(bytes(31))
 
 
-def test_a_signer_shows_its_public_key_only() -> None:
+def test_signer_exposes_only_public_key() -> None:
     seed = bytes(range(32))
     assert seed.hex() not in repr(Signer(seed))
     assert Signer(seed).public_key.hex()[:16] in repr(Signer(seed))
 
 
-def test_the_self_test_passes_here_and_fails_with_a_laxer_library(
+def test_self_test_passes_and_detects_lax_library(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     self_test()
@@ -150,8 +150,8 @@ def test_the_self_test_passes_here_and_fails_with_a_laxer_library(
         signatures.self_test()
 
 
-def test_a_signature_that_lends_its_end_to_the_message_is_no_signature() -> None:
-    # Joined, signature and message are the same bytes as before: only the lengths tell.
+def test_moving_signature_bytes_into_message_is_rejected() -> None:
+    # The concatenation of signature and message is unchanged; only the lengths differ.
     signer = Signer(bytes(32))
     signature = signer.sign(b"message")
     assert verify(signer.public_key, b"message", signature)

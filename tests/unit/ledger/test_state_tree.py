@@ -1,4 +1,4 @@
-"""The state tree against its definition, written here as a recursion over a plain dictionary."""
+"""Tests of the state tree against a recursive reference implementation."""
 
 from hashlib import sha256
 
@@ -18,8 +18,8 @@ from ledger.state_tree import (
 )
 
 
-def definition(hashed: dict[bytes, bytes], depth: int = 0) -> bytes:
-    """The commitment as `ledger.state_tree` defines it; keys and values are hashed already."""
+def reference_root(hashed: dict[bytes, bytes], depth: int = 0) -> bytes:
+    """Compute the root as `ledger.state_tree` defines it, from hashed keys and values."""
     if not hashed:
         return bytes(32)
     if len(hashed) == 1:
@@ -29,21 +29,23 @@ def definition(hashed: dict[bytes, bytes], depth: int = 0) -> bytes:
     for key, value in hashed.items():
         halves[key[depth // 8] >> (7 - depth % 8) & 1][key] = value
     return sha256(
-        b"\x02" + definition(halves[0], depth + 1) + definition(halves[1], depth + 1)
+        b"\x02" + reference_root(halves[0], depth + 1) + reference_root(halves[1], depth + 1)
     ).digest()
 
 
-def place(key: bytes) -> bytes:
+def reference_key_hash(key: bytes) -> bytes:
     near = key[6:8] if key.startswith(b"grant/") else sha256(key).digest()[:2]
     return near + sha256(key).digest()[2:]
 
 
 def root_of_map(content: dict[bytes, bytes]) -> bytes:
-    return definition({place(key): sha256(value).digest() for key, value in content.items()})
+    return reference_root(
+        {reference_key_hash(key): sha256(value).digest() for key, value in content.items()}
+    )
 
 
-class Kept:
-    """A tree over a dictionary of pages, reopened for each look: nothing hides in a cache."""
+class StoredTree:
+    """A state tree over in-memory pages, reopened on every access to bypass its cache."""
 
     def __init__(self) -> None:
         self.pages: dict[bytes, bytes] = {}
@@ -63,21 +65,21 @@ batches = st.lists(st.dictionaries(keys, st.binary(max_size=4), max_size=30), ma
 
 
 @given(batches)
-def test_the_root_is_that_of_the_definition_after_every_batch(
+def test_root_matches_reference_after_every_batch(
     changes: list[dict[bytes, bytes]],
 ) -> None:
-    kept, content = Kept(), {}
-    cached = StateTree(kept.pages.get)
+    stored, content = StoredTree(), {}
+    cached = StateTree(stored.pages.get)
     for batch in changes:
         content.update(batch)
-        root = kept.update(batch)
-        assert root == root_of_map(content) == kept.tree().root()
+        root = stored.update(batch)
+        assert root == root_of_map(content) == stored.tree().root()
         assert cached.update(batch).root == root
 
 
-def test_many_keys_in_one_batch_or_in_many_make_one_root() -> None:
+def test_root_is_independent_of_batching() -> None:
     content = {b"key %d" % number: b"value %d" % number for number in range(3_000)}
-    at_once, one_by_one = Kept(), Kept()
+    at_once, one_by_one = StoredTree(), StoredTree()
     at_once.update(content)
     tree = one_by_one.tree()
     for key, value in content.items():
@@ -88,12 +90,12 @@ def test_many_keys_in_one_batch_or_in_many_make_one_root() -> None:
 
 
 @given(st.dictionaries(keys, st.binary(max_size=4), max_size=60), keys)
-def test_presence_and_absence_are_proved_and_nothing_else(
+def test_proofs_verify_only_true_presence_and_absence(
     content: dict[bytes, bytes], key: bytes
 ) -> None:
-    kept = Kept()
-    root = kept.update(content)
-    proof = parse_state_proof(kept.tree().prove(key).to_bytes())
+    stored = StoredTree()
+    root = stored.update(content)
+    proof = parse_state_proof(stored.tree().prove(key).to_bytes())
     if key in content:
         check_presence(root, key, content[key], proof)
         with pytest.raises(ProofMismatch):
@@ -106,31 +108,31 @@ def test_presence_and_absence_are_proved_and_nothing_else(
             check_presence(root, key, b"", proof)
 
 
-def test_every_flipped_byte_of_a_proof_is_refused() -> None:
-    kept = Kept()
+def test_proof_with_flipped_byte_is_refused() -> None:
+    stored = StoredTree()
     content = {b"key %d" % number: b"value" for number in range(200)}
-    root = kept.update(content)
+    root = stored.update(content)
     for key, check in (
         (b"key 7", lambda proof: check_presence(root, b"key 7", b"value", proof)),
         (b"other", lambda proof: check_absence(root, b"other", proof)),
     ):
-        data = kept.tree().prove(key).to_bytes()
+        data = stored.tree().prove(key).to_bytes()
         check(parse_state_proof(data))
-        for place in range(len(data)):
-            flipped = data[:place] + bytes([data[place] ^ 1]) + data[place + 1 :]
+        for offset in range(len(data)):
+            flipped = data[:offset] + bytes([data[offset] ^ 1]) + data[offset + 1 :]
             with pytest.raises((Malformed, ProofMismatch)):
                 check(parse_state_proof(flipped))
 
 
-def test_a_key_cannot_be_shown_absent_by_its_own_leaf_or_by_one_elsewhere() -> None:
-    kept = Kept()
+def test_absence_cannot_be_forged_with_own_or_unrelated_leaf() -> None:
+    stored = StoredTree()
     content = {b"%d" % number: b"" for number in range(50)}
-    root = kept.update(content)
-    proof = kept.tree().prove(b"7")
+    root = stored.update(content)
+    proof = stored.tree().prove(b"7")
     own = OtherLeaf(sha256(b"7").digest(), sha256(b"").digest())
     with pytest.raises(ProofMismatch, match="path"):
         check_absence(root, b"7", StateProof(proof.siblings, own))
-    elsewhere = kept.tree().prove(b"8")
+    elsewhere = stored.tree().prove(b"8")
     with pytest.raises(ProofMismatch):
         check_absence(
             root,
@@ -141,25 +143,25 @@ def test_a_key_cannot_be_shown_absent_by_its_own_leaf_or_by_one_elsewhere() -> N
         check_presence(root, b"7", b"", StateProof(proof.siblings, own))
 
 
-def test_the_cache_of_pages_is_bounded_and_changes_nothing() -> None:
-    kept = Kept()
+def test_page_cache_is_bounded_and_transparent() -> None:
+    stored = StoredTree()
     content = {b"key %d" % number: b"" for number in range(300)}
-    tree = StateTree(kept.pages.get, cached_pages_max=2)
+    tree = StateTree(stored.pages.get, cached_pages_max=2)
     for key in content:
-        kept.pages.update(tree.update({key: b""}).pages)
+        stored.pages.update(tree.update({key: b""}).pages)
     assert tree.root() == root_of_map(content)
     assert len(tree._pages._cached._young) + len(tree._pages._cached._old) <= 2
 
 
-def test_no_changes_leave_the_root_as_it_is() -> None:
-    kept = Kept()
-    assert kept.update({}) == bytes(32)
-    root = kept.update({b"a": b"b"})
-    assert kept.update({}) == root
+def test_empty_update_keeps_root() -> None:
+    stored = StoredTree()
+    assert stored.update({}) == bytes(32)
+    root = stored.update({b"a": b"b"})
+    assert stored.update({}) == root
 
 
 @given(st.binary(max_size=300))
-def test_any_bytes_are_a_page_or_malformed(data: bytes) -> None:
+def test_arbitrary_bytes_parse_as_page_or_are_malformed(data: bytes) -> None:
     try:
         slots = parse_page(data)
     except Malformed:
@@ -167,11 +169,11 @@ def test_any_bytes_are_a_page_or_malformed(data: bytes) -> None:
     assert sum(map(len, slots.values())) == len(data) - 4
 
 
-def test_keys_deep_in_a_large_state_are_proved() -> None:
-    kept = Kept()
+def test_deep_keys_in_large_state_can_be_proved() -> None:
+    stored = StoredTree()
     content = {b"key %d" % number: b"value %d" % number for number in range(3_000)}
-    root = kept.update(content)
-    tree = kept.tree()
+    root = stored.update(content)
+    tree = stored.tree()
     depths = set()
     for number in range(0, 3_000, 60):
         key = b"key %d" % number

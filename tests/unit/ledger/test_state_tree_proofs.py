@@ -1,4 +1,4 @@
-"""State proofs by their definition, with the words that a refused one is told."""
+"""Tests of hand-built state proofs and the errors for invalid ones."""
 
 from hashlib import sha256
 
@@ -16,7 +16,7 @@ from ledger.state_tree import (
     parse_state_proof,
 )
 
-NOWHERE = "state proof: it does not lead to this root"
+ROOT_MISMATCH = "state proof: it does not lead to this root"
 
 
 def digest(data: bytes) -> bytes:
@@ -24,7 +24,7 @@ def digest(data: bytes) -> bytes:
 
 
 def key_with(bits: str) -> bytes:
-    """A key whose hash begins with these bits."""
+    """Return a key whose hash starts with `bits`."""
     wanted, number = int(bits, 2), 0
     while int.from_bytes(digest(b"%d" % number), "big") >> (256 - len(bits)) != wanted:
         number += 1
@@ -35,7 +35,7 @@ LEFT, RIGHT = key_with("0"), key_with("10")
 LEFT_LEAF = leaf_commitment(digest(LEFT), digest(b"left"))
 RIGHT_LEAF = leaf_commitment(digest(RIGHT), digest(b"right"))
 ROOT = branch_commitment(LEFT_LEAF, RIGHT_LEAF)
-"""A state of two keys, whose hashes differ in their first bit."""
+"""The two keys of the test state. Their hashes differ in the first bit."""
 
 
 def refusal(check, *arguments) -> str:
@@ -44,7 +44,7 @@ def refusal(check, *arguments) -> str:
     return str(caught.value)
 
 
-def test_both_keys_of_a_fork_are_shown_by_the_other_ones_commitment() -> None:
+def test_each_key_of_branch_is_proved_by_its_sibling() -> None:
     check_presence(ROOT, LEFT, b"left", StateProof((RIGHT_LEAF,), None))
     check_presence(ROOT, RIGHT, b"right", StateProof((LEFT_LEAF,), None))
     for key, value, sibling in (
@@ -52,14 +52,16 @@ def test_both_keys_of_a_fork_are_shown_by_the_other_ones_commitment() -> None:
         (LEFT, b"left", LEFT_LEAF),
         (RIGHT, b"left", RIGHT_LEAF),
     ):
-        assert refusal(check_presence, ROOT, key, value, StateProof((sibling,), None)) == NOWHERE
+        assert (
+            refusal(check_presence, ROOT, key, value, StateProof((sibling,), None)) == ROOT_MISMATCH
+        )
     shown = StateProof((RIGHT_LEAF,), OtherLeaf(digest(LEFT), digest(b"left")))
     assert refusal(check_presence, ROOT, LEFT, b"left", shown) == (
         "state proof: it proves an absence"
     )
 
 
-def test_a_missing_key_is_shown_by_the_leaf_in_its_place() -> None:
+def test_absence_is_proved_by_other_leaf_on_path() -> None:
     missing = key_with("00")
     other = OtherLeaf(digest(LEFT), digest(b"left"))
     check_absence(ROOT, missing, StateProof((RIGHT_LEAF,), other))
@@ -69,18 +71,18 @@ def test_a_missing_key_is_shown_by_the_leaf_in_its_place() -> None:
     )
     assert refusal(check_absence, ROOT, LEFT, StateProof((RIGHT_LEAF,), other)) == elsewhere
     false = OtherLeaf(digest(LEFT), digest(b"wrong"))
-    assert refusal(check_absence, ROOT, missing, StateProof((RIGHT_LEAF,), false)) == NOWHERE
+    assert refusal(check_absence, ROOT, missing, StateProof((RIGHT_LEAF,), false)) == ROOT_MISMATCH
 
 
-def test_a_missing_key_is_shown_by_an_empty_place() -> None:
+def test_absence_is_proved_by_empty_subtree() -> None:
     check_absence(EMPTY, LEFT, StateProof((), None))
     root = branch_commitment(EMPTY, branch_commitment(RIGHT_LEAF, RIGHT_LEAF))
     below = branch_commitment(RIGHT_LEAF, RIGHT_LEAF)
     check_absence(root, LEFT, StateProof((below,), None))
-    assert refusal(check_absence, root, RIGHT, StateProof((below,), None)) == NOWHERE
+    assert refusal(check_absence, root, RIGHT, StateProof((below,), None)) == ROOT_MISMATCH
 
 
-def test_a_walk_of_every_depth_leads_to_the_root_by_the_bits_of_the_key() -> None:
+def test_path_of_any_depth_follows_key_bits_to_root() -> None:
     bits = bin(int.from_bytes(digest(LEFT), "big"))[2:].zfill(256)
     siblings = tuple(digest(b"sibling %d" % depth) for depth in range(256))
     for depth in (1, 2, 3, 7, 8, 9, 255, 256):
@@ -91,7 +93,7 @@ def test_a_walk_of_every_depth_leads_to_the_root_by_the_bits_of_the_key() -> Non
         check_presence(root, LEFT, b"left", StateProof(siblings[:depth], None))
 
 
-def test_another_key_may_share_all_bits_above_and_not_the_last_one() -> None:
+def test_other_leaf_must_share_all_path_bits() -> None:
     own = int.from_bytes(digest(LEFT), "big")
     for depth in (1, 8, 255):
         shares = (own ^ (1 << (256 - depth - 1))).to_bytes(32, "big")
@@ -99,13 +101,13 @@ def test_another_key_may_share_all_bits_above_and_not_the_last_one() -> None:
         siblings = (bytes(32),) * depth
         assert refusal(
             check_absence, ROOT, LEFT, StateProof(siblings, OtherLeaf(shares, ROOT))
-        ) == (NOWHERE)
+        ) == (ROOT_MISMATCH)
         assert "path" in refusal(
             check_absence, ROOT, LEFT, StateProof(siblings, OtherLeaf(parts, ROOT))
         )
 
 
-def test_a_proof_reads_back_up_to_the_depth_of_the_tree() -> None:
+def test_proof_round_trips_up_to_maximum_depth() -> None:
     deepest = StateProof((bytes(32),) * 256, OtherLeaf(bytes(32), bytes(32)))
     assert parse_state_proof(deepest.to_bytes()) == deepest
     with pytest.raises(Malformed, match="state proof: "):

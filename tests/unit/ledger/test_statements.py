@@ -1,4 +1,4 @@
-"""Every preimage has its documented layout, and no two statements share one."""
+"""Tests for the layout and domain separation of signed statements."""
 
 from hashlib import sha256
 
@@ -33,44 +33,52 @@ payloads = st.one_of(
 )
 
 
-def proposed(ledger_id: bytes, term: int, index: int, previous_hash: bytes, data: bytes) -> bytes:
+def proposal_preimage(
+    ledger_id: bytes, term: int, index: int, previous_hash: bytes, data: bytes
+) -> bytes:
     return proposal_statement(
         ledger_id, term=term, index=index, previous_hash=previous_hash, data=data
     )
 
 
-def keyed(ledger_id: bytes, department: str, key: bytes) -> bytes:
+def record_key_preimage(ledger_id: bytes, department: str, key: bytes) -> bytes:
     return record_key_statement(ledger_id, department=department, key=key)
 
 
-def recovered(ledger_id: bytes, department: str, key: bytes, holder: str, signed_ms: int) -> bytes:
+def recovery_preimage(
+    ledger_id: bytes, department: str, key: bytes, holder: str, signed_ms: int
+) -> bytes:
     return key_recovery_statement(
         ledger_id, department=department, key=key, holder=holder, signed_ms=signed_ms
     )
 
 
-def cosigned(ledger_id: bytes, height: int, tree_size: int, root: bytes, timestamp_s: int) -> bytes:
+def cosignature_preimage(
+    ledger_id: bytes, height: int, tree_size: int, root: bytes, timestamp_s: int
+) -> bytes:
     return cosignature_message(Checkpoint(ledger_id, height, tree_size, root), timestamp_s)
 
 
 STATEMENTS = {
     record_statement: st.tuples(hashes, payloads),
-    proposed: st.tuples(hashes, numbers, numbers, hashes, payloads),
+    proposal_preimage: st.tuples(hashes, numbers, numbers, hashes, payloads),
     term_statement: st.tuples(hashes, numbers),
     exchange_request_statement: st.tuples(hashes, payloads),
     genesis_statement: st.tuples(hashes),
     enrolment_statement: st.tuples(hashes, payloads),
-    keyed: st.tuples(hashes, names, hashes),
-    recovered: st.tuples(hashes, names, hashes, names, numbers),
-    cosigned: st.tuples(hashes, numbers, numbers, hashes, numbers),
+    record_key_preimage: st.tuples(hashes, names, hashes),
+    recovery_preimage: st.tuples(hashes, names, hashes, names, numbers),
+    cosignature_preimage: st.tuples(hashes, numbers, numbers, hashes, numbers),
 }
 
-said = st.one_of(*(st.tuples(st.just(make), arguments) for make, arguments in STATEMENTS.items()))
-"""A statement's function and its arguments."""
+statement_calls = st.one_of(
+    *(st.tuples(st.just(make), arguments) for make, arguments in STATEMENTS.items())
+)
+"""Strategy for a statement builder and its arguments."""
 
 
-def purpose_of(preimage: bytes) -> tuple[str, bytes, bytes]:
-    """(purpose, ledger id, payload), read out of a preimage without knowing what made it."""
+def split_preimage(preimage: bytes) -> tuple[str, bytes, bytes]:
+    """Split any preimage into purpose, ledger ID and payload."""
     head, _, rest = preimage.partition(b"\x00")
     prefix, purpose, version = head.decode("ascii").split("/")
     assert (prefix, version) == ("concordat", "v1")
@@ -78,9 +86,7 @@ def purpose_of(preimage: bytes) -> tuple[str, bytes, bytes]:
 
 
 @given(hashes, payloads)
-def test_a_preimage_is_its_purpose_then_its_ledger_then_its_payload(
-    ledger_id: bytes, payload: bytes
-) -> None:
+def test_preimage_is_purpose_ledger_id_and_payload(ledger_id: bytes, payload: bytes) -> None:
     assert record_statement(ledger_id, payload) == (
         b"concordat/record/v1\x00" + ledger_id + payload
     )
@@ -91,18 +97,18 @@ def test_a_preimage_is_its_purpose_then_its_ledger_then_its_payload(
     assert enrolment_statement(ledger_id, payload) == (
         b"concordat/enrolment/v1\x00" + ledger_id + payload
     )
-    assert keyed(ledger_id, "health", ledger_id) == (
+    assert record_key_preimage(ledger_id, "health", ledger_id) == (
         b"concordat/record-key/v1\x00" + 2 * ledger_id + b"health"
     )
 
 
 @given(hashes, numbers, numbers, hashes, payloads)
-def test_a_proposal_says_term_index_previous_hash_and_the_datas_digest(
+def test_proposal_covers_term_index_previous_hash_and_data_digest(
     ledger_id: bytes, term: int, index: int, previous_hash: bytes, data: bytes
 ) -> None:
-    preimage = proposed(ledger_id, term, index, previous_hash, data)
+    preimage = proposal_preimage(ledger_id, term, index, previous_hash, data)
     assert len(preimage) == 22 + 32 + 8 + 8 + 32 + 32
-    purpose, spoken_of, payload = purpose_of(preimage)
+    purpose, spoken_of, payload = split_preimage(preimage)
     assert (purpose, spoken_of) == ("proposal", ledger_id)
     assert int.from_bytes(payload[:8], "big") == term
     assert int.from_bytes(payload[8:16], "big") == index
@@ -114,16 +120,16 @@ def test_a_proposal_says_term_index_previous_hash_and_the_datas_digest(
 
 
 @given(hashes, numbers)
-def test_a_consent_says_the_term(ledger_id: bytes, term: int) -> None:
+def test_term_statement_covers_term(ledger_id: bytes, term: int) -> None:
     preimage = term_statement(ledger_id, term)
-    assert purpose_of(preimage) == ("term", ledger_id, term.to_bytes(8, "big"))
+    assert split_preimage(preimage) == ("term", ledger_id, term.to_bytes(8, "big"))
 
 
-@given(said, said)
+@given(statement_calls, statement_calls)
 @example((genesis_statement, (LEDGER,)), (record_statement, (LEDGER, b"")))
 @example((enrolment_statement, (NO_LEDGER, b"x")), (record_statement, (NO_LEDGER, b"x")))
 @example((genesis_statement, (NO_LEDGER,)), (enrolment_statement, (NO_LEDGER, b"")))
-def test_no_two_statements_share_a_preimage_nor_start_another(one, other) -> None:
+def test_preimages_of_different_statements_never_collide(one, other) -> None:
     (make, arguments), (make_other, arguments_other) = one, other
     preimage, preimage_other = make(*arguments), make_other(*arguments_other)
     same = (make, arguments) == (make_other, arguments_other)
@@ -132,9 +138,14 @@ def test_no_two_statements_share_a_preimage_nor_start_another(one, other) -> Non
         assert not preimage.startswith(preimage_other)
 
 
-def test_every_statement_of_the_module_is_among_those_compared() -> None:
+def test_collision_test_covers_every_statement() -> None:
     public = {name for name in dir(statements) if name.endswith("_statement")}
-    wrapped = {"proposed", "cosigned", "keyed", "recovered"}
+    wrapped = {
+        "proposal_preimage",
+        "cosignature_preimage",
+        "record_key_preimage",
+        "recovery_preimage",
+    }
     compared = {make.__name__ for make in STATEMENTS} - wrapped
     assert public == compared | {
         "proposal_statement",
@@ -144,7 +155,7 @@ def test_every_statement_of_the_module_is_among_those_compared() -> None:
 
 
 @pytest.mark.parametrize("length", [0, 31, 33])
-def test_ledger_ids_and_entry_hashes_of_another_length_are_a_mistake_of_the_caller(
+def test_ledger_id_or_entry_hash_of_wrong_length_raises(
     length: int,
 ) -> None:
     wrong = bytes(length)
@@ -152,10 +163,10 @@ def test_ledger_ids_and_entry_hashes_of_another_length_are_a_mistake_of_the_call
         with pytest.raises(ValueError, match="a ledger id has 32 bytes"):
             make(wrong)
     with pytest.raises(ValueError, match="an entry's hash has 32 bytes"):
-        proposed(LEDGER, 1, 1, wrong, b"")
+        proposal_preimage(LEDGER, 1, 1, wrong, b"")
     with pytest.raises(ValueError, match="a ledger id has 32 bytes"):
-        proposed(wrong, 1, 1, LEDGER, b"")
+        proposal_preimage(wrong, 1, 1, LEDGER, b"")
     with pytest.raises(ValueError, match="a record key has 32 bytes"):
-        keyed(LEDGER, "health", wrong)
+        record_key_preimage(LEDGER, "health", wrong)
     with pytest.raises(ValueError, match="a record key has 32 bytes"):
-        recovered(LEDGER, "health", wrong, "the node", 1)
+        recovery_preimage(LEDGER, "health", wrong, "the node", 1)

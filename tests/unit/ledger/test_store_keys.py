@@ -1,4 +1,4 @@
-"""Keys of the store: one prefix per kind, and the order of bytes is the order of numbers."""
+"""Tests for store keys: one prefix per kind, and byte order that matches numeric order."""
 
 import re
 from collections.abc import Callable
@@ -41,7 +41,7 @@ BY_BYTES: dict[bytes, Callable[[bytes], bytes]] = {
     b"p": store_keys.state_page_key,
     b"v": store_keys.state_key,
 }
-"""Kinds whose key is a prefix and bytes of any length, to the end of the key."""
+"""Kinds whose key is a prefix followed by bytes of any length."""
 
 keys = st.one_of(
     *(st.tuples(st.just(make), st.tuples(numbers)) for make in BY_NUMBER.values()),
@@ -49,7 +49,7 @@ keys = st.one_of(
     *(st.tuples(st.just(make), st.tuples(st.binary(max_size=40))) for make in BY_BYTES.values()),
     st.tuples(st.just(store_keys.nonce_key), st.tuples(digests, nonces)),
 )
-"""A key's function and its arguments."""
+"""Strategy for a key builder and its arguments."""
 
 
 def prefixes() -> dict[str, bytes]:
@@ -64,7 +64,7 @@ def marks() -> list[bytes]:
     return [value for name, value in vars(store_keys).items() if name.endswith("_MARK")]
 
 
-def test_prefixes_are_one_byte_each_unique_and_the_ones_in_the_table() -> None:
+def test_prefixes_are_unique_single_bytes_as_documented() -> None:
     found = list(prefixes().values())
     assert all(len(prefix) == 1 for prefix in found)
     assert found == sorted(set(found))
@@ -73,13 +73,13 @@ def test_prefixes_are_one_byte_each_unique_and_the_ones_in_the_table() -> None:
     assert [letter.encode() for letter in documented] == found
 
 
-def test_marks_lie_under_their_prefix_and_are_unique() -> None:
+def test_marks_are_unique_and_share_prefix() -> None:
     assert len(marks()) == len(set(marks())) >= 6
     assert all(mark[:1] == store_keys.MARK and len(mark) > 1 for mark in marks())
 
 
 @given(numbers)
-def test_a_number_reads_back_from_its_key(number: int) -> None:
+def test_number_round_trips_through_key(number: int) -> None:
     for prefix, make in BY_NUMBER.items():
         key = make(number)
         assert (key[:1], len(key)) == (prefix, 9)
@@ -87,13 +87,13 @@ def test_a_number_reads_back_from_its_key(number: int) -> None:
 
 
 @given(numbers, numbers)
-def test_keys_sort_as_their_numbers_do(one: int, other: int) -> None:
+def test_keys_sort_in_numeric_order(one: int, other: int) -> None:
     for make in BY_NUMBER.values():
         assert (make(one) < make(other)) is (one < other)
 
 
 @given(digests, st.binary(max_size=40))
-def test_digests_paths_and_state_keys_read_back_from_their_keys(digest: bytes, rest: bytes) -> None:
+def test_digests_paths_and_state_keys_round_trip(digest: bytes, rest: bytes) -> None:
     for prefix, make in BY_DIGEST.items():
         assert make(digest) == prefix + digest
     for prefix, make_from_bytes in BY_BYTES.items():
@@ -101,15 +101,13 @@ def test_digests_paths_and_state_keys_read_back_from_their_keys(digest: bytes, r
 
 
 @given(digests, nonces)
-def test_a_record_key_and_its_nonce_read_back_from_their_key(
-    record_key: bytes, nonce: bytes
-) -> None:
+def test_record_key_and_nonce_round_trip(record_key: bytes, nonce: bytes) -> None:
     key = store_keys.nonce_key(record_key, nonce)
     assert (key[:1], key[1:33], key[33:]) == (b"n", record_key, nonce)
 
 
 @given(st.tuples(digests, numbers), st.tuples(digests, numbers))
-def test_the_items_of_a_list_lie_together_in_their_order(
+def test_list_items_are_adjacent_and_ordered(
     one: tuple[bytes, int], other: tuple[bytes, int]
 ) -> None:
     key, other_key = (
@@ -120,9 +118,7 @@ def test_the_items_of_a_list_lie_together_in_their_order(
 
 
 @given(st.tuples(levels, numbers), st.tuples(levels, numbers))
-def test_tiles_sort_by_level_and_then_by_index(
-    one: tuple[int, int], other: tuple[int, int]
-) -> None:
+def test_tiles_sort_by_level_then_index(one: tuple[int, int], other: tuple[int, int]) -> None:
     key, other_key = (
         store_keys.tile_key(level=level, index=index) for level, index in (one, other)
     )
@@ -131,20 +127,20 @@ def test_tiles_sort_by_level_and_then_by_index(
 
 
 @given(keys, keys)
-def test_no_two_things_share_a_key(one: Any, other: Any) -> None:
+def test_store_keys_do_not_collide(one: Any, other: Any) -> None:
     (make, arguments), (make_other, arguments_other) = one, other
     same = (make, arguments) == (make_other, arguments_other)
     assert (make(*arguments) == make_other(*arguments_other)) is same
 
 
 @pytest.mark.parametrize("data", [b"", bytes(7), bytes(9)])
-def test_a_stored_number_of_another_length_is_a_mistake_of_the_caller(data: bytes) -> None:
+def test_stored_number_of_wrong_length_raises(data: bytes) -> None:
     with pytest.raises(ValueError, match="a stored number has 8 bytes"):
         read_number(data)
 
 
 @given(st.binary(min_size=1, max_size=4), st.binary(max_size=4), st.binary(max_size=8))
-def test_after_is_the_first_key_behind_all_with_a_prefix(
+def test_prefix_upper_bound_follows_all_keys_with_prefix(
     prefix: bytes, rest: bytes, other: bytes
 ) -> None:
     prefix = b"i" + prefix

@@ -1,4 +1,4 @@
-"""C2SP tlog-proofs: the file by hand, its limits, and every other spelling refused."""
+"""Tests for C2SP tlog-proofs: layout, limits and canonical encoding."""
 
 import base64
 
@@ -15,7 +15,7 @@ PATH = (bytes(range(32)), bytes(range(32, 64)))
 PROOF = TlogProof(5, PATH, NOTE, b"leaf")
 
 
-def base(data: bytes) -> str:
+def to_base64(data: bytes) -> str:
     return base64.b64encode(data).decode()
 
 
@@ -25,9 +25,9 @@ def refusal(data: bytes) -> str:
     return str(caught.value)
 
 
-def test_a_proof_is_what_the_c2sp_page_says() -> None:
-    head = f"c2sp.org/tlog-proof@v1\nextra {base(b'leaf')}\nindex 5\n"
-    body = "".join(f"{base(digest)}\n" for digest in PATH)
+def test_proof_matches_c2sp_specification() -> None:
+    head = f"c2sp.org/tlog-proof@v1\nextra {to_base64(b'leaf')}\nindex 5\n"
+    body = "".join(f"{to_base64(digest)}\n" for digest in PATH)
     assert PROOF.to_bytes() == (head + body + "\n").encode() + NOTE.to_bytes()
     assert parse_tlog_proof(PROOF.to_bytes()) == PROOF
 
@@ -35,7 +35,7 @@ def test_a_proof_is_what_the_c2sp_page_says() -> None:
 @pytest.mark.parametrize("extra", [None, b"", b"\xff\x00"])
 @pytest.mark.parametrize("index", [0, 1, 126, 2**63 - 1])
 @pytest.mark.parametrize("hashes", [0, 1, PATH_LINES_MAX])
-def test_what_may_stand_in_a_proof_reads_back(extra: bytes | None, index: int, hashes: int) -> None:
+def test_valid_proofs_round_trip(extra: bytes | None, index: int, hashes: int) -> None:
     proof = TlogProof(index, (PATH[0],) * hashes, NOTE, extra)
     assert parse_tlog_proof(proof.to_bytes()) == proof
 
@@ -55,7 +55,7 @@ def test_what_may_stand_in_a_proof_reads_back(extra: bytes | None, index: int, h
         PROOF.to_bytes().replace(b"extra bGVhZg==", b"extra bGVhZh=="),
     ],
 )
-def test_what_may_not_stand_in_a_proof_is_said_to_be_another_spelling(data: bytes) -> None:
+def test_non_canonical_proofs_are_reported(data: bytes) -> None:
     assert refusal(data) == "tlog-proof: it is not canonically encoded"
 
 
@@ -73,16 +73,16 @@ def test_what_may_not_stand_in_a_proof_is_said_to_be_another_spelling(data: byte
         PROOF.to_bytes().replace(b"index 5\n", "index 5\n\u00e9\n".encode()),
     ],
 )
-def test_lines_that_cannot_be_read_are_said_to_be_so(data: bytes) -> None:
+def test_unparsable_lines_are_reported(data: bytes) -> None:
     assert refusal(data) == "tlog-proof: a line is unreadable"
 
 
-def test_a_proof_without_a_note_is_told_what_its_note_lacks() -> None:
+def test_missing_note_is_reported() -> None:
     head = PROOF.to_bytes().partition(b"\n\n")[0]
     assert refusal(head) == "note: no empty line separates its text from its signatures"
 
 
-def test_the_limit_of_bytes_is_reached_exactly() -> None:
+def test_size_limit_is_inclusive() -> None:
     most = PROOF.to_bytes()
     more = b"x" * (TLOG_PROOF_BYTES_MAX - len(most) + 1)
     assert refusal(most + more) == "tlog-proof: 1114113 bytes, at most 1114112 allowed"
@@ -90,7 +90,7 @@ def test_the_limit_of_bytes_is_reached_exactly() -> None:
 
 
 @given(st.integers(0, 2_000), st.integers(1, 255))
-def test_a_changed_byte_makes_another_proof_or_none(place: int, flip: int) -> None:
+def test_changed_byte_yields_malformed_or_different_proof(place: int, flip: int) -> None:
     data = bytearray(PROOF.to_bytes())
     data[place % len(data)] ^= flip
     try:

@@ -1,4 +1,4 @@
-"""Building: roots, compact ranges and proofs against the definitions of RFC 9162, by recursion."""
+"""Tests of roots, compact ranges and proofs against the recursive definitions in RFC 9162."""
 
 from hashlib import sha256
 
@@ -25,7 +25,7 @@ from ledger.types import LeafIndex, TreeSize
 
 
 def mth(leaves: list[bytes]) -> bytes:
-    """MTH of RFC 9162 §2.1.1, over leaf data, as it is written there."""
+    """MTH of RFC 9162 §2.1.1, over leaf data."""
     if not leaves:
         return sha256(b"").digest()
     if len(leaves) == 1:
@@ -74,7 +74,7 @@ def reader(leaves: list[bytes]):
 
 
 @pytest.mark.parametrize("count", range(70))
-def test_the_root_is_that_of_the_definition_however_it_is_reached(count: int) -> None:
+def test_every_root_computation_matches_rfc_definition(count: int) -> None:
     leaves = data(count)
     hashes = [leaf_hash(leaf) for leaf in leaves]
     grown = CompactRange()
@@ -86,13 +86,13 @@ def test_the_root_is_that_of_the_definition_however_it_is_reached(count: int) ->
 
 
 @given(st.integers(0, 600), st.integers(0, 600))
-def test_a_range_grows_in_any_portions(first: int, second: int) -> None:
+def test_compact_range_is_independent_of_batching(first: int, second: int) -> None:
     hashes = [leaf_hash(leaf) for leaf in data(first + second)]
     grown = CompactRange().extend(hashes[:first]).extend(hashes[first:])
     assert grown == CompactRange().extend(hashes)
 
 
-def test_a_range_with_a_wrong_number_of_hashes_is_the_callers_mistake() -> None:
+def test_compact_range_with_wrong_hash_count_raises() -> None:
     with pytest.raises(ValueError, match="one hash per set bit"):
         CompactRange(TreeSize(3), (bytes(32),))
     with pytest.raises(
@@ -102,7 +102,7 @@ def test_a_range_with_a_wrong_number_of_hashes_is_the_callers_mistake() -> None:
 
 
 @pytest.mark.parametrize("size", range(1, 34))
-def test_inclusion_proofs_are_those_of_the_definition_and_check(size: int) -> None:
+def test_inclusion_proofs_match_rfc_definition_and_verify(size: int) -> None:
     leaves = data(size)
     for index in range(size):
         proof = inclusion_proof(
@@ -119,7 +119,7 @@ def test_inclusion_proofs_are_those_of_the_definition_and_check(size: int) -> No
 
 
 @pytest.mark.parametrize("new", range(1, 34))
-def test_consistency_proofs_are_those_of_the_definition_and_check(new: int) -> None:
+def test_consistency_proofs_match_rfc_definition_and_verify(new: int) -> None:
     leaves = data(new)
     for old in range(1, new + 1):
         proof = consistency_proof(reader(leaves), old_size=TreeSize(old), new_size=TreeSize(new))
@@ -134,14 +134,14 @@ def test_consistency_proofs_are_those_of_the_definition_and_check(new: int) -> N
 
 
 @given(st.integers(1, 300), st.data())
-def test_a_proof_with_any_hash_changed_dropped_or_added_is_refused(size: int, draw) -> None:
+def test_proof_with_changed_dropped_or_added_hash_is_refused(size: int, draw) -> None:
     leaves = data(size)
-    index = draw.jitter_ticks(st.integers(0, size - 1))
+    index = draw.draw(st.integers(0, size - 1))
     proof = list(
         inclusion_proof(reader(leaves), leaf_index=LeafIndex(index), tree_size=TreeSize(size))
     )
-    kind = draw.jitter_ticks(st.sampled_from(["change", "drop", "add"]))
-    place = draw.jitter_ticks(st.integers(0, max(0, len(proof) - 1)))
+    kind = draw.draw(st.sampled_from(["change", "drop", "add"]))
+    place = draw.draw(st.integers(0, max(0, len(proof) - 1)))
     if kind == "add" or not proof:
         proof.insert(place, bytes(32))
     elif kind == "drop":
@@ -158,7 +158,7 @@ def test_a_proof_with_any_hash_changed_dropped_or_added_is_refused(size: int, dr
         )
 
 
-def test_sizes_and_indexes_outside_their_range_are_refused() -> None:
+def test_out_of_range_sizes_and_indexes_are_refused() -> None:
     nodes = reader(data(4))
     with pytest.raises(ValueError, match="no leaf 4"):
         inclusion_proof(nodes, leaf_index=LeafIndex(4), tree_size=TreeSize(4))

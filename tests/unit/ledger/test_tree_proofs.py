@@ -1,4 +1,4 @@
-"""What a refused proof is told, and where exactly a proof stops being one (RFC 9162 §2.1)."""
+"""Tests for invalid Merkle proofs and their error messages (RFC 9162 §2.1)."""
 
 from collections.abc import Callable
 
@@ -25,7 +25,7 @@ def refusal(check: Callable[[], object]) -> str:
     return str(caught.value)
 
 
-def included(
+def verify_inclusion(
     index: int = 5, size: int = 13, *, leaf: bytes = HASHES[5], root: bytes = b"", **given: object
 ) -> None:
     proof = given.get("proof", inclusion_proof(nodes, leaf_index=LeafIndex(5), tree_size=13))
@@ -38,7 +38,7 @@ def included(
     )
 
 
-def consistent(
+def verify_consistency(
     old: int = 6, new: int = 13, *, old_root: bytes = b"", new_root: bytes = b"", **given: object
 ) -> None:
     proof = given.get("proof", consistency_proof(nodes, old_size=6, new_size=13))
@@ -51,66 +51,69 @@ def consistent(
     )
 
 
-def test_what_is_wrong_with_an_inclusion_proof_is_said() -> None:
-    included()
+def test_invalid_inclusion_proof_reports_reason() -> None:
+    verify_inclusion()
     whole = inclusion_proof(nodes, leaf_index=LeafIndex(5), tree_size=TreeSize(13))
     what = "inclusion proof: "
     outside = f"{what}no leaf {{}} in a tree of {{}}"
     odd = f"{what}one of its hashes is not 32 bytes long"
-    assert refusal(lambda: included(13)) == outside.format(13, 13)
-    assert refusal(lambda: included(-1)) == outside.format(-1, 13)
-    assert refusal(lambda: included(0, 0, proof=())) == outside.format(0, 0)
-    assert refusal(lambda: included(proof=(*whole[:-1], bytes(31)))) == odd
-    assert refusal(lambda: included(leaf=bytes(33))) == odd
-    assert refusal(lambda: included(proof=(*whole, bytes(32)))) == (
+    assert refusal(lambda: verify_inclusion(13)) == outside.format(13, 13)
+    assert refusal(lambda: verify_inclusion(-1)) == outside.format(-1, 13)
+    assert refusal(lambda: verify_inclusion(0, 0, proof=())) == outside.format(0, 0)
+    assert refusal(lambda: verify_inclusion(proof=(*whole[:-1], bytes(31)))) == odd
+    assert refusal(lambda: verify_inclusion(leaf=bytes(33))) == odd
+    assert refusal(lambda: verify_inclusion(proof=(*whole, bytes(32)))) == (
         f"{what}it has more hashes than the tree has levels"
     )
-    assert refusal(lambda: included(proof=whole[:-1])) == (
+    assert refusal(lambda: verify_inclusion(proof=whole[:-1])) == (
         f"{what}it has fewer hashes than the tree needs"
     )
-    assert refusal(lambda: included(proof=whole[::-1])) == f"{what}it leads to another root"
-    assert refusal(lambda: included(root=bytes(32))) == f"{what}it leads to another root"
+    assert refusal(lambda: verify_inclusion(proof=whole[::-1])) == f"{what}it leads to another root"
+    assert refusal(lambda: verify_inclusion(root=bytes(32))) == f"{what}it leads to another root"
 
 
-def test_what_is_wrong_with_a_consistency_proof_is_said() -> None:
-    consistent()
+def test_invalid_consistency_proof_reports_reason() -> None:
+    verify_consistency()
     whole = consistency_proof(nodes, old_size=TreeSize(6), new_size=TreeSize(13))
     what = "consistency proof: "
     grows = f"{what}{{}} leaves do not grow to {{}}"
-    assert refusal(lambda: consistent(0)) == grows.format(0, 13)
-    assert refusal(lambda: consistent(0, 0, proof=())) == grows.format(0, 0)
-    assert refusal(lambda: consistent(-6, -6, proof=())) == grows.format(-6, -6)
-    assert refusal(lambda: consistent(14)) == grows.format(14, 13)
-    assert refusal(lambda: consistent(13, 13)) == f"{what}equal sizes take no hashes"
-    assert refusal(lambda: consistent(13, 13, proof=())) == f"{what}equal sizes, different roots"
-    assert refusal(lambda: consistent(proof=())) == f"{what}it has no hashes"
-    assert refusal(lambda: consistent(proof=(bytes(31), *whole))) == (
+    assert refusal(lambda: verify_consistency(0)) == grows.format(0, 13)
+    assert refusal(lambda: verify_consistency(0, 0, proof=())) == grows.format(0, 0)
+    assert refusal(lambda: verify_consistency(-6, -6, proof=())) == grows.format(-6, -6)
+    assert refusal(lambda: verify_consistency(14)) == grows.format(14, 13)
+    assert refusal(lambda: verify_consistency(13, 13)) == f"{what}equal sizes take no hashes"
+    assert (
+        refusal(lambda: verify_consistency(13, 13, proof=()))
+        == f"{what}equal sizes, different roots"
+    )
+    assert refusal(lambda: verify_consistency(proof=())) == f"{what}it has no hashes"
+    assert refusal(lambda: verify_consistency(proof=(bytes(31), *whole))) == (
         f"{what}one of its hashes is not 32 bytes long"
     )
-    assert refusal(lambda: consistent(proof=(*whole, bytes(32)))) == (
+    assert refusal(lambda: verify_consistency(proof=(*whole, bytes(32)))) == (
         f"{what}it has more hashes than the tree has levels"
     )
-    assert refusal(lambda: consistent(proof=whole[:-1])) == (
+    assert refusal(lambda: verify_consistency(proof=whole[:-1])) == (
         f"{what}it has fewer hashes than the tree needs"
     )
-    assert refusal(lambda: consistent(old_root=bytes(32))) == (
+    assert refusal(lambda: verify_consistency(old_root=bytes(32))) == (
         f"{what}it leads to another old root"
     )
-    assert refusal(lambda: consistent(new_root=bytes(32))) == (
+    assert refusal(lambda: verify_consistency(new_root=bytes(32))) == (
         f"{what}it leads to another new root"
     )
 
 
-def test_an_old_root_that_starts_the_path_is_judged_as_one_of_its_hashes() -> None:
+def test_old_root_is_length_checked_when_it_starts_path() -> None:
     proof = consistency_proof(nodes, old_size=TreeSize(8), new_size=TreeSize(13))
-    consistent(8, old_root=root_of(HASHES[:8]), proof=proof)
-    assert refusal(lambda: consistent(8, old_root=bytes(31), proof=proof)) == (
+    verify_consistency(8, old_root=root_of(HASHES[:8]), proof=proof)
+    assert refusal(lambda: verify_consistency(8, old_root=bytes(31), proof=proof)) == (
         "consistency proof: one of its hashes is not 32 bytes long"
     )
 
 
-def test_a_proof_for_one_place_or_size_is_none_for_another() -> None:
-    """Only for the same shape of tree, where the place is told by left and right alone."""
+def test_proof_is_invalid_for_other_index_or_size() -> None:
+    """The exception is a tree of the same shape, in which the path has the same directions."""
     for size in range(1, 21):
         root = root_of(HASHES[:size])
         for index in range(size):

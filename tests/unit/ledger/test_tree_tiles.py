@@ -1,4 +1,4 @@
-"""Tiles: what a growing tree stores, and proofs read back from what is stored."""
+"""Tests for storing a Merkle tree as tiles and reading proofs from them."""
 
 import pytest
 from hypothesis import given
@@ -26,8 +26,8 @@ from ledger.tree import (
 from ledger.types import LeafIndex, TreeSize
 
 
-class Stored:
-    """What a store keeps of a tree: leaves and full tiles."""
+class TileStore:
+    """In-memory store of a tree's leaves and full tiles."""
 
     def __init__(self, count: int) -> None:
         self.leaves = [b"%d" % number for number in range(count)]
@@ -44,11 +44,11 @@ class Stored:
 
 
 @pytest.fixture(scope="module")
-def stored() -> Stored:
-    return Stored(66_000)
+def stored() -> TileStore:
+    return TileStore(66_000)
 
 
-def test_full_tiles_are_written_once_each_and_only_when_full(stored: Stored) -> None:
+def test_tiles_are_written_once_when_full(stored: TileStore) -> None:
     assert sorted(stored.tiles) == [
         *[(0, index) for index in range(66_000 // 256)],
         (1, 0),
@@ -56,7 +56,7 @@ def test_full_tiles_are_written_once_each_and_only_when_full(stored: Stored) -> 
     assert hashes_of(stored.tiles[(1, 0)])[3] == root_of(stored.hashes[768:1024])
 
 
-def test_the_edge_is_rebuilt_from_what_is_stored(stored: Stored) -> None:
+def test_tree_edge_is_rebuilt_from_store(stored: TileStore) -> None:
     rebuilt = RightEdge.rebuild(TreeSize(66_000), leaf=stored.leaf, tile=stored.tile)
     assert [rebuilt.partial(level) for level in range(8)] == [
         stored.edge.partial(level) for level in range(8)
@@ -68,9 +68,9 @@ def test_the_edge_is_rebuilt_from_what_is_stored(stored: Stored) -> None:
 
 
 @given(st.integers(1, 66_000), st.data())
-def test_proofs_read_from_tiles_check_at_every_size(stored: Stored, size: int, draw) -> None:
-    index = LeafIndex(draw.jitter_ticks(st.integers(0, size - 1)))
-    old = TreeSize(draw.jitter_ticks(st.integers(1, size)))
+def test_proofs_from_tiles_verify_at_every_size(stored: TileStore, size: int, draw) -> None:
+    index = LeafIndex(draw.draw(st.integers(0, size - 1)))
+    old = TreeSize(draw.draw(st.integers(1, size)))
     read = node_reader(TreeSize(size), leaf=stored.leaf, tile=stored.tile)
     root = CompactRange().extend(stored.hashes[:size]).root()
     check_inclusion(
@@ -89,7 +89,7 @@ def test_proofs_read_from_tiles_check_at_every_size(stored: Stored, size: int, d
     )
 
 
-def test_a_reader_keeps_the_tiles_that_it_read_last_and_no_others(stored: Stored) -> None:
+def test_reader_caches_only_most_recent_tiles(stored: TileStore) -> None:
     read: list[int] = []
 
     def tile(level: int, index: int) -> bytes:
@@ -102,13 +102,13 @@ def test_a_reader_keeps_the_tiles_that_it_read_last_and_no_others(stored: Stored
     assert read == [*range(2 * TILE_CACHE_SIZE), 0]
 
 
-def test_a_subtree_that_is_not_complete_cannot_be_read(stored: Stored) -> None:
+def test_incomplete_subtree_cannot_be_read(stored: TileStore) -> None:
     read = node_reader(TreeSize(300), leaf=stored.leaf, tile=stored.tile)
     with pytest.raises(ValueError, match="not complete"):
         read(6, 4)
 
 
-def test_paths_are_spelled_in_groups_of_three_digits() -> None:
+def test_paths_use_groups_of_three_digits() -> None:
     assert tile_path(level=0, index=1234067) == "tile/0/x001/x234/067"
     assert tile_path(level=2, index=0, width=7) == "tile/2/000.p/7"
     assert entries_path(index=999) == "tile/entries/999"
@@ -116,17 +116,17 @@ def test_paths_are_spelled_in_groups_of_three_digits() -> None:
 
 
 @given(st.integers(0, 2**55))
-def test_an_index_path_reads_back(index: int) -> None:
+def test_index_path_round_trips(index: int) -> None:
     assert parse_index_path(tile_path(level=0, index=index).removeprefix("tile/0/")) == index
 
 
 @given(st.lists(st.binary(max_size=70), max_size=256))
-def test_entry_bundles_read_back(leaves: list[bytes]) -> None:
+def test_entry_bundles_round_trip(leaves: list[bytes]) -> None:
     assert parse_entries(encode_entries(leaves)) == leaves
 
 
 @given(st.binary(max_size=200))
-def test_any_bytes_are_a_bundle_or_malformed(data: bytes) -> None:
+def test_arbitrary_bytes_parse_as_bundle_or_are_malformed(data: bytes) -> None:
     try:
         leaves = parse_entries(data)
     except Malformed:
@@ -134,7 +134,7 @@ def test_any_bytes_are_a_bundle_or_malformed(data: bytes) -> None:
     assert encode_entries(leaves) == data
 
 
-def test_a_tile_or_bundle_of_a_wrong_length_is_malformed() -> None:
+def test_tile_or_bundle_of_wrong_length_is_malformed() -> None:
     with pytest.raises(Malformed, match="instead of"):
         tile_root(bytes(32))
     with pytest.raises(Malformed, match="whole number"):
@@ -143,7 +143,7 @@ def test_a_tile_or_bundle_of_a_wrong_length_is_malformed() -> None:
         parse_entries(bytes(2 * 257))
 
 
-def test_a_leaf_may_complete_tiles_of_every_level() -> None:
+def test_one_leaf_may_complete_tiles_at_every_level() -> None:
     row = [leaf_hash(b"%d" % number) for number in range(255)]
     edge = RightEdge(TreeSize(256**8 - 1), [row] * 8)
     assert edge.partial(0) == edge.partial(7) == b"".join(row)
@@ -173,7 +173,7 @@ def test_a_leaf_may_complete_tiles_of_every_level() -> None:
         ("001/000", "'001/000' is a non-canonical form of 'x001/000'"),
     ],
 )
-def test_what_is_wrong_with_an_index_path_is_said(path: str, why: str) -> None:
+def test_malformed_index_path_reports_reason(path: str, why: str) -> None:
     with pytest.raises(Malformed) as caught:
         parse_index_path(path)
     assert str(caught.value) == f"tile path: {why}"
@@ -188,13 +188,13 @@ def test_what_is_wrong_with_an_index_path_is_said(path: str, why: str) -> None:
         (bytes(2 * 257), "257 entries, at most 256 allowed"),
     ],
 )
-def test_what_is_wrong_with_an_entry_bundle_is_said(bundle: bytes, why: str) -> None:
+def test_malformed_entry_bundle_reports_reason(bundle: bytes, why: str) -> None:
     with pytest.raises(Malformed) as caught:
         parse_entries(bundle)
     assert str(caught.value) == f"entry bundle: {why}"
 
 
-def test_a_bundle_holds_256_entries_of_any_length() -> None:
+def test_bundle_contains_up_to_256_entries_of_any_length() -> None:
     leaves = [bytes(number) for number in range(256)]
     assert parse_entries(encode_entries(leaves)) == leaves
     long = [b"x" * 300]

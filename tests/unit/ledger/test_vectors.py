@@ -1,4 +1,4 @@
-"""The golden vectors: ours to the byte, read by a second decoder, hashed again by hand."""
+"""Checks the golden vectors against the generator, a second decoder and independent hashing."""
 
 import base64
 import json
@@ -13,7 +13,7 @@ import msgpack
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from support import reference_vrf
-from vectors.decoders import AGAIN
+from vectors.decoders import REENCODERS
 from vectors.generate import GOLDEN, golden_text
 from vectors.plain import from_json
 
@@ -38,7 +38,7 @@ NOT_DECODED = {
     "cosignature",
     "document",
     "hash",
-    "place",
+    "key hash",
     "state root",
     "statement",
     "store key",
@@ -47,7 +47,7 @@ NOT_DECODED = {
     "tree proofs",
     "tree root",
 }
-"""Digests, preimages and keys: nothing is read out of them, they are recomputed below."""
+"""Digests, preimages and keys, which are recomputed instead of decoded."""
 
 
 def names(vectors: list[dict[str, Any]]) -> list[str]:
@@ -70,7 +70,7 @@ def unpack(data: bytes) -> Any:
     return msgpack.unpackb(data, strict_map_key=False, use_list=False, raw=False)
 
 
-# RFC 9162 §2.1.1 and §2.1.3.1 written down as they stand there, over leaves' data.
+# Literal implementations of RFC 9162 §2.1.1 and §2.1.3.1, over leaf data.
 
 
 def naive_root(leaves: list[bytes]) -> bytes:
@@ -96,7 +96,7 @@ def naive_path(at: int, leaves: list[bytes]) -> list[bytes]:
 
 
 def naive_state_root(hashed: list[tuple[str, bytes]]) -> bytes:
-    """hashed: the bits of the key's place, and the leaf SHA-256(0x01 ‖ place ‖ value hash)."""
+    """Compute the root from (key hash bits, SHA-256(0x01 ‖ key hash ‖ value hash)) pairs."""
     if not hashed:
         return bytes(32)
     if len(hashed) == 1:
@@ -105,15 +105,15 @@ def naive_state_root(hashed: list[tuple[str, bytes]]) -> bytes:
     return sha256(b"\x02" + b"".join(map(naive_state_root, halves))).digest()
 
 
-def numbered(size: int) -> list[bytes]:
+def numbered_leaves(size: int) -> list[bytes]:
     return [f"leaf {number}".encode() for number in range(size)]
 
 
-def test_the_generator_writes_the_golden_file_again_byte_for_byte() -> None:
+def test_generator_reproduces_golden_file() -> None:
     assert golden_text() == GOLDEN.read_text(encoding="ascii")
 
 
-def test_the_generator_can_be_run_as_a_program_under_any_hash_seed(project: Path) -> None:
+def test_generator_script_is_independent_of_hash_seed(project: Path) -> None:
     for seed in ("1", "2"):
         done = subprocess.run(
             [sys.executable, "tests/vectors/generate.py", "--check"],
@@ -125,20 +125,20 @@ def test_the_generator_can_be_run_as_a_program_under_any_hash_seed(project: Path
         assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_every_format_has_accepted_vectors_and_those_that_are_decoded_refused_ones() -> None:
-    assert {vector["format"] for vector in ACCEPTED} == (set(AGAIN) - {"leaf"}) | NOT_DECODED
-    assert {vector["format"] for vector in REFUSED} == set(AGAIN)
+def test_every_format_has_accepted_and_if_decodable_refused_vectors() -> None:
+    assert {vector["format"] for vector in ACCEPTED} == (set(REENCODERS) - {"leaf"}) | NOT_DECODED
+    assert {vector["format"] for vector in REFUSED} == set(REENCODERS)
 
 
-@pytest.mark.parametrize("name", [v["name"] for v in ACCEPTED if v["format"] in AGAIN])
-def test_an_accepted_vector_decodes_and_is_spelled_the_same_again(name: str) -> None:
+@pytest.mark.parametrize("name", [v["name"] for v in ACCEPTED if v["format"] in REENCODERS])
+def test_accepted_vector_round_trips(name: str) -> None:
     vector = BY_NAME[name]
     data = data_of(vector)
-    assert AGAIN[vector["format"]](data) == data
+    assert REENCODERS[vector["format"]](data) == data
 
 
 @pytest.mark.parametrize("name", [v["name"] for v in ACCEPTED if "value" in v])
-def test_an_independent_decoder_reads_the_same_plain_value(name: str) -> None:
+def test_independent_decoder_reads_same_value(name: str) -> None:
     vector = BY_NAME[name]
     data, value = data_of(vector), from_json(vector["value"])
     assert unpack(data) == value
@@ -146,36 +146,36 @@ def test_an_independent_decoder_reads_the_same_plain_value(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", names(REFUSED))
-def test_a_refused_vector_is_malformed(name: str) -> None:
+def test_refused_vector_is_malformed(name: str) -> None:
     vector = BY_NAME[name]
     with pytest.raises(Malformed):
-        AGAIN[vector["format"]](data_of(vector))
+        REENCODERS[vector["format"]](data_of(vector))
 
 
 @pytest.mark.parametrize("name", [v["name"] for v in REFUSED if "accepted" in v])
-def test_a_lenient_decoder_would_take_a_second_spelling_for_the_first(name: str) -> None:
+def test_lenient_decoder_reads_non_canonical_vector_as_canonical_value(name: str) -> None:
     vector = BY_NAME[name]
     accepted = field(vector, "accepted")
-    assert AGAIN[vector["format"]](accepted) == accepted != data_of(vector)
+    assert REENCODERS[vector["format"]](accepted) == accepted != data_of(vector)
     assert unpack(data_of(vector)) == unpack(accepted)
 
 
-def id_by_hand(header: bytes) -> bytes:
+def naive_record_id(header: bytes) -> bytes:
     return (unpack(header)[6] // 4096 % 65536).to_bytes(2, "big") + sha256(header).digest()[2:]
 
 
-def test_places_hold_by_hand() -> None:
+def test_key_hashes_match_independent_computation() -> None:
     near = {"text": None, "grant": b"\x00\x01", "no-slash": None, "one-byte-more": None}
     for name, first in near.items():
-        found = BY_NAME[f"place/{name}"]
+        found = BY_NAME[f"key-hash/{name}"]
         digest = sha256(field(found, "key")).digest()
         assert data_of(found) == (first or digest[:2]) + digest[2:]
 
 
-def test_record_ids_leaf_hashes_and_signatures_hold_by_hand() -> None:
+def test_record_ids_leaf_hashes_and_signatures_match_independent_computation() -> None:
     for vector in of_format("record header"):
         if "record_id" in vector:
-            assert id_by_hand(data_of(vector)) == field(vector, "record_id")
+            assert naive_record_id(data_of(vector)) == field(vector, "record_id")
     for vector in of_format("record leaf"):
         assert sha256(b"\x00" + data_of(vector)).digest() == field(vector, "leaf_hash")
         tag, header, signature = unpack(data_of(vector))
@@ -186,10 +186,10 @@ def test_record_ids_leaf_hashes_and_signatures_hold_by_hand() -> None:
         Ed25519PublicKey.from_public_bytes(key).verify(signature, preimage)
     for vector in of_format("record"):
         leaf, _ = unpack(data_of(vector))
-        assert id_by_hand(unpack(leaf)[1]) == field(vector, "record_id")
+        assert naive_record_id(unpack(leaf)[1]) == field(vector, "record_id")
 
 
-def test_what_is_attached_is_bound_by_the_header_by_hand() -> None:
+def test_header_commits_to_attachment() -> None:
     for name in ("record/items", "record/document"):
         leaf, attached = unpack(data_of(BY_NAME[name]))
         form, digest, count, size_bytes = unpack(unpack(leaf)[1])[10]
@@ -207,7 +207,7 @@ def test_what_is_attached_is_bound_by_the_header_by_hand() -> None:
     assert parse_record(data_of(BY_NAME["record/withheld"])).attached is None
 
 
-def test_blocks_link_by_hashes_computed_by_hand_from_genesis_on() -> None:
+def test_blocks_form_hash_chain_from_genesis() -> None:
     ledger_id = sha256(data_of(BY_NAME["genesis/city"])).digest()
     assert ledger_id == field(BY_NAME["genesis/city"], "ledger_id")
     previous_block = previous_entry = ledger_id
@@ -241,19 +241,19 @@ def test_blocks_link_by_hashes_computed_by_hand_from_genesis_on() -> None:
             assert naive_root(leaves) == field(BY_NAME["checkpoint/joint"], "root")
 
 
-def digits(value: bytes) -> str:
+def naive_fingerprint(value: bytes) -> str:
     number = int.from_bytes(sha256(b"concordat/fingerprint/v1\x00" + value).digest(), "big")
     return " ".join(f"{number // 100_000**place % 100_000:05d}" for place in range(12))
 
 
-def test_genesis_and_enrolment_files_hold_by_hand() -> None:
+def test_genesis_and_enrolment_files_verify_independently() -> None:
     for name in ("city", "village"):
         content = json.loads(data_of(BY_NAME[f"genesis-file/{name}"]))
         genesis = base64.b64decode(content["genesis"])
         ledger_id = sha256(genesis).digest()
         assert genesis == data_of(BY_NAME[f"genesis/{name}"])
         assert content["fingerprint"] == BY_NAME[f"genesis/{name}"]["fingerprint"]
-        assert content["fingerprint"] == digits(ledger_id)
+        assert content["fingerprint"] == naive_fingerprint(ledger_id)
         for entry in content["signatures"]:
             Ed25519PublicKey.from_public_bytes(bytes.fromhex(entry["key"])).verify(
                 base64.b64decode(entry["signature"]), b"concordat/genesis/v1\x00" + ledger_id
@@ -263,7 +263,7 @@ def test_genesis_and_enrolment_files_hold_by_hand() -> None:
     content = json.loads(data_of(file))
     enrolment = base64.b64decode(content["enrolment"])
     assert enrolment == data_of(BY_NAME["enrolment/health"])
-    assert content["fingerprint"] == digits(sha256(enrolment).digest())
+    assert content["fingerprint"] == naive_fingerprint(sha256(enrolment).digest())
     for key, signature in zip(file["public_keys"], content["signatures"], strict=True):
         Ed25519PublicKey.from_public_bytes(bytes.fromhex(key)).verify(
             base64.b64decode(signature), b"concordat/enrolment/v1\x00" + bytes(32) + enrolment
@@ -272,7 +272,7 @@ def test_genesis_and_enrolment_files_hold_by_hand() -> None:
 
 
 @pytest.mark.parametrize("name", ["majority", "joint"])
-def test_checkpoint_cosignature_certificate_and_note_say_the_same(name: str) -> None:
+def test_checkpoint_cosignature_certificate_and_note_agree(name: str) -> None:
     checkpoint, signed = BY_NAME[f"checkpoint/{name}"], BY_NAME[f"cosignature/{name}"]
     ledger_id, root = field(checkpoint, "ledger_id"), field(checkpoint, "root")
     text = data_of(checkpoint).decode("ascii").split("\n")
@@ -305,9 +305,9 @@ def test_checkpoint_cosignature_certificate_and_note_say_the_same(name: str) -> 
     assert len(sets) == (2 if name == "joint" else 1)
 
 
-def test_tree_roots_and_compact_ranges_are_those_of_the_rfc() -> None:
+def test_tree_roots_and_compact_ranges_match_rfc() -> None:
     for vector in of_format("tree root"):
-        size, leaves = vector["size"], numbered(vector["size"])
+        size, leaves = vector["size"], numbered_leaves(vector["size"])
         assert data_of(vector) == naive_root(leaves)
         pieces, begin = [], 0
         for bit in reversed(range(5)):
@@ -318,9 +318,9 @@ def test_tree_roots_and_compact_ranges_are_those_of_the_rfc() -> None:
     assert [vector["size"] for vector in of_format("tree root")] == list(range(21))
 
 
-def test_tree_proofs_are_those_of_the_rfc_and_lead_to_the_root() -> None:
+def test_tree_proofs_match_rfc_and_verify() -> None:
     for vector in of_format("tree proofs"):
-        size, leaves = vector["size"], numbered(vector["size"])
+        size, leaves = vector["size"], numbered_leaves(vector["size"])
         root = naive_root(leaves)
         assert data_of(vector) == root
         for at, proof in enumerate(vector["inclusion"]):
@@ -344,22 +344,22 @@ def test_tree_proofs_are_those_of_the_rfc_and_lead_to_the_root() -> None:
         assert len(vector["inclusion"]) == len(vector["consistency"]) == size
 
 
-def test_tiles_bundles_and_their_paths_hold_by_hand() -> None:
+def test_tiles_bundles_and_paths_match_independent_computation() -> None:
     for name, width in (("partial", 5), ("full", 256)):
         vector = BY_NAME[f"tile/{name}"]
-        hashes = [naive_root([data]) for data in numbered(width)]
+        hashes = [naive_root([data]) for data in numbered_leaves(width)]
         assert data_of(vector) == b"".join(hashes)
         assert vector["width"] == width
-    assert field(BY_NAME["tile/full"], "root") == naive_root(numbered(256))
+    assert field(BY_NAME["tile/full"], "root") == naive_root(numbered_leaves(256))
     assert BY_NAME["tile/full"]["path"] == "tile/0/000"
     assert BY_NAME["tile/partial"]["path"] == "tile/0/000.p/5"
     bundle = BY_NAME["entry-bundle/partial"]
     assert bundle["path"] == "tile/entries/000.p/5"
-    assert data_of(bundle) == b"".join(b"\x00\x06" + data for data in numbered(5))
+    assert data_of(bundle) == b"".join(b"\x00\x06" + data for data in numbered_leaves(5))
     assert data_of(BY_NAME["tile-path/1234067"]) == b"x001/x234/067"
 
 
-def test_the_state_root_and_its_proofs_hold_by_hand() -> None:
+def test_state_root_and_proofs_verify_independently() -> None:
     for vector in of_format("state root"):
         hashed = []
         for key, value in zip(vector["keys"], vector["values"], strict=True):
@@ -381,7 +381,7 @@ def test_the_state_root_and_its_proofs_hold_by_hand() -> None:
     assert ends == {True, False}
 
 
-def test_pages_rebuild_the_root_and_prove_from_the_vectors_alone() -> None:
+def test_state_pages_rebuild_root_and_proofs() -> None:
     stored: dict[bytes, bytes] = {}
     state = BY_NAME["state-root/hundred-keys"]
     content = dict(zip(state["keys"], state["values"], strict=True))
@@ -393,7 +393,7 @@ def test_pages_rebuild_the_root_and_prove_from_the_vectors_alone() -> None:
         assert update.pages[field(vector, "path")] == data_of(vector)
 
 
-def test_list_heads_rebuild_from_their_items() -> None:
+def test_list_heads_rebuild_from_items() -> None:
     for vector in of_format("list head"):
         items = [item.encode() for item in vector["items"]]
         head = parse_list_head(data_of(vector))
@@ -402,7 +402,7 @@ def test_list_heads_rebuild_from_their_items() -> None:
     assert len(BY_NAME["list-head/seven"]["items"]) == 7
 
 
-def test_statements_are_laid_out_as_documented_and_signed() -> None:
+def test_statements_have_documented_layout_and_valid_signatures() -> None:
     assert len(of_format("statement")) == 8
     for vector in of_format("statement"):
         if vector["purpose"] == "proposal":
@@ -422,7 +422,7 @@ def test_statements_are_laid_out_as_documented_and_signed() -> None:
         )
 
 
-def test_commitments_tags_and_plain_hashes_hold_by_hand() -> None:
+def test_commitments_tags_and_hashes_match_independent_computation() -> None:
     for vector in of_format("commitment"):
         head = f"concordat/commitment/v1\x00{vector['role']}\x00".encode()
         rest = b"".join(field(vector, name) for name in ("ledger_id", "blinding", "content"))
@@ -440,8 +440,8 @@ def test_commitments_tags_and_plain_hashes_hold_by_hand() -> None:
         head = b"concordat/commitment/v1\x00subject\x00"
         leaves.append(sha256(head + ledger_id + key + tag_bytes).digest())
     assert data_of(root) == naive_root(leaves)
-    assert data_of(BY_NAME["hash/leaf"]) == naive_root(numbered(1))
-    assert data_of(BY_NAME["hash/node"]) == naive_root(numbered(2))
+    assert data_of(BY_NAME["hash/leaf"]) == naive_root(numbered_leaves(1))
+    assert data_of(BY_NAME["hash/node"]) == naive_root(numbered_leaves(2))
     named = BY_NAME["hash/key-id"]
     key_id = sha256(named["key_name"].encode() + b"\n\x01" + field(named, "public_key")).digest()
     assert data_of(named) == key_id[:4]

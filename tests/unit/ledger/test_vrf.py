@@ -1,4 +1,4 @@
-"""`ledger.vrf`: RFC 9381's examples, and proofs that nobody may take."""
+"""Tests of `ledger.vrf` against the RFC 9381 examples and invalid proofs."""
 
 import nacl.bindings
 import pytest
@@ -52,7 +52,7 @@ LOW_ORDER = ("01" + 31 * "00", ORDER_TWO, ORDER_FOUR, ORDER_EIGHT)
 
 
 @pytest.mark.parametrize("example", EXAMPLES)
-def test_the_rfcs_examples_hold(example: tuple[str, ...]) -> None:
+def test_rfc_examples_verify(example: tuple[str, ...]) -> None:
     seed, public_key, message, proof, output = map(bytes.fromhex, example)
     key = VrfKey(seed)
     assert key.public_key == public_key
@@ -68,7 +68,7 @@ def test_the_rfcs_examples_hold(example: tuple[str, ...]) -> None:
 
 @settings(max_examples=10)
 @given(st.binary(min_size=32, max_size=32), st.binary(max_size=80), st.integers(0, 639))
-def test_a_proof_holds_with_no_other_bit(seed: bytes, message: bytes, bit: int) -> None:
+def test_proof_with_flipped_bit_is_invalid(seed: bytes, message: bytes, bit: int) -> None:
     key = VrfKey(seed)
     proof = key.prove(message)
     output = verify_proof(key.public_key, message, proof)
@@ -78,7 +78,7 @@ def test_a_proof_holds_with_no_other_bit(seed: bytes, message: bytes, bit: int) 
     assert verify_proof(key.public_key, message + b"x", proof) is None
 
 
-def test_a_scalar_has_one_encoding() -> None:
+def test_non_canonical_scalar_is_rejected() -> None:
     scalar = int.from_bytes(PROOF[48:], "little") + reference_vrf.Q
     assert scalar < 2**256
     assert (
@@ -88,12 +88,12 @@ def test_a_scalar_has_one_encoding() -> None:
 
 
 @pytest.mark.parametrize("length", [0, 32, PROOF_BYTES - 1, PROOF_BYTES + 1])
-def test_a_proof_has_one_length(length: int) -> None:
+def test_proof_of_wrong_length_is_rejected(length: int) -> None:
     assert verify_proof(KEY.public_key, b"somebody", (PROOF + b"\x00")[:length]) is None
 
 
 @pytest.mark.parametrize("point", LOW_ORDER)
-def test_points_of_low_or_mixed_order_are_neither_keys_nor_proofs(point: str) -> None:
+def test_low_or_mixed_order_points_are_rejected_in_keys_and_proofs(point: str) -> None:
     low = bytes.fromhex(point)
     assert verify_proof(low, b"somebody", PROOF) is None
     assert verify_proof(KEY.public_key, b"somebody", low + PROOF[32:]) is None
@@ -105,8 +105,8 @@ def test_points_of_low_or_mixed_order_are_neither_keys_nor_proofs(point: str) ->
     assert verify_proof(key, b"somebody", PROOF) is None
 
 
-def test_a_second_proof_with_a_point_of_mixed_order_is_refused() -> None:
-    """A holder of the key can make one that the RFC's own rule accepts: its challenge is even."""
+def test_alternative_proof_with_mixed_order_point_is_rejected() -> None:
+    """The key's owner can build such a proof with an even challenge, which the RFC accepts."""
     low = reference_vrf.decode_point(bytes.fromhex(ORDER_TWO))
     gamma = reference_vrf.decode_point(PROOF[:32])
     assert low is not None and gamma is not None and reference_vrf.BASE is not None
@@ -118,6 +118,6 @@ def test_a_second_proof_with_a_point_of_mixed_order_is_refused() -> None:
     assert verify_proof(KEY.public_key, b"somebody", proof) is None
 
 
-def test_a_seed_of_another_length_is_a_mistake() -> None:
+def test_seed_of_wrong_length_raises() -> None:
     with pytest.raises(ValueError, match="32 bytes"):
         VrfKey(bytes(31))

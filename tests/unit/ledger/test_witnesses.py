@@ -1,4 +1,4 @@
-"""`ledger.witnesses`: requests to witnesses, cosignatures and verifier keys, to the byte."""
+"""Tests for the wire formats of witness requests, cosignatures and verifier keys."""
 
 from base64 import b64encode
 from hashlib import sha256
@@ -23,14 +23,14 @@ LOG = signer("a log")
 KEY = VerifierKey("log.example/a", ED25519_TYPE, LOG.public_key)
 
 
-def line_by(known: VerifierKey, signature: bytes) -> NoteSignature:
+def signature_line(known: VerifierKey, signature: bytes) -> NoteSignature:
     return NoteSignature(known.name, known.key_id, signature)
 
 
-NOTE = Note(TEXT, (line_by(KEY, LOG.sign(TEXT)),))
+NOTE = Note(TEXT, (signature_line(KEY, LOG.sign(TEXT)),))
 
 
-def test_a_request_is_these_bytes() -> None:
+def test_request_encoding() -> None:
     asked = AddCheckpoint(5, (ROOT, bytes(32)), NOTE)
     expected = b"old 5\n" + b64encode(ROOT) + b"\n" + b64encode(bytes(32)) + b"\n\n"
     assert asked.to_bytes() == expected + NOTE.to_bytes()
@@ -38,7 +38,7 @@ def test_a_request_is_these_bytes() -> None:
 
 
 @pytest.mark.parametrize(("kind", "length"), [(ED25519_TYPE, 32), (COSIGNATURE_TYPE, 32)])
-def test_verifier_keys_are_read_as_they_are_written(kind: int, length: int) -> None:
+def test_verifier_key_round_trips(kind: int, length: int) -> None:
     known = VerifierKey("w.example/w1", kind, bytes(range(32)) * (length // 32))
     assert parse_verifier_key(str(known)) == known
     name, tag, encoded = str(known).split("+", 2)
@@ -69,7 +69,7 @@ def test_verifier_keys_are_read_as_they_are_written(kind: int, length: int) -> N
         assert str(caught.value) == f"verifier key: {why}"
 
 
-def test_a_cosignature_covers_timestamp_and_text() -> None:
+def test_cosignature_covers_timestamp_and_text() -> None:
     witness = signer("w")
     key = VerifierKey("w.example", COSIGNATURE_TYPE, witness.public_key)
 
@@ -77,16 +77,16 @@ def test_a_cosignature_covers_timestamp_and_text() -> None:
         message = b"cosignature/v1\ntime %d\n" % timestamp_s + TEXT
         return timestamp_s.to_bytes(8, "big") + witness.sign(message)
 
-    assert is_valid_cosignature(line_by(key, cosign(7)), TEXT, key)
-    assert not is_valid_cosignature(line_by(key, cosign(7)), TEXT + b"more\n", key)
-    assert not is_valid_cosignature(line_by(KEY, cosign(7)), TEXT, key)
+    assert is_valid_cosignature(signature_line(key, cosign(7)), TEXT, key)
+    assert not is_valid_cosignature(signature_line(key, cosign(7)), TEXT + b"more\n", key)
+    assert not is_valid_cosignature(signature_line(KEY, cosign(7)), TEXT, key)
     for wrong in (cosign(2**63), cosign(7)[:-1], cosign(8)[:8] + cosign(7)[8:]):
-        assert not is_valid_cosignature(line_by(key, wrong), TEXT, key)
+        assert not is_valid_cosignature(signature_line(key, wrong), TEXT, key)
 
 
-def test_an_answer_is_one_signature_line_or_more() -> None:
+def test_response_requires_at_least_one_signature_line() -> None:
     witness = VerifierKey("w.example", COSIGNATURE_TYPE, signer("w").public_key)
-    line = line_by(witness, (9).to_bytes(8, "big") + bytes(64))
+    line = signature_line(witness, (9).to_bytes(8, "big") + bytes(64))
     body = Note(b"", (line, line)).to_bytes().removeprefix(b"\n")
     assert parse_cosignatures(body) == (line, line)
     assert witness.matches(line) and not KEY.matches(line)

@@ -1,6 +1,4 @@
-"""`audit.evidence.equivocation` and `audit.evidence.format`: liars are named, by a file that stands
-alone; nobody else.
-"""
+"""Equivocation detection: self-contained evidence files accuse Byzantine nodes and no others."""
 
 import json
 import random
@@ -44,7 +42,7 @@ from ledger.types import Height
 FLIPS_MAX = 600
 ROOT = Path(__file__).resolve().parents[4]
 
-LIARS = ("civil-affairs", "health", "transport")
+BYZANTINE = ("civil-affairs", "health", "transport")
 
 
 @pytest.fixture(scope="module")
@@ -62,7 +60,7 @@ def trunk(consortium: Consortium) -> Branch:
 
 
 def accused(*stores: Branch, more: Statements | None = None) -> tuple[str, ...]:
-    """Departments named from these stores, by an evidence file that holds."""
+    """Return the departments that a verified evidence file built from these stores accuses."""
     genesis = stores[0].genesis
     found = find_equivocations(
         genesis_signatories(genesis.genesis), genesis.ledger_id, stores, extra=more
@@ -73,20 +71,20 @@ def accused(*stores: Branch, more: Statements | None = None) -> tuple[str, ...]:
 
 
 def forked(trunk: Branch, *, blocks: tuple[int, int] = (1, 1)) -> tuple[Branch, Branch]:
-    """Two certified ledgers that part: three liars sign both, one honest node each."""
+    """Return a certified fork. Three Byzantine voters and one honest voter sign each branch."""
     one, other = trunk.copy(), trunk.copy()
     for branch, name, count in ((one, "mine", blocks[0]), (other, "yours", blocks[1])):
         for number in range(count):
             branch.block(dataset(trunk.consortium, "health", f"{name}-{number}"))
-    one.certify((*LIARS, "housing"))
-    other.certify((*LIARS, "tourism"))
+    one.certify((*BYZANTINE, "housing"))
+    other.certify((*BYZANTINE, "tourism"))
     return one, other
 
 
-# Scenario A1: two proposals of one leader for one place.
+# Scenario A1: one leader makes two proposals for the same index.
 
 
-def test_a_leader_that_proposes_twice_is_named_and_nobody_else(trunk: Branch) -> None:
+def test_only_equivocating_leader_is_accused(trunk: Branch) -> None:
     one, other = trunk.copy(), trunk.copy()
     for branch, name in ((one, "mine"), (other, "yours")):
         branch.block(dataset(trunk.consortium, "health", name), term=7, leader="transport")
@@ -94,11 +92,11 @@ def test_a_leader_that_proposes_twice_is_named_and_nobody_else(trunk: Branch) ->
     assert accused(one) == accused(other) == accused(one, one.copy()) == ()
 
 
-def test_what_one_node_kept_against_a_leader_is_enough(trunk: Branch) -> None:
+def test_evidence_stored_by_one_node_suffices_to_accuse_leader(trunk: Branch) -> None:
     one, other = trunk.copy(), trunk.copy()
     for branch, name in ((one, "mine"), (other, "yours")):
         branch.block(dataset(trunk.consortium, "health", name), leader="transport")
-    kept, refused = (kept_proposal(branch, 6) for branch in (one, other))
+    kept, refused = (stored_proposal(branch, 6) for branch in (one, other))
     witness = trunk.copy()
     sender = trunk.consortium.node_ids[0]
     for evidence, names in (
@@ -110,14 +108,14 @@ def test_what_one_node_kept_against_a_leader_is_enough(trunk: Branch) -> None:
         assert accused(witness) == names
 
 
-def test_two_logs_of_one_term_that_a_node_kept_name_their_leader(trunk: Branch) -> None:
+def test_stored_conflicting_logs_of_one_term_accuse_their_leader(trunk: Branch) -> None:
     one, other, short = trunk.copy(), trunk.copy(), trunk.copy()
     one.block(term=5, leader="tourism")
     other.block(term=6, leader="housing")
     for branch in (one, other, short):
         branch.block(term=7, leader="transport")
     kept, refused, before = (
-        kept_proposal(branch, index) for branch, index in ((one, 7), (other, 7), (short, 6))
+        stored_proposal(branch, index) for branch, index in ((one, 7), (other, 7), (short, 6))
     )
     assert kept.previous_hash != refused.previous_hash
     witness = trunk.copy()
@@ -126,15 +124,15 @@ def test_two_logs_of_one_term_that_a_node_kept_name_their_leader(trunk: Branch) 
         assert accused(witness) == ("transport",)
 
 
-def kept_proposal(branch: Branch, index: int) -> SignedProposal:
-    """The entry at `index` of a branch's log, as a node keeps it as evidence."""
+def stored_proposal(branch: Branch, index: int) -> SignedProposal:
+    """Return the log entry at `index` in the format in which a node stores evidence."""
     entry, _ = msgspec.msgpack.decode(branch.values[store_keys.entry_key(index)])
     _, before = msgspec.msgpack.decode(branch.values[store_keys.entry_key(index - 1)])
     term, _, data, proposer, signature = entry
     return SignedProposal(term, index, before, data, proposer, signature)
 
 
-def test_a_leader_that_does_not_build_on_its_own_entry_is_named(trunk: Branch) -> None:
+def test_leader_that_does_not_extend_its_own_entry_is_accused(trunk: Branch) -> None:
     one, other = trunk.copy(), trunk.copy()
     one.block(dataset(trunk.consortium, "health", "mine"), term=7, leader="transport")
     other.block(dataset(trunk.consortium, "health", "yours"), term=6, leader="tourism")
@@ -151,7 +149,7 @@ def test_a_leader_that_does_not_build_on_its_own_entry_is_named(trunk: Branch) -
     )
 
 
-def test_leaders_of_different_terms_replace_each_other_and_are_honest(trunk: Branch) -> None:
+def test_conflicting_entries_of_different_terms_accuse_nobody(trunk: Branch) -> None:
     one, other = trunk.copy(), trunk.copy()
     one.block(dataset(trunk.consortium, "health", "mine"), term=7, leader="transport")
     other.block(dataset(trunk.consortium, "health", "yours"), term=8, leader="tourism")
@@ -162,18 +160,18 @@ def test_leaders_of_different_terms_replace_each_other_and_are_honest(trunk: Bra
 
 
 @pytest.mark.parametrize("blocks", [(1, 1), (1, 3), (4, 1), (3, 2)])
-def test_voters_who_certified_both_branches_are_named_and_nobody_else(
+def test_only_voters_that_certified_both_branches_are_accused(
     trunk: Branch, blocks: tuple[int, int]
 ) -> None:
-    """A2. An auditor does not see that two certificates contradict each other."""
+    """A2. An auditor fails to detect that two certificates conflict."""
     one, other = forked(trunk, blocks=blocks)
     for branch in (one, other):
         for index in range(6, 12):
             branch.values.pop(store_keys.entry_key(index), None)
-    assert accused(one, other) == accused(other, one) == LIARS
+    assert accused(one, other) == accused(other, one) == BYZANTINE
 
 
-def test_signers_at_different_sizes_are_named(trunk: Branch) -> None:
+def test_signers_of_conflicting_checkpoints_of_different_sizes_are_accused(trunk: Branch) -> None:
     one, other = trunk.copy(), trunk.copy()
     one.block(dataset(trunk.consortium, "health", "mine"), log=False)
     one.certify(("civil-affairs", "housing", "tourism"))
@@ -186,26 +184,26 @@ def test_signers_at_different_sizes_are_named(trunk: Branch) -> None:
     assert accused(one, other) == ("civil-affairs", "health")
 
 
-def test_two_certificates_are_enough_where_heights_or_sizes_meet(trunk: Branch) -> None:
+def test_two_certificates_suffice_if_heights_or_sizes_coincide(trunk: Branch) -> None:
     one, other = forked(trunk)
     certificates = [
         certificate_statements(branch.certify(names))
-        for branch, names in ((one, (*LIARS, "housing")), (other, (*LIARS, "tourism")))
+        for branch, names in ((one, (*BYZANTINE, "housing")), (other, (*BYZANTINE, "tourism")))
     ]
-    assert accused(trunk, more=certificates[0] + certificates[1]) == LIARS
+    assert accused(trunk, more=certificates[0] + certificates[1]) == BYZANTINE
 
 
-def test_the_absence_of_a_path_proves_nothing(trunk: Branch) -> None:
+def test_missing_consistency_path_is_not_evidence(trunk: Branch) -> None:
     one, other = forked(trunk, blocks=(1, 2))
     certificates = [
         certificate_statements(branch.certify(names))
-        for branch, names in ((one, (*LIARS, "housing")), (other, (*LIARS, "tourism")))
+        for branch, names in ((one, (*BYZANTINE, "housing")), (other, (*BYZANTINE, "tourism")))
     ]
     assert accused(trunk, more=certificates[0] + certificates[1]) == ()
-    assert accused(other, more=certificates[0]) == LIARS
+    assert accused(other, more=certificates[0]) == BYZANTINE
 
 
-def test_a_contradiction_that_a_node_kept_names_its_signer(trunk: Branch) -> None:
+def test_stored_contradiction_accuses_its_signer(trunk: Branch) -> None:
     one, other = trunk.copy(), trunk.copy()
     one.block(dataset(trunk.consortium, "health", "mine"), log=False)
     other.block(dataset(trunk.consortium, "health", "yours"), log=False)
@@ -219,7 +217,7 @@ def test_a_contradiction_that_a_node_kept_names_its_signer(trunk: Branch) -> Non
     assert accused(other) == ("transport",)
 
 
-def test_two_checkpoints_that_a_node_kept_name_their_signer(trunk: Branch) -> None:
+def test_stored_conflicting_checkpoints_accuse_their_signer(trunk: Branch) -> None:
     one, other = trunk.copy(), trunk.copy()
     texts = []
     for branch, name in ((one, "mine"), (other, "yours")):
@@ -233,25 +231,25 @@ def test_two_checkpoints_that_a_node_kept_name_their_signer(trunk: Branch) -> No
     assert accused(witness) == ("transport",)
 
 
-def test_a_certificate_that_a_node_met_is_enough_with_its_path(trunk: Branch) -> None:
-    """What makes a node stop serving names the liars, from its own store alone."""
+def test_stored_conflicting_certificate_with_path_suffices(trunk: Branch) -> None:
+    """The evidence that makes a node stop serving identifies the signers from its store alone."""
     one, other = forked(trunk, blocks=(1, 2))
-    ours = one.certify((*LIARS, "housing"))
-    theirs = other.certify((*LIARS, "tourism"))
+    ours = one.certify((*BYZANTINE, "housing"))
+    theirs = other.certify((*BYZANTINE, "tourism"))
     path = build_consistency_path(other, old_size=ours.tree_size, new_size=theirs.tree_size)
     witness = trunk.copy()
     kept = CertifiedOther(theirs.to_bytes(), one.checkpoint.body(), path, ours.to_bytes())
     witness.values[store_keys.evidence_key(0)] = evidence_bytes(kept)
-    assert accused(witness) == LIARS
+    assert accused(witness) == BYZANTINE
     alone = CertifiedOther(theirs.to_bytes(), one.checkpoint.body(), (), ours.to_bytes())
     witness.values[store_keys.evidence_key(0)] = evidence_bytes(alone)
     assert accused(witness) == ()
 
 
-# Scenario A3, in small: what crashes leave behind names nobody.
+# Scenario A3, simplified: the state left by crashes accuses nobody.
 
 
-def test_uncertified_heads_that_differ_name_nobody(trunk: Branch) -> None:
+def test_diverging_uncertified_heads_accuse_nobody(trunk: Branch) -> None:
     one, other = trunk.copy(), trunk.copy()
     one.block(dataset(trunk.consortium, "health", "mine"), log=False)
     one.add_own_signature("housing")
@@ -260,18 +258,18 @@ def test_uncertified_heads_that_differ_name_nobody(trunk: Branch) -> None:
     assert accused(one, other) == ()
 
 
-def test_a_ledger_and_its_prefix_name_nobody(trunk: Branch) -> None:
+def test_ledger_and_its_prefix_accuse_nobody(trunk: Branch) -> None:
     longer = trunk.copy()
     longer.block(dataset(trunk.consortium, "health", "more"))
     longer.certify(trunk.consortium.departments)
     assert accused(trunk, longer) == accused(longer, trunk) == ()
 
 
-# Scenario A10: bad input is never proof.
+# Scenario A10: invalid input is never evidence.
 
 
-def test_forged_and_foreign_statements_are_no_proof(trunk: Branch) -> None:
-    """A10. An auditor accuses an honest node because of forged input."""
+def test_forged_and_foreign_statements_are_not_evidence(trunk: Branch) -> None:
+    """A10. Forged input makes an auditor accuse an honest node."""
     elsewhere = Consortium(settings=(("record-skew-ms", 4_000),))
     stranger = Branch(elsewhere)
     for number in range(6):
@@ -279,7 +277,7 @@ def test_forged_and_foreign_statements_are_no_proof(trunk: Branch) -> None:
         stranger.certify(elsewhere.departments)
     assert accused(trunk, stranger) == ()
     one, other = forked(trunk)
-    certificate = other.certify((*LIARS, "tourism"))
+    certificate = other.certify((*BYZANTINE, "tourism"))
     forged = trunk.copy()
     forged.block(dataset(trunk.consortium, "health", "forged"), log=False)
     moved = type(certificate)(
@@ -295,7 +293,7 @@ def test_forged_and_foreign_statements_are_no_proof(trunk: Branch) -> None:
     assert accused(one, forged) == ()
 
 
-def test_forged_statements_do_not_hide_good_ones(trunk: Branch) -> None:
+def test_forged_statements_do_not_hide_valid_ones(trunk: Branch) -> None:
     one, other = forked(trunk)
     noise = trunk.copy()
     junk = Checkpoint(trunk.genesis.ledger_id, 6, 12, bytes(32))
@@ -305,20 +303,20 @@ def test_forged_statements_do_not_hide_good_ones(trunk: Branch) -> None:
         noise.values[store_keys.evidence_key(number)] = evidence_bytes(
             SignedOther(node_id, forged, junk.body())
         )
-    assert accused(noise, one, other) == LIARS
+    assert accused(noise, one, other) == BYZANTINE
 
 
-def test_an_impossible_signature_does_not_hide_a_fork(trunk: Branch) -> None:
+def test_impossible_signature_does_not_hide_fork(trunk: Branch) -> None:
     one, other = forked(trunk, blocks=(1, 2))
     for height, size in ((0, 0), (0, 5), (5, 0)):
         row = encode((height, size, bytes(32), 0, bytes(64)))
         one.values[store_keys.own_signature_key(Height(height + size))] = row
     assert compute_roots(one, [0, 2]) == compute_roots(one, [2]) != {}
-    assert accused(one, other) == LIARS
+    assert accused(one, other) == BYZANTINE
 
 
 @pytest.mark.timeout(60)
-def test_many_invented_rows_do_not_keep_an_auditor_busy(trunk: Branch) -> None:
+def test_many_fabricated_rows_do_not_stall_auditor(trunk: Branch) -> None:
     node_id, count = trunk.consortium.node_ids[0], 5_000
     entries = [
         CheckpointSignature(
@@ -334,7 +332,7 @@ def test_many_invented_rows_do_not_keep_an_auditor_busy(trunk: Branch) -> None:
     assert accused(trunk, more=more) == ()
 
 
-def test_random_bytes_in_every_place_of_a_store_name_nobody(trunk: Branch) -> None:
+def test_random_bytes_anywhere_in_store_accuse_nobody(trunk: Branch) -> None:
     pick = random.Random(4)
     one, other = trunk.copy(), trunk.copy()
     other.block(log=False)
@@ -355,7 +353,7 @@ def test_random_bytes_in_every_place_of_a_store_name_nobody(trunk: Branch) -> No
 
 @pytest.fixture(scope="module")
 def files(trunk: Branch) -> dict[str, bytes]:
-    """Evidence files by what they show."""
+    """Return evidence files, keyed by the kind of conflict."""
     genesis = trunk.genesis
     signatories = genesis_signatories(genesis.genesis)
     made = {}
@@ -375,9 +373,9 @@ def files(trunk: Branch) -> dict[str, bytes]:
     return made
 
 
-def test_evidence_says_who_and_what(files: dict[str, bytes], trunk: Branch) -> None:
+def test_evidence_reports_departments_and_conflicts(files: dict[str, bytes], trunk: Branch) -> None:
     shown = {name: check_evidence(data, trunk.genesis) for name, data in files.items()}
-    assert shown["sizes"].departments == shown["path"].departments == LIARS
+    assert shown["sizes"].departments == shown["path"].departments == BYZANTINE
     assert shown["proposals"].departments == ("civil-affairs",)
     twice = [each.kind for each in shown["both"].accused if each.department == "civil-affairs"]
     assert twice == ["checkpoints", "proposals"]
@@ -399,7 +397,7 @@ def convicts(data: bytes, trunk: Branch) -> VerifiedEvidence | None:
 
 
 @pytest.mark.parametrize("name", ["sizes", "path", "proposals"])
-def test_evidence_with_any_byte_changed_convicts_nobody(
+def test_evidence_with_any_byte_changed_is_rejected(
     name: str, files: dict[str, bytes], trunk: Branch
 ) -> None:
     data = files[name]
@@ -412,27 +410,29 @@ def test_evidence_with_any_byte_changed_convicts_nobody(
     assert convicts(data[:-1], trunk) is None and convicts(data + b"\n", trunk) is None
 
 
-def spoiled(data: bytes, change: Any) -> bytes:
-    """The file with its JSON changed, in the one spelling."""
+def tampered(data: bytes, change: Any) -> bytes:
+    """Return the file with modified JSON, in canonical encoding."""
     content = json.loads(data)
     change(content)
     compact = json.dumps(content, separators=(",", ":")).encode()
     return msgspec.json.format(compact, indent=1) + b"\n"
 
 
-def test_evidence_cannot_name_another(files: dict[str, bytes], trunk: Branch) -> None:
+def test_evidence_cannot_be_altered_to_accuse_another_department(
+    files: dict[str, bytes], trunk: Branch
+) -> None:
     data = files["path"]
     first = json.loads(data)["accused"][0]
-    assert spoiled(data, lambda content: None) == data
+    assert tampered(data, lambda content: None) == data
 
     def put(**members: Any) -> bytes:
-        return spoiled(data, lambda content: content["accused"][0].update(members))
+        return tampered(data, lambda content: content["accused"][0].update(members))
 
     honest = trunk.consortium.checkpoint_signer("housing").public_key.hex()
     node_id, department, path = first["node_id"], first["department"], first["path"]
     order, nothing = "a pair is not in canonical order", "it does not prove that"
-    nobodys = spoiled(data, lambda content: content["accused"][0].update(node_id="00" * 32))
-    unneeded = spoiled(files["sizes"], lambda content: content["accused"][0].update(path=path))
+    nobodys = tampered(data, lambda content: content["accused"][0].update(node_id="00" * 32))
+    unneeded = tampered(files["sizes"], lambda content: content["accused"][0].update(path=path))
     for refused, why in (
         (put(department="housing"), f"housing is not responsible for {node_id}"),
         (nobodys, f"{department} is not responsible for {'00' * 32}"),
@@ -446,19 +446,19 @@ def test_evidence_cannot_name_another(files: dict[str, bytes], trunk: Branch) ->
         (put(path=path[1:]), f"{nothing} {department} equivocated"),
         (unneeded, "it contains an unnecessary consistency path"),
         (
-            spoiled(data, lambda content: content["accused"].reverse()),
+            tampered(data, lambda content: content["accused"].reverse()),
             "the accused are not sorted and unique",
         ),
         (
-            spoiled(data, lambda content: content["accused"].append(content["accused"][-1])),
+            tampered(data, lambda content: content["accused"].append(content["accused"][-1])),
             "the accused are not sorted and unique",
         ),
         (
-            spoiled(data, lambda content: content["accused"].clear()),
+            tampered(data, lambda content: content["accused"].clear()),
             "Expected `array` of length >= 1 - at `$.accused`",
         ),
         (
-            spoiled(data, lambda content: content.update(ledger_id="00" * 32)),
+            tampered(data, lambda content: content.update(ledger_id="00" * 32)),
             "it is about a ledger that does not belong to this genesis file",
         ),
     ):
@@ -469,7 +469,7 @@ def test_evidence_cannot_name_another(files: dict[str, bytes], trunk: Branch) ->
             assert caught.value.remedy.startswith("Use that ledger's genesis file")
 
 
-def test_evidence_under_a_genesis_that_not_all_have_signed_convicts_nobody(
+def test_evidence_with_incompletely_signed_genesis_is_rejected(
     files: dict[str, bytes], trunk: Branch
 ) -> None:
     genesis = trunk.genesis
@@ -480,12 +480,12 @@ def test_evidence_under_a_genesis_that_not_all_have_signed_convicts_nobody(
     assert "consortium merge" in caught.value.remedy
 
 
-def test_evidence_is_checked_in_a_process_with_neither_node_nor_network(
+def test_evidence_is_verified_without_node_or_network(
     files: dict[str, bytes], trunk: Branch, tmp_path: Path
 ) -> None:
-    """A9. Evidence proves nothing without the node that kept it.
+    """A9. Evidence cannot be verified without the node that stored it.
 
-    The genesis file and the evidence file are all there is.
+    The test provides only the genesis file and the evidence file.
     """
     (tmp_path / "genesis.json").write_bytes(trunk.genesis.to_json())
     (tmp_path / "evidence.json").write_bytes(files["path"])
@@ -508,4 +508,4 @@ print(",".join(shown.departments), sorted(banned))
         text=True,
         check=False,
     )
-    assert (done.stdout.strip(), done.stderr) == (f"{','.join(LIARS)} []", "")
+    assert (done.stdout.strip(), done.stderr) == (f"{','.join(BYZANTINE)} []", "")

@@ -1,4 +1,4 @@
-"""`audit.evidence.forks`: same, prefix or fork, and where; paths made from leaves alone."""
+"""Ledger comparison (same, prefix or fork) and Merkle paths computed from leaves."""
 
 import pytest
 from support.factories import Consortium
@@ -36,19 +36,19 @@ def trunk(consortium: Consortium) -> Branch:
     return branch
 
 
-def test_a_branch_made_for_tests_is_a_ledger_that_the_auditor_accepts(trunk: Branch) -> None:
+def test_forged_test_branch_passes_verification(trunk: Branch) -> None:
     report = Verifier(trunk.genesis, trunk).run()
     assert report.findings == [] and report.height == 9 and len(report.signers) == 5
 
 
-def test_equal_ledgers_are_the_same(trunk: Branch) -> None:
+def test_equal_ledgers_compare_as_same(trunk: Branch) -> None:
     found = compare_ledgers(trunk, trunk.copy())
     assert (found.relation, found.leaf_index, found.shorter) == ("same", None, None)
     assert found.common == found.heads[0] == found.heads[1]
     assert found.common.height == 9 and found.common.root == trunk.checkpoint.root
 
 
-def test_a_ledger_that_ends_earlier_is_a_prefix(trunk: Branch) -> None:
+def test_shorter_ledger_compares_as_prefix(trunk: Branch) -> None:
     longer = trunk.copy()
     longer.block()
     for pair, shorter in (((trunk, longer), 0), ((longer, trunk), 1)):
@@ -58,9 +58,7 @@ def test_a_ledger_that_ends_earlier_is_a_prefix(trunk: Branch) -> None:
         assert found.common.height == 9 and found.heads[1 - shorter].height == 10
 
 
-def test_ledgers_that_go_on_differently_are_forked_where_they_part(
-    trunk: Branch, consortium: Consortium
-) -> None:
+def test_fork_is_reported_at_first_differing_leaf(trunk: Branch, consortium: Consortium) -> None:
     one, other = trunk.copy(), trunk.copy()
     one.block(dataset(consortium, "health", "mine"))
     other.block(dataset(consortium, "health", "yours"))
@@ -72,7 +70,7 @@ def test_ledgers_that_go_on_differently_are_forked_where_they_part(
     assert found.heads[0].root == one.checkpoint.root
 
 
-def test_a_ledger_that_lacks_leaves_is_no_shorter_one(trunk: Branch) -> None:
+def test_ledger_with_missing_leaves_is_not_treated_as_prefix(trunk: Branch) -> None:
     gap, joined = trunk.copy(), trunk.copy()
     del gap.values[store_keys.leaf_key(LeafIndex(6))]
     joined.values[store_keys.BACKFILL_MARK] = joined.values[store_keys.TIP_MARK]
@@ -87,7 +85,7 @@ def test_a_ledger_that_lacks_leaves_is_no_shorter_one(trunk: Branch) -> None:
         compare_checkpoint(trunk.checkpoint, joined)
 
 
-def test_an_old_checkpoint_has_its_place(trunk: Branch) -> None:
+def test_old_checkpoint_is_compared_with_ledger(trunk: Branch) -> None:
     end = trunk.checkpoint
     earlier = Checkpoint(end.ledger_id, 4, 8, compute_roots(trunk, [8])[8])
     assert compare_checkpoint(end, trunk) == "same"
@@ -96,7 +94,7 @@ def test_an_old_checkpoint_has_its_place(trunk: Branch) -> None:
     assert compare_checkpoint(Checkpoint(end.ledger_id, 99, 999, bytes(32)), trunk) == "unknown"
 
 
-def test_paths_from_leaves_are_those_of_the_tree(trunk: Branch) -> None:
+def test_paths_computed_from_leaves_match_tree(trunk: Branch) -> None:
     hashes = [leaf_hash(leaf) for leaf in iter_contiguous_leaves(trunk)]
     last = len(hashes)
     for old in range(1, last):
@@ -115,7 +113,7 @@ def test_paths_from_leaves_are_those_of_the_tree(trunk: Branch) -> None:
         assert are_conflicting(wrong, end, path)
 
 
-def test_a_store_says_which_ledger_it_holds(trunk: Branch, consortium: Consortium) -> None:
+def test_ledger_id_is_read_from_store(trunk: Branch, consortium: Consortium) -> None:
     assert read_ledger_id(trunk) == consortium.ledger_id
     assert read_ledger_id(Branch(consortium)) is None
     assert compare_ledgers(Branch(consortium), Branch(consortium)).relation == "same"

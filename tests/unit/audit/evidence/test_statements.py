@@ -1,6 +1,4 @@
-"""`audit.evidence.statements`, `audit.evidence.equivocation`: what counts as signed, and which
-pairs contradict each other.
-"""
+"""Extraction of signed statements, and which pairs of them conflict."""
 
 from dataclasses import replace
 
@@ -25,7 +23,7 @@ from ledger.evidence import SignedProposal as KeptProposal
 from ledger.types import Height
 
 CITY = Consortium()
-LIARS = ("civil-affairs", "health", "transport")
+BYZANTINE = ("civil-affairs", "health", "transport")
 
 
 def branch_of(blocks: int) -> Branch:
@@ -39,7 +37,7 @@ def entry_at(branch: Branch, index: int) -> bytes:
     return branch.values[store_keys.entry_key(index)]
 
 
-def test_a_proposal_is_shown_with_what_its_leader_signed() -> None:
+def test_served_proposal_contains_what_leader_signed() -> None:
     branch = branch_of(2)
     ledger_id = branch.genesis.ledger_id
     for index, before in ((1, None), (2, entry_at(branch, 1))):
@@ -58,7 +56,7 @@ def test_a_proposal_is_shown_with_what_its_leader_signed() -> None:
         assert find_equivocations({}, ledger_id, [branch]) == ()
 
 
-def test_what_does_not_say_what_was_signed_is_not_shown() -> None:
+def test_entry_without_signed_content_is_not_served() -> None:
     branch = branch_of(2)
     ledger_id = branch.genesis.ledger_id
     assert encode_served_proposal(entry_at(branch, 2), None, ledger_id) is None
@@ -95,18 +93,18 @@ NEXT = proposal(index=6, previous_hash=FIRST.entry_hash)
         (proposal(index=3, digest=b"e" * 32), False),
     ],
 )
-def test_two_proposals_contradict_each_other_in_one_place_or_the_next_of_one_term(
+def test_proposals_conflict_at_same_or_next_index_of_one_term(
     other: ProposalSignature, contradicts: bool
 ) -> None:
     assert ProposalPair(FIRST, other).is_conflicting() is contradicts
     assert ProposalPair(other, FIRST).is_conflicting() is contradicts
 
 
-def test_what_cannot_be_read_hides_nothing_that_comes_after_it() -> None:
+def test_unreadable_entry_does_not_hide_later_ones() -> None:
     one, other = branch_of(2), branch_of(2)
     for branch, name in ((one, "mine"), (other, "yours")):
         branch.block(dataset(CITY, "health", name), leader="transport")
-        branch.certify(LIARS)
+        branch.certify(BYZANTINE)
         branch.add_own_signature("housing")
         branch.values[store_keys.certificate_key(Height(0))] = b"\xc1"
         branch.values[store_keys.own_signature_key(Height(0))] = b"\xc1"
@@ -114,11 +112,11 @@ def test_what_cannot_be_read_hides_nothing_that_comes_after_it() -> None:
     ledger_id, signatories = one.genesis.ledger_id, genesis_signatories(one.genesis.genesis)
     found = find_equivocations(signatories, ledger_id, [one, other])
     named = {signatories[each.node_id].department for each in found}
-    assert named == {*LIARS, "housing"}
+    assert named == {*BYZANTINE, "housing"}
     assert any(isinstance(each, ProposalPair) for each in found)
 
 
-def test_every_piece_of_evidence_counts_whatever_lies_beside_it() -> None:
+def test_evidence_counts_regardless_of_neighbouring_entries() -> None:
     branch = branch_of(1)
     checkpoint = branch.checkpoint
     text = SignedText(checkpoint.body(), 5, bytes(64))

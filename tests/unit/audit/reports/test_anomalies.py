@@ -1,4 +1,4 @@
-"""`audit.reports.anomalies`: what stands out, and what does not."""
+"""Anomaly rules: which usage patterns trigger an alert."""
 
 from dataclasses import replace
 from typing import Any
@@ -40,12 +40,12 @@ PAST_MS = NOW_MS - 60 * DAY_MS
 
 
 def used(exchanges: int, **more: int) -> Usage:
-    """Counts of an hour whose exchanges were all confirmed."""
+    """Return the counts of an hour in which all exchanges were acknowledged."""
     return Usage(exchanges=exchanges, **{"settled": exchanges, **more})
 
 
 def weekly(hour: int, *counts: int) -> dict[int, Usage]:
-    """Exchanges of one hour: today, and in the weeks before, the last one first."""
+    """Return one hour's exchanges for today and for earlier weeks, newest first."""
     return {hour - week * WEEK_HOURS: used(count) for week, count in enumerate(counts)}
 
 
@@ -54,7 +54,7 @@ def found(watched: GrantActivity, days: WorkingDays = DAYS) -> list[Alert]:
 
 
 def grant(hours: dict[int, Usage], **more: Any) -> GrantActivity:
-    """A grant that has been in use for long, with the hours of today and of past weeks."""
+    """Return a long-established grant with hourly usage for today and past weeks."""
     day = {hour: counts for hour, counts in hours.items() if hour // 24 == NOW // 24}
     past = {hour: counts.exchanges for hour, counts in hours.items() if hour not in day}
     return GrantActivity(LINE, day, past, **{"first_ms": PAST_MS, **more})
@@ -64,7 +64,7 @@ def topics(hours: dict[int, Usage], **more: Any) -> list[str]:
     return [each.topic for each in found(grant(hours, **more))]
 
 
-def test_an_hour_far_above_the_same_hour_of_past_weeks_stands_out() -> None:
+def test_spike_over_same_hour_of_past_weeks_triggers_alert() -> None:
     (alert,) = found(grant(weekly(NOW - 2, 600, 40, 80, 120, 7)))
     since_ms = (NOW - 2) * HOUR_MS
     assert alert == Alert("rate", LINE, since_ms, 600, usual=120)
@@ -81,18 +81,18 @@ def test_an_hour_far_above_the_same_hour_of_past_weeks_stands_out() -> None:
     ],
     ids=["not-far-above", "few", "an-hour-earlier", "an-hour-later"],
 )
-def test_a_usual_hour_does_not(hours: dict[int, Usage]) -> None:
+def test_usual_volume_triggers_no_alert(hours: dict[int, Usage]) -> None:
     assert topics(hours) == []
 
 
-def test_a_new_grant_has_no_past_to_differ_from() -> None:
+def test_new_grant_without_baseline_triggers_no_alert() -> None:
     at_night = weekly(NOW - 12, 600)
     assert topics(at_night) == ["office-hours", "rate"]
     assert topics(at_night, first_ms=NOW_MS - 6 * DAY_MS) == []
     assert topics(at_night, first_ms=None) == []
 
 
-def test_reads_outside_office_hours_stand_out_where_they_are_rare() -> None:
+def test_unusual_reads_outside_office_hours_trigger_alert() -> None:
     night = NOW - 12
     (alert,) = found(grant(weekly(night, 1)))
     assert alert == Alert("office-hours", LINE, night * HOUR_MS, 1, last_ms=night * HOUR_MS)
@@ -101,21 +101,21 @@ def test_reads_outside_office_hours_stand_out_where_they_are_rare() -> None:
     assert topics(weekly(NOW, 4)) == [], "at three in the afternoon of a working day"
 
 
-def test_a_holiday_of_the_calendar_is_outside_office_hours() -> None:
+def test_holiday_counts_as_outside_office_hours() -> None:
     holiday = WorkingDays.from_calendar(Calendar("2024", "+00:00", (6, 7), ("2024-10-04",), ()))
     assert holiday.is_working(NOW // 24) is False
     (alert,) = found(grant(weekly(NOW, 4)), holiday)
     assert alert.topic == "office-hours"
 
 
-def test_local_hours_count() -> None:
-    """Three in the afternoon in UTC is eleven at night in Shenzhen."""
+def test_office_hours_use_local_time() -> None:
+    """15:00 UTC is 23:00 in Shenzhen."""
     shenzhen = WorkingDays.from_calendar(Calendar("Shenzhen", "+08:00", (6, 7), (), ()))
     (alert,) = found(grant(weekly(NOW + 8, 1)), shenzhen)
     assert (alert.topic, alert.since_ms) == ("office-hours", NOW * HOUR_MS)
 
 
-def test_a_field_that_many_exchanges_did_without_stands_out() -> None:
+def test_field_unused_by_many_earlier_exchanges_triggers_alert() -> None:
     new = NewField("income", NOW_MS - 5, BASELINE_EXCHANGES_MIN)
     also = NewField("children", NOW_MS - 3, BASELINE_EXCHANGES_MIN + 9)
     hours = weekly(NOW, 1)
@@ -127,14 +127,14 @@ def test_a_field_that_many_exchanges_did_without_stands_out() -> None:
     assert topics(hours, fields=(new._replace(time_ms=NOW_MS - DAY_MS),)) == [], "yesterday"
 
 
-def test_exchanges_under_other_grants_show_what_a_department_asks_for() -> None:
+def test_field_usage_includes_other_grants_of_department() -> None:
     first = {"name": (5, 0), "income": (9, 3)}
     assert find_new_fields(first, []) == (NewField("name", 5, 0), NewField("income", 9, 3))
     others = [({"name"}, 40), ({"name", "born"}, 2)]
     assert find_new_fields(first, others) == (NewField("name", 5, 0), NewField("income", 9, 45))
 
 
-def test_a_case_about_far_more_people_than_before_stands_out() -> None:
+def test_case_with_unusually_many_subjects_triggers_alert() -> None:
     hours = {NOW: used(3, people=504, people_max=500)}
     before = Usage(exchanges=900, people=1_000, people_max=20)
     (alert,) = found(grant(hours, before=before))
@@ -145,7 +145,7 @@ def test_a_case_about_far_more_people_than_before_stands_out() -> None:
     assert topics(few, before=replace(before, people_max=1)) == []
 
 
-def test_many_refused_requests_stand_out_and_failures_of_a_source_do_not() -> None:
+def test_many_denials_trigger_alert_but_source_failures_do_not() -> None:
     (alert,) = found(grant({NOW - 1: used(40, denied=DENIED_MIN)}))
     assert alert == Alert("denials", LINE, (NOW - 1) * HOUR_MS, DENIED_MIN, usual=5, total=50)
     assert topics({NOW: used(41, denied=DENIED_MIN)}) == []
@@ -153,13 +153,13 @@ def test_many_refused_requests_stand_out_and_failures_of_a_source_do_not() -> No
     assert topics({NOW: used(0, failed=500)}) == []
 
 
-def test_the_provider_explains_requests_without_a_grant() -> None:
+def test_provider_must_explain_requests_without_grant() -> None:
     nobody = GrantNames("", "", "registry", "")
     (alert,) = found(GrantActivity(nobody, {NOW: Usage(denied=DENIED_MIN)}))
     assert alert.responsible == "registry"
 
 
-def test_answers_that_nobody_confirmed_stand_out_after_an_hour() -> None:
+def test_unacknowledged_responses_trigger_alert_after_one_hour() -> None:
     given = Usage(exchanges=20 * MISSING_MIN, settled=19 * MISSING_MIN)
     (alert,) = found(grant({NOW - 2: given}, first_ms=None))
     assert alert == Alert(
@@ -174,22 +174,22 @@ def test_answers_that_nobody_confirmed_stand_out_after_an_hour() -> None:
     assert late.topic == "unconfirmed"
 
 
-def test_a_question_is_about_what_began_before_it() -> None:
+def test_inquiry_covers_only_alerts_that_began_before_it() -> None:
     alert = Alert("rate", LINE, NOW_MS, 600)
-    question = asked_by("audit")
+    question = inquiry_from("audit")
     assert settles(alert, question)
     for other in (
-        alert._replace(since_ms=NOW_MS + 6),  # it happened again
-        alert._replace(last_ms=NOW_MS + 6),  # it went on
+        alert._replace(since_ms=NOW_MS + 6),  # recurred
+        alert._replace(last_ms=NOW_MS + 6),  # continued
         alert._replace(topic="people"),
         alert._replace(grant=LINE._replace(grant_id="cd" * 32)),
     ):
         assert not settles(other, question)
 
 
-def test_one_question_without_a_grant_is_about_all_that_a_department_can_explain() -> None:
+def test_inquiry_without_grant_covers_all_alerts_of_department() -> None:
     alert = Alert("rate", LINE, NOW_MS, 600)
-    known = asked_by("audit")
+    known = inquiry_from("audit")
     general = replace_struct(known, body=replace_struct(known.body, grant_id=None))
     other = alert._replace(grant=LINE._replace(grant_id="cd" * 32))
     assert settles(alert, general)
@@ -199,7 +199,7 @@ def test_one_question_without_a_grant_is_about_all_that_a_department_can_explain
         assert not settles(unsettled, general)
 
 
-def test_what_one_question_can_settle_is_together_and_the_largest_is_first() -> None:
+def test_alerts_are_grouped_per_inquiry_largest_first() -> None:
     small = Alert("rate", LINE, NOW_MS, 60)
     large = small._replace(number=900, grant=LINE._replace(grant_id="cd" * 32))
     before = small._replace(number=5_000, since_ms=NOW_MS - DAY_MS)
@@ -211,27 +211,27 @@ def test_what_one_question_can_settle_is_together_and_the_largest_is_first() -> 
     ]
 
 
-def asked_by(department: str, asked: str = "housing") -> InquiryState:
-    """A question about an alert of `LINE`."""
+def inquiry_from(department: str, asked: str = "housing") -> InquiryState:
+    """Return an inquiry about an alert on `LINE`."""
     body = InquiryOpen(asked, "rate", bytes.fromhex(LINE.grant_id), NOW_MS, "Why?")
     return InquiryState(bytes(32), body, GrantEvent(7, NOW_MS + 5, department, "auditor"), None)
 
 
-def test_nobody_takes_an_alert_from_others_by_asking_itself_or_a_friend() -> None:
+def test_inquiry_to_self_or_ally_does_not_dismiss_alert_for_others() -> None:
     alert = Alert("rate", LINE, NOW_MS, 600)
     settled = {
-        by for by in ("housing", "friend", "registry", "audit") if settles(alert, asked_by(by))
+        by for by in ("housing", "friend", "registry", "audit") if settles(alert, inquiry_from(by))
     }
     assert settled == {"registry", "audit"}
-    nobody = alert._replace(grant=LINE._replace(consumer=""))  # the registry has to explain it
-    assert not settles(nobody, asked_by("registry", "registry"))
+    nobody = alert._replace(grant=LINE._replace(consumer=""))  # the provider must explain it
+    assert not settles(nobody, inquiry_from("registry", "registry"))
 
 
 def settles(alert: Alert, question: InquiryState) -> bool:
     return not filter_open_alerts([alert], [question], own_department="audit")
 
 
-def test_every_rule_says_when_and_why() -> None:
+def test_every_rule_documents_condition_and_rationale() -> None:
     assert BASELINE_WEEKS == 4
     for rule in RULES.values():
         assert rule.condition.endswith(".") and rule.rationale.endswith(".")

@@ -1,4 +1,4 @@
-"""`audit.reports.lineage`, `graph` and `drawing`: who can have seen what, worked out twice."""
+"""Data lineage and the sharing graph, checked against a brute-force reference."""
 
 import json
 import random
@@ -44,10 +44,10 @@ def seen(sharing: Lineage, dataset: str, field: str | None = None) -> set[tuple[
     return {(sight.department, sight.how) for sight in sharing.find_exposures(dataset, field)}
 
 
-# Known answers.
+# Expected results.
 
 
-def test_reach_follows_derived_data_in_the_order_of_the_ledger(sharing: Lineage) -> None:
+def test_reach_follows_derived_data_in_ledger_order(sharing: Lineage) -> None:
     assert seen(sharing, RESIDENTS, "name") == {
         ("civil-affairs", "publishes"),
         ("civil-affairs", "may derive"),  # it read tenants before housing had read residents
@@ -65,7 +65,7 @@ def test_reach_follows_derived_data_in_the_order_of_the_ledger(sharing: Lineage)
     assert tourism.path == (RESIDENTS, TENANTS)
 
 
-def test_a_field_that_nobody_was_granted_is_seen_by_its_publisher_alone(sharing: Lineage) -> None:
+def test_ungranted_field_is_seen_only_by_publisher(sharing: Lineage) -> None:
     assert seen(sharing, RESIDENTS, "birth_date") == {("civil-affairs", "publishes")}
     assert seen(sharing, RESIDENTS, "address") == {
         ("civil-affairs", "publishes"),
@@ -74,14 +74,14 @@ def test_a_field_that_nobody_was_granted_is_seen_by_its_publisher_alone(sharing:
 
 
 @pytest.mark.parametrize(("dataset", "field"), [("health/none", None), (RESIDENTS, "rent")])
-def test_what_there_is_not_has_no_reach(sharing: Lineage, dataset: str, field: str | None) -> None:
+def test_unknown_dataset_or_field_has_no_reach(
+    sharing: Lineage, dataset: str, field: str | None
+) -> None:
     with pytest.raises(KeyError):
         sharing.find_exposures(dataset, field)
 
 
-def test_a_revocation_stops_what_rests_on_the_grant(
-    network: SampleLedger, sharing: Lineage
-) -> None:
+def test_revocation_affects_dependent_grants(network: SampleLedger, sharing: Lineage) -> None:
     names = {grant_id.hex(): name for name, grant_id in network.grants.items()}
     stopped = sharing.find_revocation_impact(network.grants["housing"].hex())
     assert {names[each.grant_id] for each in stopped} == {"housing", "tourism", "back"}
@@ -101,7 +101,7 @@ def test_a_revocation_stops_what_rests_on_the_grant(
     assert ("origin-grant-invalid", TENANTS, ended.grants["housing"].hex()) in codes
 
 
-def test_a_leak_brings_out_what_was_published_and_received(sharing: Lineage) -> None:
+def test_leak_exposes_published_and_received_data(sharing: Lineage) -> None:
     held = {(each.dataset, each.how): each for each in sharing.list_held_data("tourism")}
     assert set(held) == {
         ("tourism/guests", "publishes"),
@@ -112,7 +112,7 @@ def test_a_leak_brings_out_what_was_published_and_received(sharing: Lineage) -> 
     assert held[TENANTS, "read"].rows == 10
 
 
-def test_what_looks_shared_onward_is_named_with_its_fields(
+def test_suspected_onward_sharing_is_reported_with_fields(
     network: SampleLedger, sharing: Lineage
 ) -> None:
     (found,) = sharing.find_onward_sharing_issues()
@@ -121,7 +121,7 @@ def test_what_looks_shared_onward_is_named_with_its_fields(
     assert found.grant_id == network.grants["health"].hex()
 
 
-def test_cycles_and_providers_are_those_of_the_picture(sharing: Lineage) -> None:
+def test_cycles_and_provider_ranking_match_graph(sharing: Lineage) -> None:
     assert find_cycles(sharing) == [
         Cycle(("civil-affairs", "health"), 5 + 7, data_returns=False),
         Cycle(("civil-affairs", "housing"), 40 + 1, data_returns=False),
@@ -134,7 +134,7 @@ def test_cycles_and_providers_are_those_of_the_picture(sharing: Lineage) -> None
     assert found["transport"].share == 1_000 * 300 // 358
 
 
-def test_data_that_comes_back_is_said() -> None:
+def test_data_returning_to_its_publisher_is_reported() -> None:
     made = make_sample_ledger()
     made.read("back", "housing")
     sharing = Lineage(build_tables(made.branch, made.branch.genesis))
@@ -143,11 +143,11 @@ def test_data_that_comes_back_is_said() -> None:
     assert ("civil-affairs", "derived") in seen(sharing, RESIDENTS, "name")
 
 
-# A second computation, from the leaves, by trying every chain of receipts.
+# Reference implementation: enumerate every chain of receipts in the leaves.
 
 
 def random_network(seed: int) -> SampleLedger:
-    """Datasets, grants and reads at random; what is derived may be derived from again."""
+    """Generate random datasets, grants and reads, including multi-level derivations."""
     chance = random.Random(seed)
     made = SampleLedger()
     departments = made.branch.consortium.departments
@@ -174,11 +174,11 @@ def random_network(seed: int) -> SampleLedger:
 
 
 Line = tuple[str, str, str, frozenset[str]]
-"""Grant, consumer, dataset and fields of a line of receipts."""
+"""Grant, consumer, dataset and fields of a receipt line."""
 
 
 def lines_of(network: SampleLedger) -> tuple[list[Line], dict[str, list[str]]]:
-    """Every line of receipts in order, and the grants that each dataset is derived from."""
+    """Return all receipt lines in order, and the grants from which each dataset is derived."""
     asked: dict[str, tuple[str, str, frozenset[str]]] = {}
     origins: dict[str, list[str]] = {}
     lines: list[Line] = []
@@ -209,7 +209,7 @@ def bodies(network: SampleLedger) -> Iterator[tuple[_Header, object]]:
 
 
 def chains(lines: list[Line], origins: dict[str, list[str]], start: int) -> Iterator[str]:
-    """The consumers at the ends of all chains of receipts that begin with a line."""
+    """Return the consumers reached by all receipt chains that start at a line."""
     yield lines[start][1]
     for later in range(start + 1, len(lines)):
         if lines[start][0] in origins[lines[later][2]]:
@@ -217,7 +217,7 @@ def chains(lines: list[Line], origins: dict[str, list[str]], start: int) -> Iter
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_every_chain_of_receipts_leads_to_the_same_departments(seed: int) -> None:
+def test_reach_matches_brute_force_reference(seed: int) -> None:
     network = random_network(seed)
     sharing = Lineage(build_tables(network.branch, network.branch.genesis))
     lines, origins = lines_of(network)
@@ -246,7 +246,7 @@ def test_every_chain_of_receipts_leads_to_the_same_departments(seed: int) -> Non
 # Files and commands.
 
 
-def test_the_graph_has_each_grant_once_in_every_format(sharing: Lineage, tmp_path: Path) -> None:
+def test_graph_contains_each_grant_once_in_every_format(sharing: Lineage, tmp_path: Path) -> None:
     graph = build_sharing_graph(sharing)
     kinds = [kind for _, _, kind in graph.edges(data="kind")]
     assert (kinds.count("grant"), kinds.count("derived")) == (len(sharing.grants), 1)
@@ -258,7 +258,7 @@ def test_the_graph_has_each_grant_once_in_every_format(sharing: Lineage, tmp_pat
 
 
 @pytest.mark.parametrize(("rows_max", "row"), [(60, "dataset"), (1, "provider")])
-def test_the_picture_counts_what_went_from_whom_to_whom(
+def test_heatmap_counts_exchanges_between_departments(
     sharing: Lineage, rows_max: int, row: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("audit.reports.heatmap_svg.DATASETS_MAX", rows_max)
@@ -282,7 +282,7 @@ def test_the_picture_counts_what_went_from_whom_to_whom(
     assert {count: _format_count(count) for count in counts} == counts
 
 
-def test_the_commands_answer_from_a_directory(network: SampleLedger, tmp_path: Path) -> None:
+def test_graph_commands_read_data_directory(network: SampleLedger, tmp_path: Path) -> None:
     folder, genesis = write_store(network.branch, tmp_path / "data"), tmp_path / "genesis.json"
     genesis.write_bytes(network.branch.genesis.to_json())
     of = [str(folder), "--genesis", str(genesis)]

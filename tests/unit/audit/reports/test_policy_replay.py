@@ -1,4 +1,4 @@
-"""Cedar policies: what they say about a request, and that an auditor decides the same again."""
+"""Cedar policy evaluation, and the auditor's replay of automatic decisions."""
 
 from concurrent.futures import ThreadPoolExecutor
 from hashlib import sha256
@@ -95,14 +95,14 @@ SENSITIVE = msgspec.structs.replace(
         ),
     ],
 )
-def test_a_policy_permits_forbids_or_leaves_it_to_a_steward(
+def test_policy_permits_forbids_or_defers_to_steward(
     changes: dict, consumer: str, offered: Dataset, said: PolicyResult
 ) -> None:
     request = msgspec.structs.replace(REQUEST, **changes)
     assert evaluate_policy(POLICY, consumer=consumer, request=request, dataset=offered) == said
 
 
-def test_threads_share_a_policy_that_was_parsed_once() -> None:
+def test_parsed_policy_is_shared_between_threads() -> None:
     with ThreadPoolExecutor(4) as threads:
         said = threads.map(
             lambda _: evaluate_policy(POLICY, consumer="housing", request=REQUEST, dataset=OFFERED),
@@ -111,7 +111,7 @@ def test_threads_share_a_policy_that_was_parsed_once() -> None:
     assert set(said) == {PolicyResult("permit", ("small",))}
 
 
-def test_a_policy_is_checked_against_the_schema_and_the_fault_has_its_place() -> None:
+def test_schema_validation_reports_error_location() -> None:
     assert validate_policy(POLICY) == []
     assert validate_policy(POLICY + "// and nothing else; yet") == []
     [fault] = validate_policy(POLICY.replace("context.purpose", "context.purpos"))
@@ -149,7 +149,7 @@ def test_a_policy_is_checked_against_the_schema_and_the_fault_has_its_place() ->
         ('"\\"' * 15_000, "a policy must not exceed 8000 tokens"),
     ],
 )
-def test_a_policy_that_would_end_the_engine_is_refused_and_decides_nothing(
+def test_policy_that_would_crash_engine_is_rejected_and_not_evaluated(
     condition: str, fault: str
 ) -> None:
     text = "permit(principal, action, resource)\nwhen {" + condition + "};"
@@ -159,13 +159,13 @@ def test_a_policy_that_would_end_the_engine_is_refused_and_decides_nothing(
     ) == PolicyResult("steward")
 
 
-def test_is_and_has_may_stand_side_by_side() -> None:
+def test_is_and_has_operators_may_be_combined() -> None:
     both = "(context has days) && (principal is Department || resource has sharing)"
     one = f"permit(principal is Department, action, resource is Dataset) when {{ {both} }};"
     assert validate_policy(one + one) == []
 
 
-def test_brackets_and_dots_in_strings_and_comments_count_for_nothing() -> None:
+def test_brackets_and_dots_in_strings_and_comments_are_not_counted() -> None:
     text = f'permit(principal, action, resource) when {{ context.purpose != "{"(.a" * 999}" }};'
     assert validate_policy(text + " // " + "{.a" * 999) == []
     assert (
@@ -176,13 +176,13 @@ def test_brackets_and_dots_in_strings_and_comments_count_for_nothing() -> None:
     )
 
 
-def test_a_damaged_policy_decides_nothing() -> None:
+def test_corrupt_policy_makes_no_decision() -> None:
     said = evaluate_policy("permit(", consumer="housing", request=REQUEST, dataset=OFFERED)
     assert said == PolicyResult("steward")
 
 
-class Decided:
-    """A ledger with a policy and decisions that cite it, right and wrong."""
+class PolicyLedger:
+    """A ledger with a policy, and correct and incorrect decisions that cite it."""
 
     def __init__(self) -> None:
         self.consortium = Consortium(("health", "housing"), voter_count=1)
@@ -213,14 +213,14 @@ class Decided:
         )
 
 
-def test_an_approval_that_its_policy_does_not_support_is_found() -> None:
-    ledger = Decided()
+def test_approval_unsupported_by_its_policy_is_detected() -> None:
+    ledger = PolicyLedger()
     right, wrong, elsewhere = ledger.asked(1), ledger.asked(2, onward=True), ledger.asked(3)
     ledger.permit(right, "small")
     ledger.permit(wrong, "small")
     ledger.permit(elsewhere, "another")
     for key in [key for key in ledger.branch.values if key[:1] == store_keys.DOCUMENT]:
-        del ledger.branch.values[key]  # a running node shows leaves and what is attached, no index
+        del ledger.branch.values[key]  # a running node serves leaves and attachments, but no index
     found = replay_decisions(ledger.branch, ledger.consortium.genesis_file)
     assert [each.supported for each in found] == [True, False, False]
     assert found[1].evaluated == PolicyResult("forbid", ("never-onward",))

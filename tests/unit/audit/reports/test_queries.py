@@ -1,6 +1,4 @@
-"""`audit.reports.tables` and `audit.reports.queries`: what auditors ask, answered from the ledger
-alone.
-"""
+"""Audit tables and named queries, computed from the ledger alone."""
 
 import json
 from datetime import UTC, datetime, timedelta
@@ -14,11 +12,11 @@ from click.testing import CliRunner
 from support.forged_ledgers import write_store
 from support.leveldb_ledger import grant_request
 from support.sample_ledger import SampleLedger, make_sample_ledger
-from vectors.proof_files import golden_branch, left_out_proof
+from vectors.proof_files import golden_branch, omission_proof
 
 from audit.ledger_reader import iter_blocks
 from audit.proofs.check import check_proof
-from audit.reports import tables as making
+from audit.reports import tables as table_builder
 from audit.reports.queries import ALL_TIME, NAMED_QUERIES, Database, QueryError
 from audit.reports.tables import SCHEMA, Tables, build_tables
 from audit.sources.directory import DirectorySource
@@ -49,14 +47,14 @@ def tables(world: World) -> Tables:
 PERIOD = {"from_ms": ALL_TIME[0], "to_ms": ALL_TIME[1]}
 
 
-def answers(tables: Tables, name: str, **parameters: str | int) -> list[dict[str, object]]:
+def query_results(tables: Tables, name: str, **parameters: str | int) -> list[dict[str, object]]:
     asked = NAMED_QUERIES[name]
     with Database(tables) as database:
         answer = database.query(asked.sql, (PERIOD if asked.has_period else {}) | parameters)
     return [dict(zip(answer.columns, row, strict=True)) for row in answer.rows]
 
 
-def test_tables_say_what_the_ledger_says(world: World, tables: Tables) -> None:
+def test_tables_match_ledger(world: World, tables: Tables) -> None:
     assert (tables.height, tables.root) == (
         world.branch.checkpoint.height,
         world.branch.checkpoint.root,
@@ -67,36 +65,36 @@ def test_tables_say_what_the_ledger_says(world: World, tables: Tables) -> None:
     assert all(len(row) == len(SCHEMA[name]) for name, rows in tables.rows.items() for row in rows)
 
 
-def test_each_question_is_answered(world: World, tables: Tables) -> None:
-    (reader,) = answers(tables, "readers", dataset="health/vaccinations")
+def test_each_named_query_returns_expected_rows(world: World, tables: Tables) -> None:
+    (reader,) = query_results(tables, "readers", dataset="health/vaccinations")
     assert (reader["consumer"], reader["exchanges"], reader["rows"]) == ("housing", 10, 10)
-    (reader,) = answers(tables, "field-readers", dataset="health/vaccinations", field="name")
+    (reader,) = query_results(tables, "field-readers", dataset="health/vaccinations", field="name")
     assert reader["grant_id"] == world.used.hex()
-    assert answers(tables, "field-readers", dataset="health/vaccinations", field="nam") == []
-    kinds = [row["kind"] for row in answers(tables, "timeline", grant=world.used.hex())]
+    assert query_results(tables, "field-readers", dataset="health/vaccinations", field="nam") == []
+    kinds = [row["kind"] for row in query_results(tables, "timeline", grant=world.used.hex())]
     assert kinds == [
         "grant.request",
         "grant.approve",
         "exchange.receipts",
         "exchange.acknowledgements",
     ]
-    exchanges = answers(tables, "exchanges", grant=world.used.hex())
+    exchanges = query_results(tables, "exchanges", grant=world.used.hex())
     assert [row["outcome"] for row in exchanges] == ["complete"] * 10
-    done = answers(tables, "activity", department="housing")
+    done = query_results(tables, "activity", department="housing")
     assert [row["kind"] for row in done] == [
         "dataset.publish",
         "grant.request",
         "exchange.acknowledgements",
     ]
-    assert len(answers(tables, "official", actor="tester")) == len(tables.rows["records"])
-    assert [row["grant_id"] for row in answers(tables, "unused")] == [world.limited.hex()]
-    assert answers(tables, "over-used") == answers(tables, "emergencies") == []
-    assert answers(tables, "membership") == answers(tables, "refused") == []
-    assert len(answers(tables, "expiring", days="2")) == 2
-    assert answers(tables, "expiring", days="0") == []
+    assert len(query_results(tables, "official", actor="tester")) == len(tables.rows["records"])
+    assert [row["grant_id"] for row in query_results(tables, "unused")] == [world.limited.hex()]
+    assert query_results(tables, "over-used") == query_results(tables, "emergencies") == []
+    assert query_results(tables, "membership") == query_results(tables, "refused") == []
+    assert len(query_results(tables, "expiring", days="2")) == 2
+    assert query_results(tables, "expiring", days="0") == []
 
 
-def test_a_grants_use_is_compared_with_the_limits_of_the_version_in_force() -> None:
+def test_grant_usage_is_compared_with_limits_of_active_version() -> None:
     network = SampleLedger()
     network.publish("health/patients", "id_number ward")
     asked = network.request("health/patients", "ward")
@@ -105,7 +103,7 @@ def test_a_grants_use_is_compared_with_the_limits_of_the_version_in_force() -> N
         return msgspec.structs.replace(asked, limits=Limits(**limits))
 
     def over_used() -> list[tuple[object, ...]]:
-        found = answers(build_tables(network.branch, network.branch.genesis), "over-used")
+        found = query_results(build_tables(network.branch, network.branch.genesis), "over-used")
         return [tuple(row.values())[3:] for row in found]
 
     grant_id = network.grants["it"] = network.send(
@@ -126,10 +124,10 @@ def test_a_grants_use_is_compared_with_the_limits_of_the_version_in_force() -> N
     assert over_used() == [(400, 0, 800, 0, 8_000, 10_000)]
 
 
-def test_deferred_grants_and_indexes_of_uses_are_listed() -> None:
+def test_deferred_grants_and_usage_indexes_are_listed() -> None:
     branch, *_ = golden_branch()
-    left_out_proof(branch)
-    [index] = answers(build_tables(branch, branch.genesis), "indexes")
+    omission_proof(branch)
+    [index] = query_results(build_tables(branch, branch.genesis), "indexes")
     assert (index["provider"], index["unopened"], index["confirmed"]) == ("health", 1, "")
     asked = grant_request(branch.consortium, "housing", "health", "patients")
     body = CONTRACTS["grant.request"].body.decode(bytes(asked.header.body))
@@ -138,15 +136,15 @@ def test_deferred_grants_and_indexes_of_uses_are_listed() -> None:
     body = msgspec.structs.replace(body, **deferred)
     request = branch.consortium.record("housing", "grant.request", body, created_ms=now_ms)
     branch.block(request, time_ms=now_ms)
-    [grant] = answers(build_tables(branch, branch.genesis), "deferred")
+    [grant] = query_results(build_tables(branch, branch.genesis), "deferred")
     assert (grant["grant_id"], grant["is_deferred"]) == (request.record_id.hex(), True)
     assert grant["disclosed_from_ms"] == now_ms + 1_000
 
 
-def test_rows_that_are_kept_elsewhere_are_the_same(
+def test_rows_streamed_to_sink_match_in_memory_rows(
     world: World, tables: Tables, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(making, "BUFFERED_ROWS_MAX", 2)
+    monkeypatch.setattr(table_builder, "BUFFERED_ROWS_MAX", 2)
     with Database(path=tmp_path / "tables.duckdb") as stored, Database(tables) as held:
         left = build_tables(world.branch, world.branch.genesis, sink=stored.insert)
         assert left.row_count() == 0 and left.root == tables.root
@@ -157,19 +155,19 @@ def test_rows_that_are_kept_elsewhere_are_the_same(
     assert few.rows["receipts"] == [] and few.rows["receipt_lines"] == tables.rows["receipt_lines"]
 
 
-def test_what_no_table_has_is_said_in_words(tables: Tables) -> None:
+def test_invalid_query_reports_readable_error(tables: Tables) -> None:
     with Database(tables) as database, pytest.raises(QueryError, match="nothing"):
         database.query("SELECT nothing FROM records")
 
 
-def test_a_query_may_speak_of_times_which_are_in_utc(tables: Tables) -> None:
+def test_queries_support_timestamps_in_utc(tables: Tables) -> None:
     with Database(tables) as database:
         [[at, zone]] = database.query("SELECT to_timestamp(1700000000), now()").rows
     assert at == datetime(2023, 11, 14, 22, 13, 20, tzinfo=UTC)
     assert zone.utcoffset() == timedelta(0)
 
 
-def test_a_ledger_that_does_not_follow_makes_no_tables(world: World) -> None:
+def test_inconsistent_ledger_produces_no_tables(world: World) -> None:
     broken = world.branch.copy()
     key = max(key for key in broken.values if key[:1] == b"l")
     broken.values[key] = b"\xc1"
@@ -177,18 +175,18 @@ def test_a_ledger_that_does_not_follow_makes_no_tables(world: World) -> None:
         build_tables(broken, broken.genesis)
 
 
-def test_a_period_holds_what_happened_in_it_and_nothing_else(tables: Tables) -> None:
-    every = answers(tables, "activity", department="health")
+def test_period_includes_only_its_own_events(tables: Tables) -> None:
+    every = query_results(tables, "activity", department="health")
     times = [int(str(row["time_ms"])) for row in every]
     middle = times[len(times) // 2]
-    before = answers(tables, "activity", department="health", to_ms=middle)
-    after = answers(tables, "activity", department="health", from_ms=middle)
+    before = query_results(tables, "activity", department="health", to_ms=middle)
+    after = query_results(tables, "activity", department="health", from_ms=middle)
     assert before + after == every and before and after
     reading = {"dataset": "health/vaccinations"}
-    (reader,) = answers(tables, "readers", **reading)
+    (reader,) = query_results(tables, "readers", **reading)
     at = int(str(reader["first_ms"]))
-    assert answers(tables, "readers", **reading, to_ms=at) == []
-    assert answers(tables, "readers", **reading, from_ms=at, to_ms=at + 1) == [reader]
+    assert query_results(tables, "readers", **reading, to_ms=at) == []
+    assert query_results(tables, "readers", **reading, from_ms=at, to_ms=at + 1) == [reader]
     assert [name for name, asked in NAMED_QUERIES.items() if not asked.has_period] == [
         "unused",
         "over-used",
@@ -198,17 +196,17 @@ def test_a_period_holds_what_happened_in_it_and_nothing_else(tables: Tables) -> 
     ]
 
 
-def test_readers_of_a_field_are_those_of_the_version_that_was_in_force() -> None:
+def test_field_readers_follow_grant_version_active_at_the_time() -> None:
     network = make_sample_ledger()
     tables = build_tables(network.branch, network.branch.genesis)
-    found = answers(tables, "field-readers", dataset="civil-affairs/residents", field="name")
+    found = query_results(tables, "field-readers", dataset="civil-affairs/residents", field="name")
     read = {(row["consumer"], row["version"]): row["exchanges"] for row in found}
     assert read == {("housing", 1): 40, ("health", 2): 2}
 
 
 @pytest.fixture(scope="module")
 def stripped(tmp_path_factory: pytest.TempPathFactory) -> tuple[World, Path]:
-    """A ledger with a denial, and a copy of its store from which all items were removed."""
+    """Return a ledger with a denial, and a copy of its store without any items."""
     world, folder = make_world(), tmp_path_factory.mktemp("stripped")
     deny(world, 1)
     branch = world.branch
@@ -222,7 +220,7 @@ def stripped(tmp_path_factory: pytest.TempPathFactory) -> tuple[World, Path]:
     return world, write_store(left, folder / "data")
 
 
-def test_no_answer_without_items_is_called_complete(stripped: tuple[World, Path]) -> None:
+def test_result_with_missing_items_is_not_reported_complete(stripped: tuple[World, Path]) -> None:
     world, data = stripped
     genesis = data.parent / "genesis.json"
     genesis.write_bytes(world.branch.genesis.to_json())
@@ -240,11 +238,11 @@ def test_no_answer_without_items_is_called_complete(stripped: tuple[World, Path]
         assert (lacks in answer["complete"]) == (unheld > 0)
     proved = ["audit", "ask", "refused", *of, "--proof", str(data.parent / "proof")]
     refused = CliRunner().invoke(main, proved)
-    assert refused.exit_code == 1 and "an answer would prove nothing" in refused.output
+    assert refused.exit_code == 1 and "a result would prove nothing" in refused.output
     assert not (data.parent / "proof").exists()
 
 
-def test_a_verification_counts_the_attachments_that_are_missing(
+def test_verification_counts_missing_attachments(
     stripped: tuple[World, Path],
 ) -> None:
     world, data = stripped
@@ -255,7 +253,7 @@ def test_a_verification_counts_the_attachments_that_are_missing(
 
 
 def deny(world: World, number: int) -> None:
-    """Health refuses three requests in another block."""
+    """Add a block in which health denies three requests."""
     denial = Denial(bytes([number]) * 32, "housing", bytes(32), "grant-revoked", 3)
     items = (encode(denial),)
     body = Denials((Line(world.used, 1, items_root(items)),))
@@ -265,7 +263,7 @@ def deny(world: World, number: int) -> None:
 # Commands.
 
 
-def test_the_commands_answer_as_table_json_csv_and_parquet(world: World, tmp_path: Path) -> None:
+def test_commands_output_table_json_csv_and_parquet(world: World, tmp_path: Path) -> None:
     folder, genesis = write_store(world.branch, tmp_path / "data"), tmp_path / "genesis.json"
     genesis.write_bytes(world.branch.genesis.to_json())
     of = [str(folder), "--genesis", str(genesis)]
@@ -305,10 +303,10 @@ def test_the_commands_answer_as_table_json_csv_and_parquet(world: World, tmp_pat
     assert duckdb.sql(f"SELECT count(*) FROM '{path}'").fetchall() == [(3,)]
 
 
-def test_a_proof_shows_that_the_answer_is_complete(tmp_path: Path) -> None:
+def test_proof_shows_result_is_complete(tmp_path: Path) -> None:
     network = make_sample_ledger()
     branch = network.branch
-    branch.block()  # is executed, and not certified
+    branch.block()  # executed, but not certified
     folder, genesis = write_store(branch, tmp_path / "data"), tmp_path / "genesis.json"
     genesis.write_bytes(branch.genesis.to_json())
     of = [str(folder), "--genesis", str(genesis), "--as", "json"]
@@ -319,7 +317,7 @@ def test_a_proof_shows_that_the_answer_is_complete(tmp_path: Path) -> None:
     assert done.exit_code == 0, done.output
     answer = json.loads(done.output)
     assert answer["height"] == branch.checkpoint.height - 1
-    assert "complete by the heads of lists" in answer["complete"]
+    assert "complete by list proofs" in answer["complete"]
     kinds: dict[str, list[dict[str, object]]] = {}
     for path in sorted(proof.iterdir()):
         if path.name != "voters.json":
@@ -331,7 +329,7 @@ def test_a_proof_shows_that_the_answer_is_complete(tmp_path: Path) -> None:
     total = sum(row["exchanges"] for row in answer["rows"])
     assert total == sum(int(str(facts["exchanges"])) for facts in kinds["receipts"]) == 45
     done = run(main, ["audit", "ask", "official", *of, "--actor", "tester", "--proof", str(proof)])
-    assert done.exit_code == 1, "the folder is there already"
+    assert done.exit_code == 1, "the directory already exists"
     other = str(tmp_path / "other")
     done = run(main, ["audit", "ask", "official", *of, "--actor", "tester", "--proof", other])
     complete = json.loads(done.output)["complete"]
@@ -339,7 +337,7 @@ def test_a_proof_shows_that_the_answer_is_complete(tmp_path: Path) -> None:
     assert (Path(other) / "checkpoint").is_file()
 
 
-def test_a_damaged_ledger_gets_no_proof(world: World, tmp_path: Path) -> None:
+def test_corrupt_ledger_gets_no_proof(world: World, tmp_path: Path) -> None:
     broken = world.branch.copy()
     key = next(
         key for key, value in broken.values.items() if key[:1] == b"l" and b"a test" in value
@@ -349,4 +347,4 @@ def test_a_damaged_ledger_gets_no_proof(world: World, tmp_path: Path) -> None:
     genesis.write_bytes(broken.genesis.to_json())
     asking = ["audit", "ask", "unused", str(folder), "--genesis", str(genesis)]
     done = CliRunner().invoke(main, [*asking, "--proof", str(tmp_path / "proof")])
-    assert done.exit_code == 1 and "does not hold" in done.output
+    assert done.exit_code == 1 and "is invalid" in done.output

@@ -1,6 +1,4 @@
-"""`audit.reports.reconciliation`: exactly the exchanges whose halves do not fit are named, whatever
-does not fit.
-"""
+"""Reconciliation reports exactly the exchanges whose receipt and acknowledgement disagree."""
 
 import json
 from collections.abc import Callable, Sequence
@@ -10,7 +8,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from attacks.world import World, force
+from attacks.world import World, force_block
 from click.testing import CliRunner, Result
 from support.factories import START_MS, Consortium
 from support.forged_ledgers import Branch, write_store
@@ -37,15 +35,15 @@ from ledger.vrf import VrfKey
 
 HOUR_MS = 3_600_000
 TAG_KEY = VrfKey(bytes(32))
-"""Of the subject tags under every grant."""
+"""The subject tag key of every grant."""
 
 
 def number(value: int, what: str = "exchange") -> bytes:
     return sha256(f"{what} {value}".encode()).digest()
 
 
-class Book:
-    """A ledger between a provider and a consumer, who may each write what they like."""
+class ExchangeLedger:
+    """A ledger on which a provider and a consumer can write arbitrary records."""
 
     def __init__(self) -> None:
         self.consortium = Consortium(("health", "housing"), voter_count=1)
@@ -61,7 +59,7 @@ class Book:
         return self.asked.record_id
 
     def approve(self) -> None:
-        """The provider approves the grant, and records the key of its subject tags."""
+        """Approve the grant as the provider and record its subject tag key."""
         approval = self.record("health", "grant.approve", GrantApprove(self.grant), ())
         key = SubjectsKey(self.grant, 1, TAG_KEY.public_key)
         self.branch.block(approval, self.record("health", "subjects.key", key, ()))
@@ -88,7 +86,7 @@ class Book:
         rows: int | None = None,
         items: tuple[bytes, ...] = (),
     ) -> None:
-        """A batch of receipts in a block; rows: what the line says, if not the truth."""
+        """Add a block with a batch of receipts. `rows` overrides the line's row count."""
         items = items or tuple(encode(self.receipt(value)) for value in values)
         said = 2 * len(items) if rows is None else rows
         counts = (len(items), said, 30 * len(items))
@@ -98,7 +96,7 @@ class Book:
         self.receipts = dict.fromkeys(values, record) | self.receipts
 
     def acknowledge(self, values: Sequence[int], **changes: bytes) -> None:
-        """A batch of acknowledgements; changes: other content than the receipts'."""
+        """Add a batch of acknowledgements. `changes` overrides fields taken from the receipts."""
         items = []
         for value in values:
             receipt = self.receipt(value)
@@ -130,18 +128,18 @@ class Book:
         self.branch.block(self.record("health", "exchange.voids", forms.Voids((line,)), items))
 
     def later(self, hours: int = 2) -> Reconciliation:
-        """What is found when so much time has gone by."""
+        """Reconcile after the given time has passed."""
         self.branch.block(time_ms=START_MS + 100_000 + hours * HOUR_MS)
         return reconcile(self.branch)
 
 
-def named(found: Reconciliation) -> list[tuple[str, bytes]]:
+def reported(found: Reconciliation) -> list[tuple[str, bytes]]:
     return [(gap.code, gap.exchange_id) for gap in found.discrepancies]
 
 
-def test_of_a_thousand_exchanges_exactly_the_five_that_do_not_fit_are_named() -> None:
+def test_exactly_five_discrepancies_are_found_among_1000_exchanges() -> None:
     """Two acknowledgements and a receipt are suppressed, two digests altered."""
-    book = Book()
+    book = ExchangeLedger()
     suppressed, ghost, altered = {137, 803}, 1_000, {411: "request", 907: "response"}
     for start in range(0, 1_000, 50):
         book.provide(range(start, start + 50))
@@ -154,7 +152,7 @@ def test_of_a_thousand_exchanges_exactly_the_five_that_do_not_fit_are_named() ->
     report = Verifier(book.branch.genesis, book.branch).run()
     assert [finding.code for finding in report.findings] == ["certificate-missing"]
     found = book.later()
-    assert sorted(named(found)) == sorted(
+    assert sorted(reported(found)) == sorted(
         [
             ("unacknowledged", number(137)),
             ("unacknowledged", number(803)),
@@ -167,30 +165,30 @@ def test_of_a_thousand_exchanges_exactly_the_five_that_do_not_fit_are_named() ->
     assert {(gap.provider, gap.consumer) for gap in found.discrepancies} == {("health", "housing")}
 
 
-def test_complete_and_voided_exchanges_leave_no_gap() -> None:
-    book = Book()
+def test_complete_and_voided_exchanges_have_no_discrepancy() -> None:
+    book = ExchangeLedger()
     book.provide(range(10))
     book.acknowledge(range(6))
     book.void(range(6, 10))
     found = book.later()
-    assert named(found) == [] and (found.receipts, found.acknowledgements, found.voids) == (
+    assert reported(found) == [] and (found.receipts, found.acknowledgements, found.voids) == (
         10,
         6,
         4,
     )
 
 
-def test_a_receipt_is_open_until_its_grace_is_over() -> None:
-    book = Book()
+def test_receipt_is_open_until_grace_period_ends() -> None:
+    book = ExchangeLedger()
     book.provide([1])
     assert book.later(0).open == 1
-    assert named(book.later(3)) == [("unacknowledged", number(1))]
+    assert reported(book.later(3)) == [("unacknowledged", number(1))]
     patient = reconcile(book.branch, grace_ms=10 * HOUR_MS)
-    assert (named(patient), patient.open) == ([], 1)
+    assert (reported(patient), patient.open) == ([], 1)
 
 
-def test_each_other_gap_is_found_by_its_code() -> None:
-    book = Book()
+def test_each_other_discrepancy_has_its_own_code() -> None:
+    book = ExchangeLedger()
     book.provide([1, 2, 3, 4, 5, 6])
     book.provide([1])
     book.acknowledge([2], receipt_record=bytes(32))
@@ -206,7 +204,7 @@ def test_each_other_gap_is_found_by_its_code() -> None:
     void = encode(forms.Void(number(9), bytes(32), 0, "none"))
     book.provide([], items=(void,), rows=0)
     found = book.later()
-    assert sorted(named(found)) == sorted(
+    assert sorted(reported(found)) == sorted(
         [
             ("receipted-twice", number(1)),
             ("receipt-mismatch", number(2)),
@@ -221,29 +219,29 @@ def test_each_other_gap_is_found_by_its_code() -> None:
     )
 
 
-def test_what_is_not_held_is_counted_and_accuses_nobody() -> None:
-    book = Book()
+def test_missing_items_are_counted_and_accuse_nobody() -> None:
+    book = ExchangeLedger()
     book.provide([1])
     place = book.branch.checkpoint.tree_size
     book.acknowledge([1])
     del book.branch.values[store_keys.attached_key(LeafIndex(place))]
     found = book.later()
-    assert (named(found), found.incomplete_records) == ([], 1)
+    assert (reported(found), found.incomplete_records) == ([], 1)
 
 
-def test_the_command_rejects_a_ledger_with_missing_items(tmp_path: Path) -> None:
-    book = Book()
+def test_command_rejects_ledger_with_missing_items(tmp_path: Path) -> None:
+    book = ExchangeLedger()
     place = book.branch.checkpoint.tree_size
     book.provide([1])
     del book.branch.values[store_keys.attached_key(LeafIndex(place))]
     book.branch.block(time_ms=START_MS + 20 * 365 * 24 * HOUR_MS)
     book.branch.certify(["health"])
     told = command(book, tmp_path)
-    assert told.exit_code == 1 and "an answer would prove nothing" in told.output, told.output
+    assert told.exit_code == 1 and "a result would prove nothing" in told.output, told.output
 
 
-def test_an_older_record_that_is_not_held_accuses_nobody_of_a_later_one() -> None:
-    book = Book()
+def test_missing_older_items_cause_no_discrepancy_in_later_record() -> None:
+    book = ExchangeLedger()
     older = book.branch.checkpoint.tree_size
     book.provide([1])
     book.provide([2])
@@ -252,7 +250,7 @@ def test_an_older_record_that_is_not_held_accuses_nobody_of_a_later_one() -> Non
     for place in (older, newer):
         del book.branch.values[store_keys.attached_key(LeafIndex(place))]
     found = book.later()
-    assert (named(found), found.incomplete_records) == ([], 2)
+    assert (reported(found), found.incomplete_records) == ([], 2)
 
 
 def lose_first_leaves(branch: Branch) -> None:
@@ -261,17 +259,17 @@ def lose_first_leaves(branch: Branch) -> None:
 
 
 def lose_all_leaves(branch: Branch) -> None:
-    """As a new node that has copied a checked state, and has no block yet."""
+    """Mimic a new node that has completed state sync and has no blocks yet."""
     branch.values[store_keys.BACKFILL_MARK] = branch.values[store_keys.TIP_MARK]
     for key in [key for key in branch.values if key[:1] == store_keys.LEAF]:
         del branch.values[key]
 
 
 @pytest.mark.parametrize("lose", [lose_first_leaves, lose_all_leaves])
-def test_commands_refuse_a_ledger_that_lacks_blocks(
+def test_commands_reject_ledger_with_missing_blocks(
     tmp_path: Path, lose: Callable[[Branch], None]
 ) -> None:
-    book = Book()
+    book = ExchangeLedger()
     book.provide([1])
     lose(book.branch)
     folder = str(write_store(book.branch, tmp_path / "data"))
@@ -290,15 +288,15 @@ def test_commands_refuse_a_ledger_that_lacks_blocks(
         assert done.exit_code == 1 and "concordat audit verify" in done.output, command
 
 
-def test_tables_are_not_made_of_a_new_nodes_ledger() -> None:
-    branch = Book().branch
+def test_tables_are_not_built_from_state_synced_ledger() -> None:
+    branch = ExchangeLedger().branch
     lose_all_leaves(branch)
     with pytest.raises(Malformed, match="older blocks"):
         next(read_leaves(branch))
 
 
-def command(book: Book, folder: Path, *words: str) -> Result:
-    """The answer of `audit reconcile` about a ledger."""
+def command(book: ExchangeLedger, folder: Path, *words: str) -> Result:
+    """Run `audit reconcile` on a ledger and return the result."""
     genesis, data = folder / "genesis.json", folder / "data"
     genesis.write_bytes(book.branch.genesis.to_json())
     write_store(book.branch, data)
@@ -307,9 +305,9 @@ def command(book: Book, folder: Path, *words: str) -> Result:
     )
 
 
-def test_a_lying_node_invents_no_gap(tmp_path: Path) -> None:
-    """It can add blocks after the newest certificate, and records that nobody signed."""
-    book = Book()
+def test_byzantine_node_cannot_fabricate_discrepancy(tmp_path: Path) -> None:
+    """The node can add unsigned records, and blocks after the newest certificate."""
+    book = ExchangeLedger()
     book.provide([1])
     book.branch.certify(["health"])
     honest = command(book, tmp_path)
@@ -320,19 +318,23 @@ def test_a_lying_node_invents_no_gap(tmp_path: Path) -> None:
     forged = book.branch.values[leaf]
     book.branch.values[leaf] = forged[:-1] + bytes([forged[-1] ^ 1])
     told = command(book, tmp_path)
-    assert told.exit_code == 1 and "does not hold" in told.output and "no gaps" not in told.output
+    assert (
+        told.exit_code == 1
+        and "is invalid" in told.output
+        and "no discrepancies" not in told.output
+    )
 
 
 @pytest.mark.parametrize("grace", ["0", "600"])
-def test_the_command_names_gaps_and_says_so_by_its_exit_code(tmp_path: Path, grace: str) -> None:
-    book = Book()
+def test_command_lists_discrepancies_and_sets_exit_code(tmp_path: Path, grace: str) -> None:
+    book = ExchangeLedger()
     book.provide([1, 2])
     book.acknowledge([1])
     book.later()
     book.branch.certify(["health"])
     done = command(book, tmp_path, "--grace-minutes", grace)
     shown = command(book, tmp_path, "--grace-minutes", grace, "--json")
-    found = json.loads(shown.output)["gaps"]
+    found = json.loads(shown.output)["discrepancies"]
     if grace == "0":
         assert done.exit_code == shown.exit_code == 1
         assert number(2).hex() in done.output and [gap["code"] for gap in found] == [
@@ -342,7 +344,7 @@ def test_the_command_names_gaps_and_says_so_by_its_exit_code(tmp_path: Path, gra
         assert done.exit_code == shown.exit_code == 0 and found == [] and "1 open" in done.output
 
 
-def asked_for(hours: Hours | None = None, **limits: Any) -> GrantRequest:
+def request_grant(hours: Hours | None = None, **limits: Any) -> GrantRequest:
     asked = grant_request(
         Consortium(("health", "housing"), voter_count=1), "housing", "health", "table"
     )
@@ -358,12 +360,12 @@ def asked_for(hours: Hours | None = None, **limits: Any) -> GrantRequest:
         ({"rows_max": 100}, []),
     ],
 )
-def test_receipts_beyond_what_a_grant_allows_of_data_subjects_are_named(
+def test_receipts_exceeding_subject_limits_are_reported(
     limits: dict[str, Any], codes: list[str]
 ) -> None:
-    """A provider's node refuses them; a provider that runs other software may receipt them."""
-    book = Book()
-    book.asked = book.record("housing", "grant.request", asked_for(**limits), ())
+    """A provider's node refuses them, but a provider that runs other software might not."""
+    book = ExchangeLedger()
+    book.asked = book.record("housing", "grant.request", request_grant(**limits), ())
     book.branch.block(book.asked)
     book.approve()
     counted = {1: (2, 0), 2: (2, 2), 3: (4, 20), 4: (0, 0)}
@@ -377,17 +379,17 @@ def test_receipts_beyond_what_a_grant_allows_of_data_subjects_are_named(
     assert [gap.exchange_id for gap in found.discrepancies] == [number(1), number(3)][: len(codes)]
 
 
-def test_receipts_outside_the_hours_of_their_version_are_named() -> None:
-    """The contracts refuse such receipts; a majority that lies may certify them all the same."""
-    book = Book()
+def test_receipts_outside_allowed_hours_are_reported() -> None:
+    """The contracts refuse such receipts, but a Byzantine majority could certify them."""
+    book = ExchangeLedger()
     minute = START_MS % 86_400_000 // 60_000
     hours = Hours(minute, minute + 60, "+00:00")
-    asked = book.record("housing", "grant.request", asked_for(hours), ())
+    asked = book.record("housing", "grant.request", request_grant(hours), ())
     book.branch.block(asked)
     book.asked = asked
     book.approve()
     book.provide([1])
-    amend = book.record("housing", "grant.amend", GrantAmend(book.grant, asked_for(None)), ())
+    amend = book.record("housing", "grant.amend", GrantAmend(book.grant, request_grant(None)), ())
     book.branch.block(amend)
     book.branch.block(book.record("health", "grant.approve", GrantApprove(book.grant, 2), ()))
     world = World(book.consortium, book.branch, book.grant, b"", b"")
@@ -397,7 +399,7 @@ def test_receipts_outside_the_hours_of_their_version_are_named() -> None:
         right = (version, *GRANT_TERMS[1:])
         line = forms.ReceiptLine(book.grant, *right, 1, 2, 30, items_root(items), 1)
         record = book.record("health", "exchange.receipts", forms.Receipts((line,)), items)
-        force(world, record, time_ms=night_ms)
+        force_block(world, record, time_ms=night_ms)
     found = reconcile(book.branch, grace_ms=10 * HOUR_MS)
     assert [(gap.code, gap.record_id) for gap in found.discrepancies] == [
         ("outside-hours", record.record_id)
@@ -405,11 +407,11 @@ def test_receipts_outside_the_hours_of_their_version_are_named() -> None:
     assert (found.receipts, found.discrepancies[0].provider) == (3, "health")
 
 
-def test_no_hours_bind_the_receipts_of_data_that_is_carried_elsewhere() -> None:
-    book, grants = Book(), GrantTracker()
+def test_allowed_hours_do_not_apply_to_externally_transported_data() -> None:
+    book, grants = ExchangeLedger(), GrantTracker()
     offer = DatasetOffer("table", "personal", "conditional", True, delivery="external")
     asked = book.record(
-        "housing", "grant.request", asked_for(Hours(0, 1, "+00:00"), rows_max=9), ()
+        "housing", "grant.request", request_grant(Hours(0, 1, "+00:00"), rows_max=9), ()
     )
     line = forms.ReceiptLine(asked.record_id, *GRANT_TERMS, 1, 2, 30, bytes(32), 0)
     grants.apply(asked)

@@ -1,6 +1,4 @@
-"""`audit.reports.subject_counts`: the limits that need content, counted again from what a provider
-shows.
-"""
+"""Recounting of content-dependent limits from a provider's openings."""
 
 import json
 from collections.abc import Iterable
@@ -26,28 +24,28 @@ from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.types import LeafIndex
-from unit.audit.reports.test_reconciliation import TAG_KEY, Book, asked_for, number
+from unit.audit.reports.test_reconciliation import TAG_KEY, ExchangeLedger, number, request_grant
 
 
 class Provider:
-    """A provider that receipts what it likes, and keeps what opens its receipts."""
+    """A provider that writes arbitrary receipts and retains their openings."""
 
     def __init__(self, **limits: Any) -> None:
-        self.book = Book()
+        self.book = ExchangeLedger()
         self.ask(**limits)
         self.shown: dict[int, Opening] = {}
 
     def ask(self, **limits: Any) -> None:
-        """A grant with these limits, approved."""
+        """Create and approve a grant with these limits."""
         book = self.book
-        book.asked = book.record("housing", "grant.request", asked_for(**limits), ())
+        book.asked = book.record("housing", "grant.request", request_grant(**limits), ())
         book.branch.block(book.asked)
         book.approve()
 
     def amend(self, **limits: Any) -> None:
-        """A second version of the grant."""
+        """Add a second version of the grant."""
         book = self.book
-        body = GrantAmend(book.grant, asked_for(**limits))
+        body = GrantAmend(book.grant, request_grant(**limits))
         book.branch.block(book.record("housing", "grant.amend", body, ()))
         book.branch.block(book.record("health", "grant.approve", GrantApprove(book.grant, 2), ()))
 
@@ -61,7 +59,7 @@ class Provider:
         epoch: int = 1,
         **changes: Any,
     ) -> None:
-        """One exchange about these people; query: as asked, if it does not name just them."""
+        """Record one exchange about these subjects. By default, `query` identifies exactly them."""
         people = list(people)
         if query is None:
             query = json.dumps({"where": {"id_number": {"in": people}}})
@@ -99,11 +97,11 @@ class Provider:
         )
 
     def counted(self) -> Recount:
-        """What the auditor finds."""
+        """Run the auditor's recount."""
         return recount(self.book.branch, self.shown.values())
 
 
-def named(found: Recount) -> list[tuple[str, bytes]]:
+def reported(found: Recount) -> list[tuple[str, bytes]]:
     return [(fault.code, fault.exchange_id) for fault in found.violations]
 
 
@@ -111,53 +109,53 @@ def people(*places: int) -> list[str]:
     return [f"S{place}" for place in places]
 
 
-def test_distinct_subjects_of_many_exchanges_are_counted_once_each() -> None:
+def test_distinct_subjects_are_counted_once_across_exchanges() -> None:
     provider = Provider(subjects_max=5)
     for value in range(20):
         provider.answer(value, people(value % 5, (value + 1) % 5))
     found = provider.counted()
-    assert named(found) == []
+    assert reported(found) == []
     (grant,) = found.grants
     assert (grant.receipts, grant.opened, grant.queries, grant.subjects) == (20, 20, 20, 5)
     assert (grant.provider, grant.consumer, grant.subjects_max) == ("health", "housing", 5)
 
 
-def test_the_first_exchange_beyond_the_limit_is_named_whatever_the_order_shown() -> None:
-    """Each of the exchanges is about fewer people than the grant allows: only the tags tell."""
+def test_first_exchange_over_limit_is_reported_in_any_opening_order() -> None:
+    """Each exchange alone is within the limit, so only the tags reveal the violation."""
     provider = Provider(subjects_max=5)
     for value in range(7):
         provider.answer(value, people(value))
     for order in (list(provider.shown), list(reversed(provider.shown))):
         found = recount(provider.book.branch, [provider.shown[value] for value in order])
-        assert named(found) == [("subjects-over-limit", number(5))]
+        assert reported(found) == [("subjects-over-limit", number(5))]
         assert found.violations[0].detail == "6 by this exchange, 5 allowed by version 1"
         assert found.grants[0].subjects == 7
 
 
-def test_a_lower_limit_counts_everybody_of_the_grants_life() -> None:
+def test_lowered_limit_counts_subjects_over_grant_lifetime() -> None:
     provider = Provider(subjects_max=5)
     provider.answer(1, people(1, 2, 3))
     provider.amend(subjects_max=2)
     provider.answer(2, people(1), version=2)
-    assert named(provider.counted()) == [("subjects-over-limit", number(2))]
+    assert reported(provider.counted()) == [("subjects-over-limit", number(2))]
     raised = Provider(subjects_max=2)
     raised.answer(1, people(1, 2))
     raised.amend(subjects_max=3)
     raised.answer(2, people(3), version=2)
-    assert (named(raised.counted()), raised.counted().grants[0].subjects_max) == ([], 3)
+    assert (reported(raised.counted()), raised.counted().grants[0].subjects_max) == ([], 3)
 
 
-def test_a_limit_that_counts_anew_under_another_key_is_named() -> None:
+def test_resetting_count_with_new_tag_key_is_reported() -> None:
     provider = Provider(subjects_max=2)
     provider.answer(1, people(1, 2))
     key = SubjectsKey(provider.book.grant, 2, TAG_KEY.public_key)
     provider.book.branch.block(provider.book.record("health", "subjects.key", key, ()))
     provider.answer(2, people(3, 4), epoch=2)
     provider.answer(3, people(3), epoch=2)
-    assert named(provider.counted()) == [("subjects-retagged", number(2))]
+    assert reported(provider.counted()) == [("subjects-retagged", number(2))]
 
 
-def test_tags_count_only_if_the_receipt_commits_to_them() -> None:
+def test_tags_count_only_if_receipt_commits_to_them() -> None:
     provider = Provider(subjects_max=2)
     for value in range(4):
         provider.answer(value, people(value))
@@ -165,11 +163,11 @@ def test_tags_count_only_if_the_receipt_commits_to_them() -> None:
         tags = provider.shown[0].tags
         provider.shown[value] = msgspec.structs.replace(provider.shown[value], tags=tags)
     found = provider.counted()
-    assert named(found) == [("subjects-mismatch", number(2)), ("subjects-mismatch", number(3))]
+    assert reported(found) == [("subjects-mismatch", number(2)), ("subjects-mismatch", number(3))]
     assert (found.grants[0].subjects, found.grants[0].opened) == (2, 2)
 
 
-def test_what_is_not_shown_is_named_once_for_a_grant() -> None:
+def test_missing_openings_are_reported_once_per_grant() -> None:
     provider = Provider(subjects_max=9)
     for value in range(6):
         provider.answer(value, people(value))
@@ -177,22 +175,22 @@ def test_what_is_not_shown_is_named_once_for_a_grant() -> None:
     for value in (2, 4, 6):
         del provider.shown[value]
     found = provider.counted()
-    assert named(found) == [("subjects-unopened", number(2))]
+    assert reported(found) == [("subjects-unopened", number(2))]
     assert found.violations[0].detail == "2 of 7 receipts"
 
 
 @pytest.mark.parametrize("changes", [{"subjects": 1}, {"subjects": 3}])
-def test_a_receipt_that_counts_otherwise_than_its_tags_is_named(changes: dict[str, int]) -> None:
+def test_receipt_count_that_differs_from_tags_is_reported(changes: dict[str, int]) -> None:
     provider = Provider(subjects_max=9)
     provider.answer(1, people(1, 2), **changes)
-    assert named(provider.counted()) == [("subjects-miscounted", number(1))]
+    assert reported(provider.counted()) == [("subjects-miscounted", number(1))]
 
 
-def test_a_person_tagged_twice_in_one_receipt_is_a_miscount() -> None:
+def test_duplicate_tag_in_one_receipt_is_miscount() -> None:
     provider = Provider(subjects_max=9)
     provider.answer(1, people(1, 1))
     found = provider.counted()
-    assert named(found) == [("subjects-miscounted", number(1))]
+    assert reported(found) == [("subjects-miscounted", number(1))]
     assert found.violations[0].detail == "10 reported, 1 distinct tags of 2"
 
 
@@ -209,22 +207,22 @@ def test_a_person_tagged_twice_in_one_receipt_is_a_miscount() -> None:
         ('{"where": {"id_number": {"in": ["S2", "S1"]}}}', None),
     ],
 )
-def test_an_answer_about_others_than_the_query_names_is_named(query: str, code: str | None) -> None:
+def test_response_about_subjects_not_in_query_is_reported(query: str, code: str | None) -> None:
     provider = Provider(subjects_named=True)
     provider.answer(1, people(1, 2), query=query)
-    assert named(provider.counted()) == ([] if code is None else [(code, number(1))])
+    assert reported(provider.counted()) == ([] if code is None else [(code, number(1))])
 
 
-def test_a_query_that_names_its_subjects_binds_also_where_it_need_not() -> None:
+def test_query_that_identifies_subjects_is_checked_even_if_optional() -> None:
     provider = Provider(subjects_max=9)
     provider.answer(1, people(1, 2), query='{"where": {"id_number": "S1"}}')
     provider.answer(2, people(1, 2), query="{}")
     provider.answer(3, [], query='{"where": {"id_number": "S1"}}')
     found = [("subjects-outside-query", number(1)), ("subjects-omitted", number(3))]
-    assert named(provider.counted()) == found
+    assert reported(provider.counted()) == found
 
 
-def test_tags_without_a_valid_proof_are_those_of_others() -> None:
+def test_tags_without_valid_proof_count_as_other_subjects() -> None:
     provider = Provider(subjects_named=True)
     provider.answer(1, people(1, 2))
     shown = provider.shown[1]
@@ -233,10 +231,10 @@ def test_tags_without_a_valid_proof_are_those_of_others() -> None:
     for proofs in ({"S1": second, "S2": first}, {"S1": first}, {}):
         asked = msgspec.structs.replace(shown.request, proofs=proofs)
         provider.shown[1] = msgspec.structs.replace(shown, request=asked)
-        assert named(provider.counted()) == [("subjects-outside-query", number(1))]
+        assert reported(provider.counted()) == [("subjects-outside-query", number(1))]
 
 
-def test_a_query_counts_only_if_the_receipt_commits_to_it() -> None:
+def test_query_counts_only_if_receipt_commits_to_it() -> None:
     provider = Provider(subjects_named=True)
     provider.answer(1, people(1), query="{}")
     shown = provider.shown[1]
@@ -248,18 +246,18 @@ def test_a_query_counts_only_if_the_receipt_commits_to_it() -> None:
     ):
         asked = msgspec.structs.replace(shown.request, **changes)
         provider.shown[1] = msgspec.structs.replace(shown, request=asked)
-        assert named(provider.counted()) == [("query-mismatch", number(1))]
+        assert reported(provider.counted()) == [("query-mismatch", number(1))]
 
 
-def test_tags_alone_are_counted_and_their_queries_are_not() -> None:
+def test_openings_without_queries_count_only_tags() -> None:
     provider = Provider(subjects_named=True)
     provider.answer(1, people(1), query="{}")
     provider.shown[1] = msgspec.structs.replace(provider.shown[1], request=None)
     found = provider.counted()
-    assert named(found) == [] and (found.grants[0].opened, found.grants[0].queries) == (1, 0)
+    assert reported(found) == [] and (found.grants[0].opened, found.grants[0].queries) == (1, 0)
 
 
-def test_grants_without_such_limits_and_openings_of_others_are_left_alone() -> None:
+def test_unlimited_grants_and_unrelated_openings_are_ignored() -> None:
     provider = Provider(rows_max=100)
     provider.answer(1, people(1, 2))
     found = provider.counted()
@@ -268,28 +266,28 @@ def test_grants_without_such_limits_and_openings_of_others_are_left_alone() -> N
     limited.answer(1, people(1))
     twice = [limited.shown[1], limited.shown[1]]
     found = recount(limited.book.branch, twice)
-    assert (named(found), found.ignored, found.grants[0].opened) == ([], 1, 1)
+    assert (reported(found), found.ignored, found.grants[0].opened) == ([], 1, 1)
 
 
-def test_what_the_ledger_does_not_hold_accuses_nobody() -> None:
+def test_missing_items_accuse_nobody() -> None:
     provider = Provider(subjects_max=1, subjects_named=True)
     place = provider.book.branch.checkpoint.tree_size
     provider.answer(1, people(1, 2, 3))
     del provider.book.branch.values[store_keys.attached_key(LeafIndex(place))]
     found = provider.counted()
-    assert (named(found), found.incomplete_records, found.grants) == ([], 1, [])
+    assert (reported(found), found.incomplete_records, found.grants) == ([], 1, [])
 
 
-def test_a_query_without_its_datasets_description_is_counted_apart() -> None:
+def test_query_without_dataset_description_is_counted_separately() -> None:
     provider = Provider(subjects_named=True)
     provider.answer(1, people(1), query="{}")
     values = provider.book.branch.values
     del values[store_keys.attached_key(LeafIndex(0))]
     found = provider.counted()
-    assert (named(found), found.undescribed) == ([], 1)
+    assert (reported(found), found.undescribed) == ([], 1)
 
 
-def test_openings_are_read_back_and_bad_lines_are_named() -> None:
+def test_openings_round_trip_and_invalid_lines_are_reported() -> None:
     provider = Provider(subjects_max=1)
     provider.answer(1, people(1))
     line = provider.shown[1].to_line()
@@ -302,7 +300,7 @@ def test_openings_are_read_back_and_bad_lines_are_named() -> None:
         parse_opening(b"[" * 100_000)
 
 
-def test_the_command_counts_and_says_so_by_its_exit_code(tmp_path: Path) -> None:
+def test_command_prints_counts_and_sets_exit_code(tmp_path: Path) -> None:
     provider = Provider(subjects_max=2)
     for value in range(3):
         provider.answer(value, people(value))
@@ -320,7 +318,9 @@ def test_the_command_counts_and_says_so_by_its_exit_code(tmp_path: Path) -> None
     shown.write_bytes(b"".join(each.to_line() for each in provider.shown.values()))
     over = CliRunner().invoke(main, [*call, "--json"])
     assert over.exit_code == 1
-    assert [each["code"] for each in json.loads(over.output)["faults"]] == ["subjects-over-limit"]
+    assert [each["code"] for each in json.loads(over.output)["violations"]] == [
+        "subjects-over-limit"
+    ]
     assert number(2).hex() in CliRunner().invoke(main, call).output
     shown.write_bytes(b"".join(provider.shown[value].to_line() for value in (0, 1)))
     less = CliRunner().invoke(main, call)

@@ -1,4 +1,4 @@
-"""What one member writes leaves the answers about all others as they are."""
+"""A hostile member's records do not affect query results about other members."""
 
 from pathlib import Path
 
@@ -42,7 +42,7 @@ NOTHING = bytes(32)
 
 @pytest.fixture
 def network() -> SampleLedger:
-    """Housing reads of civil-affairs, health of tourism; each has acknowledged one exchange."""
+    """Housing reads from civil-affairs and health from tourism. Each acknowledged one exchange."""
     made = SampleLedger()
     made.publish("civil-affairs/residents", "id_number name")
     made.publish("tourism/guests", "id_number")
@@ -56,19 +56,19 @@ def network() -> SampleLedger:
 
 
 def read(network: SampleLedger, name: str, provider: str) -> tuple[bytes, bytes]:
-    """An exchange with its receipt: its id, and the record's."""
+    """Receipt an exchange. Returns the exchange id and the record id."""
     exchange_id = (network.exchanges + 1).to_bytes(32, "big")
     return exchange_id, network.read(name, provider)
 
 
 def write(network: SampleLedger, department: str, kind: str, name: str, *items: Item) -> None:
-    """A record of exchanges under a named grant, with any items."""
+    """Write an exchange record with arbitrary items under the given grant."""
     encoded = tuple(map(encode, items))
     line = Line(network.grants[name], len(encoded), items_root(encoded))
     network.send(department, kind, BODIES[kind]((line,)), items=encoded)
 
 
-def answers(network: SampleLedger, name: str, **given: str) -> list[dict[str, object]]:
+def query_results(network: SampleLedger, name: str, **given: str) -> list[dict[str, object]]:
     asked = NAMED_QUERIES[name]
     with Database(build_tables(network.branch, network.branch.genesis)) as database:
         answer = database.query(asked.sql, (PERIOD if asked.has_period else {}) | given)
@@ -76,7 +76,7 @@ def answers(network: SampleLedger, name: str, **given: str) -> list[dict[str, ob
 
 
 @pytest.mark.parametrize("text", ["Lines\nand stops", "\\N", 'a\n"b",\t', "NULL"])
-def test_any_text_comes_into_the_tables_as_it_is(text: str) -> None:
+def test_arbitrary_strings_are_stored_unchanged(text: str) -> None:
     network = SampleLedger()
     described = Description(text, "for tests", (Field("line", "text", "line"),), None)
     offer = DatasetOffer("aaa", "public", "conditional", True)
@@ -88,54 +88,54 @@ def test_any_text_comes_into_the_tables_as_it_is(text: str) -> None:
         assert database.query("SELECT actor FROM records").rows == [(text,), ("tester",)]
 
 
-def test_a_limit_as_large_as_can_be_leaves_over_used_grants_to_be_found(
+def test_maximum_limit_does_not_hide_overused_grants(
     network: SampleLedger,
 ) -> None:
     asked = network.request("civil-affairs/residents", "name")
     for limit in (1, 2**63 - 1):
         limits = Limits(exchanges_max=limit, rows_max=limit)
         network.send("tourism", "grant.request", msgspec.structs.replace(asked, limits=limits))
-    assert answers(network, "over-used") == []
+    assert query_results(network, "over-used") == []
 
 
-def test_denials_without_measure_are_still_counted(network: SampleLedger, tmp_path: Path) -> None:
+def test_huge_denial_counts_are_still_counted(network: SampleLedger, tmp_path: Path) -> None:
     items = [Denial(bytes([each]) * 32, "housing", NOTHING, "x", 2**63 - 1) for each in range(2)]
     write(network, "tourism", "exchange.denials", "housing", *items)
-    assert [row["attempts"] for row in answers(network, "refused")] == [2**63 - 1]
+    assert [row["attempts"] for row in query_results(network, "refused")] == [2**63 - 1]
     path = tmp_path / "refused.parquet"
     with Database(build_tables(network.branch, network.branch.genesis)) as database:
         database.save_result(NAMED_QUERIES["refused"].sql, path, parameters=PERIOD, metadata={})
     assert duckdb.sql(f"SELECT attempts FROM '{path}'").fetchall() == [(2**63 - 1,)]
 
 
-def test_receipts_and_voids_among_denials_are_no_receipts_and_voids(network: SampleLedger) -> None:
+def test_receipt_and_void_items_in_denial_record_are_ignored(network: SampleLedger) -> None:
     exchange_id, record_id = read(network, "housing", "civil-affairs")
     grant = network.grants["housing"].hex()
-    before = answers(network, "exchanges", grant=grant)
+    before = query_results(network, "exchanges", grant=grant)
     assert [row["outcome"] for row in before] == ["complete", "not acknowledged"]
     forged = Receipt(b"Y" * 32, NOTHING, NOTHING, NOTHING, 9_999, 99, 5_000, NOTHING)
     void = Void(exchange_id, record_id, 0, "never sent")
     write(network, "tourism", "exchange.denials", "housing", forged, void)
-    assert answers(network, "exchanges", grant=grant) == before
+    assert query_results(network, "exchanges", grant=grant) == before
 
 
-def test_a_void_under_another_grant_ends_no_exchange_and_hides_no_gap(
+def test_void_under_other_grant_does_not_hide_discrepancy(
     network: SampleLedger,
 ) -> None:
     exchange_id, record_id = read(network, "housing", "civil-affairs")
     grant = network.grants["housing"].hex()
-    before = answers(network, "exchanges", grant=grant)
+    before = query_results(network, "exchanges", grant=grant)
     [gap] = reconcile(network.branch, grace_ms=-1).discrepancies
     assert (gap.code, gap.exchange_id) == ("unacknowledged", exchange_id)
     void = Void(exchange_id, record_id, 0, "never sent")
     write(network, "tourism", "exchange.voids", "health", void)
-    assert answers(network, "exchanges", grant=grant) == before
+    assert query_results(network, "exchanges", grant=grant) == before
     known, own = reconcile(network.branch, grace_ms=-1).discrepancies
     assert (known.code, known.exchange_id, known.provider) == (gap.code, exchange_id, gap.provider)
     assert (own.code, own.provider, own.consumer) == ("void-without-receipt", "tourism", "health")
 
 
-def test_halves_under_another_grant_accuse_only_who_wrote_them(network: SampleLedger) -> None:
+def test_items_under_wrong_grant_accuse_only_their_author(network: SampleLedger) -> None:
     assert reconcile(network.branch).discrepancies == []
     exchange_id, record_id = read(network, "housing", "civil-affairs")
     read(network, "health", "tourism")
@@ -149,7 +149,7 @@ def test_halves_under_another_grant_accuse_only_who_wrote_them(network: SampleLe
     assert {(gap.provider, gap.consumer) for gap in gaps} == {("tourism", "health")}
 
 
-def test_a_receipt_of_anothers_exchange_hides_no_data_subject() -> None:
+def test_receipt_with_foreign_exchange_id_does_not_hide_subject() -> None:
     network = SampleLedger()
     network.publish("civil-affairs/residents", "id_number")
     network.publish("tourism/guests", "id_number")

@@ -1,6 +1,4 @@
-"""`audit.verify.resume`: an audit that was broken off is continued, by its auditor and on its
-ledger.
-"""
+"""An interrupted audit can be resumed, but only by the same auditor on the same ledger."""
 
 from pathlib import Path
 
@@ -22,13 +20,13 @@ from ledger.types import LeafIndex
 SECRET = bytes(31) + b"1"
 
 
-class BrokenOff(Exception):
-    """The power went."""
+class Interrupted(Exception):
+    """Simulates a power failure."""
 
 
 @pytest.fixture(autouse=True)
 def often(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Progress is written after every fourth leaf at the latest."""
+    """Save progress at least every four leaves."""
     monkeypatch.setattr(verifier, "SAVE_INTERVAL_LEAVES", 4)
     monkeypatch.setattr("audit.verify.segment_reader.SEGMENT_LEAVES_MAX", 3)
 
@@ -56,14 +54,14 @@ def branch(made: Branch) -> Branch:
 
 @pytest.fixture
 def folder(tmp_path: Path, branch: Branch) -> Path:
-    """The scratch store of an audit that was broken off before the end."""
+    """Return the scratch directory of an interrupted audit."""
     kept = tmp_path / "kept"
 
     def break_off(_: str, done: int) -> None:
         if done >= 15:
-            raise BrokenOff
+            raise Interrupted
 
-    with LevelDbScratchStore(kept) as scratch, pytest.raises(BrokenOff):
+    with LevelDbScratchStore(kept) as scratch, pytest.raises(Interrupted):
         Verifier(
             branch.genesis,
             branch,
@@ -75,53 +73,49 @@ def folder(tmp_path: Path, branch: Branch) -> Path:
     return kept
 
 
-def continued(folder: Path, branch: Branch, secret: bytes = SECRET) -> Report:
+def resume_audit(folder: Path, branch: Branch, secret: bytes = SECRET) -> Report:
     with LevelDbScratchStore(folder) as scratch:
         return Verifier(branch.genesis, branch, scratch=scratch, secret=secret).run()
 
 
-def test_an_audit_goes_on_where_it_was_broken_off_and_says_the_same(
-    folder: Path, branch: Branch
-) -> None:
-    report = continued(folder, branch)
+def test_resumed_audit_produces_same_report(folder: Path, branch: Branch) -> None:
+    report = resume_audit(folder, branch)
     assert report.is_valid, report.findings
     assert 5 <= report.resumed_height <= 7
     report.resumed_height = 0
     assert report == Verifier(branch.genesis, branch).run()
 
 
-def test_what_comes_after_the_progress_is_judged(folder: Path, branch: Branch) -> None:
+def test_leaves_after_saved_progress_are_verified(folder: Path, branch: Branch) -> None:
     tip = branch.replay.tip
     key = store_keys.leaf_key(LeafIndex(tip.tree_size - 2))
     branch.values[key] = branch.values[key][:-1] + bytes([branch.values[key][-1] ^ 1])
-    report = continued(folder, branch)
+    report = resume_audit(folder, branch)
     assert report.resumed_height
     assert [finding.code for finding in report.findings][:1] == ["bad-signature"]
 
 
-def test_a_ledger_that_grew_meanwhile_is_continued(folder: Path, branch: Branch) -> None:
-    assert continued(folder, branch).is_valid
+def test_audit_resumes_on_ledger_that_has_grown(folder: Path, branch: Branch) -> None:
+    assert resume_audit(folder, branch).is_valid
     branch.block(dataset(branch.consortium, "housing", "later"))
     branch.certify(("health",))
-    report = continued(folder, branch)
+    report = resume_audit(folder, branch)
     assert report.is_valid
     assert report.height == branch.replay.tip.height
     assert report.certified == branch.checkpoint
 
 
-def test_a_store_that_was_changed_after_its_audit_is_read_again(
-    folder: Path, branch: Branch
-) -> None:
-    """The first audit was continued itself, and left its progress in the folder until its end."""
-    assert continued(folder, branch).is_valid
+def test_store_modified_after_finished_audit_is_reread(folder: Path, branch: Branch) -> None:
+    """The first audit was itself resumed, and its progress remained until it ended."""
+    assert resume_audit(folder, branch).is_valid
     first = store_keys.leaf_key(LeafIndex(0))
     branch.values[first] = branch.values[first][:-1] + bytes([branch.values[first][-1] ^ 1])
-    report = continued(folder, branch)
+    report = resume_audit(folder, branch)
     assert report.resumed_height == 0
     assert "bad-signature" in [finding.code for finding in report.findings]
 
 
-def test_an_export_that_lacked_fresh_items_holds_once_it_has_them(
+def test_export_with_missing_recent_items_is_valid_once_they_arrive(
     made: Branch, tmp_path: Path
 ) -> None:
     lacking, whole = made.copy(), made.copy()
@@ -129,9 +123,9 @@ def test_an_export_that_lacked_fresh_items_holds_once_it_has_them(
     for key, value in whole.scan(store_keys.LEAF, store_keys.prefix_end(store_keys.LEAF)):
         if b"exchange.receipts" in value:
             del lacking.values[store_keys.ATTACHED + key[1:]]
-    report = continued(tmp_path / "kept", lacking)
+    report = resume_audit(tmp_path / "kept", lacking)
     assert [finding.code for finding in report.findings] == ["key-missing"]
-    report = continued(tmp_path / "kept", whole)
+    report = resume_audit(tmp_path / "kept", whole)
     assert report.is_valid, report.findings
 
 
@@ -144,50 +138,50 @@ def tampered(folder: Path, prefix: bytes) -> None:
 @pytest.mark.parametrize(
     "prefix", [PROGRESS_KEY, store_keys.STATE_VALUE, store_keys.NONCE, store_keys.BLOCK]
 )
-def test_a_progress_that_was_changed_is_refused(
-    prefix: bytes, folder: Path, branch: Branch
-) -> None:
+def test_tampered_progress_is_rejected(prefix: bytes, folder: Path, branch: Branch) -> None:
     tampered(folder, prefix)
     with pytest.raises(ProgressRefused):
-        continued(folder, branch)
+        resume_audit(folder, branch)
 
 
-def test_pages_that_were_changed_are_made_again(folder: Path, branch: Branch) -> None:
+def test_tampered_pages_are_rebuilt(folder: Path, branch: Branch) -> None:
     tampered(folder, store_keys.STATE_PAGE)
-    assert continued(folder, branch).is_valid
+    assert resume_audit(folder, branch).is_valid
 
 
-def test_another_auditors_progress_is_refused(folder: Path, branch: Branch) -> None:
+def test_progress_of_other_auditor_is_rejected(folder: Path, branch: Branch) -> None:
     with pytest.raises(ProgressRefused, match="different auditor"):
-        continued(folder, branch, secret=bytes(32))
+        resume_audit(folder, branch, secret=bytes(32))
 
 
-def test_a_progress_of_another_branch_is_refused(folder: Path, branch: Branch) -> None:
+def test_progress_of_other_branch_is_rejected(folder: Path, branch: Branch) -> None:
     other = Branch(branch.consortium)
     for number in range(30):
         other.block(dataset(branch.consortium, "housing", f"other-{number}"))
     with pytest.raises(ProgressRefused, match="different ledger"):
-        continued(folder, other)
+        resume_audit(folder, other)
     with pytest.raises(ProgressRefused, match="different ledger"):
-        continued(folder, Branch(branch.consortium))
+        resume_audit(folder, Branch(branch.consortium))
 
 
-def test_what_was_found_is_found_again(folder: Path, branch: Branch, tmp_path: Path) -> None:
+def test_findings_are_reported_again_after_resume(
+    folder: Path, branch: Branch, tmp_path: Path
+) -> None:
     key = store_keys.attached_key(LeafIndex(0))
     branch.values[key] += b"more"
-    reports = [continued(tmp_path / "other", branch) for _ in range(2)]
+    reports = [resume_audit(tmp_path / "other", branch) for _ in range(2)]
     assert "attachment-mismatch" in [finding.code for finding in reports[0].findings]
     assert reports[0] == reports[1] and reports[0].resumed_height == 0
 
 
-def test_no_folder_of_another_kind_is_written_to(tmp_path: Path) -> None:
+def test_unrelated_directory_is_never_written_to(tmp_path: Path) -> None:
     (tmp_path / "precious").write_text("data")
     with pytest.raises(SourceUnreadable, match="neither empty nor"):
         LevelDbScratchStore(tmp_path)
     assert [path.name for path in tmp_path.iterdir()] == ["precious"]
 
 
-def test_the_secret_is_drawn_once_and_is_the_owners_alone(tmp_path: Path) -> None:
+def test_secret_is_generated_once_and_readable_only_by_owner(tmp_path: Path) -> None:
     memory = TrustedCheckpointStore(tmp_path / "memory")
     secret = memory.get_secret()
     assert len(secret) == 32

@@ -1,4 +1,4 @@
-"""`audit.verify.spill`: what a replay knows is the same in memory and in a scratch store."""
+"""Replay state behaves the same in memory and when spilled to a scratch store."""
 
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -15,8 +15,8 @@ from audit.verify.verifier import SourceUnreadable, Verifier
 from contracts.grants import GrantApprove
 
 
-class Memory:
-    """A scratch store that counts."""
+class MemoryScratchStore:
+    """An in-memory scratch store that counts operations."""
 
     def __init__(self) -> None:
         self.values: dict[bytes, bytes] = {}
@@ -39,15 +39,15 @@ class Memory:
 
 @pytest.fixture
 def tight(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Almost nothing stays in memory."""
+    """Lower the limits so that almost everything is spilled."""
     for name, limit in (("UNSAVED_MAX", 3), ("CACHED_MAX", 2), ("RUN_PAIRS", 4)):
         monkeypatch.setattr(spill, name, limit)
     monkeypatch.setattr(spill, "CHUNK_PAIRS", 2)
 
 
 @pytest.mark.usefixtures("tight")
-def test_a_table_gives_back_what_was_put_wherever_it_lies() -> None:
-    store = Memory()
+def test_table_returns_stored_values_whether_spilled_or_not() -> None:
+    store = MemoryScratchStore()
     table = ScratchTable(store, b"v")
     expected: dict[bytes, bytes] = {}
     for number in range(60):
@@ -63,8 +63,8 @@ def test_a_table_gives_back_what_was_put_wherever_it_lies() -> None:
 
 
 @pytest.mark.usefixtures("tight")
-def test_a_nonce_that_comes_again_is_seen_at_once_or_in_the_end() -> None:
-    store = Memory()
+def test_repeated_nonce_is_detected_immediately_or_at_end() -> None:
+    store = MemoryScratchStore()
     nonces = NonceTracker(store, b"n")
     for index in range(23):
         nonce = bytes(15) + bytes([index % 19])
@@ -80,7 +80,7 @@ def test_a_nonce_that_comes_again_is_seen_at_once_or_in_the_end() -> None:
 
 
 @pytest.mark.usefixtures("tight")
-def test_a_ledger_is_judged_alike_with_almost_nothing_in_memory(tmp_path: Path) -> None:
+def test_verification_result_is_same_with_minimal_memory(tmp_path: Path) -> None:
     consortium = Consortium(("health", "housing"), voter_count=1)
     branch = Branch(consortium)
     for number in range(8):
@@ -99,7 +99,7 @@ def test_a_ledger_is_judged_alike_with_almost_nothing_in_memory(tmp_path: Path) 
     assert report.is_valid
 
 
-def test_a_temporary_scratch_store_leaves_nothing_behind(tmp_path: Path, monkeypatch) -> None:
+def test_temporary_scratch_store_is_removed(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     with LevelDbScratchStore() as scratch:
         scratch.write({b"k": b"v"})
@@ -108,13 +108,13 @@ def test_a_temporary_scratch_store_leaves_nothing_behind(tmp_path: Path, monkeyp
     assert not list(tmp_path.iterdir())
 
 
-def test_a_folder_that_cannot_be_one_is_said(tmp_path: Path) -> None:
+def test_unusable_scratch_directory_is_reported(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(SourceUnreadable, match="scratch"):
         LevelDbScratchStore(tmp_path / "file")
 
 
-def test_records_without_end_are_not_gathered_without_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_records_buffered_per_block_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     consortium = Consortium(("health", "housing"), voter_count=1)
     branch = Branch(consortium)
     for number in range(2):

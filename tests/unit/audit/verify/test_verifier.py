@@ -1,4 +1,4 @@
-"""`audit.verify.verifier`: one bad ledger for each finding, and the auditor names the reason."""
+"""The verifier reports the right finding for each kind of tampering."""
 
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
@@ -20,8 +20,8 @@ from ledger.genesis import GenesisFile
 from ledger.types import Height, LeafIndex
 
 
-class Memory:
-    """A whole store in memory, to be tampered with by whoever can fix every checksum."""
+class MemoryStore:
+    """An in-memory store, which models an attacker who can recompute every checksum."""
 
     is_full_store = True
 
@@ -50,8 +50,8 @@ def recorded(tmp_path_factory: pytest.TempPathFactory) -> tuple[dict[bytes, byte
 
 
 @pytest.fixture
-def store(recorded: tuple[dict[bytes, bytes], Consortium]) -> Memory:
-    return Memory(dict(recorded[0]))
+def store(recorded: tuple[dict[bytes, bytes], Consortium]) -> MemoryStore:
+    return MemoryStore(dict(recorded[0]))
 
 
 @pytest.fixture
@@ -59,7 +59,7 @@ def genesis(recorded: tuple[dict[bytes, bytes], Consortium]) -> GenesisFile:
     return recorded[1].genesis_file
 
 
-def audited(store: Memory, genesis: GenesisFile, seen: Checkpoint | None = None) -> Report:
+def audited(store: MemoryStore, genesis: GenesisFile, seen: Checkpoint | None = None) -> Report:
     return Verifier(genesis, store, trusted_checkpoint=seen).run()
 
 
@@ -69,98 +69,98 @@ def flipped(value: bytes, place: int = -1) -> bytes:
     return bytes(changed)
 
 
-def first(store: Memory, prefix: bytes) -> bytes:
+def first(store: MemoryStore, prefix: bytes) -> bytes:
     return next(key for key in sorted(store.values) if key.startswith(prefix))
 
 
 LEAF_1 = store_keys.leaf_key(LeafIndex(1))
 
 
-def change(prefix: bytes) -> Callable[[Memory], None]:
-    def tamper(store: Memory) -> None:
+def change(prefix: bytes) -> Callable[[MemoryStore], None]:
+    def tamper(store: MemoryStore) -> None:
         key = first(store, prefix)
         store.values[key] = flipped(store.values[key])
 
     return tamper
 
 
-def remove(prefix: bytes) -> Callable[[Memory], None]:
-    def tamper(store: Memory) -> None:
+def remove(prefix: bytes) -> Callable[[MemoryStore], None]:
+    def tamper(store: MemoryStore) -> None:
         del store.values[first(store, prefix)]
 
     return tamper
 
 
-def add(key: bytes) -> Callable[[Memory], None]:
-    def tamper(store: Memory) -> None:
+def add(key: bytes) -> Callable[[MemoryStore], None]:
+    def tamper(store: MemoryStore) -> None:
         store.values[key] = b"\x00" * 8
 
     return tamper
 
 
-def set_value(key: bytes, value: bytes) -> Callable[[Memory], None]:
-    def tamper(store: Memory) -> None:
+def set_value(key: bytes, value: bytes) -> Callable[[MemoryStore], None]:
+    def tamper(store: MemoryStore) -> None:
         store.values[key] = value
 
     return tamper
 
 
-def remove_newest_items(store: Memory) -> None:
+def remove_newest_items(store: MemoryStore) -> None:
     leaf = max(key for key, value in store.values.items() if b"exchange.receipts" in value)
     del store.values[store_keys.ATTACHED + leaf[1:]]
 
 
-def drop_last_block(store: Memory) -> None:
+def drop_last_block(store: MemoryStore) -> None:
     leaves = [key for key in sorted(store.values) if key.startswith(b"l")]
     del store.values[leaves[-1]]
 
 
-def swap_two_records(store: Memory) -> None:
+def swap_two_records(store: MemoryStore) -> None:
     one, other = store_keys.leaf_key(LeafIndex(1)), store_keys.leaf_key(LeafIndex(3))
     store.values[one], store.values[other] = store.values[other], store.values[one]
 
 
-def rewrite_header(store: Memory, **changes: bytes) -> None:
-    """Block 1's header, which is leaf 0, with other content in canonical bytes."""
+def rewrite_header(store: MemoryStore, **changes: bytes) -> None:
+    """Modify the header of block 1 (leaf 0), keeping its encoding canonical."""
     key = store_keys.leaf_key(LeafIndex(0))
     header = msgspec.structs.replace(parse_block_header(store.values[key]), **changes)
     store.values[key] = header.to_bytes()
 
 
-def relink(store: Memory) -> None:
+def relink(store: MemoryStore) -> None:
     rewrite_header(store, previous_hash=bytes(32))
 
 
-def other_state(store: Memory) -> None:
+def other_state(store: MemoryStore) -> None:
     rewrite_header(store, state_root=bytes(32))
 
 
-def add_damage(store: Memory) -> None:
+def add_damage(store: MemoryStore) -> None:
     store.damages.append(("file 000003.log, byte 7", "a record's checksum does not match"))
 
 
-def change_pages(store: Memory) -> None:
-    """The first slot of each page. One that a late page will overwrite has no say any more."""
+def change_pages(store: MemoryStore) -> None:
+    """Modify the first slot of each page. Pages that will be overwritten later are irrelevant."""
     for key in [key for key in store.values if key.startswith(b"p")]:
         store.values[key] = flipped(store.values[key], 4)
 
 
-def remove_newest_changes(store: Memory) -> None:
+def remove_newest_changes(store: MemoryStore) -> None:
     del store.values[max(key for key in store.values if key.startswith(b"s"))]
 
 
-def remove_certificates(store: Memory) -> None:
+def remove_certificates(store: MemoryStore) -> None:
     for key in [key for key in store.values if key.startswith(b"c")]:
         del store.values[key]
 
 
-def move_certificate(store: Memory) -> None:
+def move_certificate(store: MemoryStore) -> None:
     key = first(store, b"c")
     value = store.values.pop(key)
     store.values[store_keys.certificate_key(Height(3))] = value
 
 
-def forge_certificate(store: Memory) -> None:
+def forge_certificate(store: MemoryStore) -> None:
     key = first(store, b"c")
     certificate = parse_certificate(store.values[key])
     entry = certificate.signers[0]
@@ -176,11 +176,11 @@ def forge_certificate(store: Memory) -> None:
     )
 
 
-def joined_by_state(store: Memory) -> None:
+def joined_by_state(store: MemoryStore) -> None:
     store.values[store_keys.BACKFILL_MARK] = store.values[store_keys.TIP_MARK]
 
 
-CASES: dict[str, tuple[Callable[[Memory], None], set[str]]] = {
+CASES: dict[str, tuple[Callable[[MemoryStore], None], set[str]]] = {
     "another genesis": (set_value(store_keys.GENESIS_MARK, b"x"), {"ledger-mismatch"}),
     "no ledger at all": (remove(store_keys.GENESIS_MARK), {"ledger-mismatch"}),
     "a file's checksum": (add_damage, {"file-corrupt"}),
@@ -234,14 +234,16 @@ CASES: dict[str, tuple[Callable[[Memory], None], set[str]]] = {
 }
 
 
-def test_an_untouched_store_holds(store: Memory, genesis: GenesisFile) -> None:
+def test_untouched_store_is_valid(store: MemoryStore, genesis: GenesisFile) -> None:
     report = audited(store, genesis)
     assert report.findings == [] and report.is_valid
     assert set(report.steps) >= {"genesis", "leaves", "blocks", "contracts", "store", "raft-log"}
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_what_was_done_is_found_and_named(name: str, store: Memory, genesis: GenesisFile) -> None:
+def test_tampering_is_detected_with_expected_finding(
+    name: str, store: MemoryStore, genesis: GenesisFile
+) -> None:
     tamper, codes = CASES[name]
     tamper(store)
     report = audited(store, genesis)
@@ -251,7 +253,9 @@ def test_what_was_done_is_found_and_named(name: str, store: Memory, genesis: Gen
     assert all(finding.location and finding.explanation.remedy for finding in report.findings)
 
 
-def test_each_level_checks_what_it_says_and_no_more(store: Memory, genesis: GenesisFile) -> None:
+def test_each_level_performs_only_its_documented_checks(
+    store: MemoryStore, genesis: GenesisFile
+) -> None:
     def found(level: Level) -> set[str]:
         report = Verifier(genesis, store, level=level).run()
         return {finding.code for finding in report.findings}
@@ -279,10 +283,10 @@ def test_each_level_checks_what_it_says_and_no_more(store: Memory, genesis: Gene
     assert found("structure") == {"certificate-missing"}
 
 
-def test_what_is_wrong_further_on_hides_nothing_before_it(
-    store: Memory, genesis: GenesisFile
+def test_later_error_does_not_hide_earlier_finding(
+    store: MemoryStore, genesis: GenesisFile
 ) -> None:
-    """Leaves are read ahead; a leaf that nobody can read ends the audit only in its turn."""
+    """Leaves are read ahead, but an unreadable leaf stops the audit only when it is reached."""
     last = max(key for key in store.values if key[:1] == store_keys.LEAF)
     store.values[last] = b"\xc1"
     store.values[LEAF_1] = flipped(store.values[LEAF_1])
@@ -290,12 +294,14 @@ def test_what_is_wrong_further_on_hides_nothing_before_it(
     assert codes[0] == "bad-signature" or codes[0] == "broken-link"
 
 
-def test_a_genesis_without_a_founder_is_no_trust(store: Memory, genesis: GenesisFile) -> None:
+def test_genesis_with_missing_founder_signature_is_not_trusted(
+    store: MemoryStore, genesis: GenesisFile
+) -> None:
     less = GenesisFile(genesis.genesis, genesis.genesis_bytes, genesis.signatures[1:])
     assert [f.code for f in audited(store, less).findings] == ["genesis-invalid"]
 
 
-def test_the_last_checkpoint_seen_has_to_be_continued(store: Memory, genesis: GenesisFile) -> None:
+def test_ledger_must_extend_trusted_checkpoint(store: MemoryStore, genesis: GenesisFile) -> None:
     seen = audited(store, genesis).certified
     assert seen is not None and audited(store, genesis, seen).is_valid
     later = Checkpoint(seen.ledger_id, seen.height + 5, seen.tree_size + 9, seen.root)
@@ -304,13 +310,13 @@ def test_the_last_checkpoint_seen_has_to_be_continued(store: Memory, genesis: Ge
     assert [f.code for f in audited(store, genesis, other).findings] == ["ledger-forked"]
 
 
-def test_a_source_that_fails_says_what_to_do_now() -> None:
+def test_source_failure_includes_remedy() -> None:
     assert SourceUnreadable("the disk is gone").remedy == SourceUnreadable.remedy
     assert SourceUnreadable("the disk is gone", "Mend it.").remedy == "Mend it."
 
 
-def test_a_source_that_fails_is_a_finding(store: Memory, genesis: GenesisFile) -> None:
-    class Failing(Memory):
+def test_source_failure_is_reported_as_finding(store: MemoryStore, genesis: GenesisFile) -> None:
+    class Failing(MemoryStore):
         def get(self, key: bytes) -> bytes | None:
             raise SourceUnreadable("the disk is gone")
 
@@ -318,15 +324,15 @@ def test_a_source_that_fails_is_a_finding(store: Memory, genesis: GenesisFile) -
     assert [f.code for f in report.findings] == ["store-unreadable"]
 
 
-def test_every_finding_is_provoked_by_some_case() -> None:
+def test_every_finding_code_has_test_case() -> None:
     provoked = {code for _, codes in CASES.values() for code in codes}
     provoked |= {"genesis-invalid", "ledger-shorter", "ledger-forked", "store-unreadable"}
-    provoked |= {"voter-change-uncertified"}  # in test_verify_voter_changes
-    provoked |= {"ledger-superseded"}  # in test_audit_verify
+    provoked |= {"voter-change-uncertified"}  # see test_verifier_voter_changes.py
+    provoked |= {"ledger-superseded"}  # see tests/unit/cli/audit/test_verify.py
     assert set(FINDINGS) == provoked
 
 
-def test_memory_only_goes_forward_and_says_when_it_is_damaged(tmp_path: Path) -> None:
+def test_trusted_checkpoint_only_advances_and_reports_corruption(tmp_path: Path) -> None:
     memory = TrustedCheckpointStore(tmp_path)
     assert memory.load(bytes(32)) is None
     memory.save(Checkpoint(bytes(32), 5, 9, b"r" * 32))

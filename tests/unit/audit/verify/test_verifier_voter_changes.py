@@ -1,7 +1,8 @@
-"""Ledgers whose voters or keys change: which certificates count, and every way to cheat there.
+"""Verification of certificates on ledgers whose voters or keys change.
 
-The ledger: {civil-affairs, health, housing} vote; tourism's learner joins them and civil-affairs'
-node leaves. CHANGE is decided at height 4, entered at 5, left at 7.
+Initially civil-affairs, health and housing vote. Tourism's learner is promoted and civil-affairs'
+node is removed. CHANGE is decided at height 4; the joint configuration is entered at height 5 and
+left at height 7.
 """
 
 from collections.abc import Callable
@@ -39,7 +40,7 @@ def sign(department: str, kind: str, body: object, **changes: object) -> Record:
 
 
 def decide(branch: Branch, action: Action) -> None:
-    """One block with a proposal and as many ballots as decide it."""
+    """Add a block with a proposal and enough ballots to decide it."""
     proposal = sign(CIVIL, "consortium.propose", Propose(action, "as agreed"))
     ballots = [
         sign(name, "consortium.ballot", Ballot(proposal.record_id, True))
@@ -49,7 +50,7 @@ def decide(branch: Branch, action: Action) -> None:
 
 
 def grown(upto: int = END) -> Branch:
-    """The ledger up to that height, without certificates."""
+    """Return the ledger up to the given height, without certificates."""
     branch = Branch(CITY)
     for height in range(1, upto + 1):
         if height == DECIDED:
@@ -66,11 +67,11 @@ CERTIFIERS: dict[int, tuple[str, ...]] = {
     LEFT: (CIVIL, HEALTH, TOURISM),
     END: (HOUSING, TOURISM),
 }
-"""Just enough signers for each height."""
+"""A minimal quorum for each height."""
 
 
 def certified(**changes: tuple[str, ...] | None) -> Branch:
-    """The whole ledger; changes: other certifiers by `h<height>`, None for no certificate."""
+    """Return the whole ledger. `changes` maps `h<height>` to other signers, or None to omit."""
     branch = Branch(CITY)
     heights = CERTIFIERS | {int(name[1:]): names for name, names in changes.items()}
     for height in range(1, END + 1):
@@ -92,7 +93,7 @@ def codes(report: Report) -> list[str]:
     return [finding.code for finding in report.findings]
 
 
-def test_a_ledger_whose_voters_changed_holds_by_the_voters_at_each_block(tmp_path) -> None:
+def test_ledger_is_verified_against_voters_of_each_block(tmp_path) -> None:
     branch = certified()
     report = audited(branch)
     assert report.findings == []
@@ -104,7 +105,7 @@ def test_a_ledger_whose_voters_changed_holds_by_the_voters_at_each_block(tmp_pat
         assert Verifier(branch.genesis, source).run().findings == []
 
 
-def test_the_headers_say_who_votes_at_each_height() -> None:
+def test_headers_list_voters_at_each_height() -> None:
     branch = grown()
     found = {}
     for height in range(1, END + 1):
@@ -130,7 +131,7 @@ INVALID: dict[str, dict[str, tuple[str, ...]]] = {
 
 
 @pytest.mark.parametrize("changes", INVALID.values(), ids=list(INVALID))
-def test_a_certificate_without_the_majorities_its_block_needs_is_found(
+def test_certificate_without_required_quorums_is_detected(
     changes: dict[str, tuple[str, ...]],
 ) -> None:
     report = audited(certified(**changes))
@@ -142,7 +143,7 @@ def test_a_certificate_without_the_majorities_its_block_needs_is_found(
 
 
 @pytest.mark.parametrize("height", [ENTERED, LEFT])
-def test_nothing_counts_after_a_change_of_voters_without_a_certificate(height: int) -> None:
+def test_nothing_is_certified_after_uncertified_voter_change(height: int) -> None:
     report = audited(certified(**{f"h{height}": None}))
     assert codes(report) == ["voter-change-uncertified"]
     assert report.findings[0].location == f"block {height}"
@@ -150,7 +151,7 @@ def test_nothing_counts_after_a_change_of_voters_without_a_certificate(height: i
     assert report.certified.height == height - 1
 
 
-def test_a_change_of_voters_at_the_end_that_nobody_certified_yet_is_no_finding() -> None:
+def test_trailing_uncertified_voter_change_is_not_finding() -> None:
     branch = grown(DECIDED)
     branch.certify((CIVIL, HOUSING))
     branch.block(steps=True)
@@ -162,10 +163,8 @@ def test_a_change_of_voters_at_the_end_that_nobody_certified_yet_is_no_finding()
 
 
 @pytest.mark.parametrize(("height", "found"), [(ENTERED, True), (LEFT, True), (END, False)])
-def test_a_ledger_that_was_continued_needs_a_certificate_for_each_change(
-    height: int, found: bool
-) -> None:
-    """The last certificate is in the new genesis, and perhaps not in the store."""
+def test_predecessor_ledger_needs_certificate_for_each_change(height: int, found: bool) -> None:
+    """The last certificate is in the successor's genesis and may be missing from the store."""
     branch = certified(**{f"h{each}": None for each in range(height, END)})
     branch.is_full_store = False
     last = parse_certificate(branch.values.pop(store_keys.certificate_key(Height(END))))
@@ -174,8 +173,8 @@ def test_a_ledger_that_was_continued_needs_a_certificate_for_each_change(
     assert places == ([f"block {height}"] if found else [])
 
 
-def test_an_outsiders_takeover_certified_by_themselves_counts_for_nothing() -> None:
-    """Voters {A, B, C}; a change to others that no old voter signed, and its child certified."""
+def test_self_certified_takeover_by_outsiders_is_rejected() -> None:
+    """Voters {A, B, C} are replaced without their signatures, and the next block is certified."""
     branch = Branch(CITY)
     others = tuple(sorted(CITY.node_ids[2:]))
     branch.block()
@@ -198,11 +197,11 @@ def test_an_outsiders_takeover_certified_by_themselves_counts_for_nothing() -> N
     assert report.certified.height == 1
 
 
-# Ledgers that name other voters or keys than their records decided.
+# Ledgers whose voters or keys differ from what their records decided.
 
 
-def respelled(branch: Branch, voters: VoterSets) -> None:
-    """The last block's header names these voters instead."""
+def replace_header_voters(branch: Branch, voters: VoterSets) -> None:
+    """Replace the voters in the last block's header."""
     index = branch.replay.tip.tree_size - 1
     key = store_keys.leaf_key(LeafIndex(index))
     header = parse_block_header(branch.values[key])
@@ -210,15 +209,17 @@ def respelled(branch: Branch, voters: VoterSets) -> None:
 
 
 FORGED: dict[str, Callable[[Branch], None]] = {
-    "a change that nobody decided": lambda branch: respelled(branch, VoterSets(OLD, NEW)),
-    "other voters in one step": lambda branch: respelled(branch, VoterSets(NEW)),
-    "voters out of order": lambda branch: respelled(branch, VoterSets(OLD[::-1])),
-    "one voter twice": lambda branch: respelled(branch, VoterSets((*OLD, OLD[-1]))),
+    "a change that nobody decided": lambda branch: replace_header_voters(
+        branch, VoterSets(OLD, NEW)
+    ),
+    "other voters in one step": lambda branch: replace_header_voters(branch, VoterSets(NEW)),
+    "voters out of order": lambda branch: replace_header_voters(branch, VoterSets(OLD[::-1])),
+    "one voter twice": lambda branch: replace_header_voters(branch, VoterSets((*OLD, OLD[-1]))),
 }
 
 
 @pytest.mark.parametrize("forge", FORGED.values(), ids=list(FORGED))
-def test_a_header_with_other_voters_than_were_decided_is_found(forge) -> None:
+def test_header_with_undecided_voters_is_detected(forge) -> None:
     branch = grown(3)
     branch.certify((CIVIL, HEALTH))
     forge(branch)
@@ -227,16 +228,16 @@ def test_a_header_with_other_voters_than_were_decided_is_found(forge) -> None:
     assert "voters" in report.findings[0].detail
 
 
-def test_a_header_that_hides_a_step_of_its_entry_is_found() -> None:
+def test_header_that_omits_configuration_change_is_detected() -> None:
     branch = grown(ENTERED)
-    respelled(branch, VoterSets(OLD))
+    replace_header_voters(branch, VoterSets(OLD))
     report = audited(branch)
     [finding] = [each for each in report.findings if each.code == "entry-invalid"]
     assert finding.location == f"Raft entry {ENTERED}"
     assert "applied a different voter change" in finding.detail
 
 
-def test_a_step_that_was_not_due_has_no_effect_and_is_no_finding() -> None:
+def test_premature_configuration_change_has_no_effect_and_no_finding() -> None:
     branch = grown(DECIDED)
     branch.certify((CIVIL, HOUSING))
     branch.block(step=ConfigChange("leave-joint", NEW, ()))
@@ -245,7 +246,7 @@ def test_a_step_that_was_not_due_has_no_effect_and_is_no_finding() -> None:
 
 
 def rotated(branch: Branch) -> bytes:
-    """HEALTH has another key and has revoked its first; the new public key."""
+    """Rotate HEALTH's key, revoke the old one, and return the new public key."""
     new = signer("health/next")
     statement = record_key_statement(CITY.ledger_id, department=HEALTH, key=new.public_key)
     add = KeyAdd(RecordKey(new.public_key, "the registry"), new.sign(statement))
@@ -255,15 +256,15 @@ def rotated(branch: Branch) -> bytes:
     return new.public_key
 
 
-def test_a_key_counts_where_the_ledger_says_so_and_nowhere_else() -> None:
+def test_key_is_valid_only_while_ledger_lists_it() -> None:
     branch = Branch(CITY)
     rotated(branch)
     branch.certify((CIVIL, HEALTH))
     assert audited(branch).findings == []
 
 
-def test_a_ledger_with_a_record_by_a_revoked_key_is_found() -> None:
-    """A8. A record counts although its key was not in force."""
+def test_record_signed_with_revoked_key_is_detected() -> None:
+    """A8. A record is accepted although its key was not valid at the time."""
     branch = Branch(CITY)
     rotated(branch)
     branch.block()
@@ -280,7 +281,7 @@ def test_a_ledger_with_a_record_by_a_revoked_key_is_found() -> None:
     assert "unknown-key" in report.findings[0].detail
 
 
-def test_an_entry_by_a_node_that_was_none_yet_is_found() -> None:
+def test_entry_by_node_not_yet_admitted_is_detected() -> None:
     branch = Branch(CITY)
     branch.block()
     branch.certify((CIVIL, HEALTH))
@@ -291,7 +292,7 @@ def test_an_entry_by_a_node_that_was_none_yet_is_found() -> None:
     assert codes(audited(branch)) == ["entry-invalid"]
 
 
-def test_a_log_that_was_trimmed_holds_from_where_it_begins() -> None:
+def test_compacted_log_is_valid_from_its_first_entry() -> None:
     branch = certified()
     _, digest = msgspec.msgpack.decode(branch.values[store_keys.entry_key(LEFT)])
     for index in range(1, LEFT + 1):
@@ -306,7 +307,7 @@ def test_a_log_that_was_trimmed_holds_from_where_it_begins() -> None:
     assert codes(audited(branch))[0] == "metadata-invalid"
 
 
-def test_a_kept_certificate_reads_back_with_its_signers() -> None:
+def test_stored_certificate_round_trips_with_signers() -> None:
     branch = certified()
     stored = branch.values[store_keys.certificate_key(Height(ENTERED))]
     made: Certificate = parse_certificate(stored)

@@ -1,6 +1,4 @@
-"""`audit.verify.segments` and `audit.verify.workers`: one function, the same answer wherever it
-runs.
-"""
+"""Segment verification gives the same result inline, in worker processes and on Dask."""
 
 import gc
 import multiprocessing
@@ -51,7 +49,7 @@ def flip(branch: Branch, key: bytes, place: int) -> None:
 
 
 def forged(branch: Branch) -> Branch:
-    """A signature, an attachment and a leaf that are not what they were."""
+    """Tamper with a signature, an attachment and a leaf."""
     other = branch.copy()
     flip(other, store_keys.leaf_key(LeafIndex(6)), -1)
     flip(other, store_keys.attached_key(LeafIndex(8)), -1)
@@ -65,13 +63,13 @@ def audited(branch: Branch, judge: SegmentSubmitter) -> Report:
 
 @pytest.fixture
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Segments of three leaves, all judged in other processes."""
+    """Use segments of three leaves, all verified in worker processes."""
     monkeypatch.setattr("audit.verify.segment_reader.SEGMENT_LEAVES_MAX", 3)
     monkeypatch.setattr(workers, "INLINE_SEGMENTS", 0)
 
 
 @pytest.mark.usefixtures("small")
-def test_processes_find_what_one_function_finds(branch: Branch) -> None:
+def test_worker_processes_match_inline_verification(branch: Branch) -> None:
     bad = forged(branch)
     with LocalWorkerPool(2) as judge:
         assert audited(branch, judge).is_valid
@@ -81,7 +79,7 @@ def test_processes_find_what_one_function_finds(branch: Branch) -> None:
     assert [finding.code for finding in found.findings] == ["bad-signature", "wrong-block"]
 
 
-def test_the_garbage_collector_looks_as_often_afterwards_as_before() -> None:
+def test_garbage_collector_thresholds_are_restored() -> None:
     before = gc.get_threshold()
     with LocalWorkerPool(1):
         assert gc.get_threshold() == (workers.GC_THRESHOLD, *before[1:])
@@ -89,7 +87,7 @@ def test_the_garbage_collector_looks_as_often_afterwards_as_before() -> None:
 
 
 @pytest.mark.usefixtures("small")
-def test_a_process_that_ends_is_said(branch: Branch) -> None:
+def test_worker_crash_is_reported(branch: Branch) -> None:
     with LocalWorkerPool(1) as judge:
         judge(next(segment for segment, _ in verify_segments(branch, verify_inline)))()
         [worker] = multiprocessing.active_children()
@@ -108,7 +106,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
-def test_workers_exit_when_their_parent_is_killed() -> None:
+def test_workers_exit_when_parent_is_killed() -> None:
     # The worker inherits the output pipes, so this returns only once it has exited.
     parent = subprocess.run([sys.executable, "-c", KILLED_PARENT], capture_output=True, check=False)
     assert parent.returncode == -signal.SIGKILL
@@ -116,7 +114,7 @@ def test_workers_exit_when_their_parent_is_killed() -> None:
 
 @pytest.mark.usefixtures("small")
 @pytest.mark.filterwarnings("default")
-def test_a_dask_cluster_finds_what_one_function_finds(
+def test_dask_cluster_matches_inline_verification(
     branch: Branch, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     needs_package("distributed")
@@ -139,21 +137,19 @@ def test_a_dask_cluster_finds_what_one_function_finds(
         monkeypatch.setattr(workers, "CLUSTER_POLL_INTERVAL_S", 0.1)
         monkeypatch.setattr(workers, "CLUSTER_TIMEOUT_S", 0.3)
         cluster.scale(0)
-        with pytest.raises(
-            WorkersUnavailable, match=r"the Dask cluster at .* has no workers left"
-        ):
+        with pytest.raises(WorkersUnavailable, match=r"the Dask cluster at .* has no workers left"):
             audited(branch, judge)
         with pytest.raises(WorkersUnavailable, match="has no worker"):
             DaskCluster(cluster.scheduler_address)
 
 
-def test_a_small_ledger_starts_no_processes(branch: Branch) -> None:
+def test_small_ledger_starts_no_processes(branch: Branch) -> None:
     with LocalWorkerPool(2) as judge:
         assert audited(branch, judge).is_valid
         assert not multiprocessing.active_children()
 
 
-def test_a_cluster_that_does_not_answer_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unresponsive_cluster_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     needs_package("distributed")
     monkeypatch.setattr(workers, "CLUSTER_TIMEOUT_S", 0.3)
     with pytest.raises(WorkersUnavailable, match="host is not a valid scheduler address"):
@@ -162,14 +158,14 @@ def test_a_cluster_that_does_not_answer_is_said(monkeypatch: pytest.MonkeyPatch)
         DaskCluster("tcp://127.0.0.1:9")
 
 
-def test_lacking_dask_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_dask_package_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "distributed", None)
     with pytest.raises(WorkersUnavailable, match="Dask is not installed") as caught:
         DaskCluster("tcp://127.0.0.1:9")
     assert "concordat-ledger[dask]" in caught.value.remedy
 
 
-def test_a_segment_ends_where_it_holds_enough_bytes(branch: Branch) -> None:
+def test_segment_ends_at_byte_limit(branch: Branch) -> None:
     heavy = branch.copy()
     for index in range(14):
         heavy.values[store_keys.attached_key(LeafIndex(index))] = bytes(ATTACHED_BYTES_MAX)
@@ -178,7 +174,7 @@ def test_a_segment_ends_where_it_holds_enough_bytes(branch: Branch) -> None:
     assert max(sizes[:-1]) * ATTACHED_BYTES_MAX <= SEGMENT_BYTES_MAX + ATTACHED_BYTES_MAX
 
 
-def test_lines_of_several_grants_are_compared_with_their_items(branch: Branch) -> None:
+def test_lines_of_multiple_grants_are_checked_against_items(branch: Branch) -> None:
     consortium = branch.consortium
     items = (b"one", b"two")
     lines = tuple(
@@ -196,7 +192,7 @@ def test_lines_of_several_grants_are_compared_with_their_items(branch: Branch) -
         assert [code for _, code, _ in judged.findings] == ([] if fault is None else [fault])
 
 
-def test_cores_are_counted_where_the_system_tells_no_affinity_as_on_macos(
+def test_cores_are_counted_without_cpu_affinity_support(
     monkeypatch: pytest.MonkeyPatch, branch: Branch
 ) -> None:
     monkeypatch.delattr(os, "sched_getaffinity", raising=False)

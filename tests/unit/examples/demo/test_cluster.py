@@ -1,11 +1,11 @@
-"""The nodes that a demonstration starts."""
+"""The demo's node cluster."""
 
 from pathlib import Path
 
 from demo.cluster import ERROR_LINES, Department
 
 
-def test_a_failed_demonstration_shows_a_nodes_log_from_the_first_error_on(tmp_path: Path) -> None:
+def test_failed_demo_shows_node_log_from_first_error(tmp_path: Path) -> None:
     node = Department("health", tmp_path, 8400, 7400)
     assert node.errors() == []
     told = ["12:00 [info     ] node started", "12:01 [error    ] a batch failed", "Traceback"]

@@ -1,4 +1,4 @@
-"""The demonstration's own databases."""
+"""The demo's databases."""
 
 import shutil
 import tempfile
@@ -11,11 +11,11 @@ from support.requirements import skip_or_fail
 
 
 @pytest.mark.slow
-def test_postgresql_starts_although_this_machine_lacks_the_users_locale(
+def test_postgresql_starts_when_user_locale_is_not_installed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("LC_ALL", "xx_XX.UTF-8")
-    folder = Path(tempfile.mkdtemp(prefix="concordat-test-"))  # another user reaches it
+    folder = Path(tempfile.mkdtemp(prefix="concordat-test-"))  # accessible to another user
     folder.chmod(0o711)
     try:
         if not is_postgres_available(folder):

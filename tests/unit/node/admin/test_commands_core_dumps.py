@@ -1,4 +1,4 @@
-"""The memory of a node has keys and people's data. It stays in memory if the node crashes."""
+"""Core dumps are disabled, because a node's memory contains keys and personal data."""
 
 import resource
 
@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from node.admin.commands import main
 
 
-def test_no_command_of_a_node_leaves_a_core_file(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_commands_disable_core_dumps(monkeypatch: pytest.MonkeyPatch) -> None:
     limits: list[tuple[int, tuple[int, int]]] = []
     monkeypatch.setattr(resource, "setrlimit", lambda *limit: limits.append(limit))
     CliRunner().invoke(main, ["run", "--help"])

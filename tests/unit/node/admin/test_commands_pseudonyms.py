@@ -1,4 +1,4 @@
-"""`concordat-node person`: the department knows who decided, and its backups do too."""
+"""`concordat-node person`: resolving a pseudonym to the user's name."""
 
 from pathlib import Path
 
@@ -12,7 +12,7 @@ from node.credentials.identity import load_identity
 from node.exchange.vault import Vault
 
 
-def test_a_pseudonym_is_resolved_also_after_a_restore(tmp_path: Path) -> None:
+def test_pseudonym_resolves_before_and_after_restore(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, {"housing": "Housing Bureau"})
     bootstrap_cluster(cluster)
     folder, new = cluster["housing"].folder, tmp_path / "new"
@@ -20,16 +20,16 @@ def test_a_pseudonym_is_resolved_also_after_a_restore(tmp_path: Path) -> None:
     people = Pseudonyms(folder / "spool", load_identity(folder / "keys"))
     pseudonym = people.remember("https://id.example 42", "Ada Example")
 
-    def asked(where: Path, name: str) -> str:
+    def resolve(where: Path, name: str) -> str:
         config = str(where / "node.toml")
         return CliRunner().invoke(main, ["person", name, "--config", config]).output
 
-    assert asked(folder, pseudonym) == "Ada Example\n"
-    assert "no user of this node" in asked(folder, "person-000000000000")
+    assert resolve(folder, pseudonym) == "Ada Example\n"
+    assert "no user of this node" in resolve(folder, "person-000000000000")
     made, key = str(tmp_path / "backup"), get_recovery_key("housing").format_for_paper()
     arguments = ["backup", made, "--config", str(folder / "node.toml")]
     done = CliRunner().invoke(main, arguments)
     assert done.exit_code == 0, done.output
     done = CliRunner().invoke(main, ["restore", made, str(new)], input=key)
     assert done.exit_code == 0, done.output
-    assert asked(new, pseudonym) == "Ada Example\n"
+    assert resolve(new, pseudonym) == "Ada Example\n"

@@ -1,4 +1,4 @@
-"""`concordat-node doctor` beside a node that does not run: each fault is named, with a remedy."""
+"""`concordat-node doctor` on a stopped node: each problem is reported with a remedy."""
 
 import asyncio
 import errno
@@ -38,140 +38,155 @@ SOURCE = '\n[sources.x]\ndataset = "x"\n'
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
-    """The housing bureau's node, founded with the health commission's."""
+def node_dir(tmp_path: Path) -> Path:
+    """The directory of the housing bureau's node, in a consortium with the health commission."""
     made = Cluster(tmp_path, {"health": "Health Commission", "housing": "Housing Bureau"})
     bootstrap_cluster(made)
     (made["housing"].folder / "none.pem").write_text("nothing")
     return made["housing"].folder
 
 
-def examined(folder: Path) -> Result:
-    """Return the command's output. The node does not run, so it is never healthy."""
-    done = CliRunner().invoke(main, ["doctor", "--config", str(folder / "node.toml")])
-    assert done.exit_code == 1 and done.output.startswith("NOT HEALTHY"), done.output
-    return done
+def run_doctor(node_dir: Path) -> Result:
+    """Run `doctor`. The node is not running, so the result is never healthy."""
+    result = CliRunner().invoke(main, ["doctor", "--config", str(node_dir / "node.toml")])
+    assert result.exit_code == 1 and result.output.startswith("NOT HEALTHY"), result.output
+    return result
 
 
-def line(done: Result, name: str) -> str:
-    """Return the only line of a check."""
-    [found] = [each for each in done.output.splitlines() if each[9:].startswith(f"{name} ")]
+def check_line(result: Result, name: str) -> str:
+    """Return the single output line of the check `name`."""
+    [found] = [each for each in result.output.splitlines() if each[9:].startswith(f"{name} ")]
     return found
 
 
-def add(folder: Path, text: str) -> None:
-    with (folder / "node.toml").open("a", encoding="utf-8") as file:
+def append_config(node_dir: Path, text: str) -> None:
+    with (node_dir / "node.toml").open("a", encoding="utf-8") as file:
         file.write(text)
 
 
-def test_a_node_as_it_was_founded_is_in_order(folder: Path) -> None:
-    (folder / "x.csv").write_text("FLAT;rooms\na;1\n")
-    add(folder, SOURCE + 'kind = "csv"\npath = "x.csv"\ndelimiter = ";"\ncolumns = {flat = "FLAT"}')
-    done = examined(folder)
-    assert done.output.count("FAILED") == 2  # neither node runs
-    assert "it is not running" in line(done, "node") and "was refused" in line(done, "peers")
-    assert line(done, "keys").startswith("ok") and line(done, "keys").endswith("of housing")
-    assert line(done, "sources").endswith("not published yet: x")
+def test_fresh_node_fails_only_liveness_checks(node_dir: Path) -> None:
+    (node_dir / "x.csv").write_text("FLAT;rooms\na;1\n")
+    append_config(
+        node_dir,
+        SOURCE + 'kind = "csv"\npath = "x.csv"\ndelimiter = ";"\ncolumns = {flat = "FLAT"}',
+    )
+    result = run_doctor(node_dir)
+    assert result.output.count("FAILED") == 2  # neither node runs
+    assert "it is not running" in check_line(result, "node") and "was refused" in check_line(
+        result, "peers"
+    )
+    assert check_line(result, "keys").startswith("ok") and check_line(result, "keys").endswith(
+        "of housing"
+    )
+    assert check_line(result, "sources").endswith("not published yet: x")
 
 
-def test_a_check_before_the_start_looks_at_files_and_sources_alone(folder: Path) -> None:
-    command = ["check", "--config", str(folder / "node.toml")]
-    done = CliRunner().invoke(main, command)
-    assert done.exit_code == 0 and done.output.startswith("healthy")
-    assert "it is not running" not in done.output
-    add(folder, SOURCE + 'kind = "csv"\npath = "missing.csv"\n')
-    done = CliRunner().invoke(main, command)
-    assert done.exit_code == 1 and line(done, "sources").startswith("FAILED")
+def test_check_command_inspects_only_files_and_sources(node_dir: Path) -> None:
+    command = ["check", "--config", str(node_dir / "node.toml")]
+    result = CliRunner().invoke(main, command)
+    assert result.exit_code == 0 and result.output.startswith("healthy")
+    assert "it is not running" not in result.output
+    append_config(node_dir, SOURCE + 'kind = "csv"\npath = "missing.csv"\n')
+    result = CliRunner().invoke(main, command)
+    assert result.exit_code == 1 and check_line(result, "sources").startswith("FAILED")
 
 
 @pytest.mark.parametrize("lost", ["spool/vault", "data"])
-def test_a_lost_folder_is_noticed_before_the_start_and_while_the_node_runs(
-    folder: Path, lost: str
-) -> None:
-    (folder / "spool" / "vault").mkdir(parents=True)
-    (folder / "keys" / "vault.made").touch(0o600)
-    LevelStore(folder / "data").close()
-    watermark = WatermarkFile(folder / "keys" / "watermark")
+def test_missing_directory_fails_disk_check(node_dir: Path, lost: str) -> None:
+    (node_dir / "spool" / "vault").mkdir(parents=True)
+    (node_dir / "keys" / "vault.made").touch(0o600)
+    LevelStore(node_dir / "data").close()
+    watermark = WatermarkFile(node_dir / "keys" / "watermark")
     watermark.write(Watermark(7, 1, None, 5))
     watermark.close()
-    assert line(examined(folder), "disk").startswith("ok")
-    shutil.rmtree(folder / lost)
-    config = load_config(folder / "node.toml")
+    assert check_line(run_doctor(node_dir), "disk").startswith("ok")
+    shutil.rmtree(node_dir / lost)
+    config = load_config(node_dir / "node.toml")
     [found] = [each for each in run_local_checks(config, now_ms=0) if each.name == "disk"]
-    assert found.state == "failed" and str(folder / lost) in found.text
+    assert found.state == "failed" and str(node_dir / lost) in found.text
     assert "mounted" in found.remedy
 
 
-def test_a_node_that_moved_is_dialled_at_its_new_port(folder: Path) -> None:
-    port = load_config(folder / "node.toml").rpc.listen.rpartition(":")[2]
-    text = (folder / "node.toml").read_text()
-    (folder / "node.toml").write_text(text.replace(f":{port}", ":7411"))
-    assert "other nodes connect to" in line(examined(folder), "address")
-    (folder / "node.toml").write_text(
+def test_changed_port_is_reported_until_address_is_updated(node_dir: Path) -> None:
+    port = load_config(node_dir / "node.toml").rpc.listen.rpartition(":")[2]
+    text = (node_dir / "node.toml").read_text()
+    (node_dir / "node.toml").write_text(text.replace(f":{port}", ":7411"))
+    assert "other nodes connect to" in check_line(run_doctor(node_dir), "address")
+    (node_dir / "node.toml").write_text(
         text.replace(f":{port}", ":7411").replace("[rpc]", '[rpc]\naddress = "127.0.0.1:7411"')
     )
-    assert "other nodes connect to" not in examined(folder).output
+    assert "other nodes connect to" not in run_doctor(node_dir).output
 
 
-def test_another_user_is_told_to_become_the_nodes(
-    folder: Path, monkeypatch: pytest.MonkeyPatch
+def test_permission_error_suggests_running_as_node_user(
+    node_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def forbidden(path: Path, **_: str) -> str:
         raise PermissionError(errno.EACCES, "Permission denied", str(path))
 
     monkeypatch.setattr(Path, "read_text", forbidden)
-    assert "Run this as root or as the node's user" in examined(folder).output
+    assert "Run this as root or as the node's user" in run_doctor(node_dir).output
 
 
 @pytest.mark.parametrize("name", ["health", "huosing"])
-def test_another_department_than_the_keys_are_of_is_refused(folder: Path, name: str) -> None:
-    path = folder / "node.toml"
+def test_department_that_does_not_match_keys_is_reported(node_dir: Path, name: str) -> None:
+    path = node_dir / "node.toml"
     path.write_text(path.read_text().replace('"housing"', f'"{name}"'))
-    done = examined(folder)
-    assert f"lists this node under housing, not {name}" in done.output
+    result = run_doctor(node_dir)
+    assert f"lists this node under housing, not {name}" in result.output
 
 
-def test_a_node_without_a_genesis_yet_is_told_where_to_put_it(folder: Path) -> None:
-    (folder / "genesis.json").unlink()
-    done = examined(folder)
-    assert "genesis.json does not exist" in line(done, "keys")
-    assert "Put the signed genesis file next to node.toml" in done.output
-    assert "concordat-node doctor" not in done.output
+def test_missing_genesis_is_reported_with_expected_location(node_dir: Path) -> None:
+    (node_dir / "genesis.json").unlink()
+    result = run_doctor(node_dir)
+    assert "genesis.json does not exist" in check_line(result, "keys")
+    assert "Put the signed genesis file next to node.toml" in result.output
+    assert "concordat-node doctor" not in result.output
 
 
-def test_a_node_that_the_genesis_does_not_name_has_to_be_admitted(folder: Path) -> None:
-    shutil.rmtree(folder / "keys")
+def test_node_missing_from_genesis_is_reported_as_not_admitted(node_dir: Path) -> None:
+    shutil.rmtree(node_dir / "keys")
     made = CliRunner().invoke(
         main,
-        ["init", str(folder / "new"), "--department=parks", "--title=Parks", "--rpc-address=a:1"],
+        ["init", str(node_dir / "new"), "--department=parks", "--title=Parks", "--rpc-address=a:1"],
     )
     assert made.exit_code == 0, made.output
-    (folder / "new" / "keys").rename(folder / "keys")
-    done = examined(folder)
-    assert "admitted by a governance vote" in line(done, "keys")
-    assert "0 of 1 other departments" in line(done, "peers"), "its old node is no other department"
+    (node_dir / "new" / "keys").rename(node_dir / "keys")
+    result = run_doctor(node_dir)
+    assert "admitted by a governance vote" in check_line(result, "keys")
+    assert "0 of 1 other departments" in check_line(result, "peers"), (
+        "its old node does not count as a peer"
+    )
 
 
-def test_a_guest_is_not_told_to_start_a_node(folder: Path) -> None:
-    genesis, own, guest = folder / "genesis.json", folder / "own", folder / "hosted" / "parks"
+def test_hosted_department_is_not_advised_to_start_node(node_dir: Path) -> None:
+    genesis, own, hosted_dir = (
+        node_dir / "genesis.json",
+        node_dir / "own",
+        node_dir / "hosted" / "parks",
+    )
     who = ["--department=parks", "--title=Parks", "--join", str(genesis)]
-    hosting = ["host", str(own / "parks.enrolment.json"), str(guest)]
+    hosting = ["host", str(own / "parks.enrolment.json"), str(hosted_dir)]
     for command in (
         ["enrol", str(own), *who],
-        [*hosting, "--config", str(folder / "node.toml")],
+        [*hosting, "--config", str(node_dir / "node.toml")],
     ):
-        done = CliRunner().invoke(main, command)
-        assert done.exit_code == 0, done.output
-    assert 'parks = "hosted/parks"' in done.output  # it counts also after the folder has moved
-    (guest / "x.csv").write_text("flat\n1\n")
-    add(guest, SOURCE + 'kind = "csv"\npath = "x.csv"')
-    done = CliRunner().invoke(main, ["doctor", "--config", str(guest / "node.toml")])
-    assert "only connected; run `concordat-node doctor` for the host" in line(done, "sources")
-    assert "its host's node" in line(done, "node") and "what to do: Start" not in done.output
-    text = (guest / "node.toml").read_text()
-    (guest / "node.toml").write_text(text.replace(":7400", ":0").replace(":8400", ":0"))
+        result = CliRunner().invoke(main, command)
+        assert result.exit_code == 0, result.output
+    assert 'parks = "hosted/parks"' in result.output  # relative, so the directory can move
+    (hosted_dir / "x.csv").write_text("flat\n1\n")
+    append_config(hosted_dir, SOURCE + 'kind = "csv"\npath = "x.csv"')
+    result = CliRunner().invoke(main, ["doctor", "--config", str(hosted_dir / "node.toml")])
+    assert "only connected; run `concordat-node doctor` for the host" in check_line(
+        result, "sources"
+    )
+    assert (
+        "its host's node" in check_line(result, "node") and "what to do: Start" not in result.output
+    )
+    text = (hosted_dir / "node.toml").read_text()
+    (hosted_dir / "node.toml").write_text(text.replace(":7400", ":0").replace(":8400", ":0"))
     with pytest.raises(DemoFailed, match="parks is a hosted department"):
-        run(build_command("concordat-node", "run", "--config", str(guest / "node.toml")))
+        run(build_command("concordat-node", "run", "--config", str(hosted_dir / "node.toml")))
 
 
 @pytest.mark.parametrize(
@@ -192,44 +207,44 @@ def test_a_guest_is_not_told_to_start_a_node(folder: Path) -> None:
         ('kind = "http"\nurl = "https://h/"\nca_file = "none.pem"', "ca_file = 'none.pem'"),
     ],
 )
-def test_a_source_that_cannot_be_opened_is_named(folder: Path, source: str, said: str) -> None:
-    add(folder, SOURCE + source)
-    done = examined(folder)
-    assert "sources.x" in line(done, "sources") and said in line(done, "sources")
-    assert line(done, "sources").startswith("FAILED")
+def test_unusable_source_is_reported(node_dir: Path, source: str, said: str) -> None:
+    append_config(node_dir, SOURCE + source)
+    result = run_doctor(node_dir)
+    assert "sources.x" in check_line(result, "sources") and said in check_line(result, "sources")
+    assert check_line(result, "sources").startswith("FAILED")
 
 
-def test_a_database_that_hangs_is_named(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It takes the login, and answers no statement."""
+def test_hanging_database_is_reported(node_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The server accepts the login but never responds to a statement."""
     monkeypatch.setattr("node.admin.doctor.SOURCE_TIMEOUT_S", 2.0)
 
     with databases.hanging_postgres() as url:
-        add(folder, f'{SOURCE}kind = "sql"\nurl = "{url}"\ntable = "x"')
-        done = examined(folder)
-    assert "the source of x did not respond" in line(done, "sources")
+        append_config(node_dir, f'{SOURCE}kind = "sql"\nurl = "{url}"\ntable = "x"')
+        result = run_doctor(node_dir)
+    assert "the source of x did not respond" in check_line(result, "sources")
 
 
-def test_a_certificate_that_cannot_be_used_is_refused(folder: Path) -> None:
-    text = (folder / "node.toml").read_text()
+def test_unusable_certificate_is_reported(node_dir: Path) -> None:
+    text = (node_dir / "node.toml").read_text()
     pair = '[http]\ntls_certificate = "none.pem"\ntls_key = "none.pem"'
-    (folder / "node.toml").write_text(text.replace("[http]", pair))
-    done = examined(folder)
-    assert "cannot be used" in line(done, "certificate")
+    (node_dir / "node.toml").write_text(text.replace("[http]", pair))
+    result = run_doctor(node_dir)
+    assert "cannot be used" in check_line(result, "certificate")
 
 
-def test_a_backup_is_noticed(folder: Path) -> None:
-    assert "none has been made yet" in line(examined(folder), "backup")
-    command = ["backup", "--config", str(folder / "node.toml"), str(folder / "of.backup")]
-    done = CliRunner().invoke(main, command)
-    assert done.exit_code == 0, done.output
-    assert line(examined(folder), "backup").startswith("ok")
+def test_backup_check_passes_after_backup(node_dir: Path) -> None:
+    assert "none has been made yet" in check_line(run_doctor(node_dir), "backup")
+    command = ["backup", "--config", str(node_dir / "node.toml"), str(node_dir / "of.backup")]
+    result = CliRunner().invoke(main, command)
+    assert result.exit_code == 0, result.output
+    assert check_line(run_doctor(node_dir), "backup").startswith("ok")
 
 
-def examined_beside(folder: Path, liar: str, answer: bytes) -> Result:
-    """Examine housing's node while health's answers as it likes, at the port of `liar`."""
-    genesis = load_genesis(folder / "genesis.json")
+def run_doctor_with_fake_peer(node_dir: Path, department: str, response: bytes) -> Result:
+    """Run `doctor` while a fake peer with health's key serves `response` on `department`'s port."""
+    genesis = load_genesis(node_dir / "genesis.json")
     nodes = {each.department: each.nodes[0] for each in genesis.genesis.departments}
-    health = load_identity(folder.parent / "health" / "keys")
+    health = load_identity(node_dir.parent / "health" / "keys")
     hello = Hello(PROTOCOL_VERSION, genesis.ledger_id, health.node_id, "rpc", "modified")
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -238,79 +253,79 @@ def examined_beside(folder: Path, liar: str, answer: bytes) -> Result:
             writer.write(encode_format_frame(FrameType.HELLO, hello))
             _, request = await read_frame(reader)
             number = REQUEST.decode(request).request_id
-            writer.write(encode_format_frame(FrameType.CHUNK, Chunk(number, answer)))
+            writer.write(encode_format_frame(FrameType.CHUNK, Chunk(number, response)))
             writer.write(encode_format_frame(FrameType.END, StreamEnd(number)))
             await reader.read()
         except (OSError, asyncio.IncompleteReadError):
-            pass  # the asker only looked whether somebody listens
+            pass  # the client only probed the port
         finally:
             writer.close()
 
     async def examine() -> Result:
-        host, _, port = nodes[liar].rpc_address.rpartition(":")
+        host, _, port = nodes[department].rpc_address.rpartition(":")
         context = create_tls_context(health.tls_seed, [nodes["housing"].tls_key], server=True)
         async with await asyncio.start_server(serve, host, int(port), ssl=context):
-            return await asyncio.to_thread(examined, folder)
+            return await asyncio.to_thread(run_doctor, node_dir)
 
     return asyncio.run(examine())
 
 
-def test_only_a_members_own_key_and_a_possible_time_are_believed(folder: Path) -> None:
+def test_peer_response_needs_matching_key_and_plausible_time(node_dir: Path) -> None:
     fine = b'{"time_ms":1,"checks":[{"name":"ledger","state":"ok","text":"all is well"}]}'
-    done = examined_beside(folder, "health", fine)
-    assert "apart" in done.output or "behind" in done.output or "ahead" in done.output
-    done = examined_beside(folder, "health", fine.replace(b"1", b"1" * 400, 1))
-    assert "it does not respond" in line(done, "peers")
-    done = examined_beside(folder, "health", b'{"more":' + b"[" * 100_000)
-    assert "it does not respond" in line(done, "peers")
-    done = examined_beside(folder, "housing", fine)
-    assert "different keys" in line(done, "node") and "all is well" not in done.output
+    result = run_doctor_with_fake_peer(node_dir, "health", fine)
+    assert "apart" in result.output or "behind" in result.output or "ahead" in result.output
+    result = run_doctor_with_fake_peer(node_dir, "health", fine.replace(b"1", b"1" * 400, 1))
+    assert "it does not respond" in check_line(result, "peers")
+    result = run_doctor_with_fake_peer(node_dir, "health", b'{"more":' + b"[" * 100_000)
+    assert "it does not respond" in check_line(result, "peers")
+    result = run_doctor_with_fake_peer(node_dir, "housing", fine)
+    assert "different keys" in check_line(result, "node") and "all is well" not in result.output
 
 
-def test_a_lost_folder_is_to_be_restored(folder: Path) -> None:
-    shutil.rmtree(folder)
-    assert "`concordat-node restore`" in examined(folder).output
+def test_missing_node_directory_suggests_restore(node_dir: Path) -> None:
+    shutil.rmtree(node_dir)
+    assert "`concordat-node restore`" in run_doctor(node_dir).output
 
 
-def test_a_new_node_hears_that_others_answer_only_once_it_is_admitted(folder: Path) -> None:
-    command = ["replace-identity", "--force", "--config", str(folder / "node.toml")]
-    done = CliRunner().invoke(main, command)
-    assert done.exit_code == 0, done.output
-    done = examined_beside(folder, "health", b"{}")
-    assert "it does not respond" in line(done, "peers")
-    assert "If this node has not been admitted yet, complete that first." in done.output
+def test_unresponsive_peers_suggest_pending_admission_of_new_node(node_dir: Path) -> None:
+    command = ["replace-identity", "--force", "--config", str(node_dir / "node.toml")]
+    result = CliRunner().invoke(main, command)
+    assert result.exit_code == 0, result.output
+    result = run_doctor_with_fake_peer(node_dir, "health", b"{}")
+    assert "it does not respond" in check_line(result, "peers")
+    assert "If this node has not been admitted yet, complete that first." in result.output
 
 
-def test_another_program_at_the_apps_port_is_no_answer(folder: Path) -> None:
+def test_non_http_server_on_http_port_is_reported(node_dir: Path) -> None:
     async def serve(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"no end of a line " * 10_000)
         await writer.drain()
         writer.close()
 
     async def examine() -> HealthCheck:
-        config = load_config(folder / "node.toml")
+        config = load_config(node_dir / "node.toml")
         async with await asyncio.start_server(serve, *config.http.listen.split(":")):
             return await _check_http(config)
 
     assert "does not serve HTTP" in asyncio.run(examine()).text
 
 
-def test_a_report_has_no_control_characters() -> None:
+def test_report_contains_no_control_characters() -> None:
     shown = format_report([HealthCheck("alarm", "ok", "a\x1b[2J\x07b\nFAILED", "c\u202ed")])
     assert all(each.isprintable() for each in shown.splitlines()) and "\nFAILED" not in shown
 
 
-def test_a_folder_that_the_user_may_not_enter_has_no_configuration(
+def test_inaccessible_working_directory_falls_back_to_installed_config(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """As in `sudo -u concordat concordat-node check` from /root."""
     monkeypatch.setattr("node.admin.commands.options.INSTALLED_CONFIG", tmp_path / "node.toml")
-    look = os.stat
+    real_stat = os.stat
 
     def stat(path: Any, **options: Any) -> os.stat_result:
         if os.fspath(path) == "node.toml":
             raise PermissionError(errno.EACCES, "Permission denied", path)
-        return look(path, **options)
+        return real_stat(path, **options)
 
     monkeypatch.setattr(os, "stat", stat)
     assert f"cannot read {tmp_path / 'node.toml'}" in CliRunner().invoke(main, ["check"]).output
@@ -326,17 +341,19 @@ def test_a_folder_that_the_user_may_not_enter_has_no_configuration(
         ("tasks.health_checks.load_identity", "keys"),
     ],
 )
-def test_a_check_that_has_a_fault_itself_fails_and_leaves_a_verdict(
-    folder: Path, monkeypatch: pytest.MonkeyPatch, fault: str, name: str
+def test_crashing_check_is_reported_as_failed(
+    node_dir: Path, monkeypatch: pytest.MonkeyPatch, fault: str, name: str
 ) -> None:
     def raises(*_: object, **__: object) -> None:
-        raise RuntimeError("nobody foresaw this")
+        raise RuntimeError("unexpected failure")
 
-    (folder / "x.csv").write_text("flat\n1\n")
-    add(folder, SOURCE + 'kind = "csv"\npath = "x.csv"')
+    (node_dir / "x.csv").write_text("flat\n1\n")
+    append_config(node_dir, SOURCE + 'kind = "csv"\npath = "x.csv"')
     monkeypatch.setattr(f"node.{fault}", raises)
-    command = ["doctor", "--json", "--config", str(folder / "node.toml")]
-    done = CliRunner().invoke(main, command)
-    failed = [each for each in json.loads(done.stdout)["checks"] if "RuntimeError" in each["text"]]
+    command = ["doctor", "--json", "--config", str(node_dir / "node.toml")]
+    result = CliRunner().invoke(main, command)
+    failed = [
+        each for each in json.loads(result.stdout)["checks"] if "RuntimeError" in each["text"]
+    ]
     assert [each["name"] for each in failed] == [name] and "Report it" in failed[0]["remedy"]
-    assert done.exit_code == 1 and "in raises" in done.stderr
+    assert result.exit_code == 1 and "in raises" in result.stderr

@@ -1,4 +1,4 @@
-"""`node.admin.init`: what cannot be used is refused before anything is made."""
+"""`node.admin.init`: invalid input is rejected before anything is created."""
 
 import errno
 import os
@@ -9,11 +9,17 @@ from click.testing import CliRunner, Result
 
 from node.admin.commands import main
 
-GOOD = {"--department": "housing", "--title": "Housing Bureau", "--rpc-address": "a.example:7400"}
+VALID_OPTIONS = {
+    "--department": "housing",
+    "--title": "Housing Bureau",
+    "--rpc-address": "a.example:7400",
+}
 
 
 def init(folder: Path, **changes: str) -> Result:
-    options = GOOD | {f"--{name.replace('_', '-')}": value for name, value in changes.items()}
+    options = VALID_OPTIONS | {
+        f"--{name.replace('_', '-')}": value for name, value in changes.items()
+    }
     return CliRunner().invoke(main, ["init", str(folder), *(x for y in options.items() for x in y)])
 
 
@@ -31,7 +37,7 @@ def init(folder: Path, **changes: str) -> Result:
         ("http_listen", "localhost"),
     ],
 )
-def test_a_value_that_cannot_be_used_is_refused_before_keys_are_drawn(
+def test_invalid_option_is_rejected_before_keys_are_generated(
     tmp_path: Path, name: str, value: str
 ) -> None:
     refused = init(tmp_path / "node", **{name: value})
@@ -40,16 +46,16 @@ def test_a_value_that_cannot_be_used_is_refused_before_keys_are_drawn(
 
 
 @pytest.mark.parametrize("writes", [0, 1, 7, 14, 15, 16, 17])
-def test_after_a_full_disk_the_same_folder_can_be_used(
+def test_init_can_be_retried_after_full_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, writes: int
 ) -> None:
     with monkeypatch.context() as full:
-        room = [None] * writes
+        capacity = [None] * writes
 
         def sync(_: int) -> None:
-            if not room:
+            if not capacity:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-            room.pop()
+            capacity.pop()
 
         full.setattr(os, "fsync", sync)
         refused = init(tmp_path / "node")
@@ -59,7 +65,7 @@ def test_after_a_full_disk_the_same_folder_can_be_used(
     assert made.exit_code == 0, made.output
 
 
-def test_a_folder_that_cannot_be_made_is_named_with_what_to_do(tmp_path: Path) -> None:
+def test_uncreatable_directory_is_reported_with_remedy(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     refused = init(tmp_path / "file" / "node")
     assert refused.exit_code == 1

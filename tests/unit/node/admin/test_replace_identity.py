@@ -1,4 +1,4 @@
-"""`node.admin.replace_identity` and the mark on spent keys: a node's way back is a new one."""
+"""`node.admin.replace_identity` and the marker that disables a node's keys."""
 
 import errno
 import os
@@ -46,8 +46,8 @@ from node.system.alarms import Alarms
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
-    """A node of a founded consortium."""
+def node_dir(tmp_path: Path) -> Path:
+    """The directory of the only node of a consortium."""
     init_node(
         tmp_path,
         department="housing",
@@ -69,7 +69,7 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_a_mark_on_spent_keys_stays_and_a_damaged_one_counts(tmp_path: Path) -> None:
+def test_disabled_marker_is_permanent_and_corrupt_marker_still_disables(tmp_path: Path) -> None:
     assert read_disabled_marker(tmp_path) is None
     mark_keys_disabled(tmp_path, status="contradicted", detail="two certificates")
     mark_keys_disabled(tmp_path, status="rolled-back", detail="later")
@@ -80,22 +80,22 @@ def test_a_mark_on_spent_keys_stays_and_a_damaged_one_counts(tmp_path: Path) -> 
     assert damaged is not None and damaged[0] == "rolled-back"
 
 
-def test_a_renewed_node_is_a_new_one_and_the_old_is_set_aside(folder: Path) -> None:
-    config = load_config(folder / "node.toml")
-    old = load_identity(folder / "keys")
-    LevelStore(folder / "data").close()
-    done = replace_identity(config, rpc_address=None, force=True)
-    new = load_identity(folder / "keys")
+def test_replacement_creates_new_keys_and_moves_old_ones_aside(node_dir: Path) -> None:
+    config = load_config(node_dir / "node.toml")
+    old = load_identity(node_dir / "keys")
+    LevelStore(node_dir / "data").close()
+    result = replace_identity(config, rpc_address=None, force=True)
+    new = load_identity(node_dir / "keys")
     assert new.node_id != old.node_id
     assert new.record_key != old.record_key
     assert new.derive("vault") == old.derive("vault")
-    node = done.enrolment.enrolment.department.nodes[0]
+    node = result.enrolment.enrolment.department.nodes[0]
     assert node.node_id == new.node_id and node.rpc_address == "housing.example:7400"
-    assert sorted(path.name.partition(".")[0] for path in done.set_aside) == ["data", "keys"]
-    assert done.proposal == "replace-node housing housing.enrolment.json --votes"
-    assert read_disabled_marker(folder / f"keys.disabled-{old.node_id.hex()[:16]}") is not None
-    assert read_disabled_marker(folder / "keys") is None and not (folder / "data").exists()
-    assert not (folder / "keys" / "watermark").exists()
+    assert sorted(path.name.partition(".")[0] for path in result.set_aside) == ["data", "keys"]
+    assert result.proposal == "replace-node housing housing.enrolment.json --votes"
+    assert read_disabled_marker(node_dir / f"keys.disabled-{old.node_id.hex()[:16]}") is not None
+    assert read_disabled_marker(node_dir / "keys") is None and not (node_dir / "data").exists()
+    assert not (node_dir / "keys" / "watermark").exists()
 
 
 @pytest.mark.parametrize(
@@ -108,10 +108,10 @@ def test_a_renewed_node_is_a_new_one_and_the_old_is_set_aside(folder: Path) -> N
     ],
     ids=["same port", "forwarded", "moved before", "default"],
 )
-def test_a_renewed_node_listens_where_its_enrolment_says(
-    folder: Path, rpc: str, listens: str, address: str
+def test_replacement_node_listens_on_enrolled_address(
+    node_dir: Path, rpc: str, listens: str, address: str
 ) -> None:
-    path = folder / "node.toml"
+    path = node_dir / "node.toml"
     path.write_text(path.read_text().replace('listen = "127.0.0.1:7400"', rpc))
     before = load_config(path)
     replace_identity(before, rpc_address="new.example:7521", force=True)
@@ -120,8 +120,8 @@ def test_a_renewed_node_listens_where_its_enrolment_says(
     assert after.http == before.http and "# [sources.residents]" in path.read_text()
 
 
-def test_a_new_recovery_key_opens_the_next_backup(folder: Path) -> None:
-    path = folder / "node.toml"
+def test_new_recovery_key_becomes_backup_recipient(node_dir: Path) -> None:
+    path = node_dir / "node.toml"
     before, recovery = load_config(path), RecoveryKey.generate()
     replace_identity(before, rpc_address=None, force=True, recovery=recovery)
     after = load_config(path)
@@ -129,19 +129,19 @@ def test_a_new_recovery_key_opens_the_next_backup(folder: Path) -> None:
     assert (after.rpc, after.http) == (before.rpc, before.http)
     path.write_text("node = {department = 'housing', backup_recipient = ''}\n")
     command = ["replace-identity", "--force", "--new-recovery-key", "--config", str(path)]
-    done = CliRunner().invoke(main, command)
-    assert done.exit_code == 0 and 'Set node.backup_recipient = "age1' in done.output
+    result = CliRunner().invoke(main, command)
+    assert result.exit_code == 0 and 'Set node.backup_recipient = "age1' in result.output
 
 
-def test_a_proposal_names_only_nodes_and_votes_that_the_ledger_knows(folder: Path) -> None:
-    config = load_config(folder / "node.toml")
+def test_admission_proposal_matches_nodes_and_voters_on_ledger(node_dir: Path) -> None:
+    config = load_config(node_dir / "node.toml")
     city = Consortium(voter_count=1)
     genesis = city.genesis_file.genesis
     [voter] = [each for each in genesis.departments if each.nodes[0].node_id in genesis.voters]
     learner = next(each for each in genesis.departments if each != voter)
     second = msgspec.structs.replace(voter, nodes=voter.nodes + learner.nodes)
-    guest = msgspec.structs.replace(voter, nodes=())
-    (folder / "housing.enrolment.json").unlink()
+    hosted = msgspec.structs.replace(voter, nodes=())
+    (node_dir / "housing.enrolment.json").unlink()
 
     def proposed(entry: EnrolledDepartment, node_id: bytes) -> str:
         entry = msgspec.structs.replace(entry, department="housing")
@@ -153,143 +153,145 @@ def test_a_proposal_names_only_nodes_and_votes_that_the_ledger_knows(folder: Pat
     assert proposed(learner, other) == "replace-node housing FILE"
     assert proposed(second, old) == f"replace-node {old.hex()} FILE --votes"
     assert proposed(second, other) == f"replace-node {other.hex()} FILE"
-    assert proposed(guest, old) == "admit-node FILE"
+    assert proposed(hosted, old) == "admit-node FILE"
 
 
-def test_a_node_that_moved_is_renewed_at_its_last_address(folder: Path) -> None:
-    path = folder / "node.toml"
+def test_replacement_of_moved_node_uses_latest_address(node_dir: Path) -> None:
+    path = node_dir / "node.toml"
     path.write_text(path.read_text().replace("[rpc]", '[rpc]\naddress = "moved.example:7400"'))
-    done = replace_identity(load_config(path), rpc_address=None, force=True)
-    assert done.enrolment.enrolment.department.nodes[0].rpc_address == "moved.example:7400"
+    result = replace_identity(load_config(path), rpc_address=None, force=True)
+    assert result.enrolment.enrolment.department.nodes[0].rpc_address == "moved.example:7400"
 
 
 @pytest.mark.parametrize("left", [(), ("watermark",), ("secret.key",), ("checkpoint.key",)])
-def test_a_node_whose_keys_are_lost_is_replaced_by_force_alone(
-    folder: Path, left: tuple[str, ...]
+def test_replacing_node_with_lost_keys_requires_force(
+    node_dir: Path, left: tuple[str, ...]
 ) -> None:
-    config = load_config(folder / "node.toml")
-    old = load_identity(folder / "keys")
-    LevelStore(folder / "data").close()
-    (folder / "spool" / "vault").mkdir(parents=True)
-    (folder / "keys" / "watermark").touch(0o600)
-    for path in (folder / "keys").iterdir():
+    config = load_config(node_dir / "node.toml")
+    old = load_identity(node_dir / "keys")
+    LevelStore(node_dir / "data").close()
+    (node_dir / "spool" / "vault").mkdir(parents=True)
+    (node_dir / "keys" / "watermark").touch(0o600)
+    for path in (node_dir / "keys").iterdir():
         if path.name not in left:
             path.unlink()
     if not left:
-        (folder / "keys").rmdir()
-    for way in (lambda: Node(config), lambda: replace_identity(config, rpc_address=None)):
+        (node_dir / "keys").rmdir()
+    for attempt in (lambda: Node(config), lambda: replace_identity(config, rpc_address=None)):
         with pytest.raises(KeysLost) as raised:
-            way()
+            attempt()
         assert "replace-identity --force" in raised.value.remedy
-        assert not (folder / "keys").exists() or {
-            path.name for path in (folder / "keys").iterdir()
+        assert not (node_dir / "keys").exists() or {
+            path.name for path in (node_dir / "keys").iterdir()
         } == set(left)
-    done = replace_identity(config, rpc_address=None, force=True)
-    new = load_identity(folder / "keys")
+    result = replace_identity(config, rpc_address=None, force=True)
+    new = load_identity(node_dir / "keys")
     assert new.node_id != old.node_id
-    assert done.enrolment.enrolment.department.nodes[0].rpc_address == "housing.example:7400"
+    assert result.enrolment.enrolment.department.nodes[0].rpc_address == "housing.example:7400"
     kept = "secret.key" in left
     assert (new.derive("vault") == old.derive("vault")) is kept
-    assert (folder / "spool" / "vault").exists() is kept
-    assert not (folder / "data").exists()
+    assert (node_dir / "spool" / "vault").exists() is kept
+    assert not (node_dir / "data").exists()
 
 
-def test_a_retired_node_that_was_killed_too_early_destroys_its_keys_at_the_next_start(
-    folder: Path,
+def test_retired_node_finishes_destroying_keys_at_next_start(
+    node_dir: Path,
 ) -> None:
-    mark_keys_disabled(folder / "keys", status="retired", detail="the consortium retired this node")
-    (folder / "keys" / "checkpoint.key").unlink()
+    mark_keys_disabled(
+        node_dir / "keys", status="retired", detail="the consortium retired this node"
+    )
+    (node_dir / "keys" / "checkpoint.key").unlink()
     with pytest.raises(
         IdentityInvalid, match="retired this node: the keys in .* have been destroyed"
     ):
-        Node(load_config(folder / "node.toml"))
-    left = {path.name for path in (folder / "keys").glob("*.key")}
+        Node(load_config(node_dir / "node.toml"))
+    left = {path.name for path in (node_dir / "keys").glob("*.key")}
     assert left == {"record.key", "secret.key"}
 
 
-def test_a_healthy_node_keeps_its_identity(folder: Path) -> None:
-    config = load_config(folder / "node.toml")
-    before = load_identity(folder / "keys").node_id
-    store = LevelStore(folder / "data")
+def test_healthy_node_is_not_replaced(node_dir: Path) -> None:
+    config = load_config(node_dir / "node.toml")
+    before = load_identity(node_dir / "keys").node_id
+    store = LevelStore(node_dir / "data")
     store.write(Batch(1, {b"a": b"1"}, (), Watermark(1, 0, None, 0)))
     store.close()
     with pytest.raises(IdentityStillUsable, match="nothing was changed") as raised:
         replace_identity(config, rpc_address=None)
     assert "--force" in raised.value.remedy and "certificate" in raised.value.remedy
-    assert load_identity(folder / "keys").node_id == before
-    assert read_disabled_marker(folder / "keys") is None and (folder / "data").exists()
+    assert load_identity(node_dir / "keys").node_id == before
+    assert read_disabled_marker(node_dir / "keys") is None and (node_dir / "data").exists()
 
 
-def test_a_node_that_root_looked_at_still_belongs_to_its_user(folder: Path) -> None:
+def test_rejected_replacement_as_root_preserves_ownership(node_dir: Path) -> None:
     needs_root()
-    LevelStore(folder / "data").close()
-    for path in (folder, *folder.rglob("*")):
+    LevelStore(node_dir / "data").close()
+    for path in (node_dir, *node_dir.rglob("*")):
         os.chown(path, 12345, 12345)
     with pytest.raises(IdentityStillUsable):
-        replace_identity(load_config(folder / "node.toml"), rpc_address=None)
-    assert {path.stat().st_uid for path in folder.rglob("*")} == {12345}
+        replace_identity(load_config(node_dir / "node.toml"), rpc_address=None)
+    assert {path.stat().st_uid for path in node_dir.rglob("*")} == {12345}
 
 
-def test_a_disk_that_is_not_mounted_costs_no_identity(folder: Path) -> None:
-    config = load_config(folder / "node.toml")
-    watermark = WatermarkFile(folder / "keys" / "watermark")
+def test_unmounted_disk_does_not_disable_keys(node_dir: Path) -> None:
+    config = load_config(node_dir / "node.toml")
+    watermark = WatermarkFile(node_dir / "keys" / "watermark")
     watermark.write(Watermark(7, 1, None, 5))
     watermark.close()
-    (folder / "data").mkdir()  # the empty mount point
-    for way in (lambda: Node(config), lambda: replace_identity(config, rpc_address=None)):
+    (node_dir / "data").mkdir()  # the empty mount point
+    for attempt in (lambda: Node(config), lambda: replace_identity(config, rpc_address=None)):
         with pytest.raises(StoreMissing) as raised:
-            way()
-        assert list((folder / "data").iterdir()) == [], "doctor goes on naming the loss"
-        assert str(folder / "data") in str(raised.value) and "mounted" in raised.value.remedy
-    assert read_disabled_marker(folder / "keys") is None
+            attempt()
+        assert list((node_dir / "data").iterdir()) == [], "doctor must still report the loss"
+        assert str(node_dir / "data") in str(raised.value) and "mounted" in raised.value.remedy
+    assert read_disabled_marker(node_dir / "keys") is None
 
 
-def test_a_node_with_a_damaged_ledger_may_be_replaced(folder: Path) -> None:
-    LevelStore(folder / "data").close()
-    (folder / "data" / "CURRENT").write_text("MANIFEST-999999\n")
-    replace_identity(load_config(folder / "node.toml"), rpc_address=None)
-    assert read_disabled_marker(folder / "keys") is None and not (folder / "data").exists()
+def test_node_with_corrupt_ledger_can_be_replaced(node_dir: Path) -> None:
+    LevelStore(node_dir / "data").close()
+    (node_dir / "data" / "CURRENT").write_text("MANIFEST-999999\n")
+    replace_identity(load_config(node_dir / "node.toml"), rpc_address=None)
+    assert read_disabled_marker(node_dir / "keys") is None and not (node_dir / "data").exists()
 
 
-def test_the_remedy_for_damage_that_only_a_read_finds_makes_a_new_node(folder: Path) -> None:
-    store = LevelStore(folder / "data")
+def test_remedy_for_corruption_found_on_read_replaces_node(node_dir: Path) -> None:
+    store = LevelStore(node_dir / "data")
     store.write(Batch(1, {b"a": os.urandom(10_000)}, (), Watermark(1, 0, None, 0)))
     store._db.compact_range()
     store.close()
-    [table] = (folder / "data").glob("*.ldb")
+    [table] = (node_dir / "data").glob("*.ldb")
     content = bytearray(table.read_bytes())
     content[5_000] ^= 1
     table.write_bytes(content)
-    with closing(LevelStore(folder / "data")) as store, pytest.raises(StoreCorrupt) as raised:
+    with closing(LevelStore(node_dir / "data")) as store, pytest.raises(StoreCorrupt) as raised:
         store.get(b"a")
     _, command, _ = raised.value.remedy.split("`")
     program, *arguments = command.split()
-    done = CliRunner().invoke(main, [*arguments, "--config", str(folder / "node.toml")])
-    assert program == "concordat-node" and done.exit_code == 0, done.output
+    result = CliRunner().invoke(main, [*arguments, "--config", str(node_dir / "node.toml")])
+    assert program == "concordat-node" and result.exit_code == 0, result.output
 
 
-def test_a_running_node_is_not_renewed(folder: Path) -> None:
-    store = LevelStore(folder / "data")
+def test_running_node_is_not_replaced(node_dir: Path) -> None:
+    store = LevelStore(node_dir / "data")
     try:
         with pytest.raises(StoreInUse):
-            replace_identity(load_config(folder / "node.toml"), rpc_address=None, force=True)
+            replace_identity(load_config(node_dir / "node.toml"), rpc_address=None, force=True)
     finally:
         store.close()
-    assert read_disabled_marker(folder / "keys") is None
+    assert read_disabled_marker(node_dir / "keys") is None
 
 
-def test_a_linked_configuration_is_changed_where_it_is(folder: Path) -> None:
-    link = folder / "etc" / "node.toml"
+def test_symlinked_config_is_updated_at_link_target(node_dir: Path) -> None:
+    link = node_dir / "etc" / "node.toml"
     link.parent.mkdir()
-    link.symlink_to(folder / "node.toml")
+    link.symlink_to(node_dir / "node.toml")
     replace_identity(load_config(link), rpc_address="new.example:7521", force=True)
     assert link.is_symlink()
-    assert load_config(link).base == folder
-    assert load_config(folder / "node.toml").rpc.listen == "127.0.0.1:7521"
+    assert load_config(link).base == node_dir
+    assert load_config(node_dir / "node.toml").rpc.listen == "127.0.0.1:7521"
 
 
-def test_a_department_that_joined_later_is_renewed_as_it_enrolled(
-    folder: Path, tmp_path_factory: pytest.TempPathFactory
+def test_replacement_of_later_member_uses_its_enrolment_file(
+    node_dir: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     joined = tmp_path_factory.mktemp("fisheries")
     init_node(
@@ -299,7 +301,7 @@ def test_a_department_that_joined_later_is_renewed_as_it_enrolled(
         rpc_address="fisheries.example:7400",
         rpc_listen="127.0.0.1:7400",
         http_listen="127.0.0.1:8400",
-        join=load_genesis(folder / "genesis.json"),
+        join=load_genesis(node_dir / "genesis.json"),
     )
     config = load_config(joined / "node.toml")
     for _ in range(2):
@@ -311,8 +313,8 @@ def test_a_department_that_joined_later_is_renewed_as_it_enrolled(
         replace_identity(config, rpc_address="fisheries.example:7400", force=True)
 
 
-def failing_at(stuck: Path) -> Callable[[Path, Path], Path]:
-    """Return a `Path.rename` that fails for one folder, as for a mount point."""
+def failing_rename(stuck: Path) -> Callable[[Path, Path], Path]:
+    """Return a `Path.rename` that fails for one directory, as it would for a mount point."""
     rename = Path.rename
 
     def mounted(path: Path, target: Path) -> Path:
@@ -324,92 +326,92 @@ def failing_at(stuck: Path) -> Callable[[Path, Path], Path]:
 
 
 @pytest.mark.parametrize("stuck", ["data", "keys"])
-def test_a_renewal_that_was_stopped_goes_on_at_the_next_try(
-    folder: Path, monkeypatch: pytest.MonkeyPatch, stuck: str
+def test_interrupted_replacement_resumes_on_retry(
+    node_dir: Path, monkeypatch: pytest.MonkeyPatch, stuck: str
 ) -> None:
-    config = load_config(folder / "node.toml")
-    old = load_identity(folder / "keys")
-    LevelStore(folder / "data").close()
+    config = load_config(node_dir / "node.toml")
+    old = load_identity(node_dir / "keys")
+    LevelStore(node_dir / "data").close()
     with monkeypatch.context() as patched:
-        patched.setattr(Path, "rename", failing_at(folder / stuck))
+        patched.setattr(Path, "rename", failing_rename(node_dir / stuck))
         for _ in range(2):
             with pytest.raises(Unavailable, match=f"{stuck} cannot be set aside") as raised:
                 replace_identity(config, rpc_address=None, force=True)
             assert "mount" in raised.value.remedy
-    assert (read_disabled_marker(folder / "keys") is None) is (stuck == "data")
-    drawn = folder / "keys.new"
-    waiting = load_identity(drawn).node_id if drawn.exists() else None
-    done = replace_identity(config, rpc_address=None, force=True).enrolment.enrolment.department
-    assert done.nodes[0].rpc_address == "housing.example:7400"
-    assert load_identity(folder / "keys").node_id == done.nodes[0].node_id != old.node_id
-    assert waiting in (None, done.nodes[0].node_id)
+    assert (read_disabled_marker(node_dir / "keys") is None) is (stuck == "data")
+    new_keys = node_dir / "keys.new"
+    waiting = load_identity(new_keys).node_id if new_keys.exists() else None
+    result = replace_identity(config, rpc_address=None, force=True).enrolment.enrolment.department
+    assert result.nodes[0].rpc_address == "housing.example:7400"
+    assert load_identity(node_dir / "keys").node_id == result.nodes[0].node_id != old.node_id
+    assert waiting in (None, result.nodes[0].node_id)
 
 
-QUESTION = bytes(32)
+INQUIRY_ID = bytes(32)
 
 
-def vault_of(folder: Path) -> Vault:
+def open_node_vault(node_dir: Path) -> Vault:
     """Open the vault as the node does."""
-    (folder / "spool").mkdir(exist_ok=True)
-    keys = folder / "keys"
-    return open_vault(folder / "spool" / "vault", load_identity(keys), keys=keys, alarms=Alarms())
+    (node_dir / "spool").mkdir(exist_ok=True)
+    keys = node_dir / "keys"
+    return open_vault(node_dir / "spool" / "vault", load_identity(keys), keys=keys, alarms=Alarms())
 
 
-def ask_in(folder: Path) -> None:
-    """Keep an entry in the vault, which is no exchange's."""
-    vault = vault_of(folder)
-    name = b"q" + QUESTION
+def store_inquiry(node_dir: Path) -> None:
+    """Store an inquiry in the vault."""
+    vault = open_node_vault(node_dir)
+    name = b"q" + INQUIRY_ID
     vault._store.write({name: vault._encrypt(name, b"why?")})
     vault.close()
 
 
-def answer_in(folder: Path) -> bytes | None:
-    vault = vault_of(folder)
+def load_inquiry(node_dir: Path) -> bytes | None:
+    vault = open_node_vault(node_dir)
     try:
-        return vault.get_inquiry(QUESTION)
+        return vault.get_inquiry(INQUIRY_ID)
     finally:
         vault.close()
 
 
-def test_a_secret_that_comes_back_between_two_tries_stays_with_its_vault(
-    folder: Path, monkeypatch: pytest.MonkeyPatch
+def test_secret_restored_between_attempts_still_decrypts_vault(
+    node_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The first try has drawn another secret, because the old one was lost."""
-    config = load_config(folder / "node.toml")
-    ask_in(folder)
-    LevelStore(folder / "data").close()
-    secret = (folder / "keys" / "secret.key").read_bytes()
-    shutil.rmtree(folder / "keys")
+    """The first attempt generated a new secret, because the old one was lost."""
+    config = load_config(node_dir / "node.toml")
+    store_inquiry(node_dir)
+    LevelStore(node_dir / "data").close()
+    secret = (node_dir / "keys" / "secret.key").read_bytes()
+    shutil.rmtree(node_dir / "keys")
     with monkeypatch.context() as patched:
-        patched.setattr(Path, "rename", failing_at(folder / "data"))
+        patched.setattr(Path, "rename", failing_rename(node_dir / "data"))
         with pytest.raises(Unavailable, match="data cannot be set aside"):
             replace_identity(config, rpc_address=None, force=True)
-    (folder / "keys").mkdir()
-    (folder / "keys" / "secret.key").touch(0o600)
-    (folder / "keys" / "secret.key").write_bytes(secret)  # as `restore-vault` does
+    (node_dir / "keys").mkdir()
+    (node_dir / "keys" / "secret.key").touch(0o600)
+    (node_dir / "keys" / "secret.key").write_bytes(secret)  # as `restore-vault` does
     replace_identity(config, rpc_address=None, force=True)
-    assert answer_in(folder) == b"why?"
+    assert load_inquiry(node_dir) == b"why?"
 
 
-def test_a_renewal_that_lacked_only_its_last_step_keeps_the_vault(
-    folder: Path, monkeypatch: pytest.MonkeyPatch
+def test_replacement_interrupted_at_last_step_preserves_vault(
+    node_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    config = load_config(folder / "node.toml")
-    ask_in(folder)
+    config = load_config(node_dir / "node.toml")
+    store_inquiry(node_dir)
     with monkeypatch.context() as patched:
-        patched.setattr(Path, "rename", failing_at(folder / "keys.new"))
+        patched.setattr(Path, "rename", failing_rename(node_dir / "keys.new"))
         with pytest.raises(OSError, match="busy"):
             replace_identity(config, rpc_address=None, force=True)
-    assert not (folder / "keys").exists()
+    assert not (node_dir / "keys").exists()
     with pytest.raises(KeysLost):
         replace_identity(config, rpc_address=None)
     replace_identity(config, rpc_address=None, force=True)
-    assert answer_in(folder) == b"why?"
+    assert load_inquiry(node_dir) == b"why?"
 
 
-def test_a_renewed_node_misses_a_vault_whose_disk_is_not_mounted(folder: Path) -> None:
-    ask_in(folder)
-    (folder / "spool").rename(folder / "elsewhere")
-    replace_identity(load_config(folder / "node.toml"), rpc_address=None, force=True)
+def test_replacement_node_detects_unmounted_vault(node_dir: Path) -> None:
+    store_inquiry(node_dir)
+    (node_dir / "spool").rename(node_dir / "elsewhere")
+    replace_identity(load_config(node_dir / "node.toml"), rpc_address=None, force=True)
     with pytest.raises(StoreMissing, match="openings of this node"):
-        vault_of(folder)
+        open_node_vault(node_dir)

@@ -1,4 +1,4 @@
-"""`node.console.app`: the search for the session among a browser's cookies."""
+"""`node.console.app`: finding the session cookie in a Cookie header."""
 
 from pathlib import Path
 
@@ -11,7 +11,7 @@ from node.console.sessions import SESSION_COOKIE
 from node.server.wiring import run_node
 
 
-def test_only_the_cookie_with_the_sessions_name_counts(tmp_path: Path) -> None:
+def test_only_exact_session_cookie_name_is_accepted(tmp_path: Path) -> None:
     async def visit() -> None:
         async with run_node(
             load_config(bootstrap_single_node(tmp_path) / "node.toml")

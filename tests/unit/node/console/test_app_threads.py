@@ -1,4 +1,4 @@
-"""`node.console.app`: threads for people without a session, and pages that fail."""
+"""`node.console.app`: the thread pool that renders pages, and rendering errors."""
 
 import asyncio
 import threading
@@ -19,43 +19,43 @@ from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage
 from node.server.wiring import run_node
 
 
-class Counting:
-    """A page that notes how many of its answers are made at a time."""
+class ConcurrencyProbe:
+    """A page that records its peak number of concurrent requests."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._now = self.most = 0
+        self._now = self.peak = 0
 
-    def answer(self, visit: PageContext) -> PageResponse:
+    def handle(self, visit: PageContext) -> PageResponse:
         with self._lock:
             self._now += 1
-            self.most = max(self.most, self._now)
+            self.peak = max(self.peak, self._now)
         time.sleep(0.01)
         with self._lock:
             self._now -= 1
         return visit.redirect("/")
 
 
-def test_strangers_leave_most_threads_to_others(
+def test_anonymous_clients_use_limited_number_of_threads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    page = Counting()
-    monkeypatch.setattr(app, "PAGES", (WebPage("/slow", page.answer, roles=PUBLIC),))
+    page = ConcurrencyProbe()
+    monkeypatch.setattr(app, "PAGES", (WebPage("/slow", page.handle, roles=PUBLIC),))
 
     async def visit() -> None:
         config = load_config(bootstrap_single_node(tmp_path) / "node.toml")
         async with run_node(config) as department:
             transport = httpx2.ASGITransport(app.Console(department))
             async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
-                answers = await asyncio.gather(*[client.get("/slow") for _ in range(20)])
-        assert {each.status_code for each in answers} == {303}
+                responses = await asyncio.gather(*[client.get("/slow") for _ in range(20)])
+        assert {each.status_code for each in responses} == {303}
 
     event_loop.run(visit())
-    assert page.most == app.ANONYMOUS_THREADS_MAX
+    assert page.peak == app.ANONYMOUS_THREADS_MAX
 
 
-def test_a_thread_parses_a_form(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A megabyte would hold up the event loop."""
+def test_form_is_parsed_in_worker_thread(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Parsing a megabyte would block the event loop."""
     threads: list[threading.Thread] = []
 
     def parse(text: str, **options: Any) -> list[tuple[str, str]]:
@@ -73,20 +73,20 @@ def test_a_thread_parses_a_form(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
             transport = httpx2.ASGITransport(app.Console(department))
             async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
                 site = {"Sec-Fetch-Site": "same-origin"}
-                answer = await client.post("/echo", data={"to": "深 圳"}, headers=site)
-        assert unquote(answer.headers["location"]) == "/深 圳"
+                response = await client.post("/echo", data={"to": "深 圳"}, headers=site)
+        assert unquote(response.headers["location"]) == "/深 圳"
         assert threads and threading.current_thread() not in threads
 
     event_loop.run(visit())
 
 
-def test_a_page_that_cannot_be_written_has_a_problem_for_people(
+def test_rendering_error_returns_html_error_page(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`no_role.html` needs a name."""
+    """`no_role.html` fails to render without a name."""
     page = WebPage("/broken", lambda visit: visit.render("no_role.html"), roles=PUBLIC)
     monkeypatch.setattr(app, "PAGES", (page,))
-    monkeypatch.setattr(app, "log", Mock())  # a traceback with all values takes seconds
+    monkeypatch.setattr(app, "log", Mock())  # formatting the traceback takes seconds
 
     async def visit() -> None:
         async with run_node(
@@ -94,8 +94,8 @@ def test_a_page_that_cannot_be_written_has_a_problem_for_people(
         ) as department:
             transport = httpx2.ASGITransport(app.Console(department))
             async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
-                answer = await client.get("/broken")
-        assert answer.status_code == 500
-        assert answer.headers["Content-Type"].startswith("text/html")
+                response = await client.get("/broken")
+        assert response.status_code == 500
+        assert response.headers["Content-Type"].startswith("text/html")
 
     event_loop.run(visit())

@@ -1,4 +1,4 @@
-"""`node.console.oidc`: anonymous clients can neither replay a sign-in nor read settings."""
+"""`node.console.oidc`: anonymous clients can neither replay a sign-in nor learn settings."""
 
 import asyncio
 from pathlib import Path
@@ -11,11 +11,11 @@ from node.console.oidc import STATE_COOKIE, ClientRegistration, OpenIdClient, To
 from node.console.sessions import CookieSigner
 from node.http.problems import Problem
 
-DESCRIBED = {"authorization_endpoint": "https://issuer.example/sign-in"}
+DISCOVERY_DOCUMENT = {"authorization_endpoint": "https://issuer.example/sign-in"}
 
 
-class Portal(OpenIdClient):
-    """A portal whose issuer confirms everybody."""
+class StubClient(OpenIdClient):
+    """An OpenID client whose issuer accepts every authorization code."""
 
     def __init__(self, secret_file: Path | None = None) -> None:
         known = ClientRegistration(
@@ -24,13 +24,13 @@ class Portal(OpenIdClient):
         super().__init__(known, CookieSigner())
 
     def _discover(self) -> dict[str, Any]:
-        return DESCRIBED
+        return DISCOVERY_DOCUMENT
 
     def _exchange_code(self, code: str, *_: object) -> TokenResponse:
         return TokenResponse({}, "", "/my-data")
 
     def request(self, query: str, cookie: str) -> Request:
-        """Return a request of a browser."""
+        """Build a browser request with a state cookie."""
         return Request(
             {
                 "type": "http",
@@ -39,31 +39,33 @@ class Portal(OpenIdClient):
             }
         )
 
-    async def back(self) -> Request:
-        """Return the request of a browser that comes back from the issuer."""
+    async def callback_request(self) -> Request:
+        """Start a sign-in and return the browser's callback request."""
         there, cookie = await self.start_sign_in("")
         state = there.partition("&state=")[2].partition("&")[0]
         return self.request(f"state={state}&code=code", cookie)
 
 
-def test_a_sign_in_is_confirmed_once_at_a_time() -> None:
-    async def scene() -> None:
-        portal = Portal()
-        request = await portal.back()
+def test_concurrent_callbacks_for_one_sign_in_are_rejected() -> None:
+    async def scenario() -> None:
+        portal = StubClient()
+        request = await portal.callback_request()
         asked = [portal.handle_callback(request) for _ in range(3)]
         found = await asyncio.gather(*asked, return_exceptions=True)
         assert [isinstance(each, Problem) for each in found] == [False, True, True]
         await portal.handle_callback(request)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("content", [None, b"\xff"])
-def test_strangers_do_not_learn_where_the_secret_is(content: bytes | None, tmp_path: Path) -> None:
+def test_secret_file_error_reveals_neither_path_nor_content(
+    content: bytes | None, tmp_path: Path
+) -> None:
     path = tmp_path / "client.secret"
     if content is not None:
         path.write_bytes(content)
     with pytest.raises(Problem, match="unreadable") as refused:
-        Portal(path)._read_secret()
+        StubClient(path)._read_secret()
     assert str(tmp_path) not in refused.value.detail
     assert "0xff" not in refused.value.detail

@@ -1,4 +1,4 @@
-"""`node.credentials.identity`: keys are drawn once, kept 0600, and never shown."""
+"""`node.credentials.identity`: key generation, storage and rotation."""
 
 import errno
 import os
@@ -19,22 +19,22 @@ from node.credentials.identity import (
 from node.errors import IdentityInvalid, Unavailable
 
 
-def test_keys_are_private_and_come_back_the_same(tmp_path: Path) -> None:
+def test_keys_are_private_and_survive_reload(tmp_path: Path) -> None:
     folder = tmp_path / "keys"
-    made = create_identity(folder)
+    created = create_identity(folder)
     assert folder.stat().st_mode & 0o777 == 0o700
     assert {path.stat().st_mode & 0o777 for path in folder.iterdir()} == {0o600}
     again = load_identity(folder)
-    assert again.node_id == made.node_id and again.record_key == made.record_key
-    assert again.derive("x", b"a", b"b") == made.derive("x", b"a", b"b")
-    assert again.derive("x", b"ab", b"") != made.derive("x", b"a", b"b")
-    assert verify(made.node_id, b"text", again.sign_checkpoint(b"text"))
+    assert again.node_id == created.node_id and again.record_key == created.record_key
+    assert again.derive("x", b"a", b"b") == created.derive("x", b"a", b"b")
+    assert again.derive("x", b"ab", b"") != created.derive("x", b"a", b"b")
+    assert verify(created.node_id, b"text", again.sign_checkpoint(b"text"))
 
 
-def test_nothing_secret_is_in_its_words(tmp_path: Path) -> None:
-    made = create_identity(tmp_path / "keys")
+def test_repr_contains_no_secrets(tmp_path: Path) -> None:
+    created = create_identity(tmp_path / "keys")
     secrets = [path.read_text().strip() for path in (tmp_path / "keys").iterdir()]
-    shown = repr(made) + str(made)
+    shown = repr(created) + str(created)
     assert not any(secret in shown for secret in secrets)
 
 
@@ -44,7 +44,7 @@ def test_keys_are_never_overwritten(tmp_path: Path) -> None:
         create_identity(tmp_path / "keys")
 
 
-def test_one_of_two_commands_at_once_gets_the_folder(
+def test_only_one_of_two_concurrent_creations_succeeds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write = identity.write_secret
@@ -61,7 +61,7 @@ def test_one_of_two_commands_at_once_gets_the_folder(
     assert [load_identity(tmp_path).node_id] == first
 
 
-def test_open_missing_and_damaged_files_are_named(tmp_path: Path) -> None:
+def test_exposed_missing_or_corrupt_key_file_is_reported(tmp_path: Path) -> None:
     folder = tmp_path / "keys"
     create_identity(folder)
     (folder / "tls.key").chmod(0o640)
@@ -77,7 +77,7 @@ def test_open_missing_and_damaged_files_are_named(tmp_path: Path) -> None:
         load_identity(folder)
 
 
-def test_an_enrolment_is_signed_by_every_key(tmp_path: Path) -> None:
+def test_enrolment_is_signed_by_every_key(tmp_path: Path) -> None:
     file = init_node(
         tmp_path / "node",
         department="housing",
@@ -90,14 +90,14 @@ def test_an_enrolment_is_signed_by_every_key(tmp_path: Path) -> None:
     assert len(file.signatures) == len(file.enrolment.department.keys()) == 5
 
 
-def test_keys_are_drawn_all_or_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_key_generation_is_atomic(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as full:
-        room = [None] * 3
+        capacity = [None] * 3
 
         def sync(_: int) -> None:
-            if not room:
+            if not capacity:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-            room.pop()
+            capacity.pop()
 
         full.setattr(os, "fsync", sync)
         with pytest.raises(Unavailable, match="No space left") as raised:
@@ -107,26 +107,28 @@ def test_keys_are_drawn_all_or_none(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     create_identity(tmp_path / "keys")
 
 
-def test_the_next_record_key_takes_the_place_of_the_present_one(tmp_path: Path) -> None:
+def test_next_record_key_replaces_current_key(tmp_path: Path) -> None:
     before = create_identity(tmp_path)
-    drawn = generate_record_key(tmp_path, ledger_id=bytes(32), department="health", holder="node")
+    generated = generate_record_key(
+        tmp_path, ledger_id=bytes(32), department="health", holder="node"
+    )
     assert load_identity(tmp_path).record_key == before.record_key
-    key = bytes.fromhex(drawn["key"])
+    key = bytes.fromhex(generated["key"])
     statement = record_key_statement(bytes(32), department="health", key=key)
-    assert verify(key, statement, bytes.fromhex(drawn["signature"]))
+    assert verify(key, statement, bytes.fromhex(generated["signature"]))
     recovery = Signer(bytes(32))
-    drawn = generate_record_key(
+    generated = generate_record_key(
         tmp_path, ledger_id=bytes(32), department="health", holder="node", recovery=recovery
     )
-    assert bytes.fromhex(drawn["key"]) != key, "a thief may have the one drawn before"
-    key = bytes.fromhex(drawn["key"])
+    assert bytes.fromhex(generated["key"]) != key, "the earlier key may be compromised"
+    key = bytes.fromhex(generated["key"])
     statement = key_recovery_statement(
-        bytes(32), department="health", key=key, holder="node", signed_ms=drawn["signed_ms"]
+        bytes(32), department="health", key=key, holder="node", signed_ms=generated["signed_ms"]
     )
-    assert verify(key, statement, bytes.fromhex(drawn["signature"]))
-    assert verify(recovery.public_key, statement, bytes.fromhex(drawn["recovery_signature"]))
+    assert verify(key, statement, bytes.fromhex(generated["signature"]))
+    assert verify(recovery.public_key, statement, bytes.fromhex(generated["recovery_signature"]))
     used = activate_record_key(tmp_path, is_accepted=lambda named: named == key)
-    assert used == (before.record_key.hex(), drawn["key"])
+    assert used == (before.record_key.hex(), generated["key"])
     after = load_identity(tmp_path)
     assert (after.record_key, after.node_id) == (key, before.node_id)
     assert not (tmp_path / "record.next.key").exists()
@@ -134,7 +136,7 @@ def test_the_next_record_key_takes_the_place_of_the_present_one(tmp_path: Path) 
         activate_record_key(tmp_path, is_accepted=lambda _: True)
 
 
-def test_a_record_key_that_was_drawn_stays_the_next_one(tmp_path: Path) -> None:
+def test_generating_next_record_key_is_idempotent(tmp_path: Path) -> None:
     create_identity(tmp_path)
     first, again = (
         generate_record_key(tmp_path, ledger_id=bytes(32), department="health", holder="node")
@@ -144,26 +146,26 @@ def test_a_record_key_that_was_drawn_stays_the_next_one(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("certified", [0, 1, 2])
-def test_each_key_of_a_recovery_can_be_used_until_a_later_one_is(
+def test_each_recovered_key_is_usable_until_later_one_is_activated(
     tmp_path: Path, certified: int
 ) -> None:
     create_identity(tmp_path)
-    drawn = [
+    generated = [
         generate_record_key(
             tmp_path, ledger_id=bytes(32), department="health", holder="node", recovery=recovery
         )["key"]
         for recovery in (None, Signer(bytes(32)), Signer(bytes(32)))
     ]
-    assert len({*drawn}) == 3
+    assert len({*generated}) == 3
     for at in (certified, *range(certified + 1, 3)):
         _, used = activate_record_key(
-            tmp_path, is_accepted=lambda key, at=at: key.hex() == drawn[at]
+            tmp_path, is_accepted=lambda key, at=at: key.hex() == generated[at]
         )
-        assert used == drawn[at] == load_identity(tmp_path).record_key.hex()
+        assert used == generated[at] == load_identity(tmp_path).record_key.hex()
     assert not list(tmp_path.glob("record.next*"))
 
 
-def test_the_present_record_key_stays_until_the_ledger_names_the_next(tmp_path: Path) -> None:
+def test_current_record_key_stays_until_ledger_lists_next_key(tmp_path: Path) -> None:
     before = create_identity(tmp_path)
     generate_record_key(tmp_path, ledger_id=bytes(32), department="health", holder="node")
     with pytest.raises(IdentityInvalid, match="does not list the key") as raised:

@@ -1,4 +1,4 @@
-"""`node.credentials.tokens`: hashed, private, and gone at once when revoked."""
+"""`node.credentials.tokens`: hashed storage, file permissions and immediate revocation."""
 
 import asyncio
 import json
@@ -23,7 +23,7 @@ from node.http.routes import openings
 from node.system.files import copy_owner
 
 
-def test_a_token_is_found_by_its_secret_and_kept_as_a_hash(tmp_path: Path) -> None:
+def test_token_is_found_by_secret_and_stored_as_hash(tmp_path: Path) -> None:
     path = tmp_path / "tokens.json"
     tokens = Tokens(path)
     secret = tokens.add(name="desk", role="app", expires_at_ms=5, datasets=("a/b",))
@@ -33,7 +33,7 @@ def test_a_token_is_found_by_its_secret_and_kept_as_a_hash(tmp_path: Path) -> No
     assert tokens.find(secret + "x") is None and tokens.find("") is None
 
 
-def test_a_revoked_token_is_unknown_to_whoever_has_the_file_open(tmp_path: Path) -> None:
+def test_revocation_is_visible_to_running_node(tmp_path: Path) -> None:
     path = tmp_path / "tokens.json"
     running = Tokens(path)
     secret = Tokens(path).add(name="desk", role="app", expires_at_ms=5)
@@ -52,14 +52,14 @@ def test_names_are_unique(tmp_path: Path) -> None:
     assert "`concordat-node token revoke 'front desk'`" in raised.value.remedy
 
 
-def test_a_dataset_without_its_publisher_limits_no_token(tmp_path: Path) -> None:
+def test_dataset_scope_without_publisher_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ConfigInvalid, match="'residents' is not a valid dataset name"):
         Tokens(tmp_path / "tokens.json").add(
             name="desk", role="app", expires_at_ms=5, datasets=("residents",)
         )
 
 
-def test_a_name_that_no_token_has_is_not_revoked_silently(tmp_path: Path) -> None:
+def test_revoking_unknown_token_fails(tmp_path: Path) -> None:
     (tmp_path / "node.toml").write_text('[node]\ndepartment = "housing"\n')
     command = ["token", "revoke", "desk", "--config", str(tmp_path / "node.toml")]
     done = CliRunner().invoke(main, command)
@@ -67,7 +67,7 @@ def test_a_name_that_no_token_has_is_not_revoked_silently(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("content", ["{", "[1]", '[{"name": "x"}]', "null"])
-def test_a_damaged_file_lets_nobody_in(tmp_path: Path, content: str) -> None:
+def test_corrupt_token_file_authenticates_nobody(tmp_path: Path, content: str) -> None:
     path = tmp_path / "tokens.json"
     path.write_text(content)
     path.chmod(0o600)
@@ -76,7 +76,7 @@ def test_a_damaged_file_lets_nobody_in(tmp_path: Path, content: str) -> None:
     assert Tokens(path).find("cct_x") is None
 
 
-def test_a_running_node_keeps_the_tokens_it_read_last_and_says_so_once(tmp_path: Path) -> None:
+def test_failed_reload_keeps_last_tokens_and_logs_once(tmp_path: Path) -> None:
     path = tmp_path / "tokens.json"
     secret = Tokens(path).add(name="desk", role="app", expires_at_ms=5)
     running = Tokens(path)
@@ -94,7 +94,7 @@ def test_a_running_node_keeps_the_tokens_it_read_last_and_says_so_once(tmp_path:
     assert running.find(secret) is None
 
 
-def test_the_file_stays_its_owners_when_root_changes_it(tmp_path: Path) -> None:
+def test_update_as_root_preserves_file_owner(tmp_path: Path) -> None:
     needs_root()
     path = tmp_path / "tokens.json"
     os.chown(tmp_path, 12345, 12346)
@@ -105,7 +105,7 @@ def test_the_file_stays_its_owners_when_root_changes_it(tmp_path: Path) -> None:
     assert (path.stat().st_uid, path.stat().st_gid) == (12347, 12348)
 
 
-def test_a_link_in_a_files_place_gives_nothing_away(tmp_path: Path) -> None:
+def test_copy_owner_does_not_follow_symlinks(tmp_path: Path) -> None:
     needs_root()
     mine, theirs = tmp_path / "mine", tmp_path / "theirs"
     mine.touch()
@@ -116,7 +116,7 @@ def test_a_link_in_a_files_place_gives_nothing_away(tmp_path: Path) -> None:
     assert mine.stat().st_uid == 0 and (theirs / "link").lstat().st_uid == 12345
 
 
-def test_tokens_that_are_added_at_once_are_all_kept(tmp_path: Path) -> None:
+def test_concurrently_added_tokens_are_all_stored(tmp_path: Path) -> None:
     path = tmp_path / "tokens.json"
 
     def add(number: int) -> str:
@@ -129,7 +129,7 @@ def test_tokens_that_are_added_at_once_are_all_kept(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_a_file_that_others_read_is_refused(tmp_path: Path) -> None:
+def test_world_readable_token_file_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "tokens.json"
     path.write_text(json.dumps([]))
     path.chmod(0o644)
@@ -137,7 +137,9 @@ def test_a_file_that_others_read_is_refused(tmp_path: Path) -> None:
         Tokens(path).all()
 
 
-def test_openings_end_with_their_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_openings_stream_ends_when_token_is_revoked(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     tokens = Tokens(tmp_path / "tokens.json")
     token = tokens.find(tokens.add(name="ann", role="auditor", expires_at_ms=5))
     assert token is not None
@@ -148,11 +150,11 @@ def test_openings_end_with_their_token(tmp_path: Path, monkeypatch: pytest.Monke
     monkeypatch.setattr(openings, "open_snapshot", nullcontext)
     monkeypatch.setattr(openings, "log_data_access", AsyncMock())
 
-    async def scene() -> None:
+    async def scenario() -> None:
         parts: Any = (await openings.stream_openings(service, token)).body_iterator
         assert len(await anext(parts)) == openings.FLUSH_BYTES
         tokens.revoke("ann")
         with pytest.raises(Problem, match="became invalid"):
             await anext(parts)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

@@ -1,4 +1,4 @@
-"""`node.exchange.batcher`: items gather for a batch, but not without end."""
+"""`node.exchange.batcher`: batching delays and resubmission."""
 
 import asyncio
 from types import SimpleNamespace
@@ -12,43 +12,43 @@ from ledger.codec import encode
 from node.exchange.batcher import Batcher, CertifiedItem
 from node.replica.ports import Accepted, Rejected
 
-LEFT = Rejected("left-out", "this test has no ledger")
+LEFT_OUT = Rejected("left-out", "this test has no ledger")
 
 
-def test_new_items_never_delay_those_that_wait() -> None:
-    """On the product's loop: a timer without a delay is another object there than on asyncio's."""
+def test_new_items_never_delay_waiting_items() -> None:
+    """Uses the production event loop, whose zero-delay timers differ in type from asyncio's."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         nothing: Any = None
         batcher = Batcher("exchange.receipts", node=nothing, author=nothing)
 
         def add(pause_s: float) -> asyncio.Future[Any]:
-            return batcher.add(bytes(32), b"", precheck=lambda: LEFT, delay_s=pause_s)
+            return batcher.add(bytes(32), b"", precheck=lambda: LEFT_OUT, delay_s=pause_s)
 
         async with asyncio.timeout(30):
             first, second = add(0.0), add(3_600.0)
-            assert await first == LEFT, "the second one comes along"
-            assert await second == LEFT
+            assert await first == LEFT_OUT, "the second item joins the batch"
+            assert await second == LEFT_OUT
             third, urgent = add(3_600.0), add(0.0)
-            assert await third == await urgent == LEFT
+            assert await third == await urgent == LEFT_OUT
 
-    event_loop.run(scene())
+    event_loop.run(scenario())
 
 
-def test_what_outlasts_an_outage_goes_into_a_new_record(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The first record has expired when the ledger goes on."""
+def test_items_are_resubmitted_in_new_record_after_outage(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The first record has expired by the time the ledger resumes."""
     outcomes = [Rejected("expired", "no block took it in its window"), Accepted(1, 0)]  # type: ignore[arg-type]
     built: list[Any] = []
 
     async def submit(_: bytes, *, wait: str, timeout_s: float | None) -> Any:
-        assert (wait, timeout_s) == ("certified", None), "the node waits as long as it takes"
+        assert (wait, timeout_s) == ("certified", None), "there is no timeout"
         return outcomes.pop(0)
 
     def build(draft: Any) -> Any:
         built.append(draft)
         return SimpleNamespace(to_bytes=lambda: b"")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         node: Any = SimpleNamespace(submit=submit)
         author: Any = SimpleNamespace(build=build)
         batcher = Batcher("exchange.voids", node=node, author=author)
@@ -59,4 +59,4 @@ def test_what_outlasts_an_outage_goes_into_a_new_record(monkeypatch: pytest.Monk
         assert isinstance(await waits, CertifiedItem)
         assert [len(draft.items) for draft in built] == [1, 1]
 
-    event_loop.run(scene())
+    event_loop.run(scenario())

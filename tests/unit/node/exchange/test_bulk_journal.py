@@ -1,4 +1,4 @@
-"""What was put on the ledger in bulk is known, also after a restart, and what was under way."""
+"""`node.exchange.bulk_journal`: recorded and pending bulk imports survive a restart."""
 
 import os
 from pathlib import Path
@@ -6,12 +6,12 @@ from pathlib import Path
 from node.exchange.bulk_journal import LOAD_BATCH_SIZE, BulkJournal
 
 
-def test_only_what_is_on_the_ledger_is_known_by_its_side_also_after_a_restart(
+def test_lookup_finds_only_recorded_exchanges_of_same_side_across_restart(
     tmp_path: Path,
 ) -> None:
     leaves = {os.urandom(32): os.urandom(32) for _ in range(LOAD_BATCH_SIZE + 7)}
     others = [os.urandom(32) for _ in range(1_000)]
-    similar = [each[:8] + bytes(24) for each in leaves]  # the filter cannot tell them
+    similar = [each[:8] + bytes(24) for each in leaves]  # false positives of the filter
     journal = BulkJournal(tmp_path / "bulk")
     journal.load()
     assert journal.find_recorded("r", list(leaves)) == {}
@@ -25,7 +25,7 @@ def test_only_what_is_on_the_ledger_is_known_by_its_side_also_after_a_restart(
     journal.close()
 
 
-def test_records_are_pending_from_their_submission_until_their_outcome_is_known(
+def test_records_are_pending_from_submission_until_outcome(
     tmp_path: Path,
 ) -> None:
     journal = BulkJournal(tmp_path / "bulk")

@@ -23,7 +23,7 @@ def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def test_an_answer_that_gives_way_while_it_is_written_leaves_nothing(
+def test_response_evicted_while_being_written_leaves_no_chunks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(idempotency_store, "RETAINED_BYTES_MAX", 8_000_000)
@@ -31,8 +31,10 @@ def test_an_answer_that_gives_way_while_it_is_written_leaves_nothing(
     init_node(tmp_path / "node", department="housing", title="Housing", **addresses)
     identity = load_identity(tmp_path / "node" / "keys")
 
-    async def scene() -> None:
-        kept = idempotency_store.IdempotencyStore(tmp_path / "retained", identity, Alarms(), now_ms)
+    async def scenario() -> None:
+        store = idempotency_store.IdempotencyStore(
+            tmp_path / "retained", identity, Alarms(), now_ms
+        )
         spool = Spool(tmp_path, bytes_max=2**30)
 
         async def exchange(name: bytes) -> None:
@@ -46,26 +48,28 @@ def test_an_answer_that_gives_way_while_it_is_written_leaves_nothing(
             entry = idempotency_store.IdempotencyEntry(
                 "app", bytes(32), now_ms() + 60_000, attempt(name)
             )
-            await kept.begin(name, entry)
-            await kept.finish(name, entry, received)
+            await store.begin(name, entry)
+            await store.finish(name, entry, received)
             received.close()
 
         await asyncio.gather(*(exchange(os.urandom(32)) for _ in range(4)))
-        await kept._writer.flush()
-        chunks = list(kept._store.keys(b"c"))
-        await kept.close()
-        assert len(chunks) == sum(kept._chunk_counts.values()) == CHUNKS
+        await store._writer.flush()
+        chunks = list(store._store.keys(b"c"))
+        await store.close()
+        assert len(chunks) == sum(store._chunk_counts.values()) == CHUNKS
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_small_answer_of_several_chunks_is_kept_whole(tmp_path: Path) -> None:
+def test_small_multi_chunk_response_is_stored_completely(tmp_path: Path) -> None:
     addresses = {"rpc_address": "127.0.0.1:1", "http_listen": "127.0.0.1:2"}
     init_node(tmp_path / "node", department="housing", title="Housing", **addresses)
     identity = load_identity(tmp_path / "node" / "keys")
 
-    async def scene() -> None:
-        kept = idempotency_store.IdempotencyStore(tmp_path / "retained", identity, Alarms(), now_ms)
+    async def scenario() -> None:
+        store = idempotency_store.IdempotencyStore(
+            tmp_path / "retained", identity, Alarms(), now_ms
+        )
         name, chunks = bytes(32), [b"one", b"two"]
         result = Spool(tmp_path, bytes_max=2**20).begin(owner=("app",))
         for chunk in chunks:
@@ -77,18 +81,18 @@ def test_a_small_answer_of_several_chunks_is_kept_whole(tmp_path: Path) -> None:
         received = DataResponse(
             name, result, bytes(32), 1, 1, None, bytes(32), 1, bytes(32), bytes(32)
         )
-        await kept.begin(name, entry)
-        await kept.finish(name, entry, received)
-        assert [kept.read_chunk(name, number) for number in range(2)] == chunks
+        await store.begin(name, entry)
+        await store.finish(name, entry, received)
+        assert [store.read_chunk(name, number) for number in range(2)] == chunks
         received.close()
-        await kept.close()
+        await store.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def attempt(exchange_id: bytes) -> Attempt:
     digest = bytes(32)
-    asked = ExchangeRequest(
+    request = ExchangeRequest(
         version=1,
         ledger_id=digest,
         grant_id=digest,
@@ -104,4 +108,4 @@ def attempt(exchange_id: bytes) -> Attempt:
         created_ms=now_ms(),
         repeatable=True,
     )
-    return Attempt(asked, digest, digest, 0)
+    return Attempt(request, digest, digest, 0)

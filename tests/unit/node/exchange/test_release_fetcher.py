@@ -15,8 +15,8 @@ from node.exchange.spool import ReleaseHeader, Spool, SpoolFull
 CHUNKS = (b"first", b"second", b"third")
 
 
-def test_an_answer_without_room_ends_its_call_at_once(tmp_path: Path) -> None:
-    """Else the connection waits for it, and with it all other exchanges."""
+def test_full_spool_closes_call_immediately(tmp_path: Path) -> None:
+    """Otherwise the call would block its connection and every other exchange on it."""
     ended = []
 
     async def call() -> AsyncGenerator[bytes, None]:
@@ -28,7 +28,7 @@ def test_an_answer_without_room_ends_its_call_at_once(tmp_path: Path) -> None:
         finally:
             ended.append(True)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         spool = Spool(tmp_path, bytes_max=1)
         result = spool.begin(owner=("app", "provider"))
         arriving, chunks = IncomingTransfer(result), call()
@@ -37,4 +37,4 @@ def test_an_answer_without_room_ends_its_call_at_once(tmp_path: Path) -> None:
             await arriving.receive(chunks)
         assert ended
 
-    event_loop.run(scene())
+    event_loop.run(scenario())

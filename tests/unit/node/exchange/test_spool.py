@@ -1,4 +1,4 @@
-"""`node.exchange.spool`: which chunks a provider cuts, and who may hold how many bytes."""
+"""`node.exchange.spool`: byte quotas, eviction and chunk validation."""
 
 from pathlib import Path
 
@@ -21,7 +21,7 @@ from node.exchange.spool import (
 
 
 def fill(spool: Spool, owner: Owner) -> int:
-    """How many bytes it gets, one at a time."""
+    """Reserve one byte at a time until the quota is exhausted, and return the total."""
     for size_bytes in range(1_000):
         try:
             spool.reserve(owner, 1)
@@ -30,7 +30,7 @@ def fill(spool: Spool, owner: Owner) -> int:
     raise AssertionError("nothing limits it")
 
 
-def test_an_app_gets_half_whatever_number_of_providers_it_asks(tmp_path: Path) -> None:
+def test_application_gets_at_most_half_of_spool_across_providers(tmp_path: Path) -> None:
     spool = Spool(tmp_path, bytes_max=900)
     held = {("greedy", f"provider {number}"): 0 for number in range(9)}
     for owner in held:
@@ -43,7 +43,7 @@ def test_an_app_gets_half_whatever_number_of_providers_it_asks(tmp_path: Path) -
     assert fill(spool, ("department",)) > 300
 
 
-def test_a_spare_result_is_kept_until_others_need_its_room(tmp_path: Path) -> None:
+def test_evictable_result_is_retained_until_space_is_needed(tmp_path: Path) -> None:
     spool = Spool(tmp_path, bytes_max=900)
     results = []
     for _ in range(3):
@@ -61,7 +61,7 @@ def test_a_spare_result_is_kept_until_others_need_its_room(tmp_path: Path) -> No
     assert results[1].chunk(0) == results[2].chunk(0) == b"x" * 100
 
 
-def test_two_threads_that_discard_a_result_give_its_bytes_back_once(tmp_path: Path) -> None:
+def test_concurrent_discards_release_bytes_once(tmp_path: Path) -> None:
     spool = Spool(tmp_path, bytes_max=900)
     first, other = (spool.begin(owner=("app",)) for _ in range(2))
     for result in (first, other):
@@ -81,14 +81,14 @@ def test_two_threads_that_discard_a_result_give_its_bytes_back_once(tmp_path: Pa
 
 
 @pytest.mark.parametrize("row", [("",), ("", ""), (None,), (7, True, "text")])
-def test_every_chunk_that_is_cut_is_one_that_a_consumer_takes(row: Row) -> None:
+def test_every_encoded_chunk_passes_consumer_validation(row: Row) -> None:
     fields = [f"field{number}" for number in range(len(row))]
-    answers = [CHUNK.decode(chunk) for chunk in encode_chunks(fields, [row] * (CHUNK_ROWS_MAX + 1))]
-    assert len(answers) > 1
-    assert [find_chunk_error(answer) for answer in answers] == [None] * len(answers)
+    chunks = [CHUNK.decode(chunk) for chunk in encode_chunks(fields, [row] * (CHUNK_ROWS_MAX + 1))]
+    assert len(chunks) > 1
+    assert [find_chunk_error(answer) for answer in chunks] == [None] * len(chunks)
 
 
-def test_a_chunk_with_more_rows_than_are_ever_cut_is_no_answer() -> None:
+def test_chunk_with_too_many_rows_is_malformed() -> None:
     with pytest.raises(Malformed, match="length"):
         CHUNK.decode(encode(Chunk(("name",), ((),) * (CHUNK_ROWS_MAX + 1))))
 
@@ -101,5 +101,5 @@ def test_a_chunk_with_more_rows_than_are_ever_cut_is_no_answer() -> None:
         Chunk(("name", "age"), ((None, None),) * CHUNK_ROWS_MAX),
     ],
 )
-def test_rows_that_no_honest_provider_sends_are_a_fault(answer: Chunk) -> None:
+def test_chunk_with_wrong_row_width_or_too_many_cells_is_invalid(answer: Chunk) -> None:
     assert find_chunk_error(answer) is not None

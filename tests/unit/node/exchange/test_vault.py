@@ -1,4 +1,4 @@
-"""`node.exchange.vault`: nothing readable at rest, and tags that are kept."""
+"""`node.exchange.vault`: encryption at rest, subject tags and field usage."""
 
 import asyncio
 from pathlib import Path
@@ -27,35 +27,33 @@ from node.system.alarms import Alarms
 
 SEED = bytes(range(32))
 KEY = TagKey(b"g" * 32, 1, VrfKey(SEED))
-OTHER = TagKey(b"g" * 32, 1, VrfKey(bytes(32)))
-"""Of the same epoch, as after a ledger was continued that had lost the first key's record."""
+OTHER_KEY = TagKey(b"g" * 32, 1, VrfKey(bytes(32)))
+"""A second key of the same epoch, as on a successor ledger that lost the first key's record."""
 
 
-async def keep_key(vault: Vault) -> None:
-    """Keeps the key of the subject tags."""
+async def store_tag_key(vault: Vault) -> None:
     await vault.put_tag_key(KEY.prover.public_key, SEED)
 
 
-def provided(query: bytes = b"{}", *fields: str) -> ProviderEntry:
-    """An entry of an exchange that this node provided."""
+def provider_entry(query: bytes = b"{}", *fields: str) -> ProviderEntry:
+    """Build the entry of an exchange that this node served."""
     return ProviderEntry(b"g" * 32, bytes(32), bytes(32), query, fields, (), bytes(32), 0)
 
 
-def keep(vault: Vault, entries: dict[bytes, Entry]) -> None:
-    """Keeps the entries of these exchanges."""
+def store_entries(vault: Vault, entries: dict[bytes, Entry]) -> None:
 
-    async def scene() -> None:
+    async def scenario() -> None:
         for exchange_id, entry in entries.items():
             await vault.put_entry(exchange_id, entry)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_entries_come_back_and_cannot_be_read_from_the_files(tmp_path: Path) -> None:
+def test_entries_survive_reopening_and_are_encrypted_at_rest(tmp_path: Path) -> None:
     identity = create_identity(tmp_path / "keys")
     vault = Vault(tmp_path / "vault", identity)
-    keep(vault, {b"\x01" * 32: provided(b"planted personal string")})
-    asyncio.run(keep_key(vault))
+    store_entries(vault, {b"\x01" * 32: provider_entry(b"planted personal string")})
+    asyncio.run(store_tag_key(vault))
     proved = vault.tag_subjects(KEY, ["SYN-1", "SYN-2"], proofs=True)
     with pytest.raises(StoreInUse):
         Vault(tmp_path / "vault", identity)
@@ -64,14 +62,14 @@ def test_entries_come_back_and_cannot_be_read_from_the_files(tmp_path: Path) -> 
     for secret in (b"planted personal string", b"SYN-1", SEED, *proved[0], *proved[1]):
         assert secret not in content
     again = Vault(tmp_path / "vault", identity)
-    assert again.get(b"\x01" * 32) == provided(b"planted personal string")
+    assert again.get(b"\x01" * 32) == provider_entry(b"planted personal string")
     assert again.get(b"\x02" * 32) is None
     assert again.get_tag_key(KEY.prover.public_key) == SEED and again.get_tag_key(bytes(32)) is None
     assert again.get_tag_proof(KEY.prover.public_key, "SYN-1") == proved[0].proof
     again.close()
 
 
-def test_subjects_are_counted_over_a_grants_life_against_the_limit_of_now(tmp_path: Path) -> None:
+def test_subjects_are_counted_over_grant_lifetime_against_current_limit(tmp_path: Path) -> None:
     vault = Vault(tmp_path / "vault", create_identity(tmp_path / "keys"))
 
     def tags(key: TagKey, *people: str, most: int, proofs: bool = False) -> int:
@@ -87,30 +85,33 @@ def test_subjects_are_counted_over_a_grants_life_against_the_limit_of_now(tmp_pa
     assert tags(KEY, "SYN-3", most=0) == 1
     with pytest.raises(SubjectsExhausted, match="allows 2 subjects in all$"):
         tags(KEY, "SYN-1", most=2)
-    assert tags(OTHER, "SYN-1", "SYN-4", most=2) == 2
+    assert tags(OTHER_KEY, "SYN-1", "SYN-4", most=2) == 2
     vault.close()
 
 
-def test_a_tag_is_computed_once_and_its_proof_when_somebody_wants_it(tmp_path: Path) -> None:
+def test_tag_is_stable_and_proof_is_computed_on_demand(tmp_path: Path) -> None:
     vault = Vault(tmp_path / "vault", create_identity(tmp_path / "keys"))
     [plain] = vault.tag_subjects(KEY, ["SYN-1"], proofs=False)
     assert plain == (subject_tag(KEY.prover, KEY.grant_id, "SYN-1"), b"")
     assert vault.get_tag_proof(KEY.prover.public_key, "SYN-1") is None
     [proved] = vault.tag_subjects(KEY, ["SYN-1"], proofs=True)
     assert proved == (plain.tag, tag_proof(KEY.prover, KEY.grant_id, "SYN-1"))
-    [other] = vault.tag_subjects(OTHER, ["SYN-1"], proofs=False)
-    assert other.tag == subject_tag(OTHER.prover, KEY.grant_id, "SYN-1") != plain.tag
+    [other] = vault.tag_subjects(OTHER_KEY, ["SYN-1"], proofs=False)
+    assert other.tag == subject_tag(OTHER_KEY.prover, KEY.grant_id, "SYN-1") != plain.tag
     vault.close()
 
 
-def test_the_exchanges_of_both_sides_are_listed_and_nothing_else(tmp_path: Path) -> None:
+def test_listing_returns_only_provider_and_consumer_entries(tmp_path: Path) -> None:
     vault = Vault(tmp_path / "vault", create_identity(tmp_path / "keys"))
     received = ConsumerEntry(
         b"g" * 32, bytes(32), "A-17", bytes(32), "app", "P-1", bytes(32), b"{}", ("name",)
     )
-    keep(vault, {b"\x01" * 32: provided(), b"\x02" * 32: received, b"\x03" * 32: provided()})
+    store_entries(
+        vault,
+        {b"\x01" * 32: provider_entry(), b"\x02" * 32: received, b"\x03" * 32: provider_entry()},
+    )
     vault.tag_subjects(KEY, ["SYN-1"], proofs=True)
-    contents = [provided(), received, provided()]
+    contents = [provider_entry(), received, provider_entry()]
     ids = [bytes([number]) * 32 for number in (1, 2, 3)]
     assert list(vault.exchanges()) == list(zip(ids, contents, strict=True))
     roles: dict[IndexedAttribute, str] = {"case": "A-17", "actor": "P-1"}
@@ -120,14 +121,14 @@ def test_the_exchanges_of_both_sides_are_listed_and_nothing_else(tmp_path: Path)
     vault.close()
 
 
-def test_exchanges_are_listed_from_any_place_without_those_before(
+def test_listing_after_cursor_skips_earlier_entries(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     vault = Vault(tmp_path / "vault", create_identity(tmp_path / "keys"))
     entry = ConsumerEntry(
         b"g" * 32, bytes(32), "A-17", bytes(32), "a", "P", bytes(32), b"{}", ("b",)
     )
-    keep(vault, {bytes([number]) * 32: entry for number in range(50)})
+    store_entries(vault, {bytes([number]) * 32: entry for number in range(50)})
     read: list[bytes] = []
     get = vault.get
     monkeypatch.setattr(vault, "get", lambda name: read.append(name) or get(name))
@@ -136,34 +137,33 @@ def test_exchanges_are_listed_from_any_place_without_those_before(
     vault.close()
 
 
-def begun(number: int, *fields: str) -> PendingEntry:
-    """An exchange that asks for these fields."""
-    entry = provided(b"{}", *fields)
+def pending_entry(number: int, *fields: str) -> PendingEntry:
+    """Build a pending exchange that requests `fields`."""
+    entry = provider_entry(b"{}", *fields)
     unfinished = UnfinishedExchange(entry.grant_id, 0)
     return PendingEntry(bytes([number]) * 32, unfinished, entry, 1_000 * number)
 
 
-async def begin(vault: Vault, *exchanges: PendingEntry) -> None:
-    """Keeps exchanges that are under way."""
+async def begin_exchanges(vault: Vault, *exchanges: PendingEntry) -> None:
     await vault.begin(exchanges)
 
 
-def test_the_first_request_for_each_field_of_a_grant_is_kept(tmp_path: Path) -> None:
+def test_first_request_for_each_field_of_grant_is_stored(tmp_path: Path) -> None:
     grant_id = b"g" * 32
     identity = create_identity(tmp_path / "keys")
     vault = Vault(tmp_path / "vault", identity)
     assert vault.get_field_usage(grant_id) is None
-    asyncio.run(begin(vault, begun(1, "name"), begun(2, "name", "born")))
+    asyncio.run(begin_exchanges(vault, pending_entry(1, "name"), pending_entry(2, "name", "born")))
     vault.close()
     again = Vault(tmp_path / "vault", identity)
-    asyncio.run(begin(again, begun(3, "born"), begun(4, "income")))
+    asyncio.run(begin_exchanges(again, pending_entry(3, "born"), pending_entry(4, "income")))
     first = {"name": (1_000, 0), "born": (2_000, 1), "income": (4_000, 3)}
     assert again.get_field_usage(grant_id) == FieldUsage(4, first)
     assert again.get_field_usage(b"h" * 32) is None
     again.close()
 
 
-def test_a_field_is_kept_with_the_next_request_if_the_disk_was_full(
+def test_field_usage_is_stored_with_next_request_after_full_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: object) -> None:
@@ -172,15 +172,15 @@ def test_a_field_is_kept_with_the_next_request_if_the_disk_was_full(
     vault = Vault(tmp_path / "vault", create_identity(tmp_path / "keys"))
     with monkeypatch.context() as patched, pytest.raises(Unavailable):
         patched.setattr(vault._writer, "_write", full)
-        asyncio.run(begin(vault, begun(1, "name")))
-    asyncio.run(begin(vault, begun(2, "name")))
+        asyncio.run(begin_exchanges(vault, pending_entry(1, "name")))
+    asyncio.run(begin_exchanges(vault, pending_entry(2, "name")))
     assert vault.get_field_usage(b"g" * 32) == FieldUsage(1, {"name": (2_000, 0)})
     vault.close()
 
 
-def test_another_node_cannot_read_it(tmp_path: Path) -> None:
+def test_another_node_cannot_decrypt_vault(tmp_path: Path) -> None:
     vault = Vault(tmp_path / "vault", create_identity(tmp_path / "one"))
-    keep(vault, {b"\x01" * 32: provided()})
+    store_entries(vault, {b"\x01" * 32: provider_entry()})
     vault.close()
     other = Vault(tmp_path / "vault", create_identity(tmp_path / "two"))
     with pytest.raises(StoreCorrupt, match="another key"):
@@ -188,8 +188,8 @@ def test_another_node_cannot_read_it(tmp_path: Path) -> None:
     other.close()
 
 
-def test_a_vault_that_was_there_is_not_begun_anew_unasked(tmp_path: Path) -> None:
-    """As where its disk is not mounted: limits of data subjects would count anew."""
+def test_missing_vault_is_not_silently_recreated(tmp_path: Path) -> None:
+    """An unmounted disk must not reset the counts of data subjects."""
     keys, path = tmp_path / "keys", tmp_path / "vault"
     identity, alarms = create_identity(keys), Alarms()
     vault = open_vault(path, identity, keys=keys, alarms=alarms)

@@ -56,7 +56,7 @@ def take_all(limiter: ConcurrencyLimiter, stack: ExitStack, principal: str) -> i
         count += 1
 
 
-def test_each_greedy_token_gets_as_much_as_it_leaves() -> None:
+def test_each_token_gets_at_most_half_of_free_slots() -> None:
     limiter = ConcurrencyLimiter("reads", lambda: 64)
     with ExitStack() as stack:
         assert [take_all(limiter, stack, name) for name in "abcdefgh"] == [32, 16, 8, 4, 2, 1, 1, 0]

@@ -1,4 +1,4 @@
-"""The catalogue for portals is valid by the official shapes of DCAT-AP 3.0.1."""
+"""`node.http.dcat`: the catalogue conforms to the official SHACL shapes of DCAT-AP 3.0.1."""
 
 from pathlib import Path
 
@@ -10,7 +10,7 @@ from contracts.catalogue import Dataset, DatasetOffer, Description, Field
 from node.http.dcat import CatalogueEntry, build_graph
 
 
-def offered(name: str, **terms: str) -> CatalogueEntry:
+def catalogue_entry(name: str, **terms: str) -> CatalogueEntry:
     offer = DatasetOffer(name, terms["classification"], terms["sharing"], authoritative=True)
     fields = (Field("name", "text", "full name"), Field("born", "date", ""))
     return CatalogueEntry(
@@ -42,11 +42,11 @@ def shapes(shared: Path) -> Graph:
 
 @pytest.mark.filterwarnings("ignore:ConjunctiveGraph:DeprecationWarning")  # in rdflib's own parser
 @pytest.mark.parametrize("form", ["turtle", "json-ld"])
-def test_it_is_valid(shapes: Graph, form: str) -> None:
+def test_catalogue_conforms_to_dcat_ap(shapes: Graph, form: str) -> None:
     datasets = (
-        offered("residents", classification="personal", sharing="conditional"),
-        offered("roads", classification="public", sharing="open"),
-        offered("files", classification="sensitive", sharing="closed"),
+        catalogue_entry("residents", classification="personal", sharing="conditional"),
+        catalogue_entry("roads", classification="public", sharing="open"),
+        catalogue_entry("files", classification="sensitive", sharing="closed"),
     )
     written = build_graph("Example City", "https://node.example", datasets).serialize(format=form)
     read = Graph().parse(data=written, format=form)

@@ -1,4 +1,4 @@
-"""Metrics, alerts and the dashboard belong together: `promtool` judges all three."""
+"""Consistency of the metrics, alert rules and dashboard, checked with `promtool`."""
 
 import asyncio
 import json
@@ -39,7 +39,7 @@ FIRING = {
     "ConcordatAlarm": ('concordat_check_state{check="alarm"}', "1"),
     "ConcordatSlow": ('concordat_certification_seconds_bucket{le="+Inf"}', "0+60"),
 }
-"""By alert, a series that raises it, and its value, with the change in five minutes."""
+"""For each alert, a series that triggers it and its value, with the change per five minutes."""
 
 QUICK = 'concordat_certification_seconds_bucket{le="0.5"}'
 SLOW = 'concordat_certification_seconds_bucket{le="10"}'
@@ -60,7 +60,7 @@ QUIET = {
 
 
 def promtool(*arguments: str, text: str = "") -> None:
-    """Run `promtool`, which has to find no fault."""
+    """Run `promtool` and assert that it succeeds."""
     needs_tool("promtool")
     done = subprocess.run(
         ["promtool", *arguments], input=text, capture_output=True, text=True, check=False
@@ -91,42 +91,44 @@ def metrics() -> str:
         return event_loop.run(read(bootstrap_single_node(Path(folder) / "node")))
 
 
-def dashboard() -> list[str]:
-    """Return the dashboard's questions, with a value for each variable."""
+def dashboard_queries() -> list[str]:
+    """Return the dashboard's queries with their variables substituted."""
     panels = json.loads((MONITORING / "dashboard.json").read_text("utf-8"))["panels"]
     found = [target["expr"] for panel in panels for target in panel["targets"]]
     return [each.replace("$instance", ".*").replace("$__rate_interval", "5m") for each in found]
 
 
-def test_the_metrics_are_named_as_is_usual() -> None:
+def test_metric_names_follow_prometheus_conventions() -> None:
     promtool("check", "metrics", text=metrics())
 
 
-def test_each_metric_of_the_alerts_and_the_dashboard_exists() -> None:
+def test_alerts_and_dashboard_use_only_existing_metrics() -> None:
     kinds = dict(re.findall(r"^# TYPE (\S+) (\S+)$", metrics(), re.M))
     known = {name for name, kind in kinds.items() if kind != "histogram"}
     for name, kind in kinds.items():
         if kind == "histogram":
             known |= {f"{name}_{part}" for part in ("bucket", "count", "sum")}
-    asked = NAME.findall((MONITORING / "alerts.yml").read_text("utf-8") + "\n".join(dashboard()))
+    asked = NAME.findall(
+        (MONITORING / "alerts.yml").read_text("utf-8") + "\n".join(dashboard_queries())
+    )
     assert len(set(asked)) > 20 and set(asked) <= known
 
 
-def test_prometheus_takes_the_configuration_and_its_alerts(tmp_path: Path) -> None:
+def test_prometheus_accepts_config_and_alert_rules(tmp_path: Path) -> None:
     for path in MONITORING.glob("*.yml"):
         (tmp_path / path.name).write_bytes(path.read_bytes())
     (tmp_path / "concordat.token").write_text("cct_x")
     promtool("check", "config", str(tmp_path / "prometheus.yml"))
 
 
-def test_prometheus_understands_each_question_of_the_dashboard(tmp_path: Path) -> None:
-    rules = [{"record": f"asked:{at}", "expr": each} for at, each in enumerate(dashboard())]
+def test_prometheus_accepts_every_dashboard_query(tmp_path: Path) -> None:
+    rules = [{"record": f"asked:{at}", "expr": each} for at, each in enumerate(dashboard_queries())]
     (tmp_path / "asked.yml").write_text(json.dumps({"groups": [{"name": "a", "rules": rules}]}))
     promtool("check", "rules", str(tmp_path / "asked.yml"))
 
 
-def case(alert: str) -> dict[str, Any]:
-    """Return a test for `promtool`: after 25 hours only this alert fires; "" for none."""
+def alert_test_case(alert: str) -> dict[str, Any]:
+    """Build a `promtool` test in which only `alert` fires after 25 hours, or none if it is ""."""
     present = dict(QUIET)
     if alert:
         series, value = FIRING[alert]
@@ -140,25 +142,25 @@ def case(alert: str) -> dict[str, Any]:
         }
         for name, value in present.items()
     ]
-    question = {
+    query = {
         "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
         "eval_time": "25h",
         "exp_samples": [{"labels": f'{{alertname="{alert}"}}', "value": 1}] if alert else [],
     }
-    return {"name": alert, "interval": "5m", "input_series": series, "promql_expr_test": [question]}
+    return {"name": alert, "interval": "5m", "input_series": series, "promql_expr_test": [query]}
 
 
 @pytest.mark.slow
-def test_each_alert_is_raised_by_its_cause_alone(tmp_path: Path) -> None:
+def test_each_cause_fires_only_its_alert(tmp_path: Path) -> None:
     content = {
         "rule_files": [str(MONITORING / "alerts.yml")],
         "evaluation_interval": "5m",
-        "tests": [case(alert) for alert in ("", *FIRING)],
+        "tests": [alert_test_case(alert) for alert in ("", *FIRING)],
     }
     (tmp_path / "test.yml").write_text(json.dumps(content))
     promtool("test", "rules", str(tmp_path / "test.yml"))
 
 
-def test_every_alert_has_a_cause_here() -> None:
+def test_every_alert_has_test_case() -> None:
     text = (MONITORING / "alerts.yml").read_text("utf-8")
     assert re.findall(r"- alert: (\w+)", text) == list(FIRING)

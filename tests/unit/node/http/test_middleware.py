@@ -42,7 +42,7 @@ async def echo(scope: Scope, receive: Receive, send: Send) -> None:
         ("", "127.0.0.1", False),
     ],
 )
-def test_forwarded_headers_count_only_from_trusted_proxies(
+def test_forwarded_headers_are_honoured_only_from_trusted_proxies(
     setting: str, sender: str, is_trusted: bool
 ) -> None:
     node = Mock()

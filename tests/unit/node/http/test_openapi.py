@@ -1,4 +1,4 @@
-"""The OpenAPI document: what generated clients need of it."""
+"""Properties of the OpenAPI document that generated clients rely on."""
 
 import asyncio
 import json
@@ -18,7 +18,7 @@ OPERATIONS: dict[str, dict[str, Any]] = {
 }
 
 
-def test_every_operation_has_a_short_id_of_its_own_and_says_who_may_call() -> None:
+def test_operations_have_short_unique_ids_and_declare_security() -> None:
     ids = Counter(each["operationId"] for each in OPERATIONS.values())
     assert max(ids.values()) == 1 and all(len(each) <= 24 for each in ids)
     assert OPENAPI_DOCUMENT["security"] == [{"token": []}]
@@ -26,29 +26,29 @@ def test_every_operation_has_a_short_id_of_its_own_and_says_who_may_call() -> No
     assert sorted(without) == sorted(PUBLIC_PATHS)
 
 
-def test_problems_have_one_schema_and_every_answer_a_content() -> None:
+def test_problems_share_one_schema_and_every_response_has_content() -> None:
     for name, operation in OPERATIONS.items():
-        for status, answer in operation["responses"].items():
-            assert answer.get("content"), (name, status)
-            problem = answer["content"].get("application/problem+json")
+        for status, response in operation["responses"].items():
+            assert response.get("content"), (name, status)
+            problem = response["content"].get("application/problem+json")
             assert problem in (None, {"schema": {"$ref": "#/components/schemas/Problem"}})
     events = OPERATIONS["get /v1/events"]["responses"]["200"]["content"]
     assert list(events) == ["text/event-stream"]
 
 
-def test_bodies_that_are_no_json_can_be_sent_as_bytes_by_generated_clients() -> None:
+def test_non_json_bodies_accept_octet_stream() -> None:
     for name, operation in OPERATIONS.items():
         content = operation.get("requestBody", {}).get("content", {"application/json": {}})
         assert {"application/json", "application/octet-stream"} & set(content), name
 
 
-def test_an_address_says_which_methods_it_takes() -> None:
+def test_method_not_allowed_response_lists_allowed_methods() -> None:
     async def allowed(path: str) -> str:
         transport = httpx2.ASGITransport(app=APP)
         async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
-            answer = await client.delete(path)
-        assert answer.status_code == 405
-        return answer.headers["allow"]
+            response = await client.delete(path)
+        assert response.status_code == 405
+        return response.headers["allow"]
 
     assert asyncio.run(allowed("/v1/grants")) == "GET, POST"
     assert asyncio.run(allowed("/v1/status")) == "GET"
@@ -60,7 +60,7 @@ def test_bounds_are_exact_integers() -> None:
     )
 
 
-def test_every_reference_leads_to_a_schema() -> None:
+def test_every_schema_reference_resolves() -> None:
     text = json.dumps(OPENAPI_DOCUMENT)
     named = set(re.findall(r'"#/components/schemas/(\w+)"', text))
     assert named and named <= set(OPENAPI_DOCUMENT["components"]["schemas"])

@@ -1,4 +1,4 @@
-"""`node.http.parameters`: what an address does not take is refused, on every route under /v1."""
+"""`node.http.parameters`: every route under /v1 rejects unknown query parameters."""
 
 import asyncio
 import re
@@ -27,8 +27,12 @@ async def routes(scope: Scope, receive: Receive, send: Send) -> None:
     await APP({**scope, "state": {"token": token}}, receive, send)
 
 
-def answer(verb: str, path: str, *, logged: bool = False) -> httpx2.Response:
-    """Return the answer to a token without a role. logged: raises what the server would log."""
+def send_request(verb: str, path: str, *, logged: bool = False) -> httpx2.Response:
+    """Send a request with a token that has no role.
+
+    Args:
+        logged: Raise the exceptions that the server would log.
+    """
 
     async def ask() -> httpx2.Response:
         transport = httpx2.ASGITransport(app=routes, raise_app_exceptions=logged)
@@ -39,31 +43,31 @@ def answer(verb: str, path: str, *, logged: bool = False) -> httpx2.Response:
 
 
 @pytest.mark.parametrize(("verb", "path"), ROUTES)
-def test_a_misspelt_query_is_refused_with_those_that_the_route_takes(verb: str, path: str) -> None:
+def test_unknown_query_parameter_is_rejected_with_valid_names(verb: str, path: str) -> None:
     known = [
         each["name"]
         for each in APP.openapi()["paths"][path][verb].get("parameters", [])
         if each["in"] == "query"
     ]
-    refused = answer(verb, f"{path}?dryrun=true")
+    refused = send_request(verb, f"{path}?dryrun=true")
     assert refused.status_code == 422
     (fault,) = refused.json()["errors"]
     assert fault["field"] == "query.dryrun"
     assert all(name in fault["message"] for name in known)
 
 
-def test_the_examples_of_the_documentation_name_queries_that_exist() -> None:
+def test_documented_examples_use_existing_query_parameters() -> None:
     found = re.findall(r'"\$URL(/[^"]+\?[^"]+)"', PAGE.read_text(encoding="utf-8"))
     assert len(found) > 5
     for path in found:
         verb = "POST" if path.partition("?")[0].endswith("/refuse") else "GET"
-        assert answer(verb, path).status_code == 403, path
+        assert send_request(verb, path).status_code == 403, path
 
 
-def test_what_nobody_foresaw_is_answered_as_a_problem_and_logged() -> None:
-    path = "/readyz"  # there is no node behind it
-    failed = answer("GET", path)
+def test_unexpected_error_returns_problem_and_is_logged() -> None:
+    path = "/readyz"  # fails, because the app has no node
+    failed = send_request("GET", path)
     assert failed.headers["content-type"] == MEDIA_TYPE
     assert (failed.status_code, failed.json()["type"]) == (500, f"{TYPE_PREFIX}internal-error")
     with pytest.raises(AttributeError):
-        answer("GET", path, logged=True)
+        send_request("GET", path, logged=True)

@@ -1,4 +1,4 @@
-"""Nodes on the loopback interface for the tests of `node.peers`, and a bare TLS member."""
+"""Harness for `node.peers` tests: loopback networks and raw TLS clients and servers."""
 
 import asyncio
 import functools
@@ -26,14 +26,14 @@ from node.peers.frames import FrameType, Hello, encode_format_frame, read_frame
 from node.peers.rpc import RpcHandler
 from node.peers.tls import create_certificate, create_tls_context
 
-LEDGER = sha256(b"ledger").digest()
+LEDGER_ID = sha256(b"ledger").digest()
 
-QUICK = PeerLimits(reconnect_backoff_s=(0.01, 0.05))
-"""As in production, but nobody waits long for the next dial."""
+FAST_RECONNECT = PeerLimits(reconnect_backoff_s=(0.01, 0.05))
+"""Production limits, except for a short reconnect backoff."""
 
 
-def on_the_products_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
-    """Runs an asynchronous test on the loop on which nodes run."""
+def async_test(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
+    """Decorate an async test so that it runs on the production event loop."""
 
     @functools.wraps(test)
     def run(**arguments: Any) -> None:
@@ -54,30 +54,36 @@ def node_id(name: str) -> bytes:
     return signer(name).public_key
 
 
-def vouched_for(name_of: str, key: str | EllipticCurvePrivateKey, *, issued_by: str) -> bytes:
-    """A certificate in one node's name over another key, signed by a third, and that key: PEM."""
+def forge_certificate(subject: str, key: str | EllipticCurvePrivateKey, *, issued_by: str) -> bytes:
+    """Forge a certificate and return it with its private key, as PEM.
+
+    Args:
+        subject: Node whose subject and issuer names the certificate carries.
+        key: The certified key, or the name of the node whose TLS key it is.
+        issued_by: Node whose TLS key signs the certificate.
+    """
     if isinstance(key, str):
-        key_of: Any = Ed25519PrivateKey.from_private_bytes(tls_seed(key))
+        private_key: Any = Ed25519PrivateKey.from_private_bytes(tls_seed(key))
     else:
-        key_of = key
-    named = x509.load_pem_x509_certificate(create_certificate(tls_seed(name_of))[0])
+        private_key = key
+    template = x509.load_pem_x509_certificate(create_certificate(tls_seed(subject))[0])
     certificate = (
         x509.CertificateBuilder()
-        .subject_name(named.subject)
-        .issuer_name(named.issuer)
-        .public_key(key_of.public_key())
+        .subject_name(template.subject)
+        .issuer_name(template.issuer)
+        .public_key(private_key.public_key())
         .serial_number(5)
         .not_valid_before(datetime(2020, 1, 1, tzinfo=UTC))
         .not_valid_after(datetime(9000, 1, 1, tzinfo=UTC))
         .sign(Ed25519PrivateKey.from_private_bytes(tls_seed(issued_by)), None)
     )
-    return certificate.public_bytes(Encoding.PEM) + key_of.private_bytes(
+    return certificate.public_bytes(Encoding.PEM) + private_key.private_bytes(
         Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()
     )
 
 
-def with_chain(context: ssl.SSLContext, pem: bytes) -> ssl.SSLContext:
-    """The context, with this certificate and key in place of its own."""
+def with_certificate(context: ssl.SSLContext, pem: bytes) -> ssl.SSLContext:
+    """Replace the context's certificate and key with those in `pem`, and return the context."""
     with tempfile.NamedTemporaryFile() as file:
         file.write(pem)
         file.flush()
@@ -85,8 +91,8 @@ def with_chain(context: ssl.SSLContext, pem: bytes) -> ssl.SSLContext:
     return context
 
 
-class Heard:
-    """What a network told its owner; a test waits until it is as it should be."""
+class EventRecorder:
+    """Records the callbacks of a `PeerNetwork`, so that tests can wait for and inspect them."""
 
     def __init__(self) -> None:
         self.messages: list[tuple[bytes, bytes]] = []
@@ -95,25 +101,25 @@ class Heard:
         self.problems: list[tuple[str, str]] = []
         self._changed = asyncio.Event()
 
-    def message(self, sender: bytes, payload: bytes) -> None:
+    def on_message(self, sender: bytes, payload: bytes) -> None:
         self.messages.append((sender, payload))
         self._changed.set()
 
-    def connection(self, peer: bytes, version: int) -> None:
+    def on_connected(self, peer: bytes, version: int) -> None:
         self.connected.append(peer)
         self.versions[peer] = version
         self._changed.set()
 
-    def problem(self, code: str, detail: str, _: bytes) -> None:
+    def on_problem(self, code: str, detail: str, _: bytes) -> None:
         self.problems.append((code, detail))
         self._changed.set()
 
     @property
-    def codes(self) -> set[str]:
+    def problem_codes(self) -> set[str]:
         return {code for code, _ in self.problems}
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        """Waits for callbacks until the condition holds; the test's time limit ends a wait."""
+        """Wait up to 20 seconds for `condition`, checking it again after each callback."""
         async with asyncio.timeout(20):
             while not condition():
                 self._changed.clear()
@@ -122,12 +128,12 @@ class Heard:
 
 @dataclass
 class Node:
-    """A network with what it heard."""
+    """A `PeerNetwork` and its recorded events."""
 
     name: str
     port: int
     network: PeerNetwork
-    heard: Heard = field(default_factory=Heard)
+    events: EventRecorder = field(default_factory=EventRecorder)
 
     @property
     def id(self) -> bytes:
@@ -139,36 +145,37 @@ def make_node(
     ports: Mapping[str, int],
     *,
     seed: bytes | None = None,
-    ledger_id: bytes = LEDGER,
+    ledger_id: bytes = LEDGER_ID,
     own_id: bytes | None = None,
     handlers: Mapping[str, RpcHandler] | None = None,
-    limits: PeerLimits = QUICK,
+    limits: PeerLimits = FAST_RECONNECT,
     dials: Sequence[str] | None = None,
-    more: Sequence[Peer] = (),
+    extra_peers: Sequence[Peer] = (),
     version: int = PROTOCOL_VERSION,
 ) -> Node:
-    """A node that knows every name in `ports`, or only those that it `dials`."""
-    heard = Heard()
+    """Create a node whose peers are all other names in `ports`, or only those in `dials`."""
+    events = EventRecorder()
     others = [other for other in ports if other != name] if dials is None else dials
     network = PeerNetwork(
         ledger_id=ledger_id,
         node_id=own_id or node_id(name),
         tls_seed=seed or tls_seed(name),
         listen=f"127.0.0.1:{ports[name]}",
-        peers=[Peer(node_id(o), tls_key(o), f"127.0.0.1:{ports[o]}") for o in others] + [*more],
-        on_message=heard.message,
-        on_connected=heard.connection,
-        on_problem=heard.problem,
+        peers=[Peer(node_id(o), tls_key(o), f"127.0.0.1:{ports[o]}") for o in others]
+        + [*extra_peers],
+        on_message=events.on_message,
+        on_connected=events.on_connected,
+        on_problem=events.on_problem,
         handlers=handlers or {},
         limits=limits,
         version=version,
     )
-    return Node(name, ports[name], network, heard)
+    return Node(name, ports[name], network, events)
 
 
 @asynccontextmanager
 async def running(*nodes: Node) -> AsyncIterator[None]:
-    """The nodes, started; stopped at the end."""
+    """Start the nodes, and stop them on exit."""
     try:
         for node in nodes:
             await node.network.start()
@@ -178,29 +185,33 @@ async def running(*nodes: Node) -> AsyncIterator[None]:
             await node.network.stop()
 
 
-async def meet(*nodes: Node) -> None:
-    """Waits until every node can send to every other."""
+async def wait_connected(*nodes: Node) -> None:
+    """Wait until every node is connected to every other."""
     for node in nodes:
-        wanted = {other.id for other in nodes if other is not node}
-        await node.heard.until(lambda n=node, w=wanted: w <= n.network.connected)
+        expected = {other.id for other in nodes if other is not node}
+        await node.events.until(lambda n=node, w=expected: w <= n.network.connected)
 
 
 def hello(
-    name: str, purpose: str = "messages", *, version: int = PROTOCOL_VERSION, ledger: bytes = LEDGER
+    name: str,
+    purpose: str = "messages",
+    *,
+    version: int = PROTOCOL_VERSION,
+    ledger: bytes = LEDGER_ID,
 ) -> bytes:
-    """The frame with which a member begins."""
+    """Encode the HELLO frame with which a member opens a connection."""
     return encode_format_frame(
         FrameType.HELLO, Hello(version, ledger, node_id(name), purpose, "bare member")
     )
 
 
 @asynccontextmanager
-async def bare_member(
-    name: str, to: Node, *, seed: bytes | None = None
+async def raw_client(
+    name: str, target: Node, *, seed: bytes | None = None
 ) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
-    """A TLS connection with a member's key and nothing else: the test writes every byte."""
-    context = create_tls_context(seed or tls_seed(name), [tls_key(to.name)], server=False)
-    reader, writer = await asyncio.open_connection("127.0.0.1", to.port, ssl=context)
+    """Open a TLS connection with a member's key. The test writes all protocol bytes itself."""
+    context = create_tls_context(seed or tls_seed(name), [tls_key(target.name)], server=False)
+    reader, writer = await asyncio.open_connection("127.0.0.1", target.port, ssl=context)
     try:
         yield reader, writer
     finally:
@@ -209,15 +220,15 @@ async def bare_member(
 
 
 @asynccontextmanager
-async def bare_listener(
+async def raw_server(
     name: str,
     port: int,
     members: Sequence[str],
-    talk: Callable[[asyncio.StreamReader, asyncio.StreamWriter], AsyncIterator[None]],
+    handler: Callable[[asyncio.StreamReader, asyncio.StreamWriter], AsyncIterator[None]],
     *,
     context: ssl.SSLContext | None = None,
 ) -> AsyncIterator[None]:
-    """Listens with a member's key; `talk` has each connection until it ends or the test does."""
+    """Listen with a member's key, and run `handler` on each connection until exit."""
     tasks: set[asyncio.Task[None]] = set()
 
     async def accepted(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -225,14 +236,14 @@ async def bare_listener(
         assert task is not None
         tasks.add(task)
         try:
-            async for _ in talk(reader, writer):
+            async for _ in handler(reader, writer):
                 pass
         except (OSError, EOFError, asyncio.CancelledError):
             pass
         finally:
             writer.transport.abort()
 
-    trusted = [tls_key(each) for each in members]
+    trusted = [tls_key(member) for member in members]
     context = context or create_tls_context(tls_seed(name), trusted, server=True)
     server = await asyncio.start_server(accepted, "127.0.0.1", port, ssl=context)
     try:
@@ -245,8 +256,8 @@ async def bare_listener(
         await server.wait_closed()
 
 
-async def end_of(reader: asyncio.StreamReader) -> list[tuple[FrameType, bytes]]:
-    """Every frame until the other side closes."""
+async def read_until_closed(reader: asyncio.StreamReader) -> list[tuple[FrameType, bytes]]:
+    """Return all frames received until the other side closes the connection."""
     frames = []
     async with asyncio.timeout(20):
         while True:
@@ -256,19 +267,19 @@ async def end_of(reader: asyncio.StreamReader) -> list[tuple[FrameType, bytes]]:
                 return frames
 
 
-def ports_of(*names: str) -> dict[str, int]:
+def allocate_ports(*names: str) -> dict[str, int]:
     return dict(zip(names, free_ports(len(names)), strict=True))
 
 
-def nodes_of(*names: str, limits: PeerLimits = QUICK) -> list[Node]:
-    ports = ports_of(*names)
+def make_nodes(*names: str, limits: PeerLimits = FAST_RECONNECT) -> list[Node]:
+    ports = allocate_ports(*names)
     return [make_node(name, ports, limits=limits) for name in names]
 
 
-async def stays_deaf(
+async def stall_after_hello(
     reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> AsyncIterator[None]:
-    """Greets as node "b", then reads no more and says nothing."""
+    """Send node "b"'s HELLO, then stop reading and writing."""
     await read_frame(reader)
     writer.write(hello("b"))
     await writer.drain()

@@ -1,12 +1,12 @@
-"""`node.peers.coalescing_writer`: what leaves together, in its order."""
+"""`node.peers.coalescing_writer`: small writes are merged in order."""
 
 import asyncio
 
 from node.peers.coalescing_writer import COALESCED_BYTES_MAX, CoalescingWriter
 
 
-class Written:
-    """A connection that notes each write."""
+class RecordingTransport:
+    """A transport that records each write."""
 
     def __init__(self) -> None:
         self.writes: list[bytes] = []
@@ -19,39 +19,39 @@ class Written:
         return self.closing
 
 
-def test_what_one_iteration_writes_leaves_together() -> None:
-    async def scene() -> None:
-        connection = Written()
-        gathered = CoalescingWriter(connection)
-        gathered.add(b"one ")
-        gathered.add(b"two")
+def test_writes_of_one_loop_iteration_are_coalesced() -> None:
+    async def scenario() -> None:
+        connection = RecordingTransport()
+        writer = CoalescingWriter(connection)
+        writer.add(b"one ")
+        writer.add(b"two")
         assert connection.writes == []
         await asyncio.sleep(0)
-        gathered.add(b"three ")
-        gathered.flush(b"at once")
+        writer.add(b"three ")
+        writer.flush(b"at once")
         assert connection.writes == [b"one two", b"three at once"]
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_more_than_may_wait_leaves_at_once() -> None:
-    async def scene() -> None:
-        connection = Written()
-        gathered = CoalescingWriter(connection)
-        gathered.add(b"head")
-        gathered.add(bytes(COALESCED_BYTES_MAX))
+def test_buffer_is_flushed_immediately_above_limit() -> None:
+    async def scenario() -> None:
+        connection = RecordingTransport()
+        writer = CoalescingWriter(connection)
+        writer.add(b"head")
+        writer.add(bytes(COALESCED_BYTES_MAX))
         assert [len(data) for data in connection.writes] == [4 + COALESCED_BYTES_MAX]
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_nothing_is_written_to_a_connection_that_has_ended() -> None:
-    async def scene() -> None:
-        connection = Written()
-        gathered = CoalescingWriter(connection)
-        gathered.add(b"late")
+def test_nothing_is_written_to_closing_connection() -> None:
+    async def scenario() -> None:
+        connection = RecordingTransport()
+        writer = CoalescingWriter(connection)
+        writer.add(b"late")
         connection.closing = True
         await asyncio.sleep(0)
         assert connection.writes == []
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

@@ -1,4 +1,4 @@
-"""`node.peers.network`: what is within the limits is read, all else is Malformed or the end."""
+"""`node.peers.frames`: frame encoding, size limits and malformed input."""
 
 import asyncio
 import tracemalloc
@@ -48,7 +48,7 @@ PAYLOADS: list[tuple[Decoder, Format]] = [
 
 
 def read_all(data: bytes, *, bytes_max: int = FRAME_BYTES_MAX) -> list[tuple[FrameType, bytes]]:
-    """The frames of a stream that ends. Raises Malformed or IncompleteReadError."""
+    """Return all frames in `data`. Raises Malformed or IncompleteReadError."""
 
     async def read() -> list[tuple[FrameType, bytes]]:
         reader = asyncio.StreamReader()
@@ -62,18 +62,18 @@ def read_all(data: bytes, *, bytes_max: int = FRAME_BYTES_MAX) -> list[tuple[Fra
     return asyncio.run(read())
 
 
-def test_a_frame_is_length_type_and_payload() -> None:
+def test_frame_is_length_type_and_payload() -> None:
     assert encode_frame(FrameType.MESSAGE, b"abc") == b"\x00\x00\x00\x04\x04abc"
     assert encode_frame(FrameType.PING) == b"\x00\x00\x00\x01\x03"
 
 
 @pytest.mark.parametrize(("decoder", "value"), PAYLOADS, ids=lambda part: type(part).__name__)
-def test_a_payload_comes_back(decoder: Decoder, value: Format) -> None:
+def test_payload_round_trips(decoder: Decoder, value: Format) -> None:
     ((kind, payload),) = read_all(encode_format_frame(FrameType.REQUEST, value))
     assert kind is FrameType.REQUEST and decoder.decode(payload) == value
 
 
-def test_frames_follow_each_other() -> None:
+def test_consecutive_frames_are_read_in_order() -> None:
     stream = (
         encode_frame(FrameType.MESSAGE, b"1")
         + encode_frame(FrameType.PING)
@@ -87,34 +87,34 @@ def test_frames_follow_each_other() -> None:
 
 
 @pytest.mark.parametrize("size", [0, FRAME_BYTES_MAX + 1, 2**32 - 1])
-def test_a_length_outside_the_limits_is_malformed_before_anything_is_read(size: int) -> None:
+def test_out_of_range_length_is_rejected_before_reading_payload(size: int) -> None:
     with pytest.raises(Malformed, match=f"{size} bytes, 1 to {FRAME_BYTES_MAX} allowed"):
         read_all(size.to_bytes(4, "big") + b"\x04")
 
 
-def test_the_largest_frame_is_read() -> None:
+def test_largest_frame_is_read() -> None:
     ((kind, payload),) = read_all(encode_frame(FrameType.MESSAGE, bytes(FRAME_BYTES_MAX - 1)))
     assert kind is FrameType.MESSAGE and len(payload) == FRAME_BYTES_MAX - 1
 
 
-def test_a_larger_one_cannot_be_made() -> None:
+def test_oversized_frame_cannot_be_encoded() -> None:
     with pytest.raises(AssertionError):
         encode_frame(FrameType.MESSAGE, bytes(FRAME_BYTES_MAX))
 
 
-def test_a_hello_has_a_smaller_limit() -> None:
+def test_hello_has_smaller_size_limit() -> None:
     with pytest.raises(Malformed, match="1 to 1024 allowed"):
         read_all(encode_frame(FrameType.HELLO, bytes(HELLO_BYTES_MAX)), bytes_max=HELLO_BYTES_MAX)
 
 
 @pytest.mark.parametrize("kind", [0, 10, 255])
-def test_an_unknown_type_is_malformed(kind: int) -> None:
+def test_unknown_frame_type_is_malformed(kind: int) -> None:
     with pytest.raises(Malformed, match=f"unknown type {kind}"):
         read_all(b"\x00\x00\x00\x01" + bytes([kind]))
 
 
 @pytest.mark.parametrize("kept", range(1, 12))
-def test_a_truncated_frame_is_the_end_of_the_stream(kept: int) -> None:
+def test_truncated_frame_raises_incomplete_read(kept: int) -> None:
     with pytest.raises(asyncio.IncompleteReadError):
         read_all(encode_frame(FrameType.MESSAGE, b"message")[:kept])
 
@@ -131,13 +131,13 @@ def test_a_truncated_frame_is_the_end_of_the_stream(kept: int) -> None:
         [1, ZERO, ZERO, "rpc", "x", 0],
     ],
 )
-def test_a_hello_outside_its_format_is_malformed(hello: list[object]) -> None:
+def test_invalid_hello_is_malformed(hello: list[object]) -> None:
     with pytest.raises(Malformed):
         frames.HELLO.decode(encode(hello))
 
 
 @given(st.binary(max_size=300))
-def test_random_bytes_are_frames_or_malformed_or_cut_short(data: bytes) -> None:
+def test_random_bytes_are_frames_malformed_or_truncated(data: bytes) -> None:
     try:
         found = read_all(data)
     except (Malformed, asyncio.IncompleteReadError):
@@ -146,9 +146,7 @@ def test_random_bytes_are_frames_or_malformed_or_cut_short(data: bytes) -> None:
 
 
 @given(st.sampled_from(FrameType), st.binary(max_size=300))
-def test_a_random_payload_is_read_in_its_one_spelling_or_malformed(
-    kind: FrameType, data: bytes
-) -> None:
+def test_random_payload_is_canonical_or_malformed(kind: FrameType, data: bytes) -> None:
     for decoder in DECODERS:
         try:
             value = decoder.decode(data)
@@ -157,7 +155,7 @@ def test_a_random_payload_is_read_in_its_one_spelling_or_malformed(
         assert encode_format_frame(kind, value) == encode_frame(kind, data)
 
 
-def test_small_pieces_of_a_frame_take_no_more_memory_than_the_frame() -> None:
+def test_fragmented_frame_uses_bounded_memory() -> None:
     data = encode_frame(FrameType.MESSAGE, bytes(10_000))
     buffer = FrameBuffer()
     tracemalloc.start()
@@ -171,8 +169,8 @@ def test_small_pieces_of_a_frame_take_no_more_memory_than_the_frame() -> None:
     assert list(buffer.feed(data[-3:])) == [(FrameType.MESSAGE, bytes(10_000))]
 
 
-def test_a_flood_of_frames_leaves_each_turn_of_the_loop_to_others_too() -> None:
-    async def scene() -> None:
+def test_frame_flood_yields_to_event_loop() -> None:
+    async def scenario() -> None:
         reader = asyncio.StreamReader()
         reader.feed_data(encode_frame(FrameType.PING) * 5 * FRAME_BATCH_MAX)
         reader.feed_eof()
@@ -190,4 +188,4 @@ def test_a_flood_of_frames_leaves_each_turn_of_the_loop_to_others_too() -> None:
         assert counts[-1] == 5 * FRAME_BATCH_MAX
         assert max(after - before for before, after in pairwise(counts)) <= FRAME_BATCH_MAX
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

@@ -1,4 +1,4 @@
-"""`node.peers.read_scheduler`: connections read piece by piece, in turns, with and without TLS."""
+"""`node.peers.read_scheduler`: fair, rate-limited reading of connections, with and without TLS."""
 
 import asyncio
 import random
@@ -23,12 +23,12 @@ from node.peers.tls import create_tls_context
 from node.system.listener import ConnectionSlot, ConnectionTable
 
 
-class Taker(asyncio.Protocol):
-    """One connection. other: the socket at its other end."""
+class Connection(asyncio.Protocol):
+    """One accepted connection. `other` is the socket at the remote end."""
 
-    def __init__(self, port: "Port", name: str, other: socket.socket, place: ConnectionSlot):
-        self.port, self.name, self.other, self.place = port, name, other, place
-        self.taken = b""
+    def __init__(self, port: "Port", name: str, other: socket.socket, slot: ConnectionSlot):
+        self.port, self.name, self.other, self.slot = port, name, other, slot
+        self.received = b""
         self.is_lost = False
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
@@ -38,65 +38,69 @@ class Taker(asyncio.Protocol):
         self.is_lost = True
 
     def data_received(self, data: bytes) -> None:
-        self.port.pieces.append(self.name)
-        self.port.now_s += self.port.piece_s
-        self.taken += data
+        self.port.chunks.append(self.name)
+        self.port.now_s += self.port.chunk_s
+        self.received += data
         if data == b"fault":
-            raise RuntimeError("a fault of this node")
+            raise RuntimeError("internal error")
 
     async def send(self, data: bytes) -> None:
-        """Send bytes, and wait until the first piece was taken or waits."""
+        """Send bytes, and wait until the first chunk is processed or queued."""
         self.other.sendall(data)
-        await until(lambda: self.place.is_behind or bool(self.taken))
+        await until(lambda: self.slot.is_behind or bool(self.received))
 
 
 class Port:
-    """Turns by a clock of their own, in which each piece is slow. pieces: names of their takers."""
+    """A scheduler on a fake clock, where processing each chunk takes `chunk_s`.
 
-    def __init__(self, piece_s: float) -> None:
-        self.piece_s = piece_s
+    Attributes:
+        chunks: For each processed chunk, the name of its connection.
+    """
+
+    def __init__(self, chunk_s: float) -> None:
+        self.chunk_s = chunk_s
         self.now_s = 0.0
-        self.pieces: list[str] = []
-        self.turns = ReadScheduler(lambda: self.now_s)
-        self.takers: list[Taker] = []
+        self.chunks: list[str] = []
+        self.scheduler = ReadScheduler(lambda: self.now_s)
+        self.connections: list[Connection] = []
 
-    async def connect(self, name: str, source: str = "here", *, served: bool = False) -> Taker:
+    async def connect(self, name: str, source: str = "here", *, served: bool = False) -> Connection:
         own, other = socket.socketpair()
-        other.setblocking(False)  # a full buffer fails the test, and does not stop the loop
-        place = ConnectionTable().acquire(own, source, connections_max=1)
-        assert place is not None
-        place.served = served
-        self.takers.append(taker := Taker(self, name, other, place))
-        await self.turns.open(
-            own, taker, slot=place, tls=None, handshake_timeout_s=1, close_timeout_s=1
+        other.setblocking(False)  # a full buffer fails instead of blocking the loop
+        slot = ConnectionTable().acquire(own, source, connections_max=1)
+        assert slot is not None
+        slot.served = served
+        self.connections.append(connection := Connection(self, name, other, slot))
+        await self.scheduler.open(
+            own, connection, slot=slot, tls=None, handshake_timeout_s=1, close_timeout_s=1
         )
-        return taker
+        return connection
 
-    async def go_on(self, count: int) -> None:
-        """End one pause after the other until so many pieces are taken."""
-        while (before := len(self.pieces)) < count:
+    async def advance(self, count: int) -> None:
+        """Advance the clock past each pause until `count` chunks have been processed."""
+        while (before := len(self.chunks)) < count:
             self.now_s += PAUSE_S_MAX * 1.001
-            await until(lambda: len(self.pieces) > before)
+            await until(lambda: len(self.chunks) > before)
 
 
 @asynccontextmanager
-async def busy_port(piece_s: float = PAUSE_S_MAX) -> AsyncIterator[Port]:
-    """Give a port that has just used up its time."""
-    port = Port(piece_s)
+async def busy_port(chunk_s: float = PAUSE_S_MAX) -> AsyncIterator[Port]:
+    """Yield a port that has just exhausted its time budget."""
+    port = Port(chunk_s)
     await (await port.connect("first")).send(b"x")
-    port.pieces.clear()
+    port.chunks.clear()
     try:
         yield port
     finally:
-        for each in port.takers:
+        for each in port.connections:
             each.transport.abort()
             each.other.close()
-        await until(lambda: all(each.is_lost for each in port.takers))
+        await until(lambda: all(each.is_lost for each in port.connections))
 
 
-async def until(holds: Callable[[], bool]) -> None:
+async def until(condition: Callable[[], bool]) -> None:
     async with asyncio.timeout(30):
-        while not holds():
+        while not condition():
             await asyncio.sleep(0.001)
 
 
@@ -108,133 +112,133 @@ LONG = bytes(SMALL_CHUNK_BYTES + 1)
     [("other", False, LONG), ("here", True, LONG), ("here", False, b"short")],
     ids=["another address", "a token", "a short request"],
 )
-def test_a_connection_passes_a_flood(source: str, served: bool, data: bytes) -> None:
-    async def scene() -> None:
+def test_other_connection_overtakes_flood(source: str, served: bool, data: bytes) -> None:
+    async def scenario() -> None:
         async with busy_port() as port:
             for _ in range(4):
                 await (await port.connect("flood")).send(LONG)
             await (await port.connect("app", source, served=served)).send(data)
-            assert port.pieces == []
-            await port.go_on(5)
-            assert port.pieces == ["flood", "app", "flood", "flood", "flood"]
+            assert port.chunks == []
+            await port.advance(5)
+            assert port.chunks == ["flood", "app", "flood", "flood", "flood"]
 
-    event_loop.run(scene())
+    event_loop.run(scenario())
 
 
-def test_a_heartbeat_needs_no_turn_and_others_read_less_while_one_waits() -> None:
-    async def scene() -> None:
+def test_heartbeat_bypasses_queue_and_reads_shrink_under_contention() -> None:
+    async def scenario() -> None:
         async with busy_port() as port:
             flood = await port.connect("flood")
             reader = flood.transport.get_protocol()
             assert len(reader.get_buffer(-1)) > CONTENDED_CHUNK_BYTES_MAX
             await flood.send(LONG)
             await (await port.connect("leader", served=True)).send(b"heartbeat")
-            assert port.pieces == ["leader"]
+            assert port.chunks == ["leader"]
             assert len(reader.get_buffer(-1)) == CONTENDED_CHUNK_BYTES_MAX
 
-    event_loop.run(scene())
+    event_loop.run(scenario())
 
 
-@pytest.mark.parametrize("piece_s", [PAUSE_S_MAX, 4 * PAUSE_S_MAX, 100 * PAUSE_S_MAX])
-def test_a_pause_follows_a_slow_piece_however_slow_it_was(piece_s: float) -> None:
-    async def scene() -> None:
-        async with busy_port(piece_s) as port:
+@pytest.mark.parametrize("chunk_s", [PAUSE_S_MAX, 4 * PAUSE_S_MAX, 100 * PAUSE_S_MAX])
+def test_slow_chunk_is_followed_by_bounded_pause(chunk_s: float) -> None:
+    async def scenario() -> None:
+        async with busy_port(chunk_s) as port:
             await (await port.connect("next")).send(LONG)
-            assert port.pieces == []
-            await port.go_on(1)
+            assert port.chunks == []
+            await port.advance(1)
 
-    event_loop.run(scene())
+    event_loop.run(scenario())
 
 
-def test_connections_that_have_ended_wait_for_no_turn() -> None:
-    async def scene() -> None:
+def test_closed_connections_leave_queue() -> None:
+    async def scenario() -> None:
         async with busy_port() as port:
             for source in ("here", "here", "other"):
-                taker = await port.connect("gone", source)
-                await taker.send(b"x")
-                assert port.turns.waiting
-                taker.place.abort()
-                await until(lambda: not port.turns.waiting)
+                connection = await port.connect("gone", source)
+                await connection.send(b"x")
+                assert port.scheduler.waiting
+                connection.slot.abort()
+                await until(lambda: not port.scheduler.waiting)
             await (await port.connect("app")).send(b"x")
-            await port.go_on(1)
-            assert port.pieces == ["app"]
+            await port.advance(1)
+            assert port.chunks == ["app"]
 
-    event_loop.run(scene())
+    event_loop.run(scenario())
 
 
-def test_bytes_that_wait_arrive_whole_and_before_the_end() -> None:
-    async def scene() -> None:
+def test_queued_bytes_are_delivered_before_eof() -> None:
+    async def scenario() -> None:
         async with busy_port() as port:
-            taker, data = await port.connect("app"), bytes(range(256)) * 8
-            await taker.send(data)
-            taker.other.sendall(data[::-1])
-            taker.other.close()
-            await port.go_on(2)
-            await until(lambda: taker.is_lost)
-            assert taker.taken == data + data[::-1] and not taker.place.is_behind
+            connection, data = await port.connect("app"), bytes(range(256)) * 8
+            await connection.send(data)
+            connection.other.sendall(data[::-1])
+            connection.other.close()
+            await port.advance(2)
+            await until(lambda: connection.is_lost)
+            assert connection.received == data + data[::-1] and not connection.slot.is_behind
 
-    event_loop.run(scene())
+    event_loop.run(scenario())
 
 
-def test_a_turn_does_not_end_the_pause_that_a_protocol_wants() -> None:
-    async def scene() -> None:
+def test_scheduling_does_not_resume_transport_paused_by_protocol() -> None:
+    async def scenario() -> None:
         async with busy_port() as port:
-            taker = await port.connect("app")
-            await taker.send(LONG)
-            taker.transport.pause_reading()
-            await port.go_on(1)
-            assert not taker.transport.is_reading()
-            taker.transport.resume_reading()
-            assert taker.transport.is_reading()
+            connection = await port.connect("app")
+            await connection.send(LONG)
+            connection.transport.pause_reading()
+            await port.advance(1)
+            assert not connection.transport.is_reading()
+            connection.transport.resume_reading()
+            assert connection.transport.is_reading()
 
-    event_loop.run(scene())
+    event_loop.run(scenario())
 
 
-def test_a_connection_that_is_cut_or_fails_while_it_waits_holds_up_no_other() -> None:
-    async def scene() -> None:
-        faults: list[str] = []
-        asyncio.get_running_loop().set_exception_handler(lambda _, it: faults.append(it["message"]))
+def test_aborted_or_failing_connection_does_not_block_others() -> None:
+    async def scenario() -> None:
+        errors: list[str] = []
+        asyncio.get_running_loop().set_exception_handler(lambda _, it: errors.append(it["message"]))
         async with busy_port() as port:
             cut, failing, last = [await port.connect(name) for name in ("cut", "failing", "last")]
             for each, data in ((cut, b"x"), (failing, b"fault"), (last, b"x")):
                 await each.send(data)
-            cut.place.abort()
+            cut.slot.abort()
             await until(lambda: cut.is_lost)
-            await port.go_on(2)
-            assert (port.pieces, faults) == (["failing", "last"], ["failed to process a chunk"])
+            await port.advance(2)
+            assert (port.chunks, errors) == (["failing", "last"], ["failed to process a chunk"])
             assert failing.is_lost and not last.is_lost
 
-    event_loop.run(scene())
+    event_loop.run(scenario())
 
 
 RECORD_BYTES = 23
-"""Size of a TLS 1.3 record with one byte (RFC 8446 §5.2)."""
+"""Size of a TLS 1.3 record with a one-byte payload (RFC 8446 §5.2)."""
 
 KEYS = [Signer(bytes(32)).public_key]
 
 
 @pytest.mark.parametrize("run", [event_loop.run, asyncio.run], ids=["uvloop", "asyncio"])
 @pytest.mark.parametrize("has_dialled", [False, True])
-def test_tiny_records_are_decrypted_in_turns_also_after_a_pause(
+def test_tiny_tls_records_are_rate_limited_even_after_pause(
     has_dialled: bool, run: Callable[..., None]
 ) -> None:
-    count, taken = 1_000, {"in a turn": 0, "outside": 0}
+    count, taken = 1_000, {"scheduled": 0, "outside": 0}
 
-    class Watched(ReadScheduler):
+    class TrackingScheduler(ReadScheduler):
         where = "outside"
 
         def add(self, reader: Any, size_bytes: int) -> None:
-            self.where = "in a turn"
+            self.where = "scheduled"
             super().add(reader, size_bytes)
             self.where = "outside"
 
-    turns = Watched(lambda: 0.0)
+    scheduler = TrackingScheduler(lambda: 0.0)
 
     class Counting(asyncio.Protocol):
         def data_received(self, data: bytes) -> None:
-            taken[turns.where] += len(data)
+            taken[scheduler.where] += len(data)
 
-    def shake_hands(other: socket.socket) -> bytes:
+    def handshake(other: socket.socket) -> bytes:
         """Return `count` records of one byte each."""
         incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         context = create_tls_context(bytes(32), KEYS, server=has_dialled)
@@ -251,17 +255,17 @@ def test_tiny_records_are_decrypted_in_turns_also_after_a_pause(
             secured.write(b"a")
         return outgoing.read()
 
-    async def scene() -> None:
+    async def scenario() -> None:
         own, other = socket.socketpair()
         other.settimeout(30)
         other.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4 * count * RECORD_BYTES)
-        place = None if has_dialled else ConnectionTable().acquire(own, "here", connections_max=1)
+        slot = None if has_dialled else ConnectionTable().acquire(own, "here", connections_max=1)
         tls = create_tls_context(bytes(32), KEYS, server=not has_dialled)
         transport, records = await asyncio.gather(
-            turns.open(
-                own, Counting(), slot=place, tls=tls, handshake_timeout_s=30, close_timeout_s=1
+            scheduler.open(
+                own, Counting(), slot=slot, tls=tls, handshake_timeout_s=30, close_timeout_s=1
             ),
-            asyncio.to_thread(shake_hands, other),
+            asyncio.to_thread(handshake, other),
         )
         transport.pause_reading()
         other.sendall(records)
@@ -272,19 +276,19 @@ def test_tiny_records_are_decrypted_in_turns_also_after_a_pause(
         other.close()
         await asyncio.sleep(0)
 
-    run(scene())
+    run(scenario())
     assert 0 < taken["outside"] <= SMALL_CHUNK_BYTES // RECORD_BYTES
 
 
 @pytest.mark.parametrize("run", [event_loop.run, asyncio.run], ids=["uvloop", "asyncio"])
-def test_a_handshake_and_a_stream_arrive_whole_if_their_pieces_wait(
+def test_handshake_and_stream_complete_when_every_chunk_is_queued(
     run: Callable[..., None],
 ) -> None:
     data, taken = random.Random(1).randbytes(20 * CONTENDED_CHUNK_BYTES_MAX), bytearray()
     waited: list[int] = []
 
     class Slow(ReadScheduler):
-        """Turns in which every piece waits, because others have just used up the time."""
+        """A scheduler that queues every chunk, as if others had just exhausted the budget."""
 
         def add(self, reader: Any, size_bytes: int) -> None:
             self._rate_limiter.spend(self._clock(), 2 * READ_BURST_S)
@@ -306,14 +310,14 @@ def test_a_handshake_and_a_stream_arrive_whole_if_their_pieces_wait(
         secured.sendall(data)
         return secured
 
-    async def scene() -> None:
+    async def scenario() -> None:
         own, other = socket.socketpair()
         other.settimeout(30)
-        turns, place = Slow(), ConnectionTable().acquire(own, "here", connections_max=1)
+        scheduler, slot = Slow(), ConnectionTable().acquire(own, "here", connections_max=1)
         tls = create_tls_context(bytes(32), KEYS, server=True)
         transport, secured = await asyncio.gather(
-            turns.open(
-                own, Pausing(), slot=place, tls=tls, handshake_timeout_s=30, close_timeout_s=1
+            scheduler.open(
+                own, Pausing(), slot=slot, tls=tls, handshake_timeout_s=30, close_timeout_s=1
             ),
             asyncio.to_thread(send, other),
         )
@@ -322,29 +326,29 @@ def test_a_handshake_and_a_stream_arrive_whole_if_their_pieces_wait(
         secured.close()
         await asyncio.sleep(0)
 
-    run(scene())
+    run(scenario())
     assert taken == data and waited and all(waited)
 
 
-def test_a_connection_that_is_cut_in_its_handshake_does_not_count_as_open() -> None:
-    async def scene() -> None:
+def test_connection_aborted_during_handshake_fails_to_open() -> None:
+    async def scenario() -> None:
         own, other = socket.socketpair()
-        place = ConnectionTable().acquire(own, "here", connections_max=1)
-        assert place is not None
+        slot = ConnectionTable().acquire(own, "here", connections_max=1)
+        assert slot is not None
         tls = create_tls_context(bytes(32), KEYS, server=True)
         opening = asyncio.create_task(
             ReadScheduler().open(
                 own,
                 asyncio.Protocol(),
-                slot=place,
+                slot=slot,
                 tls=tls,
                 handshake_timeout_s=30,
                 close_timeout_s=1,
             )
         )
-        await until(lambda: place.transport is not None)
-        place.abort()
+        await until(lambda: slot.transport is not None)
+        slot.abort()
         with other, pytest.raises(ConnectionResetError):
             await opening
 
-    event_loop.run(scene())
+    event_loop.run(scenario())

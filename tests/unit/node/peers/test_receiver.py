@@ -1,4 +1,4 @@
-"""`node.peers.receiver`: many small messages of one peer leave the loop to others."""
+"""`node.peers.receiver`: a flood of small messages does not starve the event loop."""
 
 import asyncio
 from typing import Any
@@ -11,26 +11,26 @@ from node.peers.frames import FRAME_BATCH_MAX, FrameType, PeerLimits, encode_fra
 from node.peers.receiver import DirectReader, FrameReceiver
 
 
-def heard_by(taken: list[bytes], **others: Any) -> FrameReceiver:
-    given: dict[str, Any] = {
+def make_receiver(received: list[bytes], **overrides: Any) -> FrameReceiver:
+    defaults: dict[str, Any] = {
         "limits": PeerLimits(),
         "idle_timeout_s": 10,
         "clock": lambda: 0.0,
-        "on_message": lambda _, payload: taken.append(payload),
+        "on_message": lambda _, payload: received.append(payload),
         "now_ms": lambda: 0,
         "paused_until_s": {},
     }
-    return FrameReceiver(b"peer", Mock(spec=asyncio.StreamWriter), **given | others)
+    return FrameReceiver(b"peer", Mock(spec=asyncio.StreamWriter), **defaults | overrides)
 
 
-def test_a_flood_is_heard_in_parts_and_nothing_is_read_meanwhile() -> None:
-    async def scene() -> None:
+def test_flood_is_processed_in_batches_with_reading_paused() -> None:
+    async def scenario() -> None:
         taken: list[bytes] = []
         transport = Mock(spec=asyncio.ReadTransport)
         transport.is_closing.return_value = False
         reader = DirectReader()
         reader.set_transport(transport)
-        reader.set_receiver(heard_by(taken))
+        reader.set_receiver(make_receiver(taken))
         messages = [str(number).encode() for number in range(3 * FRAME_BATCH_MAX + 1)]
         data = b"".join(encode_frame(FrameType.MESSAGE, each) for each in messages)
         reader.feed_data(data[:-1])
@@ -45,21 +45,21 @@ def test_a_flood_is_heard_in_parts_and_nothing_is_read_meanwhile() -> None:
         reader.feed_data(data[-1:])
         assert taken == messages
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_what_is_malformed_ends_the_reading() -> None:
-    async def scene() -> None:
+def test_malformed_frame_stops_reading() -> None:
+    async def scenario() -> None:
         reader = DirectReader()
-        reader.set_receiver(heard_by([]))
+        reader.set_receiver(make_receiver([]))
         reader.feed_data(encode_frame(FrameType.HELLO, b""))
         with pytest.raises(Malformed, match="unexpected hello frame"):
             await reader.read(1)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_peer_that_takes_long_to_hear_rests_on_all_its_connections() -> None:
+def test_slow_processing_pauses_all_connections_of_peer() -> None:
     now_s = [5.0]
     rests: dict[bytes, float] = {}
 
@@ -69,7 +69,8 @@ def test_a_peer_that_takes_long_to_hear_rests_on_all_its_connections() -> None:
 
     taken: list[bytes] = []
     one, other = (
-        heard_by([], clock=lambda: now_s[0], on_message=slowly, paused_until_s=rests) for _ in "12"
+        make_receiver([], clock=lambda: now_s[0], on_message=slowly, paused_until_s=rests)
+        for _ in "12"
     )
     one.receive(encode_frame(FrameType.MESSAGE, b"a") + encode_frame(FrameType.MESSAGE, b"b"))
     assert one.process()

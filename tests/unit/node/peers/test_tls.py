@@ -1,4 +1,4 @@
-"""`node.peers.tls`: a key that the ledger names gets through, every other one is refused."""
+"""`node.peers.tls`: mutual TLS accepts only the keys that the ledger lists."""
 
 import asyncio
 import ssl
@@ -13,18 +13,18 @@ from cryptography.x509.oid import NameOID
 
 from node.peers.tls import create_certificate, create_tls_context, create_trust_anchor, get_peer_key
 from unit.node.peers.loopback import (
-    on_the_products_loop,
+    async_test,
+    forge_certificate,
     tls_key,
     tls_seed,
-    vouched_for,
-    with_chain,
+    with_certificate,
 )
 
 
-def shake_hands(
+def handshake(
     client: ssl.SSLContext, server: ssl.SSLContext
 ) -> tuple[ssl.SSLObject, ssl.SSLObject]:
-    """Both ends after a handshake in memory. Raises SSLError of whichever side refuses."""
+    """Return both ends after an in-memory handshake. Raises SSLError if either side rejects."""
     to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
     ends = [
         client.wrap_bio(to_client, to_server),
@@ -42,15 +42,15 @@ def shake_hands(
 
 
 def client_with(pem: bytes) -> ssl.SSLContext:
-    """A client that trusts node "server" and shows this certificate."""
-    return with_chain(
+    """Return a client that trusts node "server" and presents this certificate."""
+    return with_certificate(
         create_tls_context(tls_seed("unused"), [tls_key("server")], server=False), pem
     )
 
 
-def forged(name_of: str, key: str, *, issued_by: str | None = None) -> ssl.SSLContext:
-    """A client with a certificate in one node's name, over another's key."""
-    return client_with(vouched_for(name_of, key, issued_by=issued_by or key))
+def forged_client(subject: str, key: str, *, issued_by: str | None = None) -> ssl.SSLContext:
+    """Return a client whose certificate has one node's name and another node's key."""
+    return client_with(forge_certificate(subject, key, issued_by=issued_by or key))
 
 
 def server_for(*names: str) -> ssl.SSLContext:
@@ -61,66 +61,66 @@ def client_of(name: str, server: str = "server") -> ssl.SSLContext:
     return create_tls_context(tls_seed(name), [tls_key(server)], server=False)
 
 
-def test_two_nodes_that_know_each_other_agree_and_each_learns_the_others_key() -> None:
-    client, server = shake_hands(client_of("b"), server_for("a", "b", "c"))
+def test_handshake_succeeds_and_exposes_both_peer_keys() -> None:
+    client, server = handshake(client_of("b"), server_for("a", "b", "c"))
     assert get_peer_key(client) == tls_key("server")
     assert get_peer_key(server) == tls_key("b")
     assert client.version() == server.version() == "TLSv1.3"
 
 
-def test_a_server_with_another_key_is_refused_by_the_client() -> None:
+def test_client_rejects_server_with_unknown_key() -> None:
     with pytest.raises(ssl.SSLCertVerificationError):
-        shake_hands(client_of("a", server="another"), server_for("a"))
+        handshake(client_of("a", server="another"), server_for("a"))
 
 
-def test_a_client_with_another_key_is_refused_by_the_server() -> None:
+def test_server_rejects_client_with_unknown_key() -> None:
     with pytest.raises(ssl.SSLCertVerificationError):
-        shake_hands(client_of("stranger"), server_for("a", "b"))
+        handshake(client_of("stranger"), server_for("a", "b"))
 
 
-def test_a_server_that_knows_nobody_takes_nobody() -> None:
+def test_server_without_trusted_keys_rejects_every_client() -> None:
     with pytest.raises(ssl.SSLError):
-        shake_hands(client_of("a"), server_for())
+        handshake(client_of("a"), server_for())
 
 
-def test_a_certificate_in_a_members_name_over_a_strangers_key_is_refused() -> None:
+def test_members_name_with_unknown_key_is_rejected() -> None:
     with pytest.raises(ssl.SSLCertVerificationError):
-        shake_hands(forged("a", "stranger"), server_for("a", "b"))
+        handshake(forged_client("a", "stranger"), server_for("a", "b"))
 
 
-def test_a_certificate_in_a_members_name_that_another_member_issued_is_refused() -> None:
+def test_members_name_certified_by_another_member_is_rejected() -> None:
     with pytest.raises(ssl.SSLCertVerificationError):
-        shake_hands(forged("a", "b", issued_by="b"), server_for("a", "b"))
+        handshake(forged_client("a", "b", issued_by="b"), server_for("a", "b"))
 
 
-def test_a_key_that_a_member_vouches_for_is_not_taken_for_the_members() -> None:
-    _, server = shake_hands(forged("a", "stranger", issued_by="a"), server_for("a"))
+def test_key_certified_by_member_is_not_mistaken_for_members_key() -> None:
+    _, server = handshake(forged_client("a", "stranger", issued_by="a"), server_for("a"))
     assert get_peer_key(server) == tls_key("stranger")
 
 
-def test_a_member_with_a_key_of_another_kind_has_no_key_of_ours() -> None:
-    pem = vouched_for("a", new_p256_key(SECP256R1()), issued_by="a")
-    _, server = shake_hands(client_with(pem), server_for("a"))
+def test_non_ed25519_certificate_yields_no_peer_key() -> None:
+    pem = forge_certificate("a", new_p256_key(SECP256R1()), issued_by="a")
+    _, server = handshake(client_with(pem), server_for("a"))
     assert get_peer_key(server) == b""
 
 
-def test_a_client_without_a_certificate_is_refused() -> None:
+def test_client_without_certificate_is_rejected() -> None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.load_verify_locations(cadata=create_trust_anchor(tls_key("server")).decode())
     with pytest.raises(ssl.SSLError, match="(?i)peer did not return a certificate"):
-        shake_hands(context, server_for("a"))
+        handshake(context, server_for("a"))
 
 
-def test_an_older_protocol_is_refused() -> None:
+def test_tls_1_2_is_rejected() -> None:
     context = client_of("a")
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     with pytest.raises(ssl.SSLError):
-        shake_hands(context, server_for("a"))
+        handshake(context, server_for("a"))
 
 
-def test_contexts_check_both_sides_and_leave_no_tickets() -> None:
+def test_contexts_require_certificates_and_disable_session_tickets() -> None:
     server, client = server_for("a"), client_of("a")
     for context in (server, client):
         assert context.verify_mode is ssl.CERT_REQUIRED and not context.check_hostname
@@ -129,7 +129,7 @@ def test_contexts_check_both_sides_and_leave_no_tickets() -> None:
     assert len(server.get_ca_certs()) == len(client.get_ca_certs()) == 1
 
 
-def test_a_certificate_is_the_same_each_time_and_names_its_key_as_issuer() -> None:
+def test_certificate_is_deterministic_and_issuer_identifies_key() -> None:
     certificate, key = create_certificate(tls_seed("a"))
     assert (certificate, key) == create_certificate(tls_seed("a"))
     parsed = x509.load_pem_x509_certificate(certificate)
@@ -144,15 +144,15 @@ def test_a_certificate_is_the_same_each_time_and_names_its_key_as_issuer() -> No
     assert other.issuer != parsed.issuer
 
 
-def test_an_anchor_has_the_issuers_name_and_the_ledgers_key() -> None:
+def test_trust_anchor_matches_issuer_name_and_key() -> None:
     trusted = x509.load_pem_x509_certificate(create_trust_anchor(tls_key("a")))
     own = x509.load_pem_x509_certificate(create_certificate(tls_seed("a"))[0])
     assert trusted.subject == trusted.issuer == own.issuer
     assert trusted.public_key() == own.public_key()
 
 
-@on_the_products_loop
-async def test_a_key_is_learnt_from_a_connection_of_the_loop() -> None:
+@async_test
+async def test_peer_key_is_available_on_event_loop_connection() -> None:
     learnt: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
     async def accepted(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

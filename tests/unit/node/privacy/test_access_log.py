@@ -1,4 +1,4 @@
-"""`node.privacy.access_log`: deferred uses stay hidden until this node's own clock says otherwise."""
+"""`node.privacy.access_log`: deferred entries are disclosed by the node's own clock."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -14,7 +14,7 @@ DAY_MS = 24 * 3_600_000
 SECRET = ConsumerEntry(bytes(32), b"", "A-17", b"", "app", "app", b"", b"", ())
 
 
-def test_a_leader_that_dates_its_blocks_too_late_discloses_no_deferred_use(
+def test_future_block_timestamps_do_not_disclose_deferred_access(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     own, ledgers = (
@@ -37,7 +37,7 @@ def test_a_leader_that_dates_its_blocks_too_late_discloses_no_deferred_use(
     vault: Any = SimpleNamespace(get=lambda _: SECRET)
     here: Any = SimpleNamespace(_node=node, _vault=vault)
     assert AccessLogService.get_details(here, [bytes(32)], frozenset({"Ada"})) == [None]
-    assert UsageIndexer.settled_ms(here) == DAY_MS, "no index goes further"
+    assert UsageIndexer.settled_ms(here) == DAY_MS, "indexing stops at the local clock"
     own.now_ms = lambda: 2 * DAY_MS
     assert AccessLogService.get_details(here, [bytes(32)], frozenset({"Ada"})) == [
         AccessDetails("A-17", False, False)

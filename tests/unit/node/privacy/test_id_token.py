@@ -1,4 +1,4 @@
-"""Sign-ins that a department takes, and false ones that it does not."""
+"""`node.privacy.id_token`: verification of data subjects' ID tokens."""
 
 import base64
 import hmac
@@ -28,11 +28,11 @@ from node.privacy.id_token import (
 )
 
 ADA = "SYN-0001"
-OTHER = ECKey.generate_key("P-256", {"kid": "ES256", "alg": "ES256"})
+OTHER_KEY = ECKey.generate_key("P-256", {"kid": "ES256", "alg": "ES256"})
 
 
-class Ledger:
-    """The state of a ledger that has these issuers."""
+class FakeLedger:
+    """A ledger state that lists the given issuers."""
 
     def __init__(self, *issuers: Issuer) -> None:
         self._value = encode(issuers)
@@ -41,33 +41,33 @@ class Ledger:
         return self._value if key == ISSUERS else None
 
 
-def taken(
+def verify(
     token: str, *, portal: str = id_tokens.PORTAL, issuer: Issuer | None = None
 ) -> VerifiedSubject:
-    ledger = Ledger(issuer or id_tokens.issuer())
+    ledger = FakeLedger(issuer or id_tokens.issuer())
     return verify_id_token(ledger, token, portal=portal, now_ms=time.time_ns() // 1_000_000)
 
 
 @pytest.mark.parametrize("algorithm", id_tokens.KEYS)
-def test_each_algorithm_of_an_issuer_counts(algorithm: str) -> None:
-    found = taken(id_tokens.token(ADA, algorithm=algorithm))
+def test_every_supported_algorithm_is_accepted(algorithm: str) -> None:
+    found = verify(id_tokens.token(ADA, algorithm=algorithm))
     assert (found.identifiers, found.represents_until_ms) == ((ADA,), None)
 
 
-def test_a_person_has_her_former_numbers_too() -> None:
-    assert taken(id_tokens.token([17, "B-4", 17])).identifiers == ("17", "B-4")
+def test_subject_may_have_several_identifiers() -> None:
+    assert verify(id_tokens.token([17, "B-4", 17])).identifiers == ("17", "B-4")
 
 
-def test_a_representative_sees_the_list_of_the_one_whom_she_represents() -> None:
+def test_representative_gets_identifiers_of_represented_person() -> None:
     now = int(time.time())
     until = now + 60
-    found = taken(id_tokens.token(ADA, represents={"number": "SYN-0003", "until": until}))
+    found = verify(id_tokens.token(ADA, represents={"number": "SYN-0003", "until": until}))
     assert (found.identifiers, found.represents_until_ms) == (("SYN-0003",), until * 1_000)
-    assert found.principal == taken(id_tokens.token(ADA)).principal
+    assert found.principal == verify(id_tokens.token(ADA)).principal
     assert found.expires_ms == until * 1_000
     longer = {"number": "SYN-0003", "until": until + 86_400}
     assert (
-        taken(id_tokens.token(ADA, auth_time=now, represents=longer)).expires_ms
+        verify(id_tokens.token(ADA, auth_time=now, represents=longer)).expires_ms
         == (now + 600) * 1_000
     )
 
@@ -82,7 +82,7 @@ def _without_signature(algorithm: str) -> str:
 
 
 def _by_hmac_with_the_public_key() -> str:
-    """The old trick: a checker that believes the head takes the public key as a shared secret."""
+    """Forge a token by algorithm confusion: HS256 with the public key as the shared secret."""
     parts = ({"alg": "HS256", "kid": "RS256"}, id_tokens.claims(ADA))
     text = ".".join(_encoded(json.dumps(each).encode()) for each in parts)
     secret = id_tokens.KEYS["RS256"].as_pem(private=False)
@@ -94,17 +94,20 @@ def _with_another_number() -> str:
     return f"{head}.{_encoded(json.dumps(id_tokens.claims('SYN-0003')).encode())}.{signature}"
 
 
-def _at(seconds: int) -> dict[str, Any]:
+def _time_claims(seconds: int) -> dict[str, Any]:
     then = int(time.time()) + seconds
     return {"iat": then, "auth_time": then, "exp": then + 300}
 
 
-FALSE: dict[str, tuple[Callable[[], str], str]] = {
+INVALID_TOKENS: dict[str, tuple[Callable[[], str], str]] = {
     "no signature": (lambda: _without_signature("none"), "sign-in-refused"),
     "no signature, in capitals": (lambda: _without_signature("NONE"), "sign-in-refused"),
     "an HMAC with the public key": (_by_hmac_with_the_public_key, "sign-in-refused"),
     "another number": (_with_another_number, "sign-in-refused"),
-    "another key with the same id": (lambda: id_tokens.token(ADA, key=OTHER), "sign-in-refused"),
+    "another key with the same id": (
+        lambda: id_tokens.token(ADA, key=OTHER_KEY),
+        "sign-in-refused",
+    ),
     "another issuer": (lambda: id_tokens.token(ADA, iss="https://evil.example"), "sign-in-refused"),
     "another portal": (lambda: id_tokens.token(ADA, aud="shop"), "sign-in-refused"),
     "several portals": (lambda: id_tokens.token(ADA, aud=["shop", "my-data"]), "sign-in-refused"),
@@ -121,36 +124,42 @@ FALSE: dict[str, tuple[Callable[[], str], str]] = {
         lambda: id_tokens.token(ADA, auth_time=int(time.time()) - 3_600),
         "sign-in-expired",
     ),
-    "a token that has ended": (lambda: id_tokens.token(ADA, **_at(-600)), "sign-in-expired"),
-    "a token of tomorrow": (lambda: id_tokens.token(ADA, **_at(86_400)), "sign-in-expired"),
+    "a token that has ended": (
+        lambda: id_tokens.token(ADA, **_time_claims(-600)),
+        "sign-in-expired",
+    ),
+    "a token of tomorrow": (
+        lambda: id_tokens.token(ADA, **_time_claims(86_400)),
+        "sign-in-expired",
+    ),
 }
 
 
-@pytest.mark.parametrize("name", FALSE)
-def test_a_false_sign_in_does_not_count(name: str) -> None:
-    make, code = FALSE[name]
+@pytest.mark.parametrize("name", INVALID_TOKENS)
+def test_invalid_token_is_rejected(name: str) -> None:
+    make, code = INVALID_TOKENS[name]
     with pytest.raises(SignInRefused) as refused:
-        taken(make())
+        verify(make())
     assert refused.value.code == code
 
 
-def test_a_sign_in_counts_no_more_once_the_issuers_keys_are_replaced() -> None:
+def test_token_is_rejected_after_issuer_key_rotation() -> None:
     old = id_tokens.token(ADA)
-    assert taken(old).identifiers == (ADA,)
-    for issuer in (id_tokens.issuer(OTHER), id_tokens.issuer(id_tokens.KEYS["RS256"])):
+    assert verify(old).identifiers == (ADA,)
+    for issuer in (id_tokens.issuer(OTHER_KEY), id_tokens.issuer(id_tokens.KEYS["RS256"])):
         with pytest.raises(SignInRefused, match="not signed by a current key"):
-            taken(old, issuer=issuer)
+            verify(old, issuer=issuer)
 
 
-def test_a_department_without_a_portal_gets_nothing() -> None:
+def test_token_is_rejected_for_department_without_portal() -> None:
     with pytest.raises(SignInRefused, match="for the portal of tax-office"):
-        taken(id_tokens.token(ADA), portal="tax-office")
+        verify(id_tokens.token(ADA), portal="tax-office")
 
 
 @given(st.text() | st.lists(st.text("abcAZ09-_="), min_size=2, max_size=5).map(".".join))
-def test_no_text_is_taken_for_a_sign_in(text: str) -> None:
+def test_arbitrary_string_is_rejected(text: str) -> None:
     with pytest.raises(SignInRefused):
-        taken(text)
+        verify(text)
 
 
 JSON = st.recursive(
@@ -162,15 +171,14 @@ NAMES = ("iss", "aud", "azp", "exp", "iat", "auth_time", "number", "represents")
 
 
 @given(st.dictionaries(st.sampled_from(NAMES), JSON, min_size=1))
-def test_whatever_an_issuer_signs_is_taken_or_refused(changes: dict[str, Any]) -> None:
-    """An issuer's key may sign odd claims. A person then has at least one identifier."""
+def test_arbitrary_signed_claims_are_rejected_or_yield_identifier(changes: dict[str, Any]) -> None:
     token = id_tokens.token(**{"number": ADA, "algorithm": "Ed25519"} | changes)
     with suppress(SignInRefused):
-        found = taken(token).identifiers
+        found = verify(token).identifiers
         assert found and all(found)
 
 
-def test_a_person_may_look_again_an_hour_after_her_first_look() -> None:
+def test_lookup_rate_limit_resets_one_hour_after_first_lookup() -> None:
     looks = LookupRateLimiter()
     assert [looks.acquire("ada", 5) for _ in range(LOOKUPS_MAX)] == [0] * LOOKUPS_MAX
     assert looks.acquire("ada", 1_005) == RATE_WINDOW_MS - 1_000
@@ -178,6 +186,6 @@ def test_a_person_may_look_again_an_hour_after_her_first_look() -> None:
     assert looks.acquire("ada", 5 + RATE_WINDOW_MS) == 0
 
 
-def test_a_token_is_as_long_as_a_request_can_carry() -> None:
+def test_oversized_token_is_rejected() -> None:
     with pytest.raises(SignInRefused, match="not an ID token"):
-        taken(id_tokens.token("SYN-" + "0" * id_token.ID_TOKEN_LENGTH_MAX))
+        verify(id_tokens.token("SYN-" + "0" * id_token.ID_TOKEN_LENGTH_MAX))

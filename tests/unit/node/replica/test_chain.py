@@ -1,4 +1,4 @@
-"""`node.replica.chain`: a store that is not this ledger's, and the time that stands still."""
+"""`node.replica.chain`: genesis mismatch, the ledger clock and dry runs."""
 
 from contextlib import closing
 from pathlib import Path
@@ -20,7 +20,7 @@ from node.storage.leveldb import LevelStore
 NOW_MS = 1_700_000_000_000
 
 
-def test_a_store_beside_another_genesis_does_not_cost_the_key(tmp_path: Path) -> None:
+def test_genesis_mismatch_is_reported_without_advising_new_keys(tmp_path: Path) -> None:
     with closing(LevelStore(tmp_path / "data")) as store:
         buffer = WriteBuffer(store, last_batch_number=0)
         nonces = NonceFilter(store, size_bytes=1024)
@@ -31,7 +31,7 @@ def test_a_store_beside_another_genesis_does_not_cost_the_key(tmp_path: Path) ->
     assert "right genesis file" in refused.value.remedy and "enrol" not in refused.value.remedy
 
 
-def test_the_ledgers_time_stands_still_until_the_clock_has_caught_up() -> None:
+def test_ledger_clock_pauses_until_system_clock_catches_up() -> None:
     clock, tip = SimpleNamespace(now_ms=lambda: NOW_MS), SimpleNamespace(time_ms=NOW_MS + 9)
     ledger = LedgerClock(cast("Any", clock), cast("Any", SimpleNamespace(tip=tip)))
     assert (ledger.now_ms(), ledger.ahead_ms) == (NOW_MS + 9, 9)
@@ -39,13 +39,13 @@ def test_the_ledgers_time_stands_still_until_the_clock_has_caught_up() -> None:
     assert (ledger.now_ms(), ledger.ahead_ms) == (NOW_MS, 0)
 
 
-def test_a_trial_leaves_no_trace_in_the_next_block(tmp_path: Path) -> None:
-    with closing(LedgerBuilder(tmp_path / "data")) as recorder:
-        consortium = recorder.consortium
-        assert isinstance(recorder.put(dataset(consortium, "health", "tried")), Accepted)
+def test_dry_run_does_not_affect_next_block(tmp_path: Path) -> None:
+    with closing(LedgerBuilder(tmp_path / "data")) as builder:
+        consortium = builder.consortium
+        assert isinstance(builder.put(dataset(consortium, "health", "tried")), Accepted)
         request = grant_request(consortium, "housing", "health", "tried")
-        assert recorder.replica.would_refuse(request) is None
+        assert builder.replica.would_refuse(request) is None
         body = GrantApprove(request.record_id, 1)
         approval = consortium.record("health", "grant.approve", body, created_ms=START_MS + 9_000)
-        refused = recorder.put(approval)
+        refused = builder.put(approval)
         assert isinstance(refused, Rejected) and refused.code == "unknown-grant"

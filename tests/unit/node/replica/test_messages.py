@@ -1,4 +1,4 @@
-"""`node.replica.messages`: limits that keep a message cheap to read."""
+"""`node.replica.messages`: limits that bound the cost of decoding a message."""
 
 import pytest
 
@@ -16,7 +16,7 @@ def blocks_of(record: bytes) -> bytes:
     return encode(CertifiedBlocks(0, (ServedBlock((record,), b""),), b"", (), ()))
 
 
-def test_nobody_sends_millions_of_empty_records() -> None:
+def test_record_below_minimum_size_is_malformed() -> None:
     PEER_MESSAGE.decode(blocks_of(bytes(RECORD_BYTES_MIN)))
     with pytest.raises(Malformed):
         PEER_MESSAGE.decode(blocks_of(bytes(RECORD_BYTES_MIN - 1)))

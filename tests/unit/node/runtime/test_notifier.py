@@ -1,4 +1,4 @@
-"""`node.runtime.notifier`: a waiter that is cancelled just as its record settles."""
+"""`node.runtime.notifier`: waiting for outcomes and certificates."""
 
 import asyncio
 from collections.abc import Callable
@@ -14,7 +14,7 @@ RECORD_ID = b"r" * 32
 Wait = asyncio.Task[object]
 
 
-async def _leaves_as_it_is_settled(leave: Callable[[Notifier, Wait], object]) -> object:
+async def _cancel_while_settling(leave: Callable[[Notifier, Wait], object]) -> object:
     events = Notifier(height=0, certified_height=0)
     waiting: Wait = asyncio.create_task(
         events.wait_for_outcomes([RECORD_ID], certified=True, timeout_s=60)
@@ -29,14 +29,14 @@ async def _leaves_as_it_is_settled(leave: Callable[[Notifier, Wait], object]) ->
 @pytest.mark.parametrize(
     "leave", [lambda _, waiting: waiting.cancel(), lambda events, _: events.stop()]
 )
-def test_a_record_is_settled_although_who_waited_has_just_left(
+def test_settling_tolerates_just_cancelled_waiter(
     leave: Callable[[Notifier, Wait], object],
 ) -> None:
-    outcome = asyncio.run(_leaves_as_it_is_settled(leave))
+    outcome = asyncio.run(_cancel_while_settling(leave))
     assert isinstance(outcome, asyncio.CancelledError) or outcome == [None]
 
 
-def test_who_waits_for_a_certificate_says_so() -> None:
+def test_waiting_for_certificate_triggers_on_wait_callback() -> None:
     async def waits() -> None:
         for certified in (False, True):
             asked: list[bool] = []
@@ -46,11 +46,11 @@ def test_who_waits_for_a_certificate_says_so() -> None:
             await asyncio.sleep(0)
             assert len(asked) == certified
             events.notify_executed(2)
-            assert len(asked) == 2 * certified  # it waits on, now for this block
+            assert len(asked) == 2 * certified  # still waiting, now for this block
             events.notify_certified(2)
             assert await waiting == 2
             events.notify_executed(3)
-            assert len(asked) == 2 * certified  # nobody waits
+            assert len(asked) == 2 * certified  # no waiters
             await heights.aclose()
 
     asyncio.run(waits())

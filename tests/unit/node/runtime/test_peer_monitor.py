@@ -1,4 +1,4 @@
-"""`node.runtime.peer_monitor`: alarms about peers and clocks stand while something is wrong."""
+"""`node.runtime.peer_monitor`: alarms about unreachable peers and clock skew."""
 
 from types import SimpleNamespace
 from typing import Any, cast
@@ -17,8 +17,8 @@ OWN, ONE, TWO = (name * 32 for name in (b"o", b"1", b"2"))
 NOW_MS = 1_700_000_000_000
 
 
-class Told:
-    """A watch over three nodes whose alarms a test reads; the ledger's newest block is recent."""
+class MonitorHarness:
+    """A peer monitor for three nodes, on a ledger whose newest block is recent."""
 
     def __init__(self) -> None:
         self.tip = SimpleNamespace(time_ms=NOW_MS - 5)
@@ -29,80 +29,82 @@ class Told:
         )
         self._alarms = Alarms()
         clock: Any = SimpleNamespace(now_ms=lambda: NOW_MS)
-        self.watch = PeerMonitor(self.replica, self._alarms, clock, clock_tolerance_ms=2_000)
+        self.monitor = PeerMonitor(self.replica, self._alarms, clock, clock_tolerance_ms=2_000)
         for peer in (ONE, TWO):
-            self.watch.on_connected(peer)
+            self.monitor.on_connected(peer)
 
-    def clocks(self, one_ms: int, two_ms: int) -> list[str]:
-        """The alarms after both peers told how far ahead they are."""
+    def report_clocks(self, one_ms: int, two_ms: int) -> list[str]:
+        """Report each peer's clock offset and return the active alarms."""
         for peer, ahead_ms in ((ONE, one_ms), (TWO, two_ms)):
-            self.watch.on_peer_time(peer, sent_ms=NOW_MS, peer_time_ms=NOW_MS + ahead_ms)
-        self.watch.check_clocks()
+            self.monitor.on_peer_time(peer, sent_ms=NOW_MS, peer_time_ms=NOW_MS + ahead_ms)
+        self.monitor.check_clocks()
         return self._alarms.messages
 
     @property
-    def texts(self) -> list[str]:
-        """What stands now."""
+    def alarms(self) -> list[str]:
+        """Messages of the active alarms."""
         return self._alarms.messages
 
 
-def test_a_clock_apart_is_named_and_this_nodes_own_if_it_is_the_odd_one() -> None:
-    told = Told()
-    assert told.clocks(0, 60_000) == [
+def test_clock_alarm_blames_peer_or_own_node_by_majority() -> None:
+    harness = MonitorHarness()
+    assert harness.report_clocks(0, 60_000) == [
         f"clock-skew: the clock of node {TWO.hex()} is 60.0 s ahead of this node's"
     ]
-    (own,) = told.clocks(-7_200_000, -7_200_000)
+    (own,) = harness.report_clocks(-7_200_000, -7_200_000)
     assert own.startswith("clock-wrong: this node's clock is 2.0 h ahead of those of most other")
-    told.watch.on_members_changed(cast("Any", {OWN, ONE}))
-    assert told.clocks(0, 0) == []
+    harness.monitor.on_members_changed(cast("Any", {OWN, ONE}))
+    assert harness.report_clocks(0, 0) == []
 
 
-def test_retired_nodes_do_not_count_among_the_clocks() -> None:
-    told = Told()
+def test_retired_nodes_are_excluded_from_clock_majority() -> None:
+    harness = MonitorHarness()
     left = tuple(name * 32 for name in (b"3", b"4"))
-    told.replica.members += left
-    assert "clock-wrong" not in "".join(told.clocks(-60_000, -60_000))
+    harness.replica.members += left
+    assert "clock-wrong" not in "".join(harness.report_clocks(-60_000, -60_000))
     for each in left:
         gone = NodeState("health", node_description("health"), 0, retired_height=5)
-        told.state[node_key(each)] = encode(gone)
-    assert "clock-wrong" in told.clocks(-60_000, -60_000)[-1]
+        harness.state[node_key(each)] = encode(gone)
+    assert "clock-wrong" in harness.report_clocks(-60_000, -60_000)[-1]
 
 
-def test_a_missing_peer_is_named_with_its_address_until_it_is_back() -> None:
-    told = Told()
+def test_unreachable_peer_alarm_shows_address_and_clears_on_reconnect() -> None:
+    harness = MonitorHarness()
     peer = Peer(ONE, bytes(32), "one.test:7400")
     for why in ("nothing answers there", "nobody listens there"):
-        told.watch.on_unreachable(peer, DialFailure(why, "Start it."))
-        assert told.texts == [
+        harness.monitor.on_unreachable(peer, DialFailure(why, "Start it."))
+        assert harness.alarms == [
             f"peer-unreachable: node {ONE.hex()} at one.test:7400 cannot be reached: {why}. "
             "Start it."
         ]
-    told.watch.on_connected(ONE)
-    assert told.texts == []
+    harness.monitor.on_connected(ONE)
+    assert harness.alarms == []
 
 
-def test_a_retired_node_is_not_missed() -> None:
-    told = Told()
+def test_retired_node_raises_no_unreachable_alarm() -> None:
+    harness = MonitorHarness()
     peer, away = (
         Peer(ONE, bytes(32), "one.test:7400"),
         DialFailure("nobody listens there", "Start it."),
     )
-    told.watch.on_unreachable(peer, away)
-    assert told.texts
+    harness.monitor.on_unreachable(peer, away)
+    assert harness.alarms
     retired = NodeState("health", node_description("health"), 0, retired_height=5)
-    told.state[node_key(ONE)] = encode(retired)
-    told.watch.on_members_changed({OWN, ONE, TWO})  # it may connect until it knows
-    assert told.texts == []
-    told.watch.on_unreachable(peer, away)
-    assert told.texts == [] and not told.watch.unreachable
+    harness.state[node_key(ONE)] = encode(retired)
+    harness.monitor.on_members_changed({OWN, ONE, TWO})  # it may connect until it learns of this
+    assert harness.alarms == []
+    harness.monitor.on_unreachable(peer, away)
+    assert harness.alarms == [] and not harness.monitor.unreachable
 
 
 @pytest.mark.parametrize("ahead_ms", [9_000, 90_000_000])
-def test_a_ledger_that_is_far_ahead_is_said_until_the_clock_has_caught_up(ahead_ms: int) -> None:
-    told = Told()
-    told.tip.time_ms = NOW_MS + ahead_ms
-    told.watch.check_clocks()
-    assert [text.partition(":")[0] for text in told.texts] == ["ledger-ahead"] * (ahead_ms > 10_000)
-    told.tip.time_ms = NOW_MS
-    told.watch.check_clocks()
-    assert told.texts == []
+def test_ledger_ahead_alarm_clears_when_clock_catches_up(ahead_ms: int) -> None:
+    harness = MonitorHarness()
+    harness.tip.time_ms = NOW_MS + ahead_ms
+    harness.monitor.check_clocks()
+    assert [text.partition(":")[0] for text in harness.alarms] == ["ledger-ahead"] * (
+        ahead_ms > 10_000
+    )
+    harness.tip.time_ms = NOW_MS
+    harness.monitor.check_clocks()
+    assert harness.alarms == []

@@ -14,14 +14,14 @@ TICK_S = 0.05
     ("rest", "passed", "given"),
     [
         (0, 1, 1),
-        (0, 0.95, 1),  # a timer may be a bit early
+        (0, 0.95, 1),  # a timer may fire slightly early
         (10, 11, 11),
         (10, 3.5, 3),
-        (0, 500, 2),  # the process stood still, and its leader may have spoken
+        (0, 500, 2),  # the process was paused and may have unread heartbeats
         (10, 500, 10),
     ],
 )
-def test_a_replica_gets_the_ticks_that_have_passed(rest: int, passed: float, given: int) -> None:
+def test_elapsed_time_is_converted_to_ticks(rest: int, passed: float, given: int) -> None:
     loop: Any = SimpleNamespace(time=lambda: 100.0)
     ticker = Ticker(loop, period_s=TICK_S, on_timer=lambda: None)
     loop.time = lambda: 100 + passed * TICK_S

@@ -1,4 +1,4 @@
-"""`node.server.reload`: an alarm about unusable files stands until they load."""
+"""`node.server.reload`: hot reload of the configuration, certificate and tokens."""
 
 import asyncio
 import errno
@@ -25,7 +25,7 @@ async def until(condition: Callable[[], bool]) -> None:
             await asyncio.sleep(0.01)
 
 
-def test_a_renewed_certificate_does_not_end_the_alarm_about_a_broken_configuration(
+def test_certificate_renewal_does_not_clear_config_alarm(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(node.server.reload, "CERTIFICATE_POLL_INTERVAL_S", 0.01)
@@ -34,11 +34,11 @@ def test_a_renewed_certificate_does_not_end_the_alarm_about_a_broken_configurati
     good = config.file.read_text()
     renewed, key = create_certificate(bytes([2]) * 32)
 
-    async def scene() -> None:
-        hang_up = asyncio.Event()
+    async def scenario() -> None:
+        sighup = asyncio.Event()
         async with (
             run_node(config) as department,
-            hot_reload(department, HttpCertificate(config), hang_up),
+            hot_reload(department, HttpCertificate(config), sighup),
         ):
 
             def alarms() -> int:
@@ -47,7 +47,7 @@ def test_a_renewed_certificate_does_not_end_the_alarm_about_a_broken_configurati
                 )
 
             config.file.write_text("no TOML")
-            hang_up.set()
+            sighup.set()
             await until(lambda: alarms() == 1)
             with capture_logs() as logs:
                 (folder / "apps.pem").write_bytes(renewed)
@@ -57,16 +57,14 @@ def test_a_renewed_certificate_does_not_end_the_alarm_about_a_broken_configurati
                 )
             assert alarms() == 1
             config.file.write_text(good)
-            hang_up.set()
+            sighup.set()
             await until(lambda: alarms() == 0)
 
-    event_loop.run(scene())
+    event_loop.run(scenario())
 
 
-def test_a_link_that_leads_to_another_file_is_followed_anew(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Tools that renew certificates write new files and then put a link to them in place."""
+def test_changed_symlink_is_resolved_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Certificate renewal tools write new files and then swap a symlink."""
     monkeypatch.setattr(node.server.reload, "CERTIFICATE_POLL_INTERVAL_S", 0.01)
     folder = bootstrap_single_node(tmp_path)
     write_tls_config(folder, *create_certificate(bytes([1]) * 32))
@@ -84,10 +82,10 @@ def test_a_link_that_leads_to_another_file_is_followed_anew(
     other = Tokens(tmp_path / "other.json")
     secret = other.add(name="other", role="app", expires_at_ms=5)
 
-    async def scene() -> None:
-        hang_up, certificate = asyncio.Event(), HttpCertificate(config)
+    async def scenario() -> None:
+        sighup, certificate = asyncio.Event(), HttpCertificate(config)
         first = certificate.context
-        async with run_node(config) as department, hot_reload(department, certificate, hang_up):
+        async with run_node(config) as department, hot_reload(department, certificate, sighup):
             assert department.tokens.find(secret) is None
             renew("tokens.json", (tmp_path / "other.json").read_bytes())
             assert department.tokens.find(secret) is not None
@@ -96,7 +94,7 @@ def test_a_link_that_leads_to_another_file_is_followed_anew(
             renew("apps.key", renewed[1])
             await until(lambda: certificate.context is not first)
             renew("node.toml", (folder / "node.toml").read_bytes() + b"reads_max = 7\n")
-            hang_up.set()
+            sighup.set()
             await until(lambda: department.node.config.http.reads_max == 7)
             later = tmp_path / "later"
             later.mkdir()
@@ -105,13 +103,13 @@ def test_a_link_that_leads_to_another_file_is_followed_anew(
                 (later / name).chmod(0o600)
             (folder / "link").symlink_to(later / "node.toml")
             (folder / "link").replace(folder / "node.toml")
-            hang_up.set()
+            sighup.set()
             await until(lambda: department.tokens.find(secret) is None)
 
-    event_loop.run(scene())
+    event_loop.run(scenario())
 
 
-def test_a_reload_that_failed_ends_no_later_one(
+def test_failed_reload_does_not_prevent_later_reloads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = load_config(bootstrap_single_node(tmp_path) / "node.toml")
@@ -124,41 +122,41 @@ def test_a_reload_that_failed_ends_no_later_one(
 
     monkeypatch.setattr(node.server.reload, "load_config", failing)
 
-    async def scene() -> None:
-        hang_up = asyncio.Event()
+    async def scenario() -> None:
+        sighup = asyncio.Event()
         async with (
             run_node(config) as department,
-            hot_reload(department, HttpCertificate(config), hang_up),
+            hot_reload(department, HttpCertificate(config), sighup),
         ):
             alarms = department.node.alarms
-            hang_up.set()
+            sighup.set()
             await until(lambda: alarms.codes == ["reload-failed"])
             assert "guest: denied; the previous configuration remains" in alarms.messages[0]
-            hang_up.set()
+            sighup.set()
             await until(lambda: not failures)
-            hang_up.set()
+            sighup.set()
             await until(lambda: not alarms.codes)
 
-    event_loop.run(scene())
+    event_loop.run(scenario())
 
 
-def test_each_reload_says_what_it_cannot_use_also_while_an_alarm_stands(tmp_path: Path) -> None:
+def test_every_failed_reload_is_logged_while_alarm_is_active(tmp_path: Path) -> None:
     config = load_config(bootstrap_single_node(tmp_path) / "node.toml")
 
-    async def scene() -> None:
-        hang_up = asyncio.Event()
+    async def scenario() -> None:
+        sighup = asyncio.Event()
 
-        async def told(mistake: str) -> None:
+        async def expect_logged(mistake: str) -> None:
             config.file.write_text(f"[{mistake}]\n")
             with capture_logs() as logs:
-                hang_up.set()
+                sighup.set()
                 await until(lambda: any(mistake in str(each) for each in logs))
 
         async with (
             run_node(config) as department,
-            hot_reload(department, HttpCertificate(config), hang_up),
+            hot_reload(department, HttpCertificate(config), sighup),
         ):
             for mistake in ("first", "second", "second"):
-                await told(mistake)
+                await expect_logged(mistake)
 
-    event_loop.run(scene())
+    event_loop.run(scenario())

@@ -1,4 +1,4 @@
-"""The checks of a running node's sources."""
+"""`node.server.source_monitor`: periodic checks of a running node's sources."""
 
 import asyncio
 import threading
@@ -12,7 +12,7 @@ from node.server import source_monitor
 from node.sources.base import Sources, SourceUnavailable
 
 
-class Failing:
+class FailingSource:
     """A source that cannot be opened."""
 
     def __init__(self, error: Exception) -> None:
@@ -27,13 +27,13 @@ class Failing:
         raise self.error
 
 
-def test_a_source_whose_check_crashes_or_hangs_holds_up_nothing_else(
+def test_crashing_or_hanging_source_check_blocks_nothing_else(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     alarms: list[str] = []
     sources = {
-        "first": Failing(RuntimeError("a driver's fault")),
-        "second": Failing(SourceUnavailable("it is down")),
+        "first": FailingSource(RuntimeError("driver error")),
+        "second": FailingSource(SourceUnavailable("it is down")),
     }
     service = SimpleNamespace(
         node=SimpleNamespace(
@@ -49,5 +49,5 @@ def test_a_source_whose_check_crashes_or_hangs_holds_up_nothing_else(
     )
     asyncio.run(source_monitor.SourceMonitor(cast("Any", service))._check_due_sources())
     assert alarms == ["second"]
-    for source in sources.values():  # the loop's own threads write to the vault
+    for source in sources.values():  # the default executor is needed for vault writes
         assert [name.partition("_")[0] for name in source.threads] == ["sample", "sample"]

@@ -1,4 +1,4 @@
-"""`node.server`: what keeps a node from serving is said before it starts, with what to do."""
+"""`node.server`: startup errors and readiness problems are reported with a remedy."""
 
 import asyncio
 import os
@@ -27,15 +27,15 @@ from node.tasks import health
 from node.tasks.state_sync import NO_SOURCE
 
 
-async def answers(config: Config, *paths: str) -> list[Any]:
-    """What a node with this configuration answers under each path."""
+async def get_responses(config: Config, *paths: str) -> list[Any]:
+    """Start a node and return its JSON response for each path."""
     async with run_node(config) as department:
         transport = httpx2.ASGITransport(make_app(department))
         async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
             return [(await client.get(path)).json() for path in paths]
 
 
-def test_a_certificate_and_another_ones_key_are_refused(tmp_path: Path) -> None:
+def test_mismatched_certificate_and_key_are_rejected(tmp_path: Path) -> None:
     certificate, _ = create_certificate(bytes(32))
     _, key = create_certificate(bytes([1]) * 32)
     with pytest.raises(ConfigInvalid, match="cannot be used") as refused:
@@ -43,7 +43,7 @@ def test_a_certificate_and_another_ones_key_are_refused(tmp_path: Path) -> None:
     assert "belong together" in refused.value.remedy
 
 
-def test_an_encrypted_key_is_refused_and_no_password_asked_for(tmp_path: Path) -> None:
+def test_encrypted_key_is_rejected_without_password_prompt(tmp_path: Path) -> None:
     certificate, _ = create_certificate(bytes(32))
     key = Ed25519PrivateKey.from_private_bytes(bytes(32)).private_bytes(
         serialization.Encoding.PEM,
@@ -54,7 +54,7 @@ def test_an_encrypted_key_is_refused_and_no_password_asked_for(tmp_path: Path) -
         event_loop.run(serve(write_tls_config(tmp_path, certificate, key)))
 
 
-def test_without_a_folder_for_temporary_files_a_node_does_not_start(
+def test_startup_fails_without_temporary_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = load_config(bootstrap_single_node(tmp_path) / "node.toml")
@@ -64,26 +64,26 @@ def test_without_a_folder_for_temporary_files_a_node_does_not_start(
 
     monkeypatch.setattr(tempfile, "gettempdir", none)
     with pytest.raises(Unavailable, match="temporary directory") as refused:
-        event_loop.run(answers(config))
+        event_loop.run(get_responses(config))
     assert "PrivateTmp=yes" in refused.value.remedy
 
 
-def test_a_signal_counts_also_while_a_node_begins_anew(
+def test_sigterm_is_handled_during_restart_for_state_sync(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def begin_anew(_: Node, *, tried: bool) -> str:
+    async def restart_once(_: Node, *, tried: bool) -> str:
         if tried:
             await asyncio.Event().wait()
         os.kill(os.getpid(), signal.SIGTERM)
         return NO_SOURCE
 
-    monkeypatch.setattr(node.server.main, "wait_for_snapshot_source", begin_anew)
+    monkeypatch.setattr(node.server.main, "wait_for_snapshot_source", restart_once)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with asyncio.timeout(60):
             await serve(load_config(bootstrap_single_node(tmp_path) / "node.toml"))
 
-    event_loop.run(scene())
+    event_loop.run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -93,11 +93,13 @@ def test_a_signal_counts_also_while_a_node_begins_anew(
         ("rolled-back", "concordat-node replace-identity"),
     ],
 )
-def test_a_spent_node_says_what_makes_a_new_one(tmp_path: Path, standing: str, way: str) -> None:
+def test_node_with_disabled_keys_explains_how_to_replace_it(
+    tmp_path: Path, standing: str, way: str
+) -> None:
     folder = bootstrap_single_node(tmp_path)
     mark_keys_disabled(folder / "keys", status=standing, detail="it was so decided")
     ready, refused = event_loop.run(
-        answers(load_config(folder / "node.toml"), "/readyz", "/v1/datasets")
+        get_responses(load_config(folder / "node.toml"), "/readyz", "/v1/datasets")
     )
     assert (
         ready["not_ready_reason"].count("concordat-node") == 1 and way in ready["not_ready_reason"]
@@ -105,7 +107,7 @@ def test_a_spent_node_says_what_makes_a_new_one(tmp_path: Path, standing: str, w
     assert way in refused["remedy"]
 
 
-def test_a_node_that_was_not_restarted_after_an_update_says_so(
+def test_version_check_warns_if_node_was_not_restarted_after_upgrade(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = load_config(bootstrap_single_node(tmp_path) / "node.toml")

@@ -1,9 +1,10 @@
-"""Each row that a source shows is found by each of its own values, whatever the column's type.
+"""Filter round trip: every row of a source can be found by each of its own values.
 
-One table per kind of source: a column of each common type, with awkward values. For each column and
-each field type, the column is read without conditions; either it is refused with its name, or each
-value is found by `=`, `in`, `<=` and `>=`, and the rows found are those that a plain filter keeps.
-Limits and windows count those rows alone. A condition on a refused column does not hide the fault.
+Each kind of source gets a table with one column per common type, filled with edge-case values. Each
+column is read without conditions as each field type. Either the read fails with an error that
+identifies the column, or filtering by each value with each operator returns the same rows as a
+reference filter. Limits and offsets count only matching rows. A condition on an invalid column must
+not hide the error.
 """
 
 import csv
@@ -35,7 +36,7 @@ from node.sources.sql import SqlSource
 
 TYPES = ("text", "integer", "decimal", "boolean", "date", "timestamp")
 OPERATORS: tuple[Operator, ...] = ("=", "in", "<=", ">=", "<", ">")
-MIDDLE: dict[str, Any] = {
+PIVOTS: dict[str, Any] = {
     "text": "M",
     "integer": 5,
     "decimal": "5",
@@ -43,7 +44,7 @@ MIDDLE: dict[str, Any] = {
     "date": "2000-01-01",
     "timestamp": "2000-01-01T00:00:00",
 }
-"""A value of each type. Every other value is below it, or it is not."""
+"""A pivot value per type, which splits all values into those below it and the rest."""
 
 TEXTS = [
     "",
@@ -76,8 +77,8 @@ TEXTS += [
 INTEGERS = ["0", "1", "-1", "37", "2147483647", "-32768"]
 DECIMALS = ["0", "0.1", "1.50", "-2.5", "12345678.91", "0.01", "100"]
 FLOATS = ["0", "0.1", "2.5", "-1e-7", "16777216", "3.3333333", "1e20", "1234567.9"]
-LAST = "9999-12-31 23:59:59"
-"""The end of a permission that never ends. In Tallinn, it is in the year 10000."""
+MAX_TIMESTAMP = "9999-12-31 23:59:59"
+"""The expiry of a permanent permit. In Tallinn time, it falls in the year 10000."""
 LARGEST = "1.7976931348623157e308"
 DAYS = ["2024-01-31", "1970-01-01", "9999-12-31", "1000-01-01"]
 TIMES = [
@@ -95,8 +96,8 @@ def read(source: Source, field: SourceField, query: Query, *, rows_max: int = 1_
     return [value for (value,) in found.rows]
 
 
-def hold(source: Source, *, in_depth: bool) -> None:
-    """Asserts it for each column: as the type it is described by, or in depth as every type."""
+def assert_round_trip(source: Source, *, in_depth: bool) -> None:
+    """Assert the round trip for each column as its own type, or as every type if `in_depth`."""
     counts: Counter[str] = Counter()
     for column in source.describe():
         for kind in TYPES if in_depth else (column.type or "text",):
@@ -107,11 +108,11 @@ def hold(source: Source, *, in_depth: bool) -> None:
                 reasons = ("published as", "ambiguous", "no one value")
                 assert column.name in fault and any(reason in fault for reason in reasons)
                 counts["refused"] += 1
-                assert one_half_is_refused(source, field), f"{source.name}: {field}"
+                assert partial_query_fails(source, field), f"{source.name}: {field}"
                 continue
             shown = read(source, field, Query())
             counts["shown"] += 1
-            counts["values"] += found_by_each(source, field, shown)
+            counts["values"] += assert_values_found(source, field, shown)
     source.close()
     values = counts["values"] // len(OPERATORS)
     print(
@@ -121,19 +122,19 @@ def hold(source: Source, *, in_depth: bool) -> None:
     assert counts["values"] > (400 if in_depth else 50)
 
 
-def one_half_is_refused(source: Source, field: SourceField) -> bool:
-    """Returns whether a column with an unfit value is refused if only a part of it is asked for."""
+def partial_query_fails(source: Source, field: SourceField) -> bool:
+    """Return whether an invalid column still fails when it is queried in two halves."""
     operators: tuple[Operator, ...] = ("=",) if field.type == "boolean" else ("<", ">=")
     try:
         for operator in operators:
-            read(source, field, Query((Condition(field, operator, MIDDLE[field.type]),)))
+            read(source, field, Query((Condition(field, operator, PIVOTS[field.type]),)))
     except (SourceMisbehaved, QueryRefused):
         return True
     return False
 
 
-def refused_whatever_is_asked(source: Source, field: SourceField, value: Any) -> None:
-    """Asserts that each condition is refused for the reason why the whole column is."""
+def assert_every_query_fails(source: Source, field: SourceField, value: Any) -> None:
+    """Assert that every condition fails with the same error as the unfiltered read."""
     with pytest.raises(SourceMisbehaved) as whole:
         read(source, field, Query())
     for operator in OPERATORS:
@@ -144,8 +145,8 @@ def refused_whatever_is_asked(source: Source, field: SourceField, value: Any) ->
     source.close()
 
 
-def found_by_each(source: Source, field: SourceField, shown: Sequence[Any]) -> int:
-    """Asserts that each value finds its rows with each operator; how many did."""
+def assert_values_found(source: Source, field: SourceField, shown: Sequence[Any]) -> int:
+    """Assert that each value finds its rows with each operator, and return the number of checks."""
     count = 0
     for value in {each for each in shown if each is not None}:
         for operator in OPERATORS:
@@ -154,31 +155,41 @@ def found_by_each(source: Source, field: SourceField, shown: Sequence[Any]) -> i
             found = read(source, field, query)
             case = f"{source.name}: {field.name} as {field.type} {operator} {value!r}"
             [(_, passes)] = checks_of(query)
-            kept = [each for each in shown if passes(each)]
-            assert Counter(found) == Counter(kept), case
+            matching = [each for each in shown if passes(each)]
+            assert Counter(found) == Counter(matching), case
             assert operator in "<>" or value in found, case
             if operator == ">=":
-                cut(source, field, query, kept, form=count // len(OPERATORS) % 3, case=case)
+                assert_limits(
+                    source, field, query, matching, variant=count // len(OPERATORS) % 3, case=case
+                )
             count += 1
     return count
 
 
-def cut(
-    source: Source, field: SourceField, query: Query, kept: Sequence[Any], *, form: int, case: str
+def assert_limits(
+    source: Source,
+    field: SourceField,
+    query: Query,
+    matching: Sequence[Any],
+    *,
+    variant: int,
+    case: str,
 ) -> None:
-    """Asserts that a limit (form 0), two windows (1) or `rows_max` (2) count what matches alone."""
-    half = len(kept) // 2
-    if form == 0:
+    """Assert that only matching rows count towards `limit` (variant 0), `offset` (1) or `rows_max`
+    (2).
+    """
+    half = len(matching) // 2
+    if variant == 0:
         found = read(source, field, replace(query, limit=half + 1))
-        assert len(found) == min(half + 1, len(kept)), f"{case}, limited"
-    elif form == 1:
+        assert len(found) == min(half + 1, len(matching)), f"{case}, limited"
+    elif variant == 1:
         found = read(source, field, replace(query, offset=0, limit=half or 1))
         found += read(source, field, replace(query, offset=half or 1))
-        assert Counter(found) == Counter(kept), f"{case}, in windows"
+        assert Counter(found) == Counter(matching), f"{case}, in windows"
     elif half:
-        too_many = f"more than {len(kept) - 1} rows|not be complete"
+        too_many = f"more than {len(matching) - 1} rows|not be complete"
         with pytest.raises((QueryRefused, SourceMisbehaved), match=too_many):
-            read(source, field, query, rows_max=len(kept) - 1)
+            read(source, field, query, rows_max=len(matching) - 1)
 
 
 DEPTHS = pytest.mark.parametrize(
@@ -186,8 +197,8 @@ DEPTHS = pytest.mark.parametrize(
 )
 
 
-def some(table: dict[str, list[Any]], in_depth: bool) -> dict[str, list[Any]]:
-    """All values of each column, or the first three."""
+def select_values(table: dict[str, list[Any]], in_depth: bool) -> dict[str, list[Any]]:
+    """Return all values of each column if `in_depth`, otherwise the first three."""
     return table if in_depth else {name: values[:3] for name, values in table.items()}
 
 
@@ -336,8 +347,8 @@ JSON = {
 }
 
 
-def fill(url: str, table: dict[str, list[Any]], *before: str) -> None:
-    """Makes a table with a column of each type, beside a key, and a row for each value."""
+def create_table(url: str, table: dict[str, list[Any]], *before: str) -> None:
+    """Create a table with a primary key, one column per type and one row per value."""
     driver = url.replace("postgresql:", "postgresql+psycopg:").replace("mariadb:", "mysql+pymysql:")
     engine = create_engine(driver)
     mark = "?" if url.startswith("sqlite") else "%s"
@@ -361,41 +372,43 @@ def test_postgresql() -> None:
         "CREATE DOMAIN amount AS numeric CHECK (value > 0)",
     )
     with postgres() as url:
-        fill(url, POSTGRES, *before)
-        hold(SqlSource("PostgreSQL", url=url, table="t"), in_depth=True)
+        create_table(url, POSTGRES, *before)
+        assert_round_trip(SqlSource("PostgreSQL", url=url, table="t"), in_depth=True)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["LATIN1", "WIN1257", "SQL_ASCII"])
-def test_postgresql_with_another_encoding_and_local_forms(encoding: str) -> None:
+def test_postgresql_with_other_encoding_and_locale_settings(encoding: str) -> None:
     local = ("datestyle = 'German, DMY'", "timezone = 'Europe/Tallinn'", "extra_float_digits = 0")
     table = {"text": ["a", "ä", "K"], "char(9)": ["K"], "real": FLOATS, "date": DAYS}
-    table["timestamptz"] = [f"{each}+00" for each in (*TIMES, LAST)]
+    table["timestamptz"] = [f"{each}+00" for each in (*TIMES, MAX_TIMESTAMP)]
     with postgres(encoding=encoding) as url:
-        fill(f"{url}?client_encoding=utf8", table, *(f"ALTER ROLE postgres SET {s}" for s in local))
-        hold(SqlSource(encoding, url=url, table="t"), in_depth=False)
+        create_table(
+            f"{url}?client_encoding=utf8", table, *(f"ALTER ROLE postgres SET {s}" for s in local)
+        )
+        assert_round_trip(SqlSource(encoding, url=url, table="t"), in_depth=False)
 
 
 @pytest.mark.slow
 def test_mariadb() -> None:
     with mariadb() as url:
-        fill(url, MARIADB, "SET time_zone = '+00:00'")
-        hold(SqlSource("MariaDB", url=url, table="t"), in_depth=True)
+        create_table(url, MARIADB, "SET time_zone = '+00:00'")
+        assert_round_trip(SqlSource("MariaDB", url=url, table="t"), in_depth=True)
 
 
 @DEPTHS
 def test_sqlite(tmp_path: Path, in_depth: bool) -> None:
     url = f"sqlite:///{tmp_path}/t.db"
-    fill(url, some(SQLITE, in_depth))
-    hold(SqlSource("SQLite", url=url, table="t"), in_depth=in_depth)
+    create_table(url, select_values(SQLITE, in_depth))
+    assert_round_trip(SqlSource("SQLite", url=url, table="t"), in_depth=in_depth)
 
 
 @pytest.mark.parametrize("encoding", ["UTF-16le", "UTF-16be"])
-def test_sqlite_with_another_encoding(tmp_path: Path, encoding: str) -> None:
+def test_sqlite_with_utf16_encoding(tmp_path: Path, encoding: str) -> None:
     url = f"sqlite:///{tmp_path}/t.db"
     texts = ["aas", "tamm", "Tamm", "Š", "š", "Аа", "\uffee", "\U0001f600", "z", "Õ"]
-    fill(url, {"TEXT": texts}, f"PRAGMA encoding = '{encoding}'")
-    hold(SqlSource("SQLite", url=url, table="t"), in_depth=False)
+    create_table(url, {"TEXT": texts}, f"PRAGMA encoding = '{encoding}'")
+    assert_round_trip(SqlSource("SQLite", url=url, table="t"), in_depth=False)
 
 
 @pytest.mark.parametrize(
@@ -414,7 +427,7 @@ def test_sqlite_with_another_encoding(tmp_path: Path, encoding: str) -> None:
         ("loose", "integer", 5),
     ],
 )
-def test_an_unfit_value_in_sqlite_is_refused_whatever_is_asked(
+def test_invalid_sqlite_value_fails_every_query(
     tmp_path: Path, columns: str, kind: str, value: Any
 ) -> None:
     view = columns if columns.startswith("SELECT") else "SELECT 1"
@@ -426,7 +439,7 @@ def test_an_unfit_value_in_sqlite_is_refused_whatever_is_asked(
         )
     table, column = ("v", "name") if view == columns else ("t", columns)
     source = SqlSource("SQLite", url=f"sqlite:///{tmp_path}/t.db", table=table)
-    refused_whatever_is_asked(source, SourceField(column, kind), value)
+    assert_every_query_fails(source, SourceField(column, kind), value)
 
 
 @pytest.mark.parametrize(
@@ -442,23 +455,23 @@ def test_an_unfit_value_in_sqlite_is_refused_whatever_is_asked(
         ("integer", ["5", "0x10"], 16, NO_NOTATIONS),
     ],
 )
-def test_an_unfit_value_in_csv_is_refused_whatever_is_asked(
+def test_invalid_csv_value_fails_every_query(
     tmp_path: Path, kind: str, cells: list[str], value: Any, notations: Notations
 ) -> None:
     (tmp_path / "t.csv").write_text("\n".join(["c;x", *(f"{cell};" for cell in cells), ""]))
     source = FileSource("CSV", path=tmp_path / "t.csv", file_format="csv", notations=notations)
-    refused_whatever_is_asked(source, SourceField("c", kind), value)
+    assert_every_query_fails(source, SourceField("c", kind), value)
 
 
 @DEPTHS
 def test_csv(tmp_path: Path, in_depth: bool) -> None:
-    table = some(CSV, in_depth)
+    table = select_values(CSV, in_depth)
     path = tmp_path / "t.csv"
     with path.open("w", newline="", encoding="utf-8") as file:
         writer = csv.writer(file)
         writer.writerow(table)
         writer.writerows(zip_longest(*table.values()))
-    hold(FileSource("CSV", path=path, file_format="csv"), in_depth=in_depth)
+    assert_round_trip(FileSource("CSV", path=path, file_format="csv"), in_depth=in_depth)
 
 
 @DEPTHS
@@ -467,16 +480,14 @@ def test_parquet(tmp_path: Path, in_depth: bool) -> None:
     with duckdb.connect() as connection:
         types = ", ".join(f"c{number} {kind}" for number, kind in enumerate(PARQUET))
         connection.execute(f"CREATE TABLE t ({types})")
-        for number, values in enumerate(some(PARQUET, in_depth).values()):
+        for number, values in enumerate(select_values(PARQUET, in_depth).values()):
             insert = f"INSERT INTO t (c{number}) VALUES (?)"
             connection.executemany(insert, [[value] for value in values])
         connection.execute(f"COPY t TO '{path}' (FORMAT parquet)")
-    hold(FileSource("Parquet", path=path, file_format="parquet"), in_depth=in_depth)
+    assert_round_trip(FileSource("Parquet", path=path, file_format="parquet"), in_depth=in_depth)
 
 
-def test_parquet_on_a_machine_in_another_time_zone(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_parquet_in_non_utc_time_zone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     connect = duckdb.connect
 
     def connect_in_tallinn(*arguments: Any, **options: Any) -> duckdb.DuckDBPyConnection:
@@ -487,7 +498,7 @@ def test_parquet_on_a_machine_in_another_time_zone(
     monkeypatch.setattr(duckdb, "connect", connect_in_tallinn)
     path = tmp_path / "t.parquet"
     with connect() as connection:
-        times = f"(VALUES (TIMESTAMPTZ '{LAST}+00'), ('{TIMES[0]}+00')) AS t(moment)"
+        times = f"(VALUES (TIMESTAMPTZ '{MAX_TIMESTAMP}+00'), ('{TIMES[0]}+00')) AS t(moment)"
         connection.execute(f"COPY (FROM {times}) TO '{path}' (FORMAT parquet)")
     source, field = (
         FileSource("Parquet", path=path, file_format="parquet"),
@@ -495,7 +506,7 @@ def test_parquet_on_a_machine_in_another_time_zone(
     )
     shown = read(source, field, Query())
     assert shown == ["9999-12-31T23:59:59+00:00", "2024-01-31T08:15:00+00:00"]
-    assert found_by_each(source, field, shown)
+    assert assert_values_found(source, field, shown)
 
 
 LOCAL: dict[str, tuple[list[str], list[Any], str]] = {
@@ -508,23 +519,22 @@ LOCAL: dict[str, tuple[list[str], list[Any], str]] = {
     "date": (["01/02/2024", "31.01.2024", "2024-03-04"], ["2024-02-01", "2024-01-31"], "dates"),
     "timestamp": (["01/02/2024 8:15", "2024-03-04T08:15:00"], ["2024-02-01T08:15:00"], "dates"),
 }
-"""Texts in local notation, by the type that they are published as; the values of some of them; and
-the setting that says so."""
+"""Per field type: strings in a local notation, some expected values, and the setting required."""
 
 
-def hold_in_local_notation(source: Source, unset: Source) -> None:
-    """Asserts that each value is found if the notation is configured, else refused with remedy."""
+def assert_local_notation(source: Source, unset: Source) -> None:
+    """Assert the round trip with the notation configured, and a remedy without it."""
     for name, (_, values, setting) in LOCAL.items():
         field = SourceField(name, name)
         shown = [each for each in read(source, field, Query()) if each is not None]
         assert set(values) <= set(shown)
-        assert found_by_each(source, field, shown)
+        assert assert_values_found(source, field, shown)
         assert setting in unset.sample([field])[name]
     source.close()
     unset.close()
 
 
-def test_local_notation_in_a_database(tmp_path: Path) -> None:
+def test_local_notation_in_database(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/t.db"
     with closing(sqlite3.connect(tmp_path / "t.db")) as connection:
         connection.execute('CREATE TABLE t ("decimal" TEXT, "integer" INTEGER, date, timestamp)')
@@ -532,16 +542,16 @@ def test_local_notation_in_a_database(tmp_path: Path) -> None:
         connection.executemany("INSERT INTO t VALUES (?, ?, ?, ?)", rows)
         connection.commit()
     source = SqlSource("SQLite", url=url, table="t", notations=Notations("comma", "day-first"))
-    hold_in_local_notation(source, SqlSource("SQLite", url=url, table="t"))
+    assert_local_notation(source, SqlSource("SQLite", url=url, table="t"))
 
 
 def test_local_notation_in_json() -> None:
-    with interface({name: list(map(json.dumps, each[0])) for name, each in LOCAL.items()}) as url:
+    with serve_api({name: list(map(json.dumps, each[0])) for name, each in LOCAL.items()}) as url:
         source = HttpSource("HTTP", url=url, notations=Notations("comma", "day-first"))
-        hold_in_local_notation(source, HttpSource("HTTP", url=url))
+        assert_local_notation(source, HttpSource("HTTP", url=url))
 
 
-def test_texts_in_parquet_tell_their_notation_as_those_in_csv_do(tmp_path: Path) -> None:
+def test_parquet_string_notation_is_detected_as_in_csv(tmp_path: Path) -> None:
     path = tmp_path / "t.parquet"
     with duckdb.connect() as connection:
         connection.execute("CREATE TABLE t (amount VARCHAR, price VARCHAR, exact DECIMAL(9, 3))")
@@ -558,8 +568,8 @@ PAGE_ROWS = 50
 
 
 @contextmanager
-def interface(table: dict[str, list[str]]) -> Iterator[str]:
-    """Answers with pages of the rows that have the very texts of the request's parameters."""
+def serve_api(table: dict[str, list[str]]) -> Iterator[str]:
+    """Serve a paginated API that filters rows by exact string match on the query parameters."""
     rows = [{name: value} for name, values in table.items() for value in values]
 
     def written(value: str) -> str:
@@ -605,20 +615,20 @@ def interface(table: dict[str, list[str]]) -> Iterator[str]:
 
 @DEPTHS
 def test_http(in_depth: bool) -> None:
-    with interface(some(JSON, in_depth)) as url:
-        hold(HttpSource("HTTP", url=url), in_depth=in_depth)
+    with serve_api(select_values(JSON, in_depth)) as url:
+        assert_round_trip(HttpSource("HTTP", url=url), in_depth=in_depth)
 
 
 @pytest.mark.parametrize(("name", "kind"), [("flag", "boolean"), ("number", "integer")])
-def test_http_with_values_that_are_written_otherwise(name: str, kind: str) -> None:
-    with interface({name: JSON[name]}) as url:
+def test_http_with_values_in_non_canonical_form(name: str, kind: str) -> None:
+    with serve_api({name: JSON[name]}) as url:
         source, field = HttpSource("HTTP", url=url), SourceField(name, kind)
-        assert found_by_each(source, field, read(source, field, Query()))
+        assert assert_values_found(source, field, read(source, field, Query()))
         source.close()
 
 
-def test_http_with_pages_that_are_alike() -> None:
-    with interface({"state": ['"open"'] * 3 * PAGE_ROWS}) as url:
+def test_http_with_identical_pages() -> None:
+    with serve_api({"state": ['"open"'] * 3 * PAGE_ROWS}) as url:
         source = HttpSource("HTTP", url=url)
         assert read(source, SourceField("state", "text"), Query()) == ["open"] * 3 * PAGE_ROWS
         source.close()

@@ -1,4 +1,4 @@
-"""`node.sources.coercion`: which texts are sent as one of those that a query names."""
+"""`node.sources.coercion`: Unicode variants that normalize to a queried string."""
 
 import unicodedata
 
@@ -7,7 +7,7 @@ import pytest
 from node.sources.coercion import VARIANT_CHARACTERS_MAX, VARIANTS_MAX, unicode_variants
 
 
-def test_all_spellings_of_a_short_text_are_found() -> None:
+def test_all_variants_of_short_string_are_generated() -> None:
     found, is_complete = unicode_variants(["Zo\u00eb K"])
     assert is_complete
     assert set(found) == {"Zo\u00eb K", "Zoe\u0308 K", "Zo\u00eb \u212a", "Zoe\u0308 \u212a"}
@@ -16,7 +16,7 @@ def test_all_spellings_of_a_short_text_are_found() -> None:
 @pytest.mark.parametrize(
     "texts", [["K" * 65_000], ["K" * 65_000 + "\u00eb"], ["\u00eb" * 60] * 1_000]
 )
-def test_long_texts_have_few_spellings_and_stay_among_them(texts: list[str]) -> None:
+def test_variants_of_long_strings_are_bounded_and_include_original(texts: list[str]) -> None:
     found, is_complete = unicode_variants(texts)
     assert not is_complete
     assert len(found) <= VARIANTS_MAX * len(texts)

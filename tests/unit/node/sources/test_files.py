@@ -1,4 +1,4 @@
-"""CSV and Parquet files as sources, and the query that every source answers."""
+"""`node.sources.files`: CSV and Parquet sources, and query parsing."""
 
 import json
 import tracemalloc
@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField, parse_query
 from node.sources.base import Notations, SourceMisbehaved, SourceUnavailable
 from node.sources.coercion import build_matchers as checks_of  # else pytest runs it
-from node.sources.files import FileSource, _push_down
+from node.sources.files import FileSource
 
 TEXT, NUMBER = SourceField("name", "text"), SourceField("age", "integer")
 AMOUNT, DAY = SourceField("amount", "decimal"), SourceField("day", "date")
@@ -62,7 +62,7 @@ def csv_source(folder: Path, content: str | bytes, **options: Any) -> FileSource
         ([], "object"),
     ],
 )
-def test_a_wrong_query_is_refused_with_a_hint(content: object, hint: str) -> None:
+def test_invalid_query_is_rejected_with_hint(content: object, hint: str) -> None:
     with pytest.raises(QueryRefused, match=hint):
         parsed(content)
 
@@ -77,29 +77,29 @@ def test_a_wrong_query_is_refused_with_a_hint(content: object, hint: str) -> Non
         ({"where": {"day": "31.12.2026"}}),
     ],
 )
-def test_a_value_outside_its_type_is_refused(content: object) -> None:
+def test_query_value_invalid_for_its_type_is_rejected(content: object) -> None:
     with pytest.raises(QueryRefused):
         parsed(content)
 
 
-def test_two_spellings_of_one_name_match() -> None:
+def test_canonically_equivalent_strings_match() -> None:
     [(_, passes)] = checks_of(parsed({"where": {"name": "e\u0301"}}))
     assert passes("\u00e9")
 
 
-def test_injected_text_is_only_a_value(tmp_path: Path) -> None:
+def test_sql_injection_is_treated_as_value(tmp_path: Path) -> None:
     source = csv_source(tmp_path, "name\nAnna\n' OR 1=1 --\n")
     assert read(source, TEXT, {"where": {"name": "' OR 1=1 --"}}) == ["' OR 1=1 --"]
 
 
-def test_more_rows_than_allowed_are_refused_whole(tmp_path: Path) -> None:
+def test_result_over_row_limit_is_rejected(tmp_path: Path) -> None:
     source = csv_source(tmp_path, "age\n1\n2\n3\n")
     with pytest.raises(QueryRefused, match="more than 2 rows"):
         read(source, NUMBER, {}, rows_max=2)
     assert read(source, NUMBER, {"limit": 2}, rows_max=2) == [1, 2]
 
 
-def test_more_bytes_than_allowed_are_refused(tmp_path: Path) -> None:
+def test_result_over_byte_limit_is_rejected(tmp_path: Path) -> None:
     source = csv_source(tmp_path, "name\n" + "x" * 50 + "\n")
     with pytest.raises(QueryRefused, match="more than 49 bytes"):
         source.read(
@@ -111,7 +111,7 @@ def test_more_bytes_than_allowed_are_refused(tmp_path: Path) -> None:
         )
 
 
-def test_another_encoding_delimiter_and_mapping_are_understood(tmp_path: Path) -> None:
+def test_encoding_delimiter_and_column_mapping_are_configurable(tmp_path: Path) -> None:
     content = "# export\nNAME;x\nZoë €;1\n".encode("iso-8859-15")
     source = csv_source(
         tmp_path,
@@ -125,22 +125,20 @@ def test_another_encoding_delimiter_and_mapping_are_understood(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("skip_lines", [0, 1])
-def test_a_file_in_another_encoding_than_declared_is_misbehaviour(
-    tmp_path: Path, skip_lines: int
-) -> None:
+def test_wrong_declared_encoding_is_reported(tmp_path: Path, skip_lines: int) -> None:
     content = ("x\n" * skip_lines + "name\nZoë\n").encode("iso-8859-15")
     with pytest.raises(SourceMisbehaved, match='specify its encoding, such as encoding = "cp1252"'):
         read(csv_source(tmp_path, content, skip_lines=skip_lines), TEXT, {})
 
 
-def test_a_missing_file_and_a_missing_column_are_told_apart(tmp_path: Path) -> None:
+def test_missing_file_and_missing_column_raise_different_errors(tmp_path: Path) -> None:
     with pytest.raises(SourceUnavailable):
         read(FileSource("gone", path=tmp_path / "gone.csv", file_format="csv"), TEXT, {})
     with pytest.raises(SourceMisbehaved):
         read(csv_source(tmp_path, "other\n1\n"), TEXT, {})
 
 
-def test_a_blank_line_is_no_row(tmp_path: Path) -> None:
+def test_blank_lines_are_skipped(tmp_path: Path) -> None:
     for content in ("name\na\n\nb\n\n", "name,age\na,1\n\nb,2\n\n"):
         assert read(csv_source(tmp_path, content), TEXT, {}) == ["a", "b"]
 
@@ -154,10 +152,10 @@ def test_a_blank_line_is_no_row(tmp_path: Path) -> None:
         ("\r\n", "\n", {"delimiter": "||"}),
     ],
 )
-def test_a_header_may_have_line_breaks_in_its_cells(
+def test_header_cells_may_contain_line_breaks(
     tmp_path: Path, end: str, inner: str, options: dict[str, Any]
 ) -> None:
-    """Excel writes others there than at the end of a row."""
+    """Excel uses different line endings inside cells and between rows."""
     lines = [f'"full{inner}name";age', "Anna;1", "Zoe;2", "Eva;old", ""]
     content = "a title\n" * options.get("skip_lines", 0) + end.join(lines)
     content = content.replace(";", options.get("delimiter", ";"))
@@ -170,35 +168,35 @@ def test_a_header_may_have_line_breaks_in_its_cells(
 
 
 @pytest.mark.parametrize("header", ['"a"b,name', 'name,"a ""b"""', '"a" ,"name"', 'a 5",name'])
-def test_a_quotation_mark_in_the_header_hides_no_row(tmp_path: Path, header: str) -> None:
+def test_quote_in_header_does_not_swallow_rows(tmp_path: Path, header: str) -> None:
     assert read(csv_source(tmp_path, f"{header}\nAnna,Anna\n"), TEXT, {}) == ["Anna"]
 
 
-def test_a_header_without_an_end_is_refused_and_not_repeated(tmp_path: Path) -> None:
+def test_unterminated_header_is_rejected_without_leaking_data(tmp_path: Path) -> None:
     with pytest.raises(SourceMisbehaved, match="in the header is not closed") as caught:
         read(csv_source(tmp_path, 'name,"age\nMueller,1\n'), TEXT, {})
     assert "Mueller" not in str(caught.value)
 
 
-def test_each_of_many_columns_has_its_own_type(tmp_path: Path) -> None:
+def test_types_of_many_columns_are_inferred_separately(tmp_path: Path) -> None:
     cells = ["a", "1", "1.5"] * 12
     header = ",".join(f"c{number}" for number in range(len(cells)))
     source = csv_source(tmp_path, f"{header}\n{','.join(cells)}\n")
     assert [column.type for column in source.describe()] == ["text", "integer", "decimal"] * 12
 
 
-def test_identifiers_of_eight_digits_are_described_as_no_dates(tmp_path: Path) -> None:
+def test_eight_digit_identifiers_are_not_inferred_as_dates(tmp_path: Path) -> None:
     source = csv_source(tmp_path, "id,day\n00006947,2024-01-31\n27082440,31.01.2024\n")
     assert [column.type for column in source.describe()] == ["text", "date"]
 
 
-def test_a_column_is_found_however_unicode_writes_its_name(tmp_path: Path) -> None:
+def test_column_names_are_unicode_normalized(tmp_path: Path) -> None:
     source = csv_source(tmp_path, "Stra\u00dfe,Ma\u0308r\na,b\n", columns={"name": "M\u00e4r"})
     assert read(source, TEXT, {}) == ["b"]
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_byte_order_mark_decides_on_the_encoding(tmp_path: Path, encoding: str) -> None:
+def test_byte_order_mark_overrides_declared_encoding(tmp_path: Path, encoding: str) -> None:
     for declared in ("utf-8", "cp1252"):
         source = csv_source(tmp_path, "name\nZoë\n".encode(encoding), encoding=declared)
         assert read(source, TEXT, {}) == ["Zoë"]
@@ -212,7 +210,9 @@ def test_a_byte_order_mark_decides_on_the_encoding(tmp_path: Path, encoding: str
         (b"sep=;\nname;age\n", "skip_lines = 1"),
     ],
 )
-def test_a_spreadsheets_own_forms_are_named(tmp_path: Path, content: bytes, hint: str) -> None:
+def test_spreadsheet_formats_are_rejected_with_hint(
+    tmp_path: Path, content: bytes, hint: str
+) -> None:
     with pytest.raises(SourceMisbehaved, match=hint):
         read(csv_source(tmp_path, content), TEXT, {})
 
@@ -225,7 +225,7 @@ INT96 = (
     b"05}fl4)OYLW`hLP0-^c&hkzRK*DoO`1xVR(6#S?aQC-l|#N@fluoX&O(1Ry&r`BbToC|0@E3^hBvpJ@mhN@SZfW3"
     b"{lK~F3`f2GwX;#kWHUL-qX(egz!&|IIz7&B{+)0("
 )
-"""A Parquet file with a time in the column `t`, written by Spark's default type, packed."""
+"""A compressed Parquet file whose column `t` has Spark's default timestamp type, INT96."""
 
 
 WIDE = (
@@ -233,12 +233,12 @@ WIDE = (
     b"Uz%5<$_3Q#rxODrf%?RlBxNLJ)EHz$`6N}@7$jlJM1eA5Az~qF9G)^jD;a?1*l4mzs)20<N-(K$h=nj{C=?_X"
     b"6_%!!=q48w=q45w<(Dgzr4|)u=I1FGnduqm8A{54oH_-F1Ax8&0F1CBlm"
 )
-"""A Parquet file with a decimal of 39 digits, packed; DuckDB cannot write one."""
+"""A compressed Parquet file with a 39-digit decimal, which DuckDB cannot write."""
 
 
 @pytest.mark.parametrize("cell", ["1.23457E+11", "1,23457E+11", "1E+12", "1.23456789012346E+17"])
 @pytest.mark.parametrize("field", [NUMBER, TEXT])
-def test_a_number_that_a_spreadsheet_rounded_is_refused_in_each_query(
+def test_number_rounded_by_spreadsheet_fails_every_query(
     tmp_path: Path, field: SourceField, cell: str
 ) -> None:
     source = csv_source(tmp_path, f"{field.name};x\n{cell};1\n")
@@ -251,7 +251,7 @@ def test_a_number_that_a_spreadsheet_rounded_is_refused_in_each_query(
                 read(source, field, query)
 
 
-def test_a_number_with_an_exponent_is_read_if_all_its_digits_are_there(tmp_path: Path) -> None:
+def test_exact_scientific_notation_is_accepted(tmp_path: Path) -> None:
     source = csv_source(tmp_path, "age\n1e+05\n1.23456789012E+11\n")
     assert read(source, NUMBER, {}) == [100_000, 123_456_789_012]
     source = csv_source(tmp_path, "name\nwine+12\n5E11\n+372 5551234\n")
@@ -259,9 +259,7 @@ def test_a_number_with_an_exponent_is_read_if_all_its_digits_are_there(tmp_path:
 
 
 @pytest.mark.parametrize("skip_lines", [0, 1])
-def test_a_new_export_in_utf_8_is_not_read_in_the_declared_encoding(
-    tmp_path: Path, skip_lines: int
-) -> None:
+def test_utf_8_content_overrides_declared_encoding(tmp_path: Path, skip_lines: int) -> None:
     content = "# export\n" * skip_lines + "name\nJõgeva\n"
     for encoding in ("cp1252", "utf-8", "cp1252"):
         source = csv_source(
@@ -277,7 +275,7 @@ def test_a_new_export_in_utf_8_is_not_read_in_the_declared_encoding(
         *(("euc_jp", "臓"), ("shift_jis", "ﾂｱ"), ("tis-620", "รถ")),
     ],
 )
-def test_a_text_that_is_also_utf_8_by_chance_is_read_in_the_declared_encoding(
+def test_accidentally_valid_utf_8_is_read_in_declared_encoding(
     tmp_path: Path, encoding: str, text: str
 ) -> None:
     content = f"id,amount,name\n1,100,{text}\n"
@@ -287,32 +285,32 @@ def test_a_text_that_is_also_utf_8_by_chance_is_read_in_the_declared_encoding(
         assert read(source, TEXT, {}) == [text]
 
 
-def test_a_row_of_empty_cells_is_no_row(tmp_path: Path) -> None:
+def test_rows_of_empty_cells_are_skipped(tmp_path: Path) -> None:
     source = csv_source(tmp_path, 'name;age\n;\nAnna;\n;\n"";""\n;5\n;old\n')
     assert read(source, TEXT, {}) == ["Anna", None, None]
     with pytest.raises(SourceMisbehaved, match="line 7 of the file"):
         read(source, NUMBER, {})
 
 
-def test_commas_in_a_header_separate_no_cells_if_blanks_follow_them(tmp_path: Path) -> None:
+def test_comma_followed_by_space_in_header_is_not_delimiter(tmp_path: Path) -> None:
     source = csv_source(tmp_path, "name;Sum, EUR\nAnna;2,50\n")
     assert read(source, TEXT, {}) == ["Anna"]
 
 
-def test_a_column_that_a_wrong_delimiter_hides_is_refused_with_the_setting(tmp_path: Path) -> None:
+def test_misdetected_delimiter_error_suggests_setting(tmp_path: Path) -> None:
     source = csv_source(tmp_path, "name;Sum, EUR, net\nAnna;2,50\n")
     with pytest.raises(SourceMisbehaved, match='set delimiter = ";"'):
         read(source, TEXT, {})
 
 
 @pytest.mark.parametrize("name", ["b[1].csv", "b*.csv", "b?.csv"])
-def test_a_files_name_is_no_pattern(tmp_path: Path, name: str) -> None:
+def test_file_name_is_not_treated_as_glob(tmp_path: Path, name: str) -> None:
     (tmp_path / "b1.csv").write_text("name\nZoe\n")
     (tmp_path / name).write_text("name\nAnna\n")
     assert read(FileSource("table", path=tmp_path / name, file_format="csv"), TEXT, {}) == ["Anna"]
 
 
-def test_a_parquet_column_may_have_the_name_of_duckdbs_row_numbers(tmp_path: Path) -> None:
+def test_parquet_column_may_be_named_file_row_number(tmp_path: Path) -> None:
     path = tmp_path / "table.parquet"
     with duckdb.connect() as connection:
         rows = "SELECT * FROM (VALUES (5, 'Anna'), (6, 'Zoe')) AS t(File_Row_Number, name)"
@@ -323,15 +321,7 @@ def test_a_parquet_column_may_have_the_name_of_duckdbs_row_numbers(tmp_path: Pat
         read(source, SourceField("name", "integer"), {})
 
 
-@pytest.mark.parametrize("operator", ["=", "<"])
-def test_only_texts_of_csv_files_are_searched_for_rounded_numbers(operator: Any) -> None:
-    for written, is_searched in ((None, False), ("point", True)):
-        test = _push_down(Condition(TEXT, operator, "Anna"), 0, "VARCHAR", written)
-        assert test is not None
-        assert ("contains" in test[0]) is is_searched
-
-
-def test_a_parquet_time_that_may_be_in_any_zone_is_refused(tmp_path: Path) -> None:
+def test_parquet_int96_timestamp_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "table.parquet"
     path.write_bytes(zlib.decompress(b85decode(INT96)))
     source = FileSource("table", path=path, file_format="parquet")
@@ -340,14 +330,14 @@ def test_a_parquet_time_that_may_be_in_any_zone_is_refused(tmp_path: Path) -> No
     assert [column.type for column in source.describe()] == ["integer", None]
 
 
-def test_a_decimal_that_would_be_rounded_is_refused(tmp_path: Path) -> None:
+def test_decimal_over_38_digits_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "table.parquet"
     path.write_bytes(zlib.decompress(b85decode(WIDE)))
     with pytest.raises(SourceMisbehaved, match="more than 38 digits"):
         read(FileSource("table", path=path, file_format="parquet"), AMOUNT, {})
 
 
-def test_a_folders_name_is_no_column_of_its_files(tmp_path: Path) -> None:
+def test_directory_name_is_not_treated_as_hive_partition(tmp_path: Path) -> None:
     folder = tmp_path / "age=2024"
     folder.mkdir()
     with duckdb.connect() as connection:
@@ -369,14 +359,12 @@ def test_a_folders_name_is_no_column_of_its_files(tmp_path: Path) -> None:
         (TEXT, '"open'),
     ],
 )
-def test_a_cell_that_is_not_of_its_type_is_misbehaviour(
-    tmp_path: Path, field: SourceField, cell: str
-) -> None:
+def test_cell_of_wrong_type_is_rejected(tmp_path: Path, field: SourceField, cell: str) -> None:
     with pytest.raises(SourceMisbehaved):
         read(csv_source(tmp_path, f"{field.name}\n{cell}\n"), field, {})
 
 
-def test_a_column_tells_how_its_numbers_are_written_or_is_refused(tmp_path: Path) -> None:
+def test_decimal_sign_is_detected_or_must_be_configured(tmp_path: Path) -> None:
     assert read(csv_source(tmp_path, "age;amount\n1;1.234\n2;0,5\n"), AMOUNT, {}) == ["1234", "0.5"]
     undecided = "amount\n" + '"1,234"\n'
     with pytest.raises(SourceMisbehaved, match="decimal_sign"):
@@ -386,7 +374,7 @@ def test_a_column_tells_how_its_numbers_are_written_or_is_refused(tmp_path: Path
         assert read(source, AMOUNT, {"where": {"amount": value}}) == [value]
 
 
-def test_a_column_tells_whether_the_day_comes_first_or_is_refused(tmp_path: Path) -> None:
+def test_date_order_is_detected_or_rejected_as_ambiguous(tmp_path: Path) -> None:
     days = ["2024-01-02", "2024-01-31"]
     assert read(csv_source(tmp_path, "day\n02/01/2024\n31/01/2024\n"), DAY, {}) == days
     assert read(csv_source(tmp_path, "day\n01/02/2024\n01/31/2024\n"), DAY, {}) == days
@@ -394,14 +382,14 @@ def test_a_column_tells_whether_the_day_comes_first_or_is_refused(tmp_path: Path
         read(csv_source(tmp_path, "day\n01/02/2024\n"), DAY, {})
 
 
-def test_a_fault_names_column_row_and_remedy_and_not_the_value(tmp_path: Path) -> None:
+def test_error_gives_column_line_and_remedy_but_not_value(tmp_path: Path) -> None:
     source = csv_source(tmp_path, "age,name\n1,a\nMueller,b\n")
     fault = source.sample([NUMBER, TEXT])
     assert fault.keys() == {"age"} and "Mueller" not in fault["age"]
     assert "line 3 of the file" in fault["age"] and "publish it as" in fault["age"]
 
 
-def test_a_place_is_the_line_that_an_editor_shows(tmp_path: Path) -> None:
+def test_error_reports_physical_line_number(tmp_path: Path) -> None:
     content = 'a title\nage;name\n1;"two\nlines"\n\nold;b\n'
     with pytest.raises(SourceMisbehaved, match="line 6 of the file"):
         read(csv_source(tmp_path, content, skip_lines=1), NUMBER, {})
@@ -417,7 +405,7 @@ def test_a_place_is_the_line_that_an_editor_shows(tmp_path: Path) -> None:
         ("Anna,1\nZoe,2,x\n", "line 2: 2 cells under 3 columns; if there are lines"),
     ],
 )
-def test_a_row_with_too_few_cells_is_refused_with_its_remedy(
+def test_row_with_too_few_cells_is_rejected_with_remedy(
     tmp_path: Path, rows: str, remedy: str
 ) -> None:
     end = "\r\n" if "\r\n" in rows else "\n"
@@ -425,8 +413,8 @@ def test_a_row_with_too_few_cells_is_refused_with_its_remedy(
         read(csv_source(tmp_path, f"name,age,b{end}{rows}"), TEXT, {})
 
 
-def test_a_row_behind_a_long_cell_is_named_by_its_number(tmp_path: Path) -> None:
-    """Python's reader of CSV refuses such a cell, so nobody counts the file's lines."""
+def test_error_after_very_long_cell_reports_row_number(tmp_path: Path) -> None:
+    """Python's CSV reader rejects such a cell, so the line number cannot be determined."""
     source = csv_source(tmp_path, f"age,name\n1,{'x' * 200_000}\nMueller,b\n")
     with pytest.raises(SourceMisbehaved, match="row 2 below the header"):
         read(source, NUMBER, {})
@@ -437,7 +425,7 @@ def test_decimals_are_compared_by_value(tmp_path: Path) -> None:
     assert read(source, AMOUNT, {"where": {"amount": {">": "10"}}}) == ["100"]
 
 
-def test_an_unfit_value_in_parquet_is_named_with_its_row(tmp_path: Path) -> None:
+def test_invalid_parquet_value_is_reported_with_row(tmp_path: Path) -> None:
     path = tmp_path / "table.parquet"
     with duckdb.connect() as connection:
         connection.execute(
@@ -447,7 +435,7 @@ def test_an_unfit_value_in_parquet_is_named_with_its_row(tmp_path: Path) -> None
         read(FileSource("table", path=path, file_format="parquet"), NUMBER, {})
 
 
-def test_a_moment_in_parquet_matches_its_iso_text(tmp_path: Path) -> None:
+def test_parquet_timestamp_matches_iso_string(tmp_path: Path) -> None:
     path = tmp_path / "table.parquet"
     with duckdb.connect() as connection:
         connection.execute(
@@ -463,7 +451,7 @@ def test_a_moment_in_parquet_matches_its_iso_text(tmp_path: Path) -> None:
     operator=st.sampled_from(["=", "<", "<=", ">", ">="]),
     wanted=st.integers(-50, 50),
 )
-def test_a_parquet_filter_keeps_what_a_plain_filter_keeps(
+def test_parquet_filter_agrees_with_reference_filter(
     tmp_path_factory: pytest.TempPathFactory, ages: list[int], operator: Any, wanted: int
 ) -> None:
     path = tmp_path_factory.mktemp("parquet") / "table.parquet"
@@ -483,21 +471,19 @@ def test_a_parquet_filter_keeps_what_a_plain_filter_keeps(
 @pytest.mark.parametrize(
     "preamble", ['"Report" of May\n', '"May,\r\nJune"\r\n', "\n", 'as of "May\n', '\ufeffa,"b\r']
 )
-def test_lines_above_the_header_are_skipped_whatever_stands_in_them(
-    tmp_path: Path, preamble: str, encoding: str
-) -> None:
+def test_skipped_lines_may_contain_anything(tmp_path: Path, preamble: str, encoding: str) -> None:
     lines = len(preamble.splitlines())
     content = f"{preamble}name,age\na,1\nb,2\n".encode(encoding)
     source = csv_source(tmp_path, content, skip_lines=lines, encoding=encoding)
     assert read(source, TEXT, {}) == ["a", "b"]
 
 
-def test_a_fault_names_the_line_of_the_whole_file(tmp_path: Path) -> None:
+def test_error_line_number_includes_skipped_lines(tmp_path: Path) -> None:
     with pytest.raises(SourceMisbehaved, match="line 5"):
         read(csv_source(tmp_path, '"x\ny"\nname\na\nb,c\n', skip_lines=2), TEXT, {})
 
 
-def test_few_large_texts_of_a_file_are_copied_at_once(tmp_path: Path) -> None:
+def test_large_strings_are_read_with_bounded_memory(tmp_path: Path) -> None:
     source = csv_source(tmp_path, "name\n" + ("x" * 1024 * 1024 + "\n") * 99)
     tracemalloc.start()
     try:
@@ -510,9 +496,7 @@ def test_few_large_texts_of_a_file_are_copied_at_once(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("encoding", ["utf-8", "cp1252"])
 @pytest.mark.parametrize("rows", [5, 2_000, 30_000])
-def test_a_file_that_changes_while_it_is_read_is_refused(
-    tmp_path: Path, rows: int, encoding: str
-) -> None:
+def test_file_modified_during_read_is_unavailable(tmp_path: Path, rows: int, encoding: str) -> None:
     content = "age\n" + "12345678\n" * 40_000
     source = csv_source(tmp_path, content, encoding=encoding)
     found = source.stream(
@@ -541,9 +525,7 @@ def test_a_file_that_changes_while_it_is_read_is_refused(
         (DAY, [*["2024-01-31"] * 9, "02/03/2024"]),
     ],
 )
-def test_a_column_that_can_be_read_in_two_ways_is_refused(
-    tmp_path: Path, field: SourceField, cells: list[str]
-) -> None:
+def test_ambiguous_column_is_rejected(tmp_path: Path, field: SourceField, cells: list[str]) -> None:
     content = "\n".join([f"{field.name};x", *(f"{cell};" for cell in cells), ""])
     for query in ({}, {"limit": 1}):
         with pytest.raises(SourceMisbehaved, match="is ambiguous"):
@@ -561,7 +543,7 @@ def test_a_column_that_can_be_read_in_two_ways_is_refused(
         (["1,00E+05", "1,234E+03"], ["100000", "1234"]),
     ],
 )
-def test_one_cell_that_can_be_read_in_one_way_decides_for_its_column(
+def test_one_unambiguous_cell_determines_column_notation(
     tmp_path: Path, cells: list[str], values: list[str]
 ) -> None:
     content = "\n".join(["amount;x", *(f"{cell};" for cell in cells), ""])
@@ -580,7 +562,7 @@ def test_one_cell_that_can_be_read_in_one_way_decides_for_its_column(
         (['12.345,"Mets, Anu"', '2.345,"1,234"'], AMOUNT, ["12.345", "2.345"]),
     ],
 )
-def test_a_point_in_a_file_with_commas_between_its_cells_may_mark_thousands(
+def test_point_in_comma_delimited_file_may_be_thousands_separator(
     tmp_path: Path, rows: list[str], field: SourceField, values: list[object] | None
 ) -> None:
     source = csv_source(tmp_path, "\n".join([f"{field.name},x", *rows, ""]))
@@ -591,7 +573,7 @@ def test_a_point_in_a_file_with_commas_between_its_cells_may_mark_thousands(
         assert read(source, field, {}) == values
 
 
-def test_a_comma_in_a_column_that_is_published_as_text_is_no_decimal_sign(tmp_path: Path) -> None:
+def test_comma_in_text_column_does_not_affect_decimal_sign(tmp_path: Path) -> None:
     source = csv_source(tmp_path, 'amount,name\n1.799,"2,4"\n1.689,3\n')
     for kind in ("text", "decimal", "text"):
         faults = source.sample([AMOUNT, SourceField("name", kind)])
@@ -600,10 +582,10 @@ def test_a_comma_in_a_column_that_is_published_as_text_is_no_decimal_sign(tmp_pa
     found = source.read(fields=[AMOUNT], query=query, rows_max=9, bytes_max=99, timeout_s=30)
     assert found.rows == (("1.799",), ("1.689",))
     with pytest.raises(SourceMisbehaved, match="ambiguous"):
-        read(source, AMOUNT, {})  # nobody knows what the other column has
+        read(source, AMOUNT, {})  # the other column's type is unknown here
 
 
-def test_a_new_file_is_not_read_as_its_predecessor_was_written(tmp_path: Path) -> None:
+def test_notation_is_detected_again_for_replaced_file(tmp_path: Path) -> None:
     source = csv_source(tmp_path, "amount;x\n1,5;\n2.000;\n", encoding="cp1252")
     assert read(source, AMOUNT, {}) == ["1.5", "2000"]
     (tmp_path / "new.csv").write_text("amount;x\n1.5;\n2.000;\n")
@@ -611,7 +593,7 @@ def test_a_new_file_is_not_read_as_its_predecessor_was_written(tmp_path: Path) -
     assert read(source, AMOUNT, {}) == ["1.5", "2.000"]
 
 
-def test_the_look_through_a_new_file_ends_whether_or_not_the_first_read_can_wait(
+def test_notation_detection_completes_despite_read_timeout(
     tmp_path: Path,
 ) -> None:
     source = csv_source(tmp_path, "amount;x\n" + "1.000;\n" * 200_000)

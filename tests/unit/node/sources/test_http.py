@@ -1,4 +1,4 @@
-"""A real HTTP server as a source, and sources from a configuration."""
+"""`node.sources.http` against a real HTTP server, and source configuration."""
 
 import gzip
 import json

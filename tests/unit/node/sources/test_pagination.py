@@ -1,4 +1,4 @@
-"""Signs of further pages, as many public interfaces write them."""
+"""`node.sources.pagination`: detecting the pagination conventions of common public APIs."""
 
 from typing import Any
 

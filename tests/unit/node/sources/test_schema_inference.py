@@ -1,6 +1,4 @@
-"""`node.sources.schema_inference`: what of a source a person may publish, without typing its
-columns.
-"""
+"""`node.sources.schema_inference`: drafting a dataset from a source's columns."""
 
 import sqlite3
 from contextlib import closing
@@ -22,7 +20,7 @@ CREATE TABLE people (
 """
 
 
-def people(folder: Path, columns: dict[str, str]) -> DatasetDraft:
+def draft_people_table(folder: Path, columns: dict[str, str]) -> DatasetDraft:
     with closing(sqlite3.connect(folder / "people.db")) as database, database:
         database.execute(TABLE)
         row = ("SYN-1", "Ada", "ada", "1990-01-31", 1200.5, 1, 2, b"\xff\xd8")
@@ -42,10 +40,10 @@ def people(folder: Path, columns: dict[str, str]) -> DatasetDraft:
         sources.close()
 
 
-def test_columns_become_fields_with_types_that_fit_and_the_rest_is_a_persons_to_decide(
+def test_draft_infers_fields_and_leaves_sharing_terms_unset(
     tmp_path: Path,
 ) -> None:
-    found = people(tmp_path, {"id_number": "ID_NO"})
+    found = draft_people_table(tmp_path, {"id_number": "ID_NO"})
     assert {each["name"]: each["type"] for each in found.offer["fields"]} == {
         "id_number": "text",
         "full_name": "text",
@@ -57,13 +55,13 @@ def test_columns_become_fields_with_types_that_fit_and_the_rest_is_a_persons_to_
     }
     assert found.columns == {"full_name": "Full Name", "full_name_2": "full-name"}
     [photo] = found.left_out
-    assert photo.startswith("photo (BLOB): ") and "row" in photo, "the reason and its place"
+    assert photo.startswith("photo (BLOB): ") and "row" in photo, "reason and location"
     undecided = ("classification", "sharing", "subject_field")
     assert all(found.offer[name] is None for name in undecided)
 
 
-def test_a_column_that_cannot_be_read_is_left_out_with_the_reason(tmp_path: Path) -> None:
-    """The question is also asked about a column whose name no field can have."""
+def test_unreadable_column_is_omitted_with_reason(tmp_path: Path) -> None:
+    """The reason is also given for a column whose name is not a valid field name."""
     content = "street;fee;Fee in €\nA;1,250;1.250\nB;2,500;2.500\n"
     (tmp_path / "fees.csv").write_text(content, encoding="utf-8")
     table = {"kind": "csv", "dataset": "fees", "path": "fees.csv"}
@@ -89,7 +87,7 @@ def test_a_column_that_cannot_be_read_is_left_out_with_the_reason(tmp_path: Path
         ("person,ID,name", {"person": "ID"}, {"person": 2, "name": 3}, ["person"]),
     ],
 )
-def test_each_field_of_a_draft_delivers_its_own_column(
+def test_each_draft_field_maps_to_its_own_column(
     tmp_path: Path,
     header: str,
     configured: dict[str, str],

@@ -1,4 +1,4 @@
-"""Real SQLite files and a real PostgreSQL as sources."""
+"""`node.sources.sql`, tested against real SQLite, PostgreSQL and MariaDB databases."""
 
 import json
 import re
@@ -46,9 +46,11 @@ def read(source: SqlSource, fields: list[SourceField], content: object, rows_max
     ).rows
 
 
-def fill(path: Path, rows: list[tuple[object, ...]], form: str = "name TEXT") -> None:
+def create_table(
+    path: Path, rows: list[tuple[object, ...]], name_column: str = "name TEXT"
+) -> None:
     with closing(sqlite3.connect(path)) as connection:
-        connection.execute(f"CREATE TABLE residents ({form}, age INTEGER, amount, day)")
+        connection.execute(f"CREATE TABLE residents ({name_column}, age INTEGER, amount, day)")
         connection.executemany("INSERT INTO residents VALUES (?, ?, ?, ?)", rows)
         connection.commit()
 
@@ -60,25 +62,25 @@ def sqlite_source(tmp_path: Path) -> Iterator[SqlSource]:
     source.close()
 
 
-def test_only_the_asked_columns_come_in_their_order(
+def test_only_requested_columns_are_returned_in_order(
     tmp_path: Path, sqlite_source: SqlSource
 ) -> None:
-    fill(tmp_path / "r.db", [("Zoe", 1, None, None), ("Anna", 2, None, None)])
+    create_table(tmp_path / "r.db", [("Zoe", 1, None, None), ("Anna", 2, None, None)])
     assert read(sqlite_source, [AGE, NAME], {}) == ((1, "Zoe"), (2, "Anna"))
     assert read(sqlite_source, [NAME], {"where": {"age": {"in": [2, 3]}}}) == (("Anna",),)
 
 
-def test_injected_text_is_only_a_value(tmp_path: Path, sqlite_source: SqlSource) -> None:
+def test_sql_injection_is_treated_as_value(tmp_path: Path, sqlite_source: SqlSource) -> None:
     attack = "x'; DROP TABLE residents; --"
-    fill(tmp_path / "r.db", [("Anna", 1, None, None), (attack, 2, None, None)])
+    create_table(tmp_path / "r.db", [("Anna", 1, None, None), (attack, 2, None, None)])
     assert read(sqlite_source, [AGE], {"where": {"name": attack}}) == ((2,),)
     assert len(read(sqlite_source, [AGE], {})) == 2
 
 
-def test_each_query_of_one_form_has_its_own_values(
+def test_queries_of_same_shape_bind_their_own_values(
     tmp_path: Path, sqlite_source: SqlSource
 ) -> None:
-    fill(tmp_path / "r.db", [("Anna", 1, None, None), ("Zoe", 2, None, None)])
+    create_table(tmp_path / "r.db", [("Anna", 1, None, None), ("Zoe", 2, None, None)])
     for name, age in (("Anna", 1), ("Zoe", 2)):
         assert read(sqlite_source, [AGE], {"where": {"name": name}}) == ((age,),)
     for ages in ([1], [1, 2], [2, 3, 4]):
@@ -86,17 +88,15 @@ def test_each_query_of_one_form_has_its_own_values(
         assert found == tuple((age,) for age in ages if age < 3)
 
 
-def test_more_rows_than_allowed_are_refused_whole(tmp_path: Path, sqlite_source: SqlSource) -> None:
-    fill(tmp_path / "r.db", [("x", age, None, None) for age in range(3)])
+def test_result_over_row_limit_is_rejected(tmp_path: Path, sqlite_source: SqlSource) -> None:
+    create_table(tmp_path / "r.db", [("x", age, None, None) for age in range(3)])
     with pytest.raises(QueryRefused, match="more than 2 rows"):
         read(sqlite_source, [AGE], {}, rows_max=2)
 
 
-def test_a_file_that_replaces_another_is_read_at_once(
-    tmp_path: Path, sqlite_source: SqlSource
-) -> None:
+def test_replaced_sqlite_file_is_read_immediately(tmp_path: Path, sqlite_source: SqlSource) -> None:
     for name in ("Anna", "Zoe"):
-        fill(tmp_path / "new.db", [(name, 1, None, None)])
+        create_table(tmp_path / "new.db", [(name, 1, None, None)])
         (tmp_path / "new.db").rename(tmp_path / "r.db")
         assert read(sqlite_source, [NAME], {}) == ((name,),)
     (tmp_path / "r.db").unlink()
@@ -104,19 +104,19 @@ def test_a_file_that_replaces_another_is_read_at_once(
         read(sqlite_source, [NAME], {})
 
 
-def test_a_file_that_is_overwritten_in_place_is_read_at_once(
+def test_sqlite_file_overwritten_in_place_is_read_immediately(
     tmp_path: Path, sqlite_source: SqlSource
 ) -> None:
-    """Both files have the same size and SQLite's own count of their changes is the same."""
+    """Both files have the same size and the same SQLite change counter."""
     for name in ("Anna", "Zoe"):
         (tmp_path / "new.db").unlink(missing_ok=True)
-        fill(tmp_path / "new.db", [(name, 1, None, None)])
+        create_table(tmp_path / "new.db", [(name, 1, None, None)])
         copyfile(tmp_path / "new.db", tmp_path / "r.db")
         assert read(sqlite_source, [NAME], {}) == ((name,),)
 
 
 @pytest.mark.parametrize("is_link", [False, True])
-def test_an_sqlite_file_stays_open_until_it_changes(
+def test_sqlite_file_stays_open_until_it_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_link: bool
 ) -> None:
     monkeypatch.setattr(dialects, "FILE_TIME_RESOLUTION_S", 0.0)
@@ -133,9 +133,9 @@ def test_an_sqlite_file_stays_open_until_it_changes(
         with closing(engine.raw_connection()) as connection, closing(connection.cursor()) as cursor:
             return [name for (name,) in cursor.execute("SELECT name FROM residents")]
 
-    fill(file, [("Anna", 1, None, None)])
+    create_table(file, [("Anna", 1, None, None)])
     assert (names(), names(), len(opened)) == (["Anna"], ["Anna"], 1)
-    fill(tmp_path / "new.db", [("Zoe", 1, None, None)])
+    create_table(tmp_path / "new.db", [("Zoe", 1, None, None)])
     before = file.stat().st_ctime_ns
     while file.stat().st_ctime_ns == before:
         copyfile(tmp_path / "new.db", file)
@@ -145,11 +145,12 @@ def test_an_sqlite_file_stays_open_until_it_changes(
         writer.execute("UPDATE residents SET name = 'Eva'")
         writer.commit()
         assert (names(), names(), len(opened)) == (["Eva"], ["Eva"], 4)
-    assert not (tmp_path / "r.db-wal").exists()  # the last program merges it, if it may write
+    # the last writable connection checkpoints and removes the WAL
+    assert not (tmp_path / "r.db-wal").exists()
     engine.dispose()
 
 
-def test_a_database_whose_hosts_are_all_down_is_unavailable() -> None:
+def test_database_with_all_hosts_down_is_unavailable() -> None:
     with closing(socket.socket()) as one, closing(socket.socket()) as other:
         for each in (one, other):
             each.bind(("127.0.0.1", 0))
@@ -159,7 +160,7 @@ def test_a_database_whose_hosts_are_all_down_is_unavailable() -> None:
             source.probe()
 
 
-def test_a_missing_file_is_unavailable_and_is_not_made(
+def test_missing_sqlite_file_is_unavailable_and_not_created(
     tmp_path: Path, sqlite_source: SqlSource
 ) -> None:
     with pytest.raises(SourceUnavailable):
@@ -167,10 +168,10 @@ def test_a_missing_file_is_unavailable_and_is_not_made(
     assert not (tmp_path / "r.db").exists()
 
 
-def test_a_missing_column_and_a_wrong_type_are_misbehaviour(
+def test_missing_column_and_wrong_type_are_rejected(
     tmp_path: Path, sqlite_source: SqlSource
 ) -> None:
-    fill(tmp_path / "r.db", [("x", "old", None, None)])
+    create_table(tmp_path / "r.db", [("x", "old", None, None)])
     with pytest.raises(SourceMisbehaved):
         read(sqlite_source, [AGE], {})
     with pytest.raises(SourceMisbehaved):
@@ -178,7 +179,7 @@ def test_a_missing_column_and_a_wrong_type_are_misbehaviour(
 
 
 @pytest.mark.parametrize("content", [{}, {"limit": 9}, {"where": {"name": {">=": "B"}}}])
-def test_an_unfit_value_is_named_with_its_rows_key_whatever_is_asked(
+def test_invalid_value_is_reported_with_row_key_for_any_query(
     tmp_path: Path, content: object
 ) -> None:
     with closing(sqlite3.connect(tmp_path / "r.db")) as connection:
@@ -204,53 +205,56 @@ def test_an_unfit_value_is_named_with_its_rows_key_whatever_is_asked(
                 found.value.public_detail,
                 source.sample(fields)["age"],
             ):
-                assert "7" not in shown and "Zoe" not in shown, "logs and others name no row"
+                assert "7" not in shown and "Zoe" not in shown, (
+                    "logs and peers must not see the row"
+                )
             if content == {}:
                 assert source.sample(fields, identify_rows=True)["age"].endswith(row)
 
 
-def test_a_drivers_text_about_data_is_in_no_log() -> None:
+def test_driver_error_text_with_data_is_not_exposed() -> None:
     class DataError(Exception):
-        """As PEP 249 names it for every driver."""
+        """PEP 249 gives this class the same name in every driver."""
 
     error = DataError("22018", "Conversion failed when converting the varchar value 'SYN-0001'")
     found = dialects.translate_error("residents", error)
     assert isinstance(found, SourceMisbehaved) and "SYN-0001" not in str(found)
 
 
-def test_a_database_that_sqlite_cannot_read_without_writing_is_refused_with_the_remedy() -> None:
-    """It is in WAL mode. The user of these tests may be able to write everywhere."""
+def test_wal_database_in_read_only_directory_is_rejected_with_remedy() -> None:
+    """The error is simulated, because the tests may run as a user who can write anywhere."""
     error = sqlite3.OperationalError("attempt to write a readonly database")
     error.sqlite_errorcode = sqlite3.SQLITE_READONLY_DIRECTORY
     found = dialects.translate_error("residents", error)
     assert isinstance(found, SourceBroken) and "PRAGMA journal_mode=DELETE" in str(found)
 
 
-def test_a_text_that_is_no_date_is_misbehaviour(tmp_path: Path, sqlite_source: SqlSource) -> None:
-    fill(tmp_path / "r.db", [("x", 1, None, "rubbish")])
+def test_invalid_date_string_is_rejected(tmp_path: Path, sqlite_source: SqlSource) -> None:
+    create_table(tmp_path / "r.db", [("x", 1, None, "rubbish")])
     with pytest.raises(SourceMisbehaved):
         read(sqlite_source, [DAY], {})
 
 
-def test_texts_are_decimals_as_programs_write_them(
+def test_decimal_strings_default_to_point_notation(
     tmp_path: Path, sqlite_source: SqlSource
 ) -> None:
-    fill(tmp_path / "r.db", [("Anna", 1, "59.437", None), ("Zoe", 2, "24.7", None)])
+    create_table(tmp_path / "r.db", [("Anna", 1, "59.437", None), ("Zoe", 2, "24.7", None)])
     assert read(sqlite_source, [AMOUNT], {}) == (("24.7",), ("59.437",))
     assert read(sqlite_source, [AMOUNT], {"where": {"amount": "59.437"}}) == (("59.437",),)
     with closing(sqlite3.connect(tmp_path / "r.db")) as connection:
         connection.execute("INSERT INTO residents VALUES ('Ove', 3, '12,5', NULL)")
         connection.commit()
     assert read(sqlite_source, [AMOUNT], {"where": {"name": "Anna"}}) == (("59.437",),)
-    for content in ({}, {"where": {"name": "Anna"}}):  # what was read once counts from then on
+    # a conflicting value, once seen, is remembered
+    for content in ({}, {"where": {"name": "Anna"}}):
         with pytest.raises(SourceMisbehaved, match="decimal_sign"):
             read(sqlite_source, [AMOUNT], content)
 
 
-def test_a_column_that_changes_to_local_notation_is_found_out_after_an_hour(
+def test_change_to_local_notation_is_detected_after_cache_expires(
     tmp_path: Path, sqlite_source: SqlSource, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    fill(tmp_path / "r.db", [("Anna", 1, "59.437", None), ("Zoe", 2, "1.5", None)])
+    create_table(tmp_path / "r.db", [("Anna", 1, "59.437", None), ("Zoe", 2, "1.5", None)])
     first = {"where": {"name": "Anna"}}
     assert read(sqlite_source, [AMOUNT], first) == (("59.437",),)
     with closing(sqlite3.connect(tmp_path / "r.db")) as connection:
@@ -263,10 +267,10 @@ def test_a_column_that_changes_to_local_notation_is_found_out_after_an_hour(
         read(sqlite_source, [AMOUNT], first)
 
 
-def test_a_column_in_local_notation_is_refused_until_it_is_configured(
+def test_local_notation_is_rejected_until_configured(
     tmp_path: Path, sqlite_source: SqlSource
 ) -> None:
-    fill(tmp_path / "r.db", [("Anna", 1, "1.234", None), ("Zoe", 2, "1.234,56", None)])
+    create_table(tmp_path / "r.db", [("Anna", 1, "1.234", None), ("Zoe", 2, "1.234,56", None)])
     for content in ({"where": {"name": "Anna"}}, {}, {"where": {"name": "Anna"}}):
         with pytest.raises(SourceMisbehaved, match="decimal_sign"):
             read(sqlite_source, [AMOUNT], content)
@@ -277,25 +281,25 @@ def test_a_column_in_local_notation_is_refused_until_it_is_configured(
     told.close()
 
 
-def test_times_with_and_without_a_zone_are_refused_together(
+def test_mixed_naive_and_aware_timestamps_are_rejected(
     tmp_path: Path, sqlite_source: SqlSource
 ) -> None:
     times = ["2024-01-31T08:15Z", None, "2024-01-31 08:15"]
-    fill(tmp_path / "r.db", [("x", age, None, time) for age, time in enumerate(times)])
+    create_table(tmp_path / "r.db", [("x", age, None, time) for age, time in enumerate(times)])
     moment = SourceField("day", "timestamp")
     assert read(sqlite_source, [moment], {"where": {"age": 0}}) == (("2024-01-31T08:15:00+00:00",),)
     with pytest.raises(SourceMisbehaved, match="day has times with and without a time zone.*row 3"):
         read(sqlite_source, [moment, AGE], {})
 
 
-def test_an_integer_with_a_point_may_be_thousands(tmp_path: Path, sqlite_source: SqlSource) -> None:
-    fill(tmp_path / "r.db", [("Anna", 1, "1.000", None)])
+def test_integer_with_point_is_ambiguous(tmp_path: Path, sqlite_source: SqlSource) -> None:
+    create_table(tmp_path / "r.db", [("Anna", 1, "1.000", None)])
     with pytest.raises(SourceMisbehaved, match="decimal_sign"):
         read(sqlite_source, [SourceField("amount", "integer")], {})
 
 
-def test_text_that_is_not_utf8_is_misbehaviour(tmp_path: Path, sqlite_source: SqlSource) -> None:
-    fill(tmp_path / "r.db", [("x", 1, None, None)])
+def test_invalid_utf8_is_rejected(tmp_path: Path, sqlite_source: SqlSource) -> None:
+    create_table(tmp_path / "r.db", [("x", 1, None, None)])
     with closing(sqlite3.connect(tmp_path / "r.db")) as connection:
         connection.execute("UPDATE residents SET name = CAST(x'ff' AS TEXT)")
         connection.commit()
@@ -303,20 +307,22 @@ def test_text_that_is_not_utf8_is_misbehaviour(tmp_path: Path, sqlite_source: Sq
         read(sqlite_source, [NAME], {})
 
 
-def test_an_equality_is_exact_under_any_collation(tmp_path: Path, sqlite_source: SqlSource) -> None:
-    fill(tmp_path / "r.db", [("Anna", 1, None, None)], form="name TEXT COLLATE NOCASE")
+def test_equality_is_exact_under_any_collation(tmp_path: Path, sqlite_source: SqlSource) -> None:
+    create_table(
+        tmp_path / "r.db", [("Anna", 1, None, None)], name_column="name TEXT COLLATE NOCASE"
+    )
     assert read(sqlite_source, [AGE], {"where": {"name": "ANNA"}}) == ()
 
 
 @pytest.mark.parametrize("where", [{"name": "n7"}, {"age": 7}, {"age": {"in": [7, 8]}}])
-def test_sqlite_finds_rows_by_an_index(
+def test_sqlite_query_uses_index(
     tmp_path: Path,
     sqlite_source: SqlSource,
     monkeypatch: pytest.MonkeyPatch,
     where: dict[str, object],
 ) -> None:
-    """Unfit values are looked for beside the requested ones, but not in every row."""
-    fill(tmp_path / "r.db", [(f"n{age}", age, None, None) for age in range(10)])
+    """The check for invalid values must not force a full table scan."""
+    create_table(tmp_path / "r.db", [(f"n{age}", age, None, None) for age in range(10)])
     asked = []
     executed = dialects.execute
     monkeypatch.setattr(dialects, "execute", lambda *how: asked.append(how) or executed(*how))
@@ -330,11 +336,11 @@ def test_sqlite_finds_rows_by_an_index(
     assert "SEARCH" in str(plan) and "SCAN" not in str(plan)
 
 
-def test_a_statement_gets_only_the_parameters_that_it_has(
+def test_statement_is_bound_only_with_its_own_parameters(
     tmp_path: Path, sqlite_source: SqlSource, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Oracle's driver refuses others."""
-    fill(tmp_path / "r.db", [("Anna", 1, None, None)])
+    """Oracle's driver rejects unused parameters."""
+    create_table(tmp_path / "r.db", [("Anna", 1, None, None)])
     asked = []
     executed = dialects.execute
     monkeypatch.setattr(dialects, "execute", lambda *how: asked.append(how) or executed(*how))
@@ -345,22 +351,22 @@ def test_a_statement_gets_only_the_parameters_that_it_has(
     assert len(asked) == 4
 
 
-OTHERS = {"mssql": mssql.dialect(), "oracle": oracle.dialect()}  # type: ignore[no-untyped-call]
+OTHER_DIALECTS = {"mssql": mssql.dialect(), "oracle": oracle.dialect()}  # type: ignore[no-untyped-call]
 
 
-@pytest.mark.parametrize("dialect", OTHERS)
-def test_other_databases_can_limit_rows_in_any_order(dialect: str) -> None:
+@pytest.mark.parametrize("dialect", OTHER_DIALECTS)
+def test_mssql_and_oracle_limit_rows_with_or_without_ordering(dialect: str) -> None:
     table = sqlalchemy.table("residents", sqlalchemy.column("age"))
     for order in (None, (), ("age",)):
         select = dialects.build_select(
             dialect, table, ("age",), {"age": "integer"}, [], order=order, is_limited=True
         )
-        compiled = select.compile(dialect=OTHERS[dialect])
+        compiled = select.compile(dialect=OTHER_DIALECTS[dialect])
         assert ("row_offset" in compiled.params) == (order is not None)
 
 
-@pytest.mark.parametrize("dialect", OTHERS)
-def test_other_databases_neither_compare_nor_sort_long_texts(dialect: str) -> None:
+@pytest.mark.parametrize("dialect", OTHER_DIALECTS)
+def test_mssql_and_oracle_neither_compare_nor_sort_long_text(dialect: str) -> None:
     kinds = {"age": dialects.classify_type(dialect, types.Integer())}
     kinds["name"] = dialects.classify_type(dialect, types.Text())
     assert dialects.FIELD_TYPES[kinds["name"]] == "text"
@@ -372,14 +378,16 @@ def test_other_databases_neither_compare_nor_sort_long_texts(dialect: str) -> No
             dialect, table, chosen, kinds, [], order=(), is_limited=False
         )
         assert (
-            str(select.compile(dialect=OTHERS[dialect])).partition("\nFROM residents")[2].strip()
+            str(select.compile(dialect=OTHER_DIALECTS[dialect]))
+            .partition("\nFROM residents")[2]
+            .strip()
             == order
         )
 
 
-@pytest.mark.parametrize("dialect", OTHERS)
-def test_other_databases_find_padded_texts_and_rounded_times(dialect: str) -> None:
-    """Oracle compares the blanks of char(n), and both may round the requested time."""
+@pytest.mark.parametrize("dialect", OTHER_DIALECTS)
+def test_mssql_and_oracle_match_padded_strings_and_rounded_times(dialect: str) -> None:
+    """Oracle compares the padding of char(n), and both may round the requested time."""
     for declared in (types.CHAR(5), types.NCHAR(5)):
         kind = dialects.classify_type(dialect, declared)
         test = dialects.push_down(dialect, Condition(NAME, "=", "AB"), "name", kind, "utf-8")
@@ -388,7 +396,7 @@ def test_other_databases_find_padded_texts_and_rounded_times(dialect: str) -> No
         select = dialects.build_select(
             dialect, table, ("name",), {"name": kind}, [test], order=None, is_limited=False
         )
-        assert "rtrim(residents.name) IN" in str(select.compile(dialect=OTHERS[dialect]))
+        assert "rtrim(residents.name) IN" in str(select.compile(dialect=OTHER_DIALECTS[dialect]))
     assert dialects.push_down(dialect, Condition(NAME, "=", ""), "name", "text", "utf-8") is None
     moment = datetime.fromisoformat("2024-01-31T08:15:00.123")
     condition = Condition(SourceField("at", "timestamp"), "=", moment.isoformat())
@@ -397,7 +405,7 @@ def test_other_databases_find_padded_texts_and_rounded_times(dialect: str) -> No
     assert test == ("at", "between", (moment - day, moment + day), False)
 
 
-def test_a_number_of_oracle_is_an_integer_only_without_decimals() -> None:
+def test_oracle_number_is_integer_only_with_zero_scale() -> None:
     for declared, kind in (
         (oracle.NUMBER(10, 0), "integer"),
         (oracle.NUMBER(10, 2), "decimal"),
@@ -413,11 +421,11 @@ def test_a_number_of_oracle_is_an_integer_only_without_decimals() -> None:
     least=st.integers(-9, 9),
     name=st.text("abAB'%_ä", max_size=3),
 )
-def test_a_filter_keeps_what_a_plain_filter_keeps(
+def test_filter_agrees_with_reference_filter(
     tmp_path_factory: pytest.TempPathFactory, rows: list[tuple[str, int]], least: int, name: str
 ) -> None:
     path = tmp_path_factory.mktemp("sqlite") / "r.db"
-    fill(path, [(*row, None, None) for row in rows])
+    create_table(path, [(*row, None, None) for row in rows])
     source = SqlSource("residents", url=f"sqlite:///{path}", table="residents")
     found = read(source, [NAME, AGE], {"where": {"age": {">=": least}, "name": {"<=": name}}})
     source.close()
@@ -439,7 +447,7 @@ def postgres() -> Iterator[str]:
 
 
 @pytest.mark.parametrize("kind", ["postgresql", "mysql"])
-def test_a_renewed_password_counts_from_the_next_connection(
+def test_rotated_password_is_used_for_next_connection(
     kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if kind == "mysql":
@@ -461,7 +469,7 @@ def test_a_renewed_password_counts_from_the_next_connection(
     assert used == ["new", "newer"]
 
 
-def test_no_address_of_a_database_takes_all_the_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connect_timeout_is_split_across_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
     asked = []
 
     def connect(**options: Any) -> object:
@@ -478,8 +486,8 @@ def test_no_address_of_a_database_takes_all_the_time(monkeypatch: pytest.MonkeyP
     assert asked == [(both, "192.0.2.1,192.0.2.2"), (both, "192.0.2.2,192.0.2.1")]
 
 
-def test_a_database_that_hangs_is_unavailable_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It would else keep the thread that reads, because it does not keep its own limits."""
+def test_hanging_postgres_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A hung server does not enforce its own timeouts and would block the reading thread."""
     monkeypatch.setattr(dialects._timeout_connection_class(), "response_timeout_s", 0.2)
     with databases.hanging_postgres() as url:
         source = SqlSource("residents", url=url, table="residents")
@@ -488,7 +496,7 @@ def test_a_database_that_hangs_is_unavailable_in_time(monkeypatch: pytest.Monkey
         source.close()
 
 
-def test_a_server_that_says_nothing_is_unavailable_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_silent_mysql_server_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     needs_package("pymysql")
     monkeypatch.setattr(dialects, "CONNECT_TIMEOUT_S", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -499,7 +507,7 @@ def test_a_server_that_says_nothing_is_unavailable_in_time(monkeypatch: pytest.M
         source.close()
 
 
-def test_postgres_answers_with_values_in_their_form(postgres: str) -> None:
+def test_postgres_returns_typed_values(postgres: str) -> None:
     source = SqlSource("residents", url=postgres, table="residents")
     try:
         rows = read(source, FIELDS, {"where": {"age": {"<": 2}, "name": "Anna"}})
@@ -518,7 +526,7 @@ def test_postgres_answers_with_values_in_their_form(postgres: str) -> None:
         source.close()
 
 
-def test_postgres_sends_few_large_texts_at_once(postgres: str) -> None:
+def test_postgres_reads_large_strings_with_bounded_memory(postgres: str) -> None:
     engine = create_engine(postgres.replace("postgresql:", "postgresql+psycopg:"))
     with engine.begin() as connection:
         connection.exec_driver_sql(
@@ -536,7 +544,7 @@ def test_postgres_sends_few_large_texts_at_once(postgres: str) -> None:
 
 
 @pytest.mark.parametrize("rows", [0, 1, 15, 16, 17, 48, 5_000])
-def test_postgres_sends_each_row_once_whatever_their_sizes(postgres: str, rows: int) -> None:
+def test_postgres_streams_each_row_once_regardless_of_size(postgres: str, rows: int) -> None:
     engine = create_engine(postgres.replace("postgresql:", "postgresql+psycopg:"))
     with engine.begin() as connection:
         connection.exec_driver_sql(
@@ -552,7 +560,7 @@ def test_postgres_sends_each_row_once_whatever_their_sizes(postgres: str, rows: 
     assert lengths == [(n, 200_000 if n % 1500 < 30 else 1) for n in range(1, rows + 1)]
 
 
-def test_the_last_moment_is_readable_east_of_greenwich(postgres: str) -> None:
+def test_maximum_timestamp_is_readable_east_of_utc(postgres: str) -> None:
     engine = create_engine(postgres.replace("postgresql:", "postgresql+psycopg:"))
     with engine.begin() as connection:
         connection.exec_driver_sql(
@@ -569,7 +577,7 @@ def test_the_last_moment_is_readable_east_of_greenwich(postgres: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ["postgresql", "mariadb"])
-def test_days_that_a_view_makes_are_those_of_the_database(postgres: str, kind: str) -> None:
+def test_view_dates_use_database_time_zone(postgres: str, kind: str) -> None:
     moment, day = SourceField("moment", "timestamp"), SourceField("day", "date")
     with nullcontext(postgres) if kind == "postgresql" else databases.mariadb() as url:
         driver = url.replace("postgresql:", "postgresql+psycopg:")
@@ -597,7 +605,7 @@ def test_days_that_a_view_makes_are_those_of_the_database(postgres: str, kind: s
                 assert rows == (("2026-01-01T20:30:00.250000+00:00", "2026-01-02"),)
 
 
-def test_an_unfit_row_is_named_by_its_number_if_its_key_may_not_be_read(postgres: str) -> None:
+def test_invalid_row_is_reported_without_key_if_key_is_unreadable(postgres: str) -> None:
     engine = create_engine(postgres.replace("postgresql:", "postgresql+psycopg:"))
     with engine.begin() as connection:
         connection.exec_driver_sql(
@@ -616,7 +624,7 @@ def test_an_unfit_row_is_named_by_its_number_if_its_key_may_not_be_read(postgres
         assert found.value.row == row
 
 
-def test_a_probe_of_postgres_wants_the_configured_columns(postgres: str) -> None:
+def test_postgres_probe_requires_configured_columns(postgres: str) -> None:
     for column, is_there in (("age", True), ("AGE%", False)):
         source = SqlSource("residents", url=postgres, table="residents", columns={"a": column})
         with nullcontext() if is_there else pytest.raises(SourceMisbehaved, match="no column AGE%"):
@@ -636,18 +644,18 @@ def test_postgres_filters_by_decimals_and_dates(postgres: str, where: dict[str, 
 
 
 @pytest.mark.parametrize("name", ["ten#1.db", "ten%41.db", "ten?.db", "100%.db"])
-def test_a_file_is_found_whatever_its_name(tmp_path: Path, name: str) -> None:
-    fill(tmp_path / name, [("Ann", 40, None, None)])
+def test_sqlite_file_name_may_contain_url_characters(tmp_path: Path, name: str) -> None:
+    create_table(tmp_path / name, [("Ann", 40, None, None)])
     source = SqlSource("residents", url=f"sqlite:///{tmp_path}/{quote(name)}", table="residents")
     assert read(source, [NAME], {}) == (("Ann",),)
     source.close()
     assert [path.name for path in tmp_path.iterdir()] == [name]
 
 
-def test_a_file_beside_the_configuration_is_found_whatever_the_folders_name(tmp_path: Path) -> None:
+def test_config_directory_name_may_contain_url_characters(tmp_path: Path) -> None:
     base = tmp_path / "a%20b?#c"
     base.mkdir()
-    fill(base / "ten#1.db", [("Ann", 40, None, None)])
+    create_table(base / "ten#1.db", [("Ann", 40, None, None)])
     table = {"kind": "sql", "dataset": "d", "url": "sqlite:///ten#1.db", "table": "residents"}
     sources = load_sources({"residents": table}, base)
     for _, source in sources:
@@ -656,7 +664,7 @@ def test_a_file_beside_the_configuration_is_found_whatever_the_folders_name(tmp_
     assert [path.name for path in base.iterdir()] == ["ten#1.db"]
 
 
-def test_mariadb_is_read_with_rights_on_some_columns_alone() -> None:
+def test_mariadb_is_readable_with_column_level_privileges() -> None:
     with databases.mariadb() as url:
         engine = create_engine(url.replace("mariadb:", "mysql+pymysql:"))
         with engine.begin() as connection:
@@ -678,8 +686,8 @@ def test_mariadb_is_read_with_rights_on_some_columns_alone() -> None:
 
 
 @pytest.mark.slow
-def test_a_view_that_fails_is_no_outage(tmp_path: Path, postgres: str) -> None:
-    """Its author has to correct it, so nobody should try again later."""
+def test_failing_view_is_not_reported_as_outage(tmp_path: Path, postgres: str) -> None:
+    """The view's author must fix it, so retrying is pointless."""
 
     def hold(url: str, *views: str) -> None:
         engine = create_engine(
@@ -704,8 +712,8 @@ def test_a_view_that_fails_is_no_outage(tmp_path: Path, postgres: str) -> None:
         hold(url, "CAST(0 AS unsigned) - age AS age", "(SELECT 1 UNION ALL SELECT 2) AS age")
 
 
-def test_two_fields_may_have_one_column(tmp_path: Path) -> None:
-    fill(tmp_path / "r.db", [("Anna", 1, None, None)])
+def test_two_fields_may_map_to_one_column(tmp_path: Path) -> None:
+    create_table(tmp_path / "r.db", [("Anna", 1, None, None)])
     url, columns = f"sqlite:///{tmp_path / 'r.db'}", {"called": "name"}
     source = SqlSource("residents", url=url, table="residents", columns=columns)
     assert read(source, [NAME, SourceField("called", "text")], {}) == (("Anna", "Anna"),)
@@ -713,7 +721,7 @@ def test_two_fields_may_have_one_column(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_read_that_took_too_long_does_not_end_the_next_one(tmp_path: Path) -> None:
+def test_timed_out_read_does_not_interrupt_next_read(tmp_path: Path) -> None:
     with closing(sqlite3.connect(tmp_path / "r.db")) as connection:
         for number in range(1_000):
             connection.execute(f"CREATE TABLE t{number} (age int)")
@@ -729,11 +737,11 @@ def test_a_read_that_took_too_long_does_not_end_the_next_one(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("content", [{}, {"offset": 0}, {"limit": 1}, {"offset": 19, "limit": 3}])
-def test_texts_in_a_column_of_integers_take_no_other_rows_place(
+def test_strings_in_integer_column_do_not_count_towards_limits(
     tmp_path: Path, sqlite_source: SqlSource, content: dict[str, int]
 ) -> None:
     ages = ["", 50] * 20
-    fill(tmp_path / "r.db", [("x", age, None, None) for age in ages])
+    create_table(tmp_path / "r.db", [("x", age, None, None) for age in ages])
     asked = {"where": {"age": {">=": 18}}, **content}
     first = content.get("offset", 0)
     wanted = ((50,),) * 20
@@ -744,7 +752,7 @@ def test_texts_in_a_column_of_integers_take_no_other_rows_place(
         assert len(read(sqlite_source, [AGE], {**asked, "offset": 0}, rows_max=10)) == 10
 
 
-def test_a_view_of_numbers_and_texts_is_searched_by_value(tmp_path: Path) -> None:
+def test_view_mixing_numbers_and_strings_is_filtered_numerically(tmp_path: Path) -> None:
     with closing(sqlite3.connect(tmp_path / "r.db")) as connection:
         connection.executescript(
             "CREATE TABLE a (age INTEGER); INSERT INTO a VALUES (5), (50);"
@@ -758,7 +766,7 @@ def test_a_view_of_numbers_and_texts_is_searched_by_value(tmp_path: Path) -> Non
     ):
         source.describe()
     with closing(SqlSource("both", url=url, table="both")) as source:
-        # SQLite up to 3.40 names the type of the first table, newer versions name none.
+        # SQLite up to 3.40 reports the first table's type; newer versions report none.
         assert [column.type for column in source.describe()] in (["integer"], [None])
         for condition, ages in (
             ({">=": 18}, [50, 50, 100]),

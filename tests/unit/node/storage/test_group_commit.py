@@ -9,57 +9,57 @@ import pytest
 from node.storage.group_commit import GroupCommitWriter
 
 
-class Writes:
-    """What was written, in order; the first write waits until it may."""
+class WriteRecorder:
+    """Records writes in order. Each write blocks until `proceed` is set."""
 
     def __init__(self, *, failing: bool = False) -> None:
         self.done: list[tuple[dict[bytes, bytes], list[bytes]]] = []
-        self.may = threading.Event()
-        self.began = threading.Event()
+        self.proceed = threading.Event()
+        self.started = threading.Event()
         self._failing = failing
 
     def write(self, puts: Mapping[bytes, bytes], deletes: Sequence[bytes]) -> None:
-        self.began.set()
-        self.may.wait(10)
+        self.started.set()
+        self.proceed.wait(10)
         if self._failing:
             raise OSError("the disk is full")
         self.done.append((dict(puts), list(deletes)))
 
 
-def test_entries_gather_while_a_write_is_under_way() -> None:
-    async def scene() -> None:
-        writes = Writes()
+def test_entries_are_grouped_while_write_is_in_progress() -> None:
+    async def scenario() -> None:
+        writes = WriteRecorder()
         writer = GroupCommitWriter(writes.write)
         first = writer.write({b"1": b""})
-        await asyncio.to_thread(writes.began.wait, 10)
+        await asyncio.to_thread(writes.started.wait, 10)
         others = [writer.write({b"2": b""}), writer.write({b"3": b""})]
         assert not first.done() and writes.done == []
-        writes.may.set()
+        writes.proceed.set()
         await asyncio.gather(first, *others)
         assert writes.done == [({b"1": b""}, []), ({b"2": b"", b"3": b""}, [])]
         await writer.write({b"4": b""})
         assert writes.done[2:] == [({b"4": b""}, [])]
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_whoever_stops_waiting_takes_no_entry_with_it() -> None:
-    async def scene() -> None:
-        writes = Writes()
+def test_cancelled_waiter_does_not_drop_its_entry() -> None:
+    async def scenario() -> None:
+        writes = WriteRecorder()
         writer = GroupCommitWriter(writes.write)
         gone, stays = writer.write({b"1": b""}), writer.write({b"2": b""})
         gone.cancel()
-        writes.may.set()
+        writes.proceed.set()
         await stays
         assert writes.done == [({b"1": b"", b"2": b""}, [])]
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_failed_write_fails_for_each_of_its_exchanges_and_the_next_goes_on() -> None:
-    async def scene() -> None:
-        writes = Writes(failing=True)
-        writes.may.set()
+def test_failed_write_fails_all_waiters_and_next_write_is_attempted() -> None:
+    async def scenario() -> None:
+        writes = WriteRecorder(failing=True)
+        writes.proceed.set()
         writer = GroupCommitWriter(writes.write)
         for kept in (writer.write({b"1": b""}), writer.write({b"2": b""})):
             with pytest.raises(OSError, match="full"):
@@ -67,13 +67,13 @@ def test_a_failed_write_fails_for_each_of_its_exchanges_and_the_next_goes_on() -
         with pytest.raises(OSError, match="full"):
             await writer.write({b"3": b""})
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_what_nobody_waits_for_goes_with_the_next_write_that_succeeds() -> None:
-    async def scene() -> None:
-        writes = Writes(failing=True)
-        writes.may.set()
+def test_deferred_changes_join_next_successful_write() -> None:
+    async def scenario() -> None:
+        writes = WriteRecorder(failing=True)
+        writes.proceed.set()
         writer = GroupCommitWriter(writes.write)
         writer.write_later({b"1": None})
         with pytest.raises(OSError, match="full"):
@@ -84,19 +84,19 @@ def test_what_nobody_waits_for_goes_with_the_next_write_that_succeeds() -> None:
         await writer.flush()
         assert writes.done == [({b"3": b""}, [b"1"]), ({}, [b"4"])]
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
-def test_a_later_deletion_counts_although_the_entry_still_waits() -> None:
-    async def scene() -> None:
-        writes = Writes()
+def test_later_deletion_overrides_pending_entry() -> None:
+    async def scenario() -> None:
+        writes = WriteRecorder()
         writer = GroupCommitWriter(writes.write)
         first = writer.write({b"1": b""})
-        await asyncio.to_thread(writes.began.wait, 10)
+        await asyncio.to_thread(writes.started.wait, 10)
         second = writer.write({b"2": b""})
         writer.write_later({b"2": None})
-        writes.may.set()
+        writes.proceed.set()
         await asyncio.gather(first, second)
         assert writes.done == [({b"1": b""}, []), ({}, [b"2"])]
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

@@ -1,4 +1,4 @@
-"""`node.storage.leveldb`: whole batches, one owner."""
+"""`node.storage.leveldb`: atomic batches, exclusive access and corruption."""
 
 import subprocess
 import sys
@@ -18,7 +18,7 @@ def batch(number: int, puts: dict[bytes, bytes], deletes: tuple[bytes, ...] = ()
     return Batch(number, puts, deletes, Watermark(number, 1, None, 0))
 
 
-def test_batches_are_all_or_nothing_and_come_back(tmp_path: Path) -> None:
+def test_batches_are_atomic_and_durable(tmp_path: Path) -> None:
     store = LevelStore(tmp_path / "data")
     store.write(batch(1, {b"a": b"1", b"b": b"2"}))
     snapshot = store.snapshot()
@@ -37,26 +37,26 @@ def test_batches_are_all_or_nothing_and_come_back(tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_store_has_one_owner(tmp_path: Path) -> None:
+def test_store_cannot_be_opened_twice(tmp_path: Path) -> None:
     store = LevelStore(tmp_path / "data")
     with pytest.raises(StoreInUse, match="another process"):
         LevelStore(tmp_path / "data")
     store.close()
 
 
-def test_a_store_whose_folder_was_removed_is_closed(tmp_path: Path) -> None:
+def test_store_closes_after_its_directory_is_removed(tmp_path: Path) -> None:
     store = LevelStore(tmp_path / "data")
     rmtree(tmp_path / "data")
     store.close()
 
 
-def test_a_place_that_cannot_be_opened_is_said(tmp_path: Path) -> None:
+def test_unusable_path_raises_unavailable(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(Unavailable):
         LevelStore(tmp_path / "file")
 
 
-def test_a_damaged_log_is_refused_not_repaired(tmp_path: Path) -> None:
+def test_corrupt_log_is_rejected_not_repaired(tmp_path: Path) -> None:
     store = LevelStore(tmp_path / "data")
     for number in range(1, 4):
         store.write(batch(number, {b"key": bytes(1_000)}))
@@ -69,7 +69,7 @@ def test_a_damaged_log_is_refused_not_repaired(tmp_path: Path) -> None:
         LevelStore(tmp_path / "data")
 
 
-READING = """
+READERS_SCRIPT = """
 import sys
 from pathlib import Path
 from threading import Barrier, Thread
@@ -104,7 +104,7 @@ store.close()
 """
 
 
-def test_a_store_that_closes_refuses_its_readers_and_does_not_crash(tmp_path: Path) -> None:
-    command = [sys.executable, "-c", READING, str(tmp_path / "data")]
+def test_closing_store_fails_concurrent_readers_without_crash(tmp_path: Path) -> None:
+    command = [sys.executable, "-c", READERS_SCRIPT, str(tmp_path / "data")]
     ended = subprocess.run(command, capture_output=True, text=True, check=False)
     assert (ended.returncode, ended.stdout.split()) == (0, ["refused"] * 3), ended.stderr

@@ -1,4 +1,4 @@
-"""`node.storage.torn_write`: a torn end is cut and kept, damage is refused (R43)."""
+"""`node.storage.torn_write`: a torn tail is truncated and saved; corruption is rejected (R43)."""
 
 import multiprocessing
 from collections.abc import Callable
@@ -18,7 +18,7 @@ from node.storage.torn_write import truncate_torn_writes
 
 PAGE = 4_096
 LARGE = 100_000
-"""Bytes of a value whose record reaches over several of a log's blocks of 32 KiB."""
+"""Size in bytes of a value whose record spans several 32 KiB log blocks."""
 
 
 def batch(number: int, size: int) -> Batch:
@@ -27,7 +27,7 @@ def batch(number: int, size: int) -> Batch:
 
 
 def closed_store(folder: Path, *sizes: int) -> tuple[Path, list[int]]:
-    """A store's log, and where each of its batches ends."""
+    """Write one batch per size, and return the log file and the end offset of each batch."""
     store = LevelStore(folder)
     log = next(folder.glob("*.log"))
     ends = [0]
@@ -38,8 +38,8 @@ def closed_store(folder: Path, *sizes: int) -> tuple[Path, list[int]]:
     return log, ends
 
 
-def reopened(folder: Path) -> int:
-    """How many batches are left."""
+def count_surviving_batches(folder: Path) -> int:
+    """Reopen the store and return the number of surviving batches."""
     store = LevelStore(folder)
     number = store.batch_number
     value = store.get(b"key")
@@ -48,7 +48,7 @@ def reopened(folder: Path) -> int:
     return number
 
 
-def test_a_whole_store_is_left_alone(tmp_path: Path) -> None:
+def test_intact_store_is_not_modified(tmp_path: Path) -> None:
     log, _ = closed_store(tmp_path / "data", 1_000, LARGE)
     before = {path.name: path.read_bytes() for path in (tmp_path / "data").iterdir()}
     assert truncate_torn_writes(tmp_path / "data") == []
@@ -58,10 +58,8 @@ def test_a_whole_store_is_left_alone(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("present", [0b00, 0b01, 0b10, 0b0110, 0b1010_1010, -1 << 1, -1 << 9])
-def test_whatever_pages_of_the_last_batch_are_missing_it_alone_is_gone(
-    tmp_path: Path, present: int
-) -> None:
-    """present: a bit for each page of the last batch, set if it reached the disk."""
+def test_missing_pages_of_last_batch_lose_only_that_batch(tmp_path: Path, present: int) -> None:
+    """`present` has one bit per page of the last batch, set if the page reached the disk."""
     log, ends = closed_store(tmp_path / "data", 1_000, 2_000, LARGE)
     content = bytearray(log.read_bytes())
     torn = bytes(content[ends[2] :])
@@ -70,21 +68,21 @@ def test_whatever_pages_of_the_last_batch_are_missing_it_alone_is_gone(
             stop = min(start + PAGE, ends[3])
             content[start:stop] = bytes(stop - start)
     log.write_bytes(content)
-    assert reopened(tmp_path / "data") == 2
+    assert count_surviving_batches(tmp_path / "data") == 2
     kept = tmp_path / "data" / f"{log.name}.torn-{ends[2]}"
     assert kept.read_bytes() == bytes(content[ends[2] :]) != torn
     assert kept.stat().st_mode & 0o777 == 0o600
-    assert reopened(tmp_path / "data") == 2, "and it stays so"
+    assert count_surviving_batches(tmp_path / "data") == 2, "recovery is idempotent"
 
 
 @pytest.mark.parametrize("left", [1, 6, 7, 8, PAGE, 40_000, LARGE])
-def test_a_log_that_ends_within_the_last_batch_loses_that_alone(tmp_path: Path, left: int) -> None:
+def test_log_truncated_within_last_batch_loses_only_that_batch(tmp_path: Path, left: int) -> None:
     log, ends = closed_store(tmp_path / "data", 1_000, LARGE)
     with log.open("r+b") as file:
         file.truncate(ends[1] + left)
     [cut] = truncate_torn_writes(tmp_path / "data")
     assert (cut.file, cut.offset, cut.size) == (log.name, ends[1], left)
-    assert reopened(tmp_path / "data") == 1
+    assert count_surviving_batches(tmp_path / "data") == 1
 
 
 @pytest.mark.parametrize(
@@ -97,12 +95,12 @@ def test_a_log_that_ends_within_the_last_batch_loses_that_alone(tmp_path: Path, 
     ],
     ids=["a bit of a batch", "a batch's length", "two batches zero", "a page of a large batch"],
 )
-def test_damage_with_batches_behind_it_is_refused_and_left_as_it_is(
+def test_corruption_before_intact_batches_is_rejected_and_left_unchanged(
     tmp_path: Path, spoil: Callable[[bytearray, list[int]], None]
 ) -> None:
-    """R43. A node cuts off damaged entries that it may have acknowledged.
+    """R43. A node must not truncate corrupt entries that it may have acknowledged.
 
-    LevelDB itself would skip some of this in silence, with all that stands behind it.
+    LevelDB itself would silently skip some of this corruption, and everything after it.
     """
     log, ends = closed_store(tmp_path / "data", 1_000, 1_000, LARGE, 3_000)
     content = bytearray(log.read_bytes())
@@ -115,7 +113,7 @@ def test_damage_with_batches_behind_it_is_refused_and_left_as_it_is(
 
 
 def two_logs(folder: Path) -> tuple[Path, Path]:
-    """A store as a death leaves it while a full log is being made a table."""
+    """Build a store as a crash leaves it while a full log is being flushed to a table."""
     (old, _), (new, _) = (closed_store(folder.parent / name, 1_000, 2_000) for name in "ab")
     (folder.parent / "a").rename(folder)
     later = folder / f"{int(old.stem) + 1:06d}.log"
@@ -123,7 +121,7 @@ def two_logs(folder: Path) -> tuple[Path, Path]:
     return folder / old.name, later
 
 
-def test_only_the_newest_log_can_be_torn(tmp_path: Path) -> None:
+def test_only_newest_log_may_be_torn(tmp_path: Path) -> None:
     old, new = two_logs(tmp_path / "data")
     content = old.read_bytes()
     with old.open("r+b") as file:
@@ -136,7 +134,7 @@ def test_only_the_newest_log_can_be_torn(tmp_path: Path) -> None:
     assert [cut.file for cut in truncate_torn_writes(tmp_path / "data")] == [new.name]
 
 
-def test_a_torn_manifest_goes_back_to_the_log_before_it(tmp_path: Path) -> None:
+def test_torn_manifest_falls_back_to_previous_log(tmp_path: Path) -> None:
     folder = tmp_path / "data"
     closed_store(folder, 1_000)
     manifest = next(folder.glob("MANIFEST-*"))
@@ -144,19 +142,19 @@ def test_a_torn_manifest_goes_back_to_the_log_before_it(tmp_path: Path) -> None:
     manifest.write_bytes(whole + b"\x07" * 40)
     [cut] = truncate_torn_writes(folder)
     assert (cut.file, cut.offset, cut.size) == (manifest.name, len(whole), 40)
-    assert reopened(folder) == 1
+    assert count_surviving_batches(folder) == 1
 
 
-def test_a_manifest_whose_end_was_acknowledged_is_refused(
+def test_corrupt_acknowledged_manifest_tail_is_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The edit that made the first log a table is damaged, and that log is gone already."""
+    """The edit that replaced the first log with a table is corrupt, and that log is deleted."""
     monkeypatch.setattr(leveldb, "WRITE_BUFFER_BYTES", 64 * 1024)
     store = LevelStore(tmp_path / "data")
-    for number in range(1, 7):  # the third log waits until the first is a table
+    for number in range(1, 7):  # the third log waits until the first is flushed
         store.write(batch(number, 40_000))
     store.close()
-    assert list((tmp_path / "data").glob("*.ldb")), "a log was made a table"
+    assert list((tmp_path / "data").glob("*.ldb")), "a log was flushed to a table"
     manifest = next((tmp_path / "data").glob("MANIFEST-*"))
     content = bytearray(manifest.read_bytes())
     content[-1] ^= 1
@@ -170,7 +168,7 @@ def in_another_process(call: Callable[[Path], object], path: Path) -> None:
         others.submit(call, path).result()
 
 
-def test_a_store_that_is_open_elsewhere_is_not_touched(tmp_path: Path) -> None:
+def test_store_open_in_another_process_is_not_modified(tmp_path: Path) -> None:
     store = LevelStore(tmp_path / "data")
     with pytest.raises(StoreInUse):
         in_another_process(truncate_torn_writes, tmp_path / "data")
@@ -178,7 +176,7 @@ def test_a_store_that_is_open_elsewhere_is_not_touched(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("current", [b"", b"\xff\n", b"MANIFEST-999999\n", b"../x\n"])
-def test_a_store_without_its_manifest_is_refused(tmp_path: Path, current: bytes) -> None:
+def test_store_without_manifest_is_rejected(tmp_path: Path, current: bytes) -> None:
     closed_store(tmp_path / "data", 1_000)
     (tmp_path / "data" / "CURRENT").write_bytes(current)
     with pytest.raises(StoreCorrupt):
@@ -194,7 +192,7 @@ def written(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, bytes, list
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(tail=st.binary(max_size=300), zeros=st.integers(0, 40_000))
-def test_whatever_follows_what_was_acknowledged_none_of_that_is_lost(
+def test_acknowledged_batches_survive_arbitrary_trailing_bytes(
     written: tuple[Path, bytes, list[int]], tail: bytes, zeros: int
 ) -> None:
     log, content, ends = written

@@ -1,4 +1,4 @@
-"""`node.system.listener`: who keeps a place at a port, and who gives way."""
+"""`node.system.listener`: connection slots and eviction."""
 
 import asyncio
 import socket
@@ -17,59 +17,59 @@ def pair() -> Iterator[socket.socket]:
         yield one
 
 
-def fill(places: ConnectionTable, pair: socket.socket, sources: str) -> list[ConnectionSlot]:
-    taken = [places.acquire(pair, source, connections_max=len(sources)) for source in sources]
+def fill(table: ConnectionTable, pair: socket.socket, sources: str) -> list[ConnectionSlot]:
+    taken = [table.acquire(pair, source, connections_max=len(sources)) for source in sources]
     return [place for place in taken if place is not None]
 
 
-def test_a_new_connection_replaces_the_oldest_that_waits_of_the_busiest_source(
+def test_new_connection_evicts_oldest_idle_connection_of_busiest_client(
     pair: socket.socket,
 ) -> None:
-    places = ConnectionTable()
-    honest, *greedy = fill(places, pair, "abbb")
+    table = ConnectionTable()
+    honest, *greedy = fill(table, pair, "abbb")
     with greedy[0].serving():
-        assert places.acquire(pair, "c", connections_max=4) is not None
-    assert places._slots >= {honest, greedy[0], greedy[2]} and greedy[1] not in places._slots
+        assert table.acquire(pair, "c", connections_max=4) is not None
+    assert table._slots >= {honest, greedy[0], greedy[2]} and greedy[1] not in table._slots
 
 
-def test_nobody_who_is_served_gives_way(pair: socket.socket) -> None:
-    places = ConnectionTable()
-    one, other = fill(places, pair, "ab")
+def test_busy_connections_are_never_evicted(pair: socket.socket) -> None:
+    table = ConnectionTable()
+    one, other = fill(table, pair, "ab")
     with one.serving(), other.serving():
-        assert places.acquire(pair, "c", connections_max=2) is None
-    assert places.acquire(pair, "c", connections_max=2) is not None
-    assert len(places) == 2
+        assert table.acquire(pair, "c", connections_max=2) is None
+    assert table.acquire(pair, "c", connections_max=2) is not None
+    assert len(table) == 2
 
 
-def test_who_was_served_before_gives_way_last(pair: socket.socket) -> None:
-    places = ConnectionTable()
-    app, *strangers = fill(places, pair, "aaa")
+def test_previously_served_connection_is_evicted_last(pair: socket.socket) -> None:
+    table = ConnectionTable()
+    app, *unserved = fill(table, pair, "aaa")
     with app.serving():
         pass
     for _ in range(5):
-        assert places.acquire(pair, "a", connections_max=3) is not None
-    assert app in places._slots and not places._slots & set(strangers)
-    while places.evict_idle():
+        assert table.acquire(pair, "a", connections_max=3) is not None
+    assert app in table._slots and not table._slots & set(unserved)
+    while table.evict_idle():
         pass
-    assert len(places) == 0
+    assert len(table) == 0
 
 
-def test_fewer_places_count_at_once(pair: socket.socket) -> None:
-    places = ConnectionTable()
-    fill(places, pair, "abcdef")
-    assert places.acquire(pair, "g", connections_max=2) is not None
-    assert len(places) == 2
+def test_lowered_limit_applies_immediately(pair: socket.socket) -> None:
+    table = ConnectionTable()
+    fill(table, pair, "abcdef")
+    assert table.acquire(pair, "g", connections_max=2) is not None
+    assert len(table) == 2
 
 
-def test_who_has_left_is_forgotten(pair: socket.socket) -> None:
-    places = ConnectionTable()
-    (place,) = fill(places, pair, "a")
+def test_released_slot_is_removed(pair: socket.socket) -> None:
+    table = ConnectionTable()
+    (place,) = fill(table, pair, "a")
     with place.serving():
         place.release()
-    assert len(places) == 0 and not places.evict_idle()
+    assert len(table) == 0 and not table.evict_idle()
 
 
-def test_a_host_with_a_network_of_addresses_is_one_source() -> None:
+def test_ipv6_clients_are_grouped_by_network() -> None:
     assert client_network("2001:db8::1") == client_network("2001:db8::ffff:2")
     assert client_network("2001:db8::1") != client_network("2001:db8:0:1::1")
     assert client_network("fe80::1%eth0") == client_network("fe80::2%eth0")
@@ -77,11 +77,11 @@ def test_a_host_with_a_network_of_addresses_is_one_source() -> None:
     assert client_network("not:an:address") == "not:an:address"
 
 
-def test_a_connection_that_reads_nothing_gives_way_at_once() -> None:
-    async def give_way() -> None:
+def test_connection_with_paused_reading_is_evicted_immediately() -> None:
+    async def scenario() -> None:
         begun, ended = asyncio.Event(), asyncio.Event()
 
-        class Deaf(asyncio.Protocol):
+        class PausedProtocol(asyncio.Protocol):
             def __init__(self, place: ConnectionSlot) -> None:
                 self.place = place
 
@@ -95,7 +95,7 @@ def test_a_connection_that_reads_nothing_gives_way_at_once() -> None:
         listener = bind("apps", "127.0.0.1", 0, setting="http.listen")
         acceptor = Listener(
             listener,
-            Deaf,
+            PausedProtocol,
             connections_max=lambda: 8,
             tls=lambda: None,
             handshake_s=1.0,
@@ -111,10 +111,10 @@ def test_a_connection_that_reads_nothing_gives_way_at_once() -> None:
             await asyncio.wait_for(ended.wait(), 10)
         acceptor.close()
 
-    event_loop.run(give_way())
+    event_loop.run(scenario())
 
 
-def test_a_connection_that_comes_as_the_port_closes_is_closed_too() -> None:
+def test_connection_accepted_during_shutdown_is_closed() -> None:
     async def close_at_once() -> None:
         ended = asyncio.Event()
 
@@ -134,7 +134,7 @@ def test_a_connection_that_comes_as_the_port_closes_is_closed_too() -> None:
         acceptor.start()
         with socket.create_connection(listener.getsockname()) as client:
             acceptor._accept()
-            acceptor.close()  # before the task that opens the connection has begun
+            acceptor.close()  # before the task that opens the connection has started
             await acceptor.wait_closed()
             assert await asyncio.to_thread(client.recv, 1) == b""
             await asyncio.wait_for(ended.wait(), 10)

@@ -1,4 +1,4 @@
-"""`node.system.logs`: whoever reads the log, or does not, the node is not kept."""
+"""`node.system.logs`: logging is rate limited and never blocks the node."""
 
 import os
 import subprocess
@@ -17,30 +17,30 @@ from node.system.logs import (
 LINE = b"x" * 1_023 + b"\n"
 
 
-def test_the_next_minute_says_how_many_lines_of_a_peer_were_left_out() -> None:
+def test_suppressed_line_count_is_reported_in_next_minute() -> None:
     limit = LogRateLimiter()
     said = [limit.admit(b"a", now_s=1.0) for _ in range(LINES_PER_MINUTE_MAX + 3)]
     assert said == [0] * LINES_PER_MINUTE_MAX + [None] * 3
     assert [limit.admit(b"a", now_s=61.0) for _ in range(2)] == [3, 0]
 
 
-def test_lines_that_nobody_reads_are_dropped_and_counted() -> None:
+def test_unread_lines_are_dropped_and_counted() -> None:
     reader, writer = os.pipe()
     file = NonBlockingStream(writer)
     lines = 2 * BUFFER_BYTES_MAX // len(LINE)
     for _ in range(lines):
         assert file.write(LINE) == len(LINE)
-    heard = b""
-    while b"were dropped" not in heard:
-        heard += os.read(reader, 1 << 20)
-    kept, said = heard.count(LINE), heard.splitlines()[-1]
+    output = b""
+    while b"were dropped" not in output:
+        output += os.read(reader, 1 << 20)
+    kept, said = output.count(LINE), output.splitlines()[-1]
     assert 0 < kept < lines
     assert b'"lines": %d' % (lines - kept) in said
     os.close(writer)
     os.close(reader)
 
 
-def test_a_reader_that_ended_costs_lines_and_a_new_one_hears_how_many(tmp_path: Path) -> None:
+def test_new_reader_is_sent_count_of_lines_lost_without_reader(tmp_path: Path) -> None:
     path = tmp_path / "log"
     os.mkfifo(path)
     reader = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
@@ -77,15 +77,15 @@ raise SystemExit(7)
 """
 
 
-def test_everything_that_is_written_is_there_when_the_process_ends() -> None:
+def test_all_output_is_flushed_at_exit() -> None:
     done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, check=False)
     assert done.returncode == 7 and done.stdout == b"ready\n"
     said = done.stderr.decode()
-    places = [said.index(word) for word in ("wörd", "two", "three", "ZeroDivision", '"last"')]
-    assert places == sorted(places)
+    offsets = [said.index(word) for word in ("wörd", "two", "three", "ZeroDivision", '"last"')]
+    assert offsets == sorted(offsets)
 
 
-def test_a_full_disk_under_the_log_and_closed_streams_stop_nobody() -> None:
+def test_full_disk_or_closed_streams_do_not_stop_process() -> None:
     needs_device("/dev/full")
     for streams in (">/dev/full 2>/dev/full", ">&- 2>&-"):
         command = ["sh", "-c", f'exec "$@" {streams}', "sh", sys.executable, "-c", PROGRAM]

@@ -9,7 +9,7 @@ from node.system import periodic
 from node.system.periodic import DONE, RETRY_S, background_tasks, run_periodically
 
 
-def test_the_pause_depends_on_the_result_of_each_step(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interval_depends_on_result_of_each_step(monkeypatch: pytest.MonkeyPatch) -> None:
     results: list[float | Exception | None] = [None, 7.0, RuntimeError("broken"), None, DONE]
     pauses: list[float] = []
 
@@ -29,7 +29,7 @@ def test_the_pause_depends_on_the_result_of_each_step(monkeypatch: pytest.Monkey
     assert [line["error"] for line in lines] == ["broken"]
 
 
-def test_a_failed_worker_is_restarted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_worker_is_restarted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(periodic, "RETRY_S", 0.0)
     failures, restarted = [RuntimeError("broken")], asyncio.Event()
 

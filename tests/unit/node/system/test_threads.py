@@ -1,4 +1,4 @@
-"""`node.system.threads`: a caller waits for the end of its work, also if it was cancelled."""
+"""`node.system.threads`: a cancelled caller still waits for its thread to finish."""
 
 import asyncio
 import threading
@@ -10,8 +10,8 @@ from node.errors import Unavailable
 from node.system.threads import in_thread
 
 
-def test_work_in_a_thread_may_fail_after_its_caller_was_cancelled() -> None:
-    """As when a node stops: its log shows no error of the loop."""
+def test_thread_may_fail_after_caller_is_cancelled() -> None:
+    """This happens at shutdown and must not log an event loop error."""
 
     async def run() -> None:
         began, left = threading.Event(), threading.Event()
@@ -31,8 +31,8 @@ def test_work_in_a_thread_may_fail_after_its_caller_was_cancelled() -> None:
     event_loop.run(run())
 
 
-def test_a_caller_that_is_cancelled_again_and_again_waits_for_its_work() -> None:
-    """Else a peer could free its one place while the work goes on, and begin more."""
+def test_repeatedly_cancelled_caller_waits_for_thread() -> None:
+    """Otherwise a peer could free its only slot while the job still runs, and start another."""
 
     async def run() -> None:
         began, left = threading.Event(), threading.Event()

@@ -1,4 +1,4 @@
-"""Health checks of a node's files: when each warns, and when it has failed."""
+"""`node.tasks.health_checks`: warning and failure thresholds."""
 
 import json
 import subprocess
@@ -29,24 +29,24 @@ from node.tasks.health_checks import (
 )
 
 NOW_MS = 1_800_000_000_000
-AWAY = DialFailure("nobody listens there", "Does that node run?")
+DIAL_FAILURE = DialFailure("nobody listens there", "Does that node run?")
 
 
 @pytest.fixture
 def config(tmp_path: Path) -> Config:
-    """A founded node that does not run."""
+    """The configuration of an initialized node that is not running."""
     return load_config(bootstrap_single_node(tmp_path) / "node.toml")
 
 
 def check(config: Config, name: str) -> HealthCheck:
-    """Return one of the checks. Those that found something say what to do."""
+    """Run the check `name`, asserting that it has a remedy exactly if it is not ok."""
     [found] = [each for each in run_local_checks(config, now_ms=NOW_MS) if each.name == name]
     assert (found.state == "ok") == (not found.remedy)
     return found
 
 
 @pytest.mark.parametrize(("days", "state"), [(-1, "failed"), (3, "warning"), (60, "ok")])
-def test_tokens_and_certificates_warn_two_weeks_before_they_expire(
+def test_tokens_and_certificates_warn_two_weeks_before_expiry(
     config: Config, days: int, state: str
 ) -> None:
     until = datetime.fromtimestamp(NOW_MS / 1000, UTC) + timedelta(days=days)
@@ -62,8 +62,8 @@ def test_tokens_and_certificates_warn_two_weeks_before_they_expire(
     assert check(changed, "tokens").state == check(changed, "certificate").state == state
 
 
-def test_a_certificate_whose_end_cannot_be_read_stops_no_other_check(config: Config) -> None:
-    """OpenSSL loads this form, and the library that reads the date does not."""
+def test_unreadable_certificate_expiry_does_not_stop_other_checks(config: Config) -> None:
+    """OpenSSL loads this format, but the library that reads the expiry date does not."""
     needs_tool("openssl")
     plain = certificate(config.base / "apps.key", datetime.fromtimestamp(NOW_MS / 1000, UTC))
     trusted = ["openssl", "x509", "-trustout", "-out", config.base / "apps.pem"]
@@ -76,7 +76,7 @@ def test_a_certificate_whose_end_cannot_be_read_stops_no_other_check(config: Con
 
 
 def certificate(key_path: Path, until: datetime) -> bytes:
-    """Make a certificate that expires then, and write its key."""
+    """Return a certificate that expires at `until`, and write its key to `key_path`."""
     key = Ed25519PrivateKey.generate()
     key_path.write_bytes(
         key.private_bytes(
@@ -92,7 +92,7 @@ def certificate(key_path: Path, until: datetime) -> bytes:
 
 
 @pytest.mark.parametrize(("days", "state"), [(1, "ok"), (4, "warning"), (None, "warning")])
-def test_a_backup_is_due_after_three_days(config: Config, days: int | None, state: str) -> None:
+def test_backup_is_due_after_three_days(config: Config, days: int | None, state: str) -> None:
     spool = config.path(config.node.spool)
     spool.mkdir()
     if days is not None:
@@ -100,24 +100,24 @@ def test_a_backup_is_due_after_three_days(config: Config, days: int | None, stat
     assert check(config, "backup").state == state
 
 
-def test_a_disk_is_full_when_its_present_loss_has_used_it_up() -> None:
+def test_disk_full_forecast_extrapolates_current_growth() -> None:
     disk = Disk("data", Path("/"), free_bytes=60, size_bytes=100)
     notes = [(NOW_MS - 4 * DAY_MS, {"data": 100}), (NOW_MS - 2 * DAY_MS, {"data": 60})]
     assert forecast_full_ms(disk, notes, now_ms=NOW_MS) == NOW_MS + 6 * DAY_MS
-    assert forecast_full_ms(disk, notes[1:], now_ms=NOW_MS) == 0  # it does not fill
+    assert forecast_full_ms(disk, notes[1:], now_ms=NOW_MS) == 0  # usage is not growing
     assert (
         forecast_full_ms(disk, [(NOW_MS - 1, {"data": 100})], now_ms=NOW_MS) == 0
-    )  # nobody knows yet
+    )  # too little history
 
 
-def test_a_disk_that_fills_is_a_warning_and_then_a_failure(config: Config) -> None:
+def test_filling_disk_warns_and_then_fails(config: Config) -> None:
     spool = config.path(config.node.spool)
     spool.mkdir()
     assert check(config, "disk").state == "ok"
     sample_free_space(config, now_ms=NOW_MS - DAY_MS)
     sample_free_space(
         config, now_ms=NOW_MS - DAY_MS + SAMPLE_INTERVAL_MS - 1
-    )  # too soon after the first
+    )  # too soon after the first sample
     [[time_ms, free]] = json.loads((spool / "free-space.json").read_text())
     for factor, state in ((2, "failed"), (1.1, "warning"), (1, "ok")):
         more = {name: int(size * factor) for name, size in free.items()}
@@ -127,17 +127,19 @@ def test_a_disk_that_fills_is_a_warning_and_then_a_failure(config: Config) -> No
     assert check(config, "disk").state == "ok"
 
 
-def test_a_department_counts_as_connected_by_one_of_its_nodes() -> None:
-    first, second = PeerState("health", "a:1", AWAY), PeerState("health", "b:1", None)
-    third = PeerState("tourism", "c:1", AWAY)
+def test_department_is_connected_if_any_of_its_nodes_is() -> None:
+    first, second = PeerState("health", "a:1", DIAL_FAILURE), PeerState("health", "b:1", None)
+    third = PeerState("tourism", "c:1", DIAL_FAILURE)
     found = check_peers([first, second, third])
     assert found.state == "warning" and found.text.startswith("1 of 2 other departments")
-    assert "tourism at c:1: nobody listens there" in found.text and found.remedy == AWAY.remedy
+    assert (
+        "tourism at c:1: nobody listens there" in found.text and found.remedy == DIAL_FAILURE.remedy
+    )
     assert check_peers([third]).state == "failed"
     assert check_peers([second]).state == check_peers([]).state == "ok"
 
 
-def test_a_wrong_clock_is_this_machines_or_the_others() -> None:
+def test_peer_clock_skew_warns_and_own_skew_fails() -> None:
     late = PeerState("health", "a:1", None, skew_ms=-5_000)
     found = check_clocks([late], own_skew_ms=0, tolerance_ms=2_000)
     assert (found.state, found.text) == ("warning", "health's clock is 5.0 s behind this machine's")

@@ -1,6 +1,4 @@
-"""`node.tasks.successor_ledger`: a peer that answers slowly keeps no other from proving a new
-ledger.
-"""
+"""`node.tasks.successor_ledger`: fetching a successor ledger's genesis from peers."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -22,7 +20,7 @@ from node.runtime.transport import ReplicaTransport
 from node.tasks import successor_ledger
 
 
-def test_a_genesis_file_that_never_ends_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stalled_genesis_download_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(successor_ledger, "RETRY_S", 0.01)
 
     async def dripping(*_: object, **__: object) -> AsyncIterator[bytes]:
@@ -39,7 +37,7 @@ def test_a_genesis_file_that_never_ends_is_given_up(monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.parametrize("signing", [0, 3])
-def test_only_a_genesis_that_known_departments_signed_is_checked_and_in_a_thread(
+def test_genesis_is_verified_in_thread_only_if_known_departments_signed(
     monkeypatch: pytest.MonkeyPatch, signing: int
 ) -> None:
     city = Consortium()
@@ -74,7 +72,7 @@ def test_only_a_genesis_that_known_departments_signed_is_checked_and_in_a_thread
         assert not checked_in
 
 
-def test_a_peer_that_has_moved_to_this_ledger_is_not_asked_for_another() -> None:
+def test_peer_that_migrated_to_this_ledger_is_not_queried_for_successor() -> None:
     async def scenario() -> None:
         transport = ReplicaTransport(MagicMock(), MagicMock(), MagicMock(), list_peers=list)
         transport.on_problem("ledger-superseded", "another one", b"peer")

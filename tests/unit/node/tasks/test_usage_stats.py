@@ -1,4 +1,4 @@
-"""`node.tasks.usage_stats` counts certified blocks as `audit sql` does."""
+"""`node.tasks.usage_stats`: statistics over certified blocks agree with `audit sql`."""
 
 import random
 import sqlite3
@@ -31,8 +31,8 @@ from node.tasks.usage_stats import DATABASE_FILE, ThrottledCache, UsageStatsRead
 
 CONSUMERS = ("housing", "tourism", "transport")
 CODES = ("rate-exceeded", "grant-suspended", "source-unavailable")
-ALWAYS = (0, START_MS + 100 * DAY_MS)
-BY_SQL = """
+ALL_TIME = (0, START_MS + 100 * DAY_MS)
+REFERENCE_QUERY = """
     SELECT grant_id,
         (SELECT sum(exchanges) FROM receipt_lines l WHERE l.grant_id = g.grant_id),
         (SELECT sum(rows) FROM receipt_lines l WHERE l.grant_id = g.grant_id),
@@ -48,8 +48,8 @@ BY_SQL = """
 """
 
 
-class Ledger:
-    """A ledger with a grant for each consumer on health's dataset, and random exchanges."""
+class UsageLedger:
+    """A ledger with one grant per consumer on health's dataset, and random exchanges."""
 
     def __init__(self, folder: Path, seed: int = 1) -> None:
         self.random = random.Random(seed)
@@ -71,7 +71,7 @@ class Ledger:
         return UsageStatsWriter(self.path, self.consortium.ledger_id, 0)
 
     def count(self) -> UsageStatsReader:
-        """Count everything, in as many steps as it takes."""
+        """Count all certified blocks and return a reader of the result."""
         file = self.open()
         while file.count(self.recorder.store, self.height)[1]:
             pass
@@ -79,11 +79,11 @@ class Ledger:
         return UsageStatsReader(self.path)
 
     def grant(self, consumer: str) -> bytes:
-        grant_id = self.put(consumer, "grant.request", self.asked("name"))
+        grant_id = self.put(consumer, "grant.request", self.grant_request("name"))
         self.put("health", "grant.approve", GrantApprove(grant_id))
         return grant_id
 
-    def asked(self, *fields: str, description: str = "a test") -> GrantRequest:
+    def grant_request(self, *fields: str, description: str = "a test") -> GrantRequest:
         return GrantRequest(
             provider="health",
             dataset="patients",
@@ -99,7 +99,7 @@ class Ledger:
         )
 
     def put(self, by: str, kind: str, body: Format, items: tuple[bytes, ...] = ()) -> bytes:
-        """Put a record on the ledger that was made a moment ago. Returns its id."""
+        """Commit a record with a slightly earlier timestamp, and return its id."""
         self.numbers += 1
         record = self.consortium.record(
             by,
@@ -122,7 +122,7 @@ class Ledger:
         people: int = 50,
         right: tuple[int, str, str] = GRANT_TERMS,
     ) -> None:
-        """Receipt a number of exchanges, or some. rows, people: of each."""
+        """Commit receipts for `number` exchanges (random if 0), each with `rows` and `people`."""
         made = [
             exchanges.Receipt(
                 self.random.randbytes(32), *[bytes(32)] * 3, rows, 10_000, people, bytes(32)
@@ -136,7 +136,7 @@ class Ledger:
         self.received[grant_id] += [(each.exchange_id, record_id) for each in made]
 
     def settle(self, grant_id: bytes) -> None:
-        """Acknowledge an exchange, or void it."""
+        """Acknowledge or void one exchange."""
         if not self.received[grant_id]:
             return
         exchange_id, record_id = self.received[grant_id].pop()
@@ -158,58 +158,60 @@ class Ledger:
         body = exchanges.Denials((exchanges.Line(grant_id, 1, items_root([item])),))
         self.put("health", "exchange.denials", body, (item,))
 
-    def wait(self, time_ms: int) -> None:
-        """Let time pass. The leader steps down after such a leap of its clock, and leads again."""
+    def advance_clock(self, time_ms: int) -> None:
+        """Advance the clock. The leader steps down after the jump and is re-elected."""
         self.recorder.clock.time_ms += time_ms
         self.recorder.tick(30)
 
-    def live(self, days: int) -> None:
-        """Let some days pass with exchanges."""
+    def simulate(self, days: int) -> None:
+        """Simulate `days` days of random traffic."""
         for _ in range(6 * days):
-            self.wait(DAY_MS // 6 + self.random.randrange(60_000))
+            self.advance_clock(DAY_MS // 6 + self.random.randrange(60_000))
             for grant_id in self.grants:
                 self.random.choice((self.exchange, self.settle, self.deny))(grant_id)
 
 
 @pytest.fixture
-def ledger(tmp_path: Path) -> Iterator[Ledger]:
-    made = Ledger(tmp_path / "data")
+def ledger(tmp_path: Path) -> Iterator[UsageLedger]:
+    made = UsageLedger(tmp_path / "data")
     yield made
     made.recorder.close()
 
 
-def test_a_busy_ledger_is_counted_as_audit_sql_counts_it(
-    ledger: Ledger, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(usage_stats, "STEP_LEAVES", 7)  # so that it takes many steps
-    ledger.live(days=5)
+def test_statistics_match_audit_sql(ledger: UsageLedger, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(usage_stats, "STEP_LEAVES", 7)  # force many steps
+    ledger.simulate(days=5)
     reader = ledger.count()
     tables = build_tables(ledger.recorder.store, ledger.consortium.genesis_file)
     with Database(tables) as database:
-        expected = database.query(BY_SQL).rows
+        expected = database.query(REFERENCE_QUERY).rows
         hourly = database.query(
             "SELECT count(DISTINCT time_ms // 60000) FROM receipt_lines WHERE time_ms >= $since",
             {"since": tables.time_ms - DAY_MS},
         ).rows[0][0]
-    counted = {use.grant.grant_id: use.counts.values()[:8] for use in reader.summary(*ALWAYS)}
+    counted = {use.grant.grant_id: use.counts.values()[:8] for use in reader.summary(*ALL_TIME)}
     assert [(each, *counted[each]) for each in sorted(counted)] == [
         tuple(value or 0 for value in row) for row in expected
     ]
-    assert all(use.purposes[0][:3] == GRANT_TERMS for use in reader.summary(*ALWAYS))
+    assert all(use.purposes[0][:3] == GRANT_TERMS for use in reader.summary(*ALL_TIME))
     moments = reader.timeseries(tables.time_ms - DAY_MS, tables.time_ms + 1)
     assert len([each for each in moments if each.counts.exchanges]) == hourly
 
 
-def test_the_pages_of_the_city_show_what_an_auditor_counts(ledger: Ledger) -> None:
+def test_city_pages_match_auditors_named_queries(ledger: UsageLedger) -> None:
     ledger.recorder.put(dataset(ledger.consortium, "health", "beds"))
-    ledger.live(days=3)
+    ledger.simulate(days=3)
     grant_id = next(iter(ledger.grants))
-    ledger.put("housing", "grant.amend", GrantAmend(grant_id, ledger.asked("id_number", "name")))
+    ledger.put(
+        "housing", "grant.amend", GrantAmend(grant_id, ledger.grant_request("id_number", "name"))
+    )
     ledger.put("health", "grant.approve", GrantApprove(grant_id, version=2))
     ledger.exchange(grant_id, right=(2, *GRANT_TERMS[1:]))
-    unused = ledger.put("housing", "grant.request", ledger.asked("name", description="spare"))
+    unused = ledger.put(
+        "housing", "grant.request", ledger.grant_request("name", description="spare")
+    )
     ledger.put("health", "grant.approve", GrantApprove(unused))
-    refused = ledger.put("tourism", "grant.request", ledger.asked("name"))
+    refused = ledger.put("tourism", "grant.request", ledger.grant_request("name"))
     ledger.put("health", "grant.refuse", GrantReply(refused, "no law allows it"))
     reader, view = ledger.count(), StateView(ledger.recorder.store)
     tables = build_tables(ledger.recorder.store, ledger.consortium.genesis_file)
@@ -249,13 +251,13 @@ def test_the_pages_of_the_city_show_what_an_auditor_counts(ledger: Ledger) -> No
         assert reader.refused_grants(*period, limit=9) == (refused.hex(),)
 
 
-def test_a_day_is_watched_beside_the_same_hours_of_past_weeks(ledger: Ledger) -> None:
+def test_day_is_compared_with_same_hours_of_past_weeks(ledger: UsageLedger) -> None:
     grant_id, other, _ = ledger.grants
     first_ms = ledger.recorder.clock.time_ms
     ledger.exchange(other, number=8)
     for number in (1, 2, 3):
         ledger.exchange(grant_id, number=number)
-        ledger.wait(7 * DAY_MS)
+        ledger.advance_clock(7 * DAY_MS)
     ledger.exchange(grant_id, number=9)
     day, reader = ledger.recorder.clock.time_ms // DAY_MS, ledger.count()
     (watched,) = reader.alert_candidates(day, off_hours=[], own_department="health")
@@ -266,20 +268,20 @@ def test_a_day_is_watched_beside_the_same_hours_of_past_weeks(ledger: Ledger) ->
     assert watched.first_ms is not None and watched.first_ms - first_ms < 60_000
 
 
-def test_a_long_answer_has_the_lines_with_most_exchanges(
-    ledger: Ledger, monkeypatch: pytest.MonkeyPatch
+def test_truncated_summary_keeps_grants_with_most_exchanges(
+    ledger: UsageLedger, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number, grant_id in enumerate(ledger.grants, start=1):
         ledger.exchange(grant_id, number=number)
     ledger.deny(bytes(32))
     monkeypatch.setattr(usage_stats, "ROWS_MAX", 2)
     reader = ledger.count()
-    assert [each.counts.exchanges for each in reader.summary(*ALWAYS)] == [3, 2]
-    assert reader.changes((0, 1), ALWAYS) == (), "nobody knows whether they are new"
+    assert [each.counts.exchanges for each in reader.summary(*ALL_TIME)] == [3, 2]
+    assert reader.changes((0, 1), ALL_TIME) == (), "truncated results cannot be compared"
 
 
-def test_only_grants_that_may_stand_out_are_watched(
-    ledger: Ledger, monkeypatch: pytest.MonkeyPatch
+def test_alert_candidates_are_filtered_and_capped(
+    ledger: UsageLedger, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for grant_id in ledger.grants:
         ledger.exchange(grant_id, number=1, people=1)
@@ -293,50 +295,50 @@ def test_only_grants_that_may_stand_out_are_watched(
     assert len(reader.alert_candidates(day, off_hours=closed, own_department="housing")) == 2
 
 
-def test_what_takes_long_to_find_is_found_again_only_after_a_rest(
+def test_throttled_cache_recomputes_only_after_cooldown(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    rested, found = ThrottledCache[int](), count()
+    cache, found = ThrottledCache[int](), count()
     monkeypatch.setattr(usage_stats, "IDLE_RATIO", 2**40)
-    assert [rested.get(lambda: next(found)) for _ in range(3)] == [0, 0, 0]
-    rested = ThrottledCache()
+    assert [cache.get(lambda: next(found)) for _ in range(3)] == [0, 0, 0]
+    cache = ThrottledCache()
     monkeypatch.setattr(usage_stats, "IDLE_RATIO", 0)
-    assert [rested.get(lambda: next(found)) for _ in range(3)] == [1, 2, 3]
+    assert [cache.get(lambda: next(found)) for _ in range(3)] == [1, 2, 3]
 
 
-def test_counting_goes_on_where_it_ended(ledger: Ledger) -> None:
-    ledger.live(days=1)
+def test_counting_resumes_where_it_stopped(ledger: UsageLedger) -> None:
+    ledger.simulate(days=1)
     file = ledger.open()
     file.count(ledger.recorder.store, ledger.height // 2)
     file.close()
-    ledger.live(days=3)
-    answers = ledger.count().summary(*ALWAYS)
+    ledger.simulate(days=3)
+    expected = ledger.count().summary(*ALL_TIME)
     ledger.path.unlink()
-    assert ledger.count().summary(*ALWAYS) == answers
+    assert ledger.count().summary(*ALL_TIME) == expected
 
 
 @pytest.mark.parametrize("damage", [b"", b"no database", None])
-def test_a_damaged_or_foreign_file_is_made_anew(ledger: Ledger, damage: bytes | None) -> None:
-    ledger.live(days=1)
-    answers = ledger.count().summary(*ALWAYS)
+def test_corrupt_or_foreign_database_is_rebuilt(ledger: UsageLedger, damage: bytes | None) -> None:
+    ledger.simulate(days=1)
+    expected = ledger.count().summary(*ALL_TIME)
     if damage is None:
         UsageStatsWriter(ledger.path, bytes(32), 0).close()
     else:
         ledger.path.write_bytes(damage)
-    assert ledger.count().summary(*ALWAYS) == answers
+    assert ledger.count().summary(*ALL_TIME) == expected
 
 
-def test_minutes_stay_for_two_days_and_days_for_ever(ledger: Ledger) -> None:
-    ledger.live(days=5)
+def test_minute_counts_expire_after_two_days_and_daily_counts_remain(ledger: UsageLedger) -> None:
+    ledger.simulate(days=5)
     reader = ledger.count()
     with closing(sqlite3.connect(ledger.path)) as db:
         ((oldest,),) = db.execute("SELECT min(at) FROM counts WHERE span = 0").fetchall()
     newest_ms = reader.last_counted().time_ms
     assert newest_ms - 2 * DAY_MS - 60_000 <= oldest * 60_000
-    assert len(reader.timeseries(*ALWAYS)) >= 5
+    assert len(reader.timeseries(*ALL_TIME)) >= 5
 
 
-def test_a_line_stands_still_without_receipts(ledger: Ledger) -> None:
+def test_grant_with_only_denials_is_failing(ledger: UsageLedger) -> None:
     first, second, _ = ledger.grants
     ledger.exchange(first)
     ledger.deny(first)
@@ -351,17 +353,17 @@ def test_a_line_stands_still_without_receipts(ledger: Ledger) -> None:
     assert stopped.codes == {"source-unavailable": 4, "grant-suspended": 3}
 
 
-def test_absurd_numbers_of_one_provider_leave_the_others_countable(ledger: Ledger) -> None:
+def test_huge_counts_saturate_instead_of_overflowing(ledger: UsageLedger) -> None:
     for grant_id in ledger.grants:
         ledger.exchange(grant_id, number=1, rows=2**62)
     reader = ledger.count()
-    assert len(reader.summary(*ALWAYS)) == 3
-    [day] = reader.timeseries(*ALWAYS)
+    assert len(reader.summary(*ALL_TIME)) == 3
+    [day] = reader.timeseries(*ALL_TIME)
     assert day.counts.rows == 2**63 - 1
 
 
-def test_a_provider_that_invents_codes_fills_no_table(
-    ledger: Ledger, monkeypatch: pytest.MonkeyPatch
+def test_distinct_denial_codes_are_capped(
+    ledger: UsageLedger, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(usage_stats, "CODES_MAX", 3)
     first = next(iter(ledger.grants))
@@ -370,29 +372,29 @@ def test_a_provider_that_invents_codes_fills_no_table(
     ledger.count()
     ledger.deny(first, "invented-5", number=1)
     ledger.deny(first, "invented-0", number=1)
-    (use,) = ledger.count().summary(*ALWAYS)
+    (use,) = ledger.count().summary(*ALL_TIME)
     assert use.codes == {"invented-0": 2, "invented-1": 1, "invented-2": 1, "other": 2}
     assert use.counts.failed == 6
 
 
-def test_an_acknowledgement_of_a_later_record_makes_no_time_negative(ledger: Ledger) -> None:
+def test_acknowledgement_of_later_record_yields_no_negative_latency(ledger: UsageLedger) -> None:
     first = next(iter(ledger.grants))
     ledger.exchange(first)
     later = dataset(ledger.consortium, "health", "beds")
     item = encode(exchanges.Acknowledgement(bytes(32), later.record_id, bytes(32), bytes(32)))
     body = exchanges.Acknowledgements((exchanges.Line(first, 1, items_root([item])),))
     ledger.put("housing", "exchange.acknowledgements", body, (item,))
-    ledger.wait(5_000)
+    ledger.advance_clock(5_000)
     assert isinstance(ledger.recorder.put(later), Accepted)
-    (use,) = ledger.count().summary(*ALWAYS)
+    (use,) = ledger.count().summary(*ALL_TIME)
     assert use.counts.mean_acknowledge_ms == 0
 
 
-def test_two_weeks_are_compared(ledger: Ledger) -> None:
+def test_two_weeks_are_compared(ledger: UsageLedger) -> None:
     first = next(iter(ledger.grants))
     week_ms, start_ms = 7 * DAY_MS, ledger.recorder.clock.time_ms
     ledger.exchange(first)
-    ledger.wait(week_ms)
+    ledger.advance_clock(week_ms)
     ledger.exchange(first)
     ledger.exchange(first)
     reader = ledger.count()
@@ -400,31 +402,31 @@ def test_two_weeks_are_compared(ledger: Ledger) -> None:
         (start_ms, start_ms + 1), (start_ms + week_ms, start_ms + week_ms + 1)
     )
     assert change.before.exchanges > 0 and change.after.exchanges > 0
-    [use] = reader.summary(*ALWAYS)
+    [use] = reader.summary(*ALL_TIME)
     assert use.counts == change.before.plus(change.after)
 
 
-def test_waiting_times_are_those_of_the_blocks(ledger: Ledger) -> None:
+def test_latencies_are_computed_from_block_times(ledger: UsageLedger) -> None:
     first = next(iter(ledger.grants))
     ledger.exchange(first)
-    ledger.wait(2_500)
+    ledger.advance_clock(2_500)
     exchange_id, record_id = ledger.received[first][0]
     item = encode(exchanges.Acknowledgement(exchange_id, record_id, bytes(32), bytes(32)))
     body = exchanges.Acknowledgements((exchanges.Line(first, 1, items_root([item])),))
     ledger.put("housing", "exchange.acknowledgements", body, (item,))
-    (use,) = ledger.count().summary(*ALWAYS)
+    (use,) = ledger.count().summary(*ALL_TIME)
     assert use.counts.mean_acknowledge_ms == 2_500
     assert use.counts.mean_receipt_ms is not None
     assert use.counts.mean_receipt_ms < 300
 
 
-def test_answers_of_the_last_minute_of_a_day_are_settled_on_that_day(ledger: Ledger) -> None:
+def test_exchanges_settled_after_midnight_raise_no_alert(ledger: UsageLedger) -> None:
     first = next(iter(ledger.grants))
     now_ms = ledger.recorder.clock.time_ms
     day = now_ms // DAY_MS
-    ledger.wait((day + 1) * DAY_MS - now_ms - 30_000)
+    ledger.advance_clock((day + 1) * DAY_MS - now_ms - 30_000)
     ledger.exchange(first, number=2 * MISSING_MIN)
-    ledger.wait(60_000)
+    ledger.advance_clock(60_000)
     while ledger.received[first]:
         ledger.settle(first)
     reader, days = ledger.count(), WorkingDays.from_calendar(DEFAULT_CALENDAR)

@@ -1,4 +1,4 @@
-"""`node.console.views.partial_approval`: what a steward types to approve less than was asked for."""
+"""`node.console.views.partial_approval`: parsing the form that narrows a grant request."""
 
 from zoneinfo import ZoneInfo
 
@@ -15,10 +15,10 @@ from node.http.schemas.sharing import PartialApprovalBody
 
 DAY_MS = 86_400_000
 JANUARY_MS = 1_893_456_000_000
-"""2030-01-01 00:00 UTC, eight hours into the day in Shanghai."""
+"""2030-01-01 00:00 UTC, which is 08:00 in Shanghai."""
 
-WORDS = Translator("en", ZoneInfo("Asia/Shanghai"))
-ASKED = GrantRequest(
+TRANSLATOR = Translator("en", ZoneInfo("Asia/Shanghai"))
+REQUEST = GrantRequest(
     provider="registry",
     dataset="residents",
     fields=("born", "name"),
@@ -33,17 +33,17 @@ ASKED = GrantRequest(
 )
 
 
-def typed(asked: GrantRequest = ASKED, /, **values: str) -> PartialApprovalBody | None:
-    form = FormData([*(("field", name) for name in ASKED.fields), *values.items()])
-    return parse_partial_approval(form, asked, ASKED, WORDS, now_ms=JANUARY_MS)
+def parse_form(request: GrantRequest = REQUEST, /, **values: str) -> PartialApprovalBody | None:
+    form = FormData([*(("field", name) for name in REQUEST.fields), *values.items()])
+    return parse_partial_approval(form, request, REQUEST, TRANSLATOR, now_ms=JANUARY_MS)
 
 
-def test_empty_fields_approve_the_whole() -> None:
-    assert typed(rows_max="", until=" ", from_time="", until_time="") is None
+def test_empty_form_approves_whole_request() -> None:
+    assert parse_form(rows_max="", until=" ", from_time="", until_time="") is None
 
 
-def test_each_field_narrows_one_thing() -> None:
-    part = typed(
+def test_each_field_narrows_one_term() -> None:
+    part = parse_form(
         until="2030-01-31",
         rate="5",
         size_bytes_max="2",
@@ -64,9 +64,9 @@ def test_each_field_narrows_one_thing() -> None:
     }
 
 
-def test_limits_fit_those_of_a_department_that_approved_before() -> None:
-    part = typed(
-        msgspec.structs.replace(ASKED, limits=Limits()),
+def test_limits_reuse_window_and_offset_of_earlier_approval() -> None:
+    part = parse_form(
+        msgspec.structs.replace(REQUEST, limits=Limits()),
         rate="70",
         from_time="07:00",
         until_time="12:00",
@@ -94,9 +94,9 @@ def test_limits_fit_those_of_a_department_that_approved_before() -> None:
         ({"from_time": "07:00", "until_time": "12:00"}, "from 08:00 to 18:00"),
     ],
 )
-def test_a_bad_value_has_a_word_of_its_own(values: dict[str, str], word: str) -> None:
+def test_invalid_value_has_specific_message(values: dict[str, str], word: str) -> None:
     with pytest.raises(Problem) as caught:
-        typed(**values)
+        parse_form(**values)
     [fault] = caught.value.extra["field_errors"].values()
     assert word in fault
 
@@ -104,10 +104,8 @@ def test_a_bad_value_has_a_word_of_its_own(values: dict[str, str], word: str) ->
 @pytest.mark.parametrize(
     ("values", "most"), [({"rate": "10000001"}, "10,000,000"), ({"rows_max": "9" * 15}, "999,")]
 )
-def test_a_number_that_is_too_high_for_a_record_has_a_word_too(
-    values: dict[str, str], most: str
-) -> None:
+def test_number_above_record_limit_has_specific_message(values: dict[str, str], most: str) -> None:
     with pytest.raises(Problem) as caught:
-        typed(msgspec.structs.replace(ASKED, limits=Limits()), **values)
+        parse_form(msgspec.structs.replace(REQUEST, limits=Limits()), **values)
     [fault] = caught.value.extra["field_errors"].values()
     assert f"at most {most}" in fault

@@ -1,4 +1,4 @@
-"""`node.console.views.publish_dataset`: what a changed form makes of a published dataset."""
+"""`node.console.views.publish_dataset`: editing a published dataset."""
 
 import asyncio
 from pathlib import Path
@@ -21,7 +21,7 @@ from node.http.schemas.sharing import DatasetBody, PublishResult
 from node.server.wiring import run_node
 
 OFFER = DatasetOffer("spans", "internal", "open", False, (), (b"\x07" * 32,), "external")
-KNOWN = Dataset(
+PUBLISHED = Dataset(
     publisher="taxes",
     offer=OFFER,
     title="Spans",
@@ -37,25 +37,25 @@ KNOWN = Dataset(
 
 @pytest.fixture
 def sent(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, DatasetBody]]:
-    """The datasets that the page has published or changed, in order."""
+    """The publish and change calls that the page made, in order."""
     found: list[tuple[str, DatasetBody]] = []
 
-    async def publish(_: Any, __: Any, wanted: DatasetBody, ___: Any) -> Any:
-        found.append(("publish", wanted))
+    async def publish(_: Any, __: Any, body: DatasetBody, ___: Any) -> Any:
+        found.append(("publish", body))
         return SimpleNamespace(warnings=[])
 
-    async def change(_: Any, __: Any, ___: str, wanted: DatasetBody, ____: Any) -> Any:
-        found.append(("change", wanted))
+    async def change(_: Any, __: Any, ___: str, body: DatasetBody, ____: Any) -> Any:
+        found.append(("change", body))
         return SimpleNamespace(warnings=[])
 
     monkeypatch.setattr(publishing, "publish_dataset", publish)
     monkeypatch.setattr(publishing, "change_dataset", change)
-    monkeypatch.setattr(publishing, "get_dataset", lambda *_: KNOWN)
+    monkeypatch.setattr(publishing, "get_dataset", lambda *_: PUBLISHED)
     return found
 
 
-def send(version: int, *, first_try: object = None) -> None:
-    """Send the form that a person opened at this version."""
+def submit_form(version: int, *, first_try: object = None) -> None:
+    """Submit a form that was opened at `version` of the dataset."""
     terms = {"classification": "internal", "sharing": "open", "title": "Bridges"}
     form = {
         "version": str(version),
@@ -72,35 +72,35 @@ def send(version: int, *, first_try: object = None) -> None:
     asyncio.run(publishing._submit_dataset(visit, "spans"))
 
 
-def test_a_changed_dataset_keeps_its_origins_and_who_carries_it(
+def test_edit_preserves_lineage_and_delivery_mode(
     sent: list[tuple[str, DatasetBody]],
 ) -> None:
-    send(3)
-    [(kind, wanted)] = sent
-    assert (kind, wanted.title) == ("change", "Bridges")
-    assert (wanted.derived_from, wanted.delivery) == (["07" * 32], "external")
+    submit_form(3)
+    [(kind, body)] = sent
+    assert (kind, body.title) == ("change", "Bridges")
+    assert (body.derived_from, body.delivery) == (["07" * 32], "external")
 
 
 @pytest.mark.parametrize("version", [0, 2])
-def test_a_form_from_before_the_last_change_is_refused(
+def test_stale_form_is_rejected_as_edit_conflict(
     sent: list[tuple[str, DatasetBody]], version: int
 ) -> None:
     with pytest.raises(Problem) as refused:
-        send(version)
+        submit_form(version)
     assert refused.value.kind == "edit-conflict"
     assert sent == []
 
 
-def test_a_form_that_is_sent_twice_publishes_once(sent: list[tuple[str, DatasetBody]]) -> None:
-    """The second time, the dataset is there already."""
-    send(0, first_try=object())
+def test_resubmitted_form_publishes_once(sent: list[tuple[str, DatasetBody]]) -> None:
+    """On the second submission the dataset already exists."""
+    submit_form(0, first_try=object())
     assert [kind for kind, _ in sent] == ["publish"]
 
 
-def test_a_form_keeps_what_was_typed_and_who_decides(
+def test_form_preserves_input_and_co_approvers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The dataset has no source now, and its co-approver is suspended."""
+    """The dataset has no source, and its co-approver is suspended."""
     cluster = Cluster(tmp_path, {"housing": "Housing Bureau", "taxes": "Tax Office"})
     bootstrap_cluster(cluster, voters=["taxes"])
     form = {"classification": "public", "sharing": "open", "field": "span", "type.span": "text"}
@@ -113,7 +113,7 @@ def test_a_form_keeps_what_was_typed_and_who_decides(
 
     monkeypatch.setattr(publishing, "publish_dataset", warned)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with (
             run_node(load_config(cluster["taxes"].folder / "node.toml")) as department,
             console_session(department, "steward") as visit,
@@ -127,7 +127,7 @@ def test_a_form_keeps_what_was_typed_and_who_decides(
 
             page = await visit("/console/publish/spans", **form, idempotency_key="k1")
             assert "its source cannot supply all of it" in page.text
-            assert 'value="k1"' not in page.text  # the next change is another one
+            assert 'value="k1"' not in page.text  # the next edit gets a new idempotency key
             assert (
                 "within 3 working days. Decide within 10 working days at the latest." in page.text
             )
@@ -142,4 +142,4 @@ def test_a_form_keeps_what_was_typed_and_who_decides(
             monkeypatch.setattr(publishing, "get_member", lambda *_: retired)
             assert 'value="housing"' not in (await visit("/console/publish/spans")).text
 
-    event_loop.run(scene())
+    event_loop.run(scenario())

@@ -6,13 +6,13 @@ import tracemalloc
 from node.http.routes.dcat import BASE_PLACEHOLDER, iter_chunks
 
 
-def test_readers_of_the_catalogue_share_one_copy() -> None:
+def test_concurrent_readers_share_one_copy_of_catalogue() -> None:
     data = b"".join(
         BASE_PLACEHOLDER + b"/v1/datasets/water/%05d " % number for number in range(100_000)
     )
     base = b"https://node.example"
 
-    async def scene() -> None:
+    async def scenario() -> None:
         whole = [part async for part in iter_chunks(data, base)]
         assert b"".join(whole) == data.replace(BASE_PLACEHOLDER, base)
         readers = [iter_chunks(data, base) for _ in range(100)]
@@ -23,4 +23,4 @@ def test_readers_of_the_catalogue_share_one_copy() -> None:
         assert len(parts) == 100
         assert used < 2 * len(data)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

@@ -1,4 +1,6 @@
-"""What may be proposed over HTTP becomes the contracts' action, and is shown as what it is."""
+"""`node.http.schemas.consortium`: converting governance actions from and to JSON, and displaying
+them.
+"""
 
 import json
 import re
@@ -82,16 +84,16 @@ CASES: list[tuple[dict[str, Any], Action]] = [
     ({"action": "remove-issuer", "url": id_tokens.URL}, membership.RemoveIssuer(id_tokens.URL)),
 ]
 
-WANTED: TypeAdapter[ActionJson] = TypeAdapter(ActionJson)
+ACTION_ADAPTER: TypeAdapter[ActionJson] = TypeAdapter(ActionJson)
 
 
-def test_every_action_has_a_case() -> None:
+def test_every_action_has_test_case() -> None:
     assert {type(action) for _, action in CASES} == set(ACTIONS)
 
 
 @pytest.mark.parametrize(("sent", "action"), CASES, ids=[sent["action"] for sent, _ in CASES])
-def test_an_action_comes_in_and_is_shown(sent: dict[str, Any], action: Action) -> None:
-    assert parse_action(WANTED.validate_python(sent)) == action
+def test_action_round_trips_through_json(sent: dict[str, Any], action: Action) -> None:
+    assert parse_action(ACTION_ADAPTER.validate_python(sent)) == action
     shown = action_to_json(action)
     assert shown["action"] == ACTIONS[type(action)].name == sent["action"]
     if "enrolment" in sent:
@@ -104,10 +106,11 @@ def test_an_action_comes_in_and_is_shown(sent: dict[str, Any], action: Action) -
         assert shown == listed
 
 
-def page_of(folder: Path, *decided: Action) -> str:
-    """Return the page Consortium of a new ledger of one department, as its delegate sees it.
+def render_page(folder: Path, *decided: Action) -> str:
+    """Render the Consortium page of a new one-department ledger for its delegate.
 
-    decided: actions that the department has proposed, and so decided.
+    Args:
+        decided: Actions to propose first. The department's own vote decides each of them.
     """
 
     async def look() -> str:
@@ -123,36 +126,34 @@ def page_of(folder: Path, *decided: Action) -> str:
     return event_loop.run(look())
 
 
-def opened(action: Action, *ballots: CastVote) -> Proposal:
-    """A proposal that takes ballots."""
+def open_proposal(action: Action, *ballots: CastVote) -> Proposal:
+    """Build an open proposal."""
     return Proposal(FIRST, "housing", action, "as agreed", "open", 1, 1, 2**50, ballots)
 
 
-def test_the_page_shows_a_proposal_of_every_action(
+def test_page_renders_proposal_of_every_action(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    found = [opened(action) for _, action in CASES]
+    found = [open_proposal(action) for _, action in CASES]
     monkeypatch.setattr(consortium, "get_open_proposals", lambda *_, **__: found)
-    assert page_of(tmp_path).count("Vote in favour") == len(CASES)
+    assert render_page(tmp_path).count("Vote in favour") == len(CASES)
 
 
-def test_a_department_repeats_its_vote_once_enough_are_for_a_proposal(
+def test_page_offers_repeat_vote_once_proposal_has_enough_votes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As after a suspension: fewer have to approve then."""
-    found = [opened(membership.SuspendDepartment("health"), CastVote("housing", True, 1))]
+    """This happens when a suspension lowers the quorum."""
+    found = [open_proposal(membership.SuspendDepartment("health"), CastVote("housing", True, 1))]
     monkeypatch.setattr(consortium, "get_open_proposals", lambda *_, **__: found)
-    page = page_of(tmp_path)
+    page = render_page(tmp_path)
     assert "The proposal has enough votes." in page
     assert "Vote in favour" in page
 
 
-def test_the_page_names_the_newest_decisions(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_page_lists_newest_decisions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(consortium, "CLOSED_MAX", 2)
     days = [membership.ChangeSetting("decide-days-open", days) for days in (2, 3, 4)]
-    page = page_of(tmp_path, *days)
+    page = render_page(tmp_path, *days)
     assert re.findall(r"change to (\d)", page) == ["4", "3"]
 
 
@@ -166,14 +167,14 @@ def test_the_page_names_the_newest_decisions(
         {"action": "revoke-key", "key": FIRST.hex(), "reason": "x"},
     ],
 )
-def test_what_is_no_action_is_refused_with_its_fields(wrong: dict[str, Any]) -> None:
+def test_invalid_action_is_rejected(wrong: dict[str, Any]) -> None:
     with pytest.raises(ValidationError):
-        WANTED.validate_python(wrong)
+        ACTION_ADAPTER.validate_python(wrong)
 
 
-def test_an_enrolment_that_is_none_is_an_invalid_request() -> None:
+def test_malformed_enrolment_is_invalid_request() -> None:
     damaged = ENROLMENT | {"enrolment": "AAAA"}
-    wanted = WANTED.validate_python({"action": "admit-node", "enrolment": damaged})
+    wanted = ACTION_ADAPTER.validate_python({"action": "admit-node", "enrolment": damaged})
     with pytest.raises(Problem) as caught:
         parse_action(wanted)
     assert caught.value.kind == "invalid-request"

@@ -1,4 +1,4 @@
-"""`node.http.schemas.sharing`: whatever is taken has its limits."""
+"""`node.http.schemas.sharing`: input limits and validation messages."""
 
 import asyncio
 import json
@@ -23,45 +23,45 @@ LIMITS = {
 }
 
 
-def parts(value: Any) -> Iterator[dict[str, Any]]:
-    """Every object within a JSON value."""
+def iter_objects(value: Any) -> Iterator[dict[str, Any]]:
+    """Yield every object nested in a JSON value."""
     if isinstance(value, dict):
         yield value
         value = list(value.values())
     if isinstance(value, list):
         for each in value:
-            yield from parts(each)
+            yield from iter_objects(each)
 
 
-def test_every_text_number_and_list_that_is_taken_has_a_limit() -> None:
+def test_every_input_string_number_and_list_is_bounded() -> None:
     described = APP.openapi()
     schemas = described["components"]["schemas"]
     waiting = [
         schema
         for operations in described["paths"].values()
         for operation in operations.values()
-        for schema in parts([operation.get("parameters"), operation.get("requestBody")])
+        for schema in iter_objects([operation.get("parameters"), operation.get("requestBody")])
     ]
     seen: set[str] = set()
     for schema in waiting:
         name = schema.get("$ref", "").rpartition("/")[2]
         if name and name not in seen:
             seen.add(name)
-            waiting += parts(schemas[name])
+            waiting += iter_objects(schemas[name])
         limits = LIMITS.get(str(schema.get("type")))
         assert limits is None or limits & set(schema), schema
         assert schema.get("pattern") in (None, *PATTERN_DESCRIPTIONS), schema
     assert len(seen) > 20
 
 
-def test_an_object_of_many_unknown_fields_has_one_fault_that_names_the_first() -> None:
+def test_many_unknown_fields_produce_one_error() -> None:
     with pytest.raises(ValidationError) as refused:
         ExchangeRequestBody.model_validate({f"f{number}": 0 for number in range(90_000)})
     assert refused.value.error_count() == 1
     assert "unknown fields: f0, f1, f2, f3, f4 and 89995 more" in str(refused.value)
 
 
-def test_an_answer_names_the_first_faults_shortly_and_counts_the_others() -> None:
+def test_response_lists_first_errors_and_counts_rest() -> None:
     calendar = {"title": "x", "utc_offset": "+00:00", "weekend": [], "holidays": ["x"] * 2_000}
     with pytest.raises(ValidationError) as refused:
         CalendarBody.model_validate(calendar | {"y" * 1_000_000: 0})
@@ -72,7 +72,7 @@ def test_an_answer_names_the_first_faults_shortly_and_counts_the_others() -> Non
     assert problem["detail"].endswith(f"; and {2_001 - ERRORS_MAX} more")
 
 
-def test_a_misspelt_text_is_answered_in_words_and_not_by_a_pattern() -> None:
+def test_pattern_mismatch_is_explained_without_regex() -> None:
     with pytest.raises(ValidationError) as refused:
         ExchangeRequestBody.model_validate(
             {"grant_id": "5b88", "purpose": "service", "case": "A-17"}
@@ -92,7 +92,7 @@ def test_a_misspelt_text_is_answered_in_words_and_not_by_a_pattern() -> None:
         ("zzz", "the vocabulary has dpv:Consent, dpv:ServiceProvision"),
     ],
 )
-def test_an_unknown_term_is_answered_with_the_nearest_ones(given: str, hint: str) -> None:
+def test_unknown_term_error_suggests_closest_terms(given: str, hint: str) -> None:
     known = ("dpv:Consent", "dpv:ServiceProvision")
     check_term("unknown-purpose", known[0], known)
     with pytest.raises(Problem, match=re.escape(hint)):

@@ -1,0 +1,149 @@
+"""The browser verifier agrees with the Python client on valid and mutated proofs."""
+
+import json
+import random
+import subprocess
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+import pytest
+from concordat_client import Client, InvalidProof, TrustRoot, VerifiedProof, check_proof
+from support.requirements import needs_tool
+
+from apps.dev_consortium import ADA, PURPOSE, DevConsortium
+from apps.differential import flip_bits, is_same, mutate_json
+from apps.simulated_ledgers import sample_proofs, simulate_ledgers
+from apps.voter_change import build_voter_change_ledger, get_voter_chain, proofs_after_change
+
+GOLDEN = Path(__file__).resolve().parent.parent / "vectors" / "proofs"
+KINDS = ("record", "receipt", "grant")
+SIZE_BYTES_MAX = 20_000
+
+
+@pytest.fixture(scope="module")
+def verify_js(project: Path) -> Path:
+    return project / "client" / "browser" / "verify.js"
+
+
+def test_verifier_script_is_small(verify_js: Path) -> None:
+    text = verify_js.read_text(encoding="utf-8")
+    assert len(text.encode()) <= SIZE_BYTES_MAX
+    assert "import " not in "".join(line for line in text.splitlines() if line[:2] != "//")
+
+
+def verify_in_browser(verify_js: Path, files: list[dict[str, str | None]]) -> list[Any]:
+    """Return the facts that verify.js reports for each proof, or None if it rejects it."""
+    needs_tool("node")
+    done = subprocess.run(
+        ["node", "--no-warnings", Path(__file__).with_name("verify_all.mjs"), verify_js],
+        input="".join(f"{json.dumps(each)}\n" for each in files),
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    return [json.loads(line) for line in done.stdout.splitlines()]
+
+
+def verify_with_client(proof: bytes, genesis: bytes, voters: bytes | None) -> VerifiedProof | None:
+    """Return the facts that the client reports for a proof, or None if it rejects it."""
+    try:
+        return check_proof(proof, TrustRoot(genesis, voters))
+    except InvalidProof:
+        return None
+
+
+def compare(verify_js: Path, files: list[tuple[bytes, bytes, bytes | None]]) -> int:
+    """Assert that both verifiers agree on each proof, and return how many they accept."""
+    expected = [verify_with_client(*each) for each in files]
+    texts = [
+        [None if part is None else part.decode(errors="replace") for part in each] for each in files
+    ]
+    names = ("proof", "genesis", "voters")
+    found = verify_in_browser(verify_js, [dict(zip(names, each, strict=True)) for each in texts])
+    assert len(found) == len(files)
+    for text, one, other in zip(texts, expected, found, strict=True):
+        assert (one is None) == (other is None), text
+        if one is not None:
+            signed = sorted(each["department"] for each in other["voters"] if each["signed"])
+            assert (other["kind"], signed) == (one.kind, list(one.signers))
+            assert (other["time_ms"], len(other["voters"])) == (one.time_ms, one.voters)
+            assert is_same(other["facts"], one.facts)
+    accepted = sum(each is not None for each in expected)
+    print(f"browser and client agree on {len(files)} files, {accepted} of them accepted")
+    return accepted
+
+
+def test_browser_accepts_proofs_served_by_node(verify_js: Path, node: DevConsortium) -> None:
+    with Client(node.url, node.token, genesis=node.genesis) as client:
+        answer = client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
+        proofs = (
+            client.prove_receipt(answer.receipt_record, answer.exchange_id),
+            client.prove_record(answer.receipt_record),
+            client.prove_grant(node.grant_id),
+        )
+        voters = client.get_voter_chain()
+    genesis = node.genesis.read_bytes()
+    assert compare(verify_js, [(proof, genesis, voters) for proof in proofs]) == len(proofs)
+
+
+def compare_golden(verify_js: Path, step: int) -> None:
+    """Compare the verifiers on golden proofs and on every `step`-th mutation."""
+    genesis, chance = (GOLDEN / "genesis.json").read_bytes(), random.Random(step)
+    proofs = [(GOLDEN / f"{kind}.json").read_bytes() for kind in KINDS]
+    files: list[tuple[bytes, bytes, bytes | None]] = [(proof, genesis, None) for proof in proofs]
+    for proof in proofs:
+        changed = [*flip_bits(proof, chance, 10 * step), *mutate_json(proof, chance, step)]
+        files += [(each, genesis, None) for each in changed]
+    files += [(proofs[0], each, None) for each in flip_bits(genesis, chance, 10 * step)]
+    assert compare(verify_js, files) >= len(KINDS)
+
+
+def test_verifiers_agree_on_golden_proofs_and_sampled_mutations(verify_js: Path) -> None:
+    compare_golden(verify_js, 10)
+
+
+@pytest.mark.extended
+def test_verifiers_agree_on_all_mutations(verify_js: Path) -> None:
+    compare_golden(verify_js, 1)
+
+
+def test_verifiers_agree_on_each_proof_kind_after_voter_change(verify_js: Path) -> None:
+    branch, chance = build_voter_change_ledger(), random.Random(2)
+    genesis, voters = branch.genesis.to_json(), get_voter_chain(branch)
+    files: list[tuple[bytes, bytes, bytes | None]] = []
+    for proof in islice(proofs_after_change(branch), len(KINDS)):
+        files += [(proof, genesis, voters), (proof, genesis, None)]
+        files += [(each, genesis, voters) for each in mutate_json(proof, chance, 10)]
+    assert compare(verify_js, files) == len(KINDS)
+
+
+def compare_simulated(verify_js: Path, count: int, step: int) -> None:
+    """Compare the verifiers on records and voter chains of simulated ledgers."""
+    chance = random.Random(step)
+    for genesis, prover, disk in simulate_ledgers(count):
+        trusted, voters = genesis.to_json(), prover.voters()
+        proofs = [
+            each for each in sample_proofs(genesis, prover, disk) if b'"kind": "record"' in each
+        ]
+        files: list[tuple[bytes, bytes, bytes | None]] = []
+        for proof in proofs[:: step // 5 + 1]:
+            files += [(proof, trusted, voters), (proof, trusted, None)]
+        chains = [*flip_bits(voters, chance, 40 * step), *mutate_json(voters, chance, 4 * step)]
+        files += [(proofs[-1], trusted, each) for each in chains]
+        assert 0 < compare(verify_js, files) < len(files)
+
+
+def test_verifiers_agree_on_simulated_voter_change(verify_js: Path) -> None:
+    compare_simulated(verify_js, 1, 10)
+
+
+@pytest.mark.extended
+def test_verifiers_agree_on_many_simulated_voter_changes(verify_js: Path) -> None:
+    compare_simulated(verify_js, 2, 4)
+
+
+def test_client_and_browser_reject_accusation_proof(verify_js: Path) -> None:
+    proof, genesis = ((GOLDEN / f"{name}.json").read_bytes() for name in ("omission", "genesis"))
+    assert compare(verify_js, [(proof, genesis, None)]) == 0

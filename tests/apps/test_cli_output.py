@@ -1,0 +1,151 @@
+"""Output of `concordat` commands against a running node."""
+
+import json
+import os
+import re
+import signal
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from click.testing import CliRunner, Result
+from faults.load import wait_for
+
+from apps.dev_consortium import PURPOSE, DevConsortium
+from cli.main import main
+
+CITIZEN = "id_number=SYN-0001"
+REASON = ("--reason", "a complaint")
+
+
+def run_cli(
+    node: DevConsortium, *words: str, role: str = "steward", department: str = "service-desk"
+) -> Result:
+    at = ("--url", node.url, "--token", f"cct_dev-{department}-{role}")
+    done = CliRunner().invoke(main, [*words, *at])
+    assert done.exception is None or isinstance(done.exception, SystemExit), done.exception
+    return done
+
+
+def get_exchange(node: DevConsortium, case: str, *words: str, purpose: str = PURPOSE) -> Result:
+    return run_cli(
+        node, "exchange", "get", node.grant_id, "--purpose", purpose, "--case", case, *words
+    )
+
+
+def find_exchanges(node: DevConsortium, *words: str) -> list[dict[str, Any]]:
+    listed: list[dict[str, Any]] = json.loads(
+        run_cli(node, "exchange", "find", *words, *REASON, "--json").output
+    )
+    return listed
+
+
+def test_exchange_find_lists_served_and_denied_exchanges_by_case_and_actor(
+    node: DevConsortium,
+) -> None:
+    refused = get_exchange(node, "F-1", "--where", CITIZEN, purpose="dpv:Marketing")
+    assert refused.exit_code == 1 and "purpose-mismatch" in refused.output
+    assert get_exchange(node, "F-1", "--where", CITIZEN, "--actor", "clerk-9").exit_code == 0
+    first, second = find_exchanges(node, "F-1")
+    assert first["failure"]["code"] == "purpose-mismatch" and first["receipt_record"] is None
+    assert second["failure"] is None and second["height"] > 0
+    assert (
+        find_exchanges(node, "--actor", "clerk-9")
+        == find_exchanges(node, "F-1", "--actor", "clerk-9")
+        == [second]
+    )
+    shown = run_cli(node, "exchange", "find", "F-1", *REASON).output
+    assert "purpose-mismatch: the grant is for" in shown and "what to do: State" in shown
+    assert (
+        "requested nothing under case F-2"
+        in run_cli(node, "exchange", "find", "F-2", *REASON).output
+    )
+
+
+def test_audit_query_about_official_points_to_exchange_find(node: DevConsortium) -> None:
+    assert get_exchange(node, "F-3", "--where", CITIZEN, "--actor", "clerk-10").exit_code == 0
+    asked = ("audit", "ask", "official", node.url, "--genesis", str(node.genesis), "--actor")
+    for actor, code in (("clerk-10", 1), ("developer", 0)):
+        done = run_cli(node, *asked, actor, role="auditor")
+        assert done.exit_code == code and "exchange find --actor" in done.output
+
+
+def test_where_condition_is_converted_to_field_type(node: DevConsortium) -> None:
+    assert (
+        get_exchange(node, "F-4", "--where", CITIZEN, "--where", "registered=true").exit_code == 0
+    )
+    done = get_exchange(node, "F-5", "--where", "registered=perhaps")
+    assert done.exit_code == 1 and "write true or false" in done.output
+    assert find_exchanges(node, "F-5") == [], "it was refused before it left"
+
+
+def test_grant_commands_show_status_and_next_action(node: DevConsortium) -> None:
+    asked = ("--field", "name", "--purpose", PURPOSE, "--legal-basis", "dpv:Consent")
+    done = run_cli(node, "grant", "request", "tax-office/companies", *asked, "--exchanges-max", "5")
+    [grant_id] = re.findall(r"^grant ([0-9a-f]{64}): requested$", done.output, re.MULTILINE)
+    assert "next: tax-office: decide by 20" in done.output
+    shown = run_cli(node, "grant", "show", grant_id).output
+    assert "exchanges_max: 5, rows_max: no limit" in shown
+    assert not re.search(r"\b[0-9]{13}\b", shown), "times are no numbers"
+    done = run_cli(node, "grant", "retract", grant_id, "--reason", "a mistake")
+    assert f"grant {grant_id}: withdrawn" in done.output and "next" not in done.output
+    history = run_cli(node, "grant", "history", grant_id).output
+    assert "a mistake" in history and " UTC " in history
+
+
+def test_auditor_opens_inquiry_and_department_replies(node: DevConsortium) -> None:
+    asked = ("inquiry", "open", "service-desk", "--grant", node.grant_id[:16])
+    done = run_cli(
+        node, *asked, "--since", "2026-01-31", "--reason", "Why so many?", role="auditor"
+    )
+    [answer] = re.findall("replies: concordat (inquiry reply [0-9a-f]+)", done.output)
+    assert "Why so many?" in run_cli(node, "inquiry", "list", "--open").output
+    done = run_cli(node, *answer.split(), "--reason", "A census.")
+    assert done.exit_code == 0, done.output
+    assert "Why so many?" not in run_cli(node, "inquiry", "list", "--open").output
+    assert "A census." in run_cli(node, "inquiry", "list").output
+
+
+def test_incompatible_source_is_reported_before_publishing(
+    node: DevConsortium, tmp_path: Path
+) -> None:
+    folder = node.genesis.parents[1] / "registry"
+    (folder / "fees.csv").write_text("street;fee\nA;none\n")
+    (folder / "sums.csv").write_text("fee\n1.250\n")
+    with (folder / "node.toml").open("a") as file:
+        for name in ("fees", "sums"):
+            file.write(
+                f'\n[sources.{name}]\nkind = "csv"\ndataset = "{name}"\npath = "{name}.csv"\n'
+                'delimiter = ";"\n'
+            )
+    [pid] = re.findall(r"kill -HUP (\d+)", (folder.parents[1] / "log").read_text())
+    os.kill(int(pid), signal.SIGHUP)
+    port = int(node.url.rpartition(":")[2]) + 4
+    registry = replace(node, url=f"http://127.0.0.1:{port}")
+
+    def ask(*words: str) -> Result:
+        return run_cli(registry, "dataset", *words, department="registry")
+
+    draft = tmp_path / "fees.json"
+    wait_for(lambda: ask("propose", "fees", "-o", str(draft)).exit_code == 0, "the sources")
+    done = ask("propose", "sums", "-o", str(tmp_path / "sums.json"))
+    assert done.exit_code == 1 and "is a comma its decimal sign?" in done.output
+    assert not (tmp_path / "sums.json").exists()
+    offer = json.loads(draft.read_text()) | {"classification": "public", "sharing": "open"}
+    for field in offer["fields"]:
+        field["meaning"] = "as in the file"
+    offer["fields"][1]["type"] = "integer"
+    draft.write_text(json.dumps(offer))
+    done = ask("publish", str(draft))
+    assert done.exit_code == 1 and "nothing was written" in done.output
+    assert "line 2 of the file" in done.output and "systemctl reload" in done.output
+    assert ask("show", "registry/fees").exit_code == 1
+    assert ask("publish", str(draft), "--skip-source-check").exit_code == 0
+    assert ask("show", "registry/fees").exit_code == 0
+    draft.write_text(json.dumps(offer | {"title": "Fees of next year"}))
+    done = ask("change", str(draft))
+    assert done.exit_code == 1 and "nothing was written" in done.output
+    assert ask("change", str(draft), "--skip-source-check").exit_code == 0
+    assert "Fees of next year" in ask("show", "registry/fees").output
+    draft.write_text(json.dumps([offer]))
+    assert "has no dataset name" in ask("change", str(draft)).output

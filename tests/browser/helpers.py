@@ -1,0 +1,88 @@
+"""Chromium helpers and the checks that apply to every page."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+from support.requirements import needs_file, needs_package
+
+if TYPE_CHECKING:
+    from playwright.sync_api import Browser, BrowserContext, Locator, LocatorAssertions, Page
+
+CHROMIUM = "/usr/bin/chromium"
+
+PAGE_BYTES_MAX = 150_000
+
+
+def needs_browser() -> None:
+    """Skip the test if no browser is installed, or fail if CI=true."""
+    needs_package("playwright")
+    needs_file(CHROMIUM)
+
+
+@contextmanager
+def chromium() -> Iterator["Browser"]:
+    """Launch Chromium, or skip the test if it is missing."""
+    needs_browser()
+    from playwright.sync_api import sync_playwright
+
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=CHROMIUM, chromium_sandbox=False)
+        try:
+            yield browser
+        finally:
+            browser.close()
+
+
+def expect(locator: "Locator") -> "LocatorAssertions":
+    """Playwright's `expect`, imported lazily because the package is optional."""
+    from playwright.sync_api import expect as expected
+
+    return expected(locator)
+
+
+def open_session(browser: "Browser", url: str, token: str, **options: Any) -> "BrowserContext":
+    """Open a new browser context and sign in with a token."""
+    context = browser.new_context(base_url=url, locale="en-GB", **options)
+    page = context.new_page()
+    page.goto("/console")
+    page.get_by_label("Token").fill(token)
+    page.get_by_role("button", name="Sign in").click()
+    page.get_by_role("button", name="Sign out").wait_for()
+    page.close()
+    return context
+
+
+def find_accessibility_violations(page: "Page") -> list[str]:
+    """Return the page's accessibility violations, including horizontal overflow."""
+    from axe_playwright_python.sync_playwright import Axe
+
+    violations = [
+        f"{violation['id']}: {violation['nodes'][0]['html'][:200]}"
+        for violation in Axe().run(page).response["violations"]
+    ]
+    width = page.viewport_size["width"] if page.viewport_size else 0
+    if page.evaluate("document.documentElement.scrollWidth") > width:
+        violations.append(f"wider than {width} px")
+    return violations
+
+
+_FIND_ENGLISH_JS = """() => {
+    const found = [];
+    const walker = document.createTreeWalker(document.querySelector("body"), NodeFilter.SHOW_TEXT);
+    for (let node = walker.nextNode(); node; node = walker.nextNode()) {
+        const inside = node.parentElement;
+        if (inside.closest("[lang=en], code, .id, script, template, pre, [hidden]")) continue;
+        found.push(...(node.data.match(/[A-Za-z]+( [a-z]+){2,}/g) ?? []));
+    }
+    return found;
+}"""
+
+
+def find_untranslated(page: "Page", user_content: str) -> list[str]:
+    """Return English phrases on a translated page, except those found in `user_content`."""
+    return [
+        f"not translated: {text}"
+        for text in page.evaluate(_FIND_ENGLISH_JS)
+        if text not in user_content
+    ]

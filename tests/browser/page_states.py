@@ -1,0 +1,311 @@
+"""A running city of five departments, and a list of every page in each of its states."""
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+from urllib.parse import urljoin
+
+from demo import cluster as running
+from demo import datasets, story
+from demo.cluster import Cluster, build_command, run
+from support.in_process_cluster import bootstrap_cluster
+
+from browser.helpers import open_session
+from browser.portal import (
+    FREQUENT_INDEXING,
+    register_issuer,
+    run_issuer,
+    sign_in_until_complete,
+    wait_until_indexed,
+)
+from node.privacy import access_log, portal_grants
+
+if TYPE_CHECKING:
+    from playwright.sync_api import Browser, Page
+
+SCENES = (
+    *(story.connect_sources, story.start_nodes, story.publish_datasets, story.approve_grant),
+    *(story.decide_bus_passes, story.book_trip, story.exceed_grant, story.run_concurrent_exchanges),
+)
+
+USER_CONTENT = "".join(
+    Path(module.__file__ or "").read_text(encoding="utf-8")
+    for module in (datasets, portal_grants, running, access_log, story)
+) + Path(__file__).read_text(encoding="utf-8")
+"""Source text of all user content on this city's ledger, which is exempt from translation."""
+
+DAY_MS = 86_400_000
+
+CASE = "BP-2027-0114"
+
+
+@dataclass(frozen=True)
+class PageState:
+    """A page in a particular state.
+
+    Attributes:
+        path: URL path, with `{name}` placeholders for the city's IDs.
+        then: User action to perform after loading the page and before checking it.
+    """
+
+    name: str
+    path: str
+    role: str = "steward"
+    department: str = "civil-affairs"
+    then: Callable[["Page"], None] | None = None
+
+
+@dataclass
+class RunningCity:
+    """The running departments and a browser.
+
+    Attributes:
+        ids: Grant IDs by placeholder name.
+        signed_in: Saved cookies by department and role.
+    """
+
+    cluster: Cluster
+    browser: "Browser"
+    ids: dict[str, str]
+    signed_in: dict[tuple[str, str], Any] = field(default_factory=dict)
+
+    def person(self, state: PageState, **options: Any) -> "Page":
+        """Open a page signed in with the state's role, or anonymously if it has none."""
+        department, key = self.cluster[state.department], (state.department, state.role)
+        if state.role and key not in self.signed_in:
+            context = open_session(self.browser, department.url, department.tokens[state.role])
+            self.signed_in[key] = context.storage_state()
+            context.close()
+        options |= {"base_url": department.url, "storage_state": self.signed_in.get(key)}
+        options |= {"ignore_https_errors": True}  # the issuer's certificate is self-signed
+        return self.browser.new_context(locale="en-GB", **options).new_page()
+
+    def open(self, page: "Page", state: PageState, language: str = "en") -> int:
+        """Load a page state and run its action. Returns the total size of its files in bytes."""
+        path = state.path.format(**self.ids)
+        page.goto(f"{path}{'&' if '?' in path else '?'}lang={language}")
+        if state.then is not None:
+            state.then(page)
+        size: int = page.evaluate(_PAGE_SIZE_JS)
+        return size
+
+
+_PAGE_SIZE_JS = (
+    "performance.getEntries().reduce((sum, each) => sum + (each.decodedBodySize ?? 0), 0)"
+)
+
+
+@contextmanager
+def run_city(directory: Path, browser: "Browser") -> Iterator[RunningCity]:
+    """Run the first scenes of the demo and leave pending work on each page."""
+    cluster = Cluster(directory)
+    bootstrap_cluster(cluster, FREQUENT_INDEXING, token_days=90)
+    demo = story.Story(cluster, story.Summary())
+    stack = ExitStack()
+    try:
+        person = stack.enter_context(run_issuer(cluster))
+        for scene in SCENES:
+            scene(demo)
+        register_issuer(cluster, person)
+        wait_until_indexed(cluster, "civil-affairs")
+        settings = cluster["civil-affairs"].folder / "node.toml"
+        run(
+            build_command(
+                "concordat-node", "backup", str(directory / "kept"), "--config", str(settings)
+            )
+        )
+        yield RunningCity(
+            cluster, browser, _create_requests(demo) | {"active": demo.grants["housing"]}
+        )
+    finally:
+        stack.close()
+        cluster.close()
+
+
+def _create_requests(demo: story.Story) -> dict[str, str]:
+    """Create grant requests in various states and return their IDs."""
+    cluster = demo.cluster
+
+    def request_grant(
+        consumer: str, dataset: str, fields: list[str], description: str, law: str, days: int
+    ) -> str:
+        provider, _, name = dataset.partition("/")
+        body = {
+            "provider": provider,
+            "dataset": name,
+            "fields": fields,
+            "purpose": "dpv:RequestedServiceProvision",
+            "description": description,
+            "legal_basis": "dpv:OfficialAuthorityOfController",
+            "legal_reference": law,
+            "valid_until_ms": time.time_ns() // 1_000_000 + days * DAY_MS,
+        }
+        response = cluster[consumer].client("steward").post("/v1/grants", body)
+        return str(response["record_id"])
+
+    booked = {
+        "grant_id": demo.grants["civil-affairs"],
+        "purpose": story.PURPOSES["booking a trip"],
+        "case": CASE,
+        "query": {"where": {"iata": "TXN"}},
+    }
+    cluster["civil-affairs"].client("app").post("/v1/exchanges", booked)
+    residents, office = "civil-affairs/residents", cluster["civil-affairs"].client("steward")
+    pending = request_grant(
+        *("housing", residents, ["address", "born", "name"]),
+        *("heating allowance for low incomes", "Heating Allowance Act §7", 365),
+    )
+    answered = request_grant(
+        *("health", residents, ["address", "born", "name"]),
+        *("invitations to the measles vaccination", "Health Act §20", 180),
+    )
+    office.post(f"/v1/grants/{answered}/ask", {"reason": "Do you need the address of everybody?"})
+    answer = {"reason": "Only of children born since 2020."}
+    cluster["health"].client("steward").post(f"/v1/grants/{answered}/answer", answer)
+    refused = request_grant(
+        *("tourism", residents, ["name", "registered"]),
+        *("letters to guests of last summer", "Tourism Ordinance §2", 90),
+    )
+    office.post(f"/v1/grants/{refused}/refuse", {"reason": "The ordinance does not cover letters."})
+    ours = request_grant(
+        *("civil-affairs", "housing/tenancies", ["flat", "since"]),
+        *("removals without a visit to the office", "Registration Act §17", 365),
+    )
+    setting = {"action": "change-setting", "name": "decide-days-conditional", "value": 5}
+    proposal = {"action": setting, "reason": "Ten days are long for people who wait for money."}
+    cluster["health"].client("delegate").post("/v1/proposals", proposal)
+    return {"pending": pending, "answered": answered, "refused": refused, "ours": ours}
+
+
+SUBMIT_BUTTON = "main form:not([role=search]) .button.first"
+"""Selector of the page's submit button."""
+
+
+def fill_and_submit(name: str, text: str) -> Callable[["Page"], None]:
+    """Return an action that fills the field with ID `name` and submits the form."""
+
+    def then(page: "Page") -> None:
+        page.locator(f"#{name}").fill(text)
+        page.locator(SUBMIT_BUTTON).click()
+        page.wait_for_load_state()
+
+    return then
+
+
+def _open_certificate(page: "Page") -> None:
+    page.locator("footer .seal").click()
+
+
+def _submit_without_fields(page: "Page") -> None:
+    """Submit the grant request form with no field selected and too few rows."""
+    page.locator("#description").fill("a map")
+    page.locator("#purpose").select_option(index=1)
+    page.locator("#basis").select_option(index=1)
+    page.locator(SUBMIT_BUTTON).click()
+    page.get_by_role("alert").wait_for()
+
+
+def _expire_session(page: "Page") -> None:
+    page.context.clear_cookies(name="concordat-session")
+    page.locator("#fields").fill("name")
+    page.locator(SUBMIT_BUTTON).click()
+    page.locator("#secret").wait_for()
+
+
+def _decide(page: "Page") -> None:
+    page.locator("[name=decision][value=approve]").check()
+    page.locator(SUBMIT_BUTTON).click()
+    page.get_by_role("alert").wait_for()
+
+
+def _upload_invalid_proof(page: "Page") -> None:
+    file = {"name": "proof.json", "mimeType": "application/json", "buffer": b"a letter"}
+    page.locator("#file").set_input_files(file)  # type: ignore[arg-type]
+    page.locator("#result .notice").wait_for()
+
+
+def _sign_in(page: "Page") -> None:
+    """Sign in as a resident and wait until the access log is verified and complete."""
+
+    def sign_in() -> None:
+        page.goto(urljoin(page.url, "/my-data/sign-in"))
+        page.get_by_role("button").click()
+
+    sign_in_until_complete(page, sign_in)
+
+
+def _open_first_entry(page: "Page") -> None:
+    _sign_in(page)
+    page.locator(".uses a").first.click()
+    page.locator("#text").wait_for()
+
+
+MAIN_PAGES = (
+    PageState("my-data", "/my-data", "", then=_sign_in),
+    PageState("waiting", "/console/inbox"),
+    PageState("request", "/console/requests/{pending}"),
+    PageState("catalogue", "/console/catalogue"),
+    PageState("dataset", "/console/catalogue/housing/tenancies"),
+    PageState("readers", "/console/access-log"),
+    PageState("exchange", "/console/exchange", "app", then=fill_and_submit("search", CASE)),
+    PageState("city", "/console/city"),
+    PageState("operation", "/console/city/service-levels"),
+    PageState("assets", "/console/city/dataset-usage"),
+    PageState(
+        "forms", "/console/form-check", then=fill_and_submit("fields", "name\naddress\nshoe size")
+    ),
+    PageState("consortium", "/console/consortium", "delegate"),
+    PageState("oversight", "/console/oversight", "auditor"),
+    PageState("node", "/console/node", "operator"),
+    PageState("verify", "/verify", ""),
+    PageState("sign-in", "/console", ""),
+)
+"""Each page in its most common state. `docs/images` has a screenshot of each."""
+
+OTHER_STATES = (
+    PageState("request in force", "/console/requests/{active}"),
+    PageState("request answered", "/console/requests/{answered}"),
+    PageState("request refused", "/console/requests/{refused}"),
+    PageState("own request", "/console/requests/{ours}"),
+    PageState("own dataset", "/console/catalogue/civil-affairs/residents"),
+    PageState("dataset, auditor", "/console/catalogue/civil-affairs/residents", "auditor"),
+    PageState(
+        "dataset, refused", "/console/catalogue/housing/tenancies", then=_submit_without_fields
+    ),
+    PageState("published table", "/console/publish/residents"),
+    PageState("nothing found", "/console/catalogue?q=zebra"),
+    PageState("nothing waits", "/console/inbox", department="tourism"),
+    PageState("no readers", "/console/access-log", department="health"),
+    PageState("readers, auditor", "/console/access-log?days=365", "auditor"),
+    PageState("look-up", "/console/exchange"),
+    PageState("nothing exchanged", "/console/exchange", then=fill_and_submit("search", "X-1")),
+    PageState("register fails", "/console/city?without=civil-affairs"),
+    PageState("operation, a year", "/console/city/service-levels?days=365", "operator"),
+    PageState("early day", "/console/city?day=2027-02-30"),
+    PageState("form check", "/console/form-check"),
+    PageState("proposal, steward", "/console/consortium"),
+    PageState("certificate", "/console/consortium", then=_open_certificate),
+    PageState("node, steward", "/console/node"),
+    PageState("not allowed", "/console/inbox", "operator"),
+    PageState("no page", "/console/nowhere"),
+    PageState("no grant", "/console/requests/00ff"),
+    PageState("my data, signed out", "/my-data", ""),
+    PageState("one use", "/my-data", "", then=_open_first_entry),
+    PageState("damaged proof", "/verify", "", then=_upload_invalid_proof),
+    PageState("wrong token", "/console", "", then=fill_and_submit("secret", "cct_wrong")),
+    PageState("session ended", "/console/form-check", "auditor", then=_expire_session),
+    PageState("for programs", "/docs", ""),
+)
+"""Other states: empty, refused, invalid and forbidden."""
+
+NO_QUORUM_PAGES = (
+    PageState("waiting, halted", "/console/inbox"),
+    PageState("request, halted", "/console/requests/{pending}"),
+    PageState("decision, halted", "/console/requests/{pending}", then=_decide),
+    PageState("city, halted", "/console/city"),
+    PageState("node, halted", "/console/node", "operator"),
+)
+"""Pages of a node that has lost its quorum."""

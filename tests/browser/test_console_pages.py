@@ -1,0 +1,86 @@
+"""The form check, consortium, exchange lookup and access log pages in a browser."""
+
+from typing import TYPE_CHECKING
+
+import pytest
+from apps.dev_consortium import DevConsortium
+
+from browser.helpers import expect
+from browser.sessions import open_signed_in
+
+if TYPE_CHECKING:
+    from playwright.sync_api import Browser
+
+pytestmark = pytest.mark.slow
+
+
+def test_form_check_requires_only_fields_that_no_department_has(
+    browser: "Browser", node: DevConsortium
+) -> None:
+    page = open_signed_in(browser, node, "steward", java_script_enabled=False)
+    page.goto("/console/form-check")
+    page.get_by_label("Fields, one per line").fill("full name\ndate of birth\nshoe size")
+    page.get_by_role("button", name="Check").click()
+    expect(page.get_by_role("heading", level=1)).to_contain_text("1 of 3")
+    expect(page.get_by_role("row", name="date of birth")).to_contain_text("Registry")
+
+
+def test_delegate_votes_on_proposal(browser: "Browser", node: DevConsortium) -> None:
+    page = open_signed_in(browser, node, "delegate", java_script_enabled=False)
+    others = node.token.replace("steward", "delegate")
+    made = page.request.post(
+        "/v1/proposals",
+        headers={"Authorization": f"Bearer {others}"},
+        data={
+            "action": {"action": "change-setting", "name": "decide-days-open", "value": 2},
+            "reason": "one day is short",
+        },
+    )
+    assert made.ok, made.text()
+    page.goto("/console/consortium")
+    proposal = page.get_by_role("listitem").filter(has_text="change to 2")
+    expect(proposal).to_contain_text("Currently: 1")
+    expect(proposal).to_contain_text("Service Desk voted in favour")
+    same, late = page.context.new_page(), page.context.new_page()
+    for each in (same, late):
+        each.goto("/console/consortium")
+    proposal.get_by_role("button", name="Vote against").click()
+    expect(proposal).to_contain_text("Service Desk voted against")
+    assert page.url.endswith("/console/consortium")
+    same.get_by_role("button", name="Vote against").click()
+    assert same.url.endswith("/console/consortium")
+    assert same.get_by_role("alert").count() == 0
+    late.locator("[name=proposal]").evaluate("each => each.value = 'ff'.repeat(32)")
+    late.get_by_role("button", name="Vote against").click()
+    expect(late.get_by_role("alert")).to_contain_text("Your vote was not counted.")
+
+
+def test_failed_exchange_lookup_preserves_input(browser: "Browser", node: DevConsortium) -> None:
+    page = open_signed_in(browser, node, "steward", java_script_enabled=False)
+    page.goto("/console/exchange")
+    page.get_by_label("Case number").fill(" ")
+    page.get_by_role("button", name="Search").click()
+    expect(page.get_by_role("heading", level=1)).to_contain_text("Track an exchange")
+    page.get_by_label("Case number").fill("c0" * 32)
+    page.get_by_label("Reason for the search").fill("a complaint")
+    page.get_by_role("button", name="Search").click()
+    expect(page.get_by_role("heading", level=1)).to_contain_text("No exchanges")
+    assert page.get_by_label("Reason for the search").input_value() == "a complaint"
+    page.get_by_label("Reason for the search").fill("very new \U0001fae9")
+    page.get_by_role("button", name="Search").click()
+    expect(page.get_by_role("alert")).to_contain_text("an unsupported character")
+    assert page.get_by_label("Case number").input_value() == "c0" * 32
+
+
+def test_not_found_page_is_translated(browser: "Browser", node: DevConsortium) -> None:
+    page = open_signed_in(browser, node, "steward")
+    page.goto("/console/nowhere?lang=zh-Hans")
+    assert "Not Found" not in page.locator("main").inner_text()
+
+
+def test_access_log_shows_served_and_denied_consumers(
+    browser: "Browser", node: DevConsortium
+) -> None:
+    page = open_signed_in(browser, node, "auditor", java_script_enabled=False)
+    page.goto("/console/access-log")
+    expect(page.get_by_role("heading", level=1)).to_contain_text("accessed your data")

@@ -1,0 +1,52 @@
+"""With the Debian package installed, systemd starts the node on every boot."""
+
+import re
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from faults.machines import Site, temporary_site
+
+pytestmark = [pytest.mark.faults, pytest.mark.extended, pytest.mark.timeout(900)]
+
+PROJECT = Path(__file__).resolve().parents[2]
+STATE = "/var/lib/concordat"
+
+
+def build_package(folder: Path) -> Path:
+    """Build the package on the host, which runs the same release as the target machine."""
+    subprocess.run([PROJECT / "docker" / "deb", folder], check=True)
+    [package] = folder.glob("concordat_*.deb")
+    return package
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    """A site with one machine."""
+    yield from temporary_site(tmp_path, ["housing"])
+
+
+def test_node_starts_on_boot(site: Site, tmp_path: Path) -> None:
+    machine = site.new("housing")
+    shutil.copy(build_package(tmp_path), machine.root / "root")
+    machine.run("sudo apt-get install --reinstall ./concordat_*.deb")
+    machine.run(
+        f"concordat-node init {STATE} --department housing --title 'Housing Bureau'"
+        " --rpc-address housing.example:7400"
+    )
+    machine.run(f"concordat consortium assemble {STATE}/*.enrolment.json --title 'Our city'")
+    shown = machine.run("concordat consortium show genesis.json --json")
+    [fingerprint] = re.findall(r'"fingerprint": "(.+?)"', shown)
+    machine.run(
+        f"concordat consortium sign genesis.json --keys {STATE}/keys --department housing"
+        f" --fingerprint '{fingerprint}'"
+    )
+    machine.run(f"concordat consortium merge housing.genesis.json -o {STATE}/genesis.json")
+    machine.run("systemctl start concordat")
+    machine.ready()
+    machine.reboot()
+    machine.ready()
+    assert "concordat" in machine.run("systemctl show --property=User concordat")

@@ -1,0 +1,171 @@
+"""Checks the style rules that ruff does not cover. Each ban suggests an alternative."""
+
+import ast
+import re
+import subprocess
+from collections.abc import Iterator
+from functools import cache
+from pathlib import Path
+
+from support.requirements import needs_tool
+
+ROOT = Path(__file__).resolve().parent.parent
+PACKAGES = ("ledger", "consensus", "contracts", "audit", "node", "cli")
+CORES = ("ledger", "consensus", "contracts")
+
+FUNCTION_LINES_MAX = 70
+
+BANNED_CALLS = {
+    "print": "structlog in the node, click.echo in commands",
+    "eval": "a parser",
+    "exec": "a function",
+    "input": "click.prompt",
+    "breakpoint": "a test",
+}
+
+BANNED_IN_CORES = {
+    "hash": "hashlib",
+    "id": "a domain identifier",
+    "float": "integers with a unit",
+    "open": "bytes from the caller",
+}
+
+BANNED_NAMES = {"utils", "common", "helpers", "misc", "manager", "stuff"}
+
+
+def source_files(*packages: str) -> list[Path]:
+    return [path for package in packages for path in sorted((ROOT / package).rglob("*.py"))]
+
+
+def relative(path: Path) -> str:
+    return str(path.relative_to(ROOT))
+
+
+SOURCES = source_files(*PACKAGES, "client")
+
+
+@cache
+def parse(path: Path) -> ast.Module:
+    return ast.parse(path.read_text(encoding="utf-8"))
+
+
+def test_modules_and_functions_are_short_and_documented() -> None:
+    violations = []
+    for path in SOURCES:
+        tree = parse(path)
+        if not ast.get_docstring(tree):
+            violations.append(f"{relative(path)} has no module docstring")
+        for node in definitions(tree):
+            assert node.end_lineno is not None
+            length = node.end_lineno - node.lineno + 1
+            if not isinstance(node, ast.ClassDef) and length > FUNCTION_LINES_MAX:
+                violations.append(f"{relative(path)}: {node.name} has {length} lines: split it")
+            if not node.name.startswith("_") and not ast.get_docstring(node):
+                violations.append(f"{relative(path)}: {node.name} has no docstring")
+    assert violations == []
+
+
+def definitions(
+    tree: ast.AST,
+) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef]:
+    """Yield functions, classes and methods, except those nested in functions or private classes."""
+    for node in ast.iter_child_nodes(tree):
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+            yield node
+        elif isinstance(node, ast.ClassDef):
+            yield node
+            if not node.name.startswith("_"):
+                yield from definitions(node)
+
+
+def test_banned_calls_are_absent() -> None:
+    violations = []
+    for path in SOURCES:
+        is_core = path.relative_to(ROOT).parts[0] in CORES
+        may_sleep = relative(path).startswith(("node/", "cli/", "client/"))
+        banned = BANNED_CALLS | (BANNED_IN_CORES if is_core else {})
+        for node in ast.walk(parse(path)):
+            if isinstance(node, ast.Call) and isinstance(node.func, ast.Name):
+                if alternative := banned.get(node.func.id):
+                    violations.append(
+                        f"{relative(path)}:{node.lineno}: {node.func.id}(): use {alternative}"
+                    )
+            elif isinstance(node, ast.Attribute) and node.attr == "sleep" and not may_sleep:
+                violations.append(
+                    f"{relative(path)}:{node.lineno}: cores must count ticks, not sleep"
+                )
+    assert violations == []
+
+
+def test_cores_never_iterate_over_unsorted_sets() -> None:
+    violations = []
+    for path in source_files(*CORES):
+        for node in ast.walk(parse(path)):
+            if not isinstance(node, ast.For | ast.comprehension):
+                continue
+            iterable = node.iter
+            is_literal = isinstance(iterable, ast.Set | ast.SetComp)
+            is_call = (
+                isinstance(iterable, ast.Call)
+                and isinstance(iterable.func, ast.Name)
+                and iterable.func.id in ("set", "frozenset")
+            )
+            if is_literal or is_call:
+                violations.append(f"{relative(path)}:{iterable.lineno}: sort the set first")
+    assert violations == []
+
+
+def test_no_module_has_a_generic_name() -> None:
+    for path in SOURCES:
+        assert path.stem not in BANNED_NAMES, f"{relative(path)}: name it after what it defines"
+        assert not BANNED_NAMES.intersection(path.parts), relative(path)
+
+
+def test_no_todo_markers_remain() -> None:
+    marker = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
+    for path in [*SOURCES, *sorted((ROOT / "docs").rglob("*.md"))]:
+        assert not marker.search(path.read_text(encoding="utf-8")), relative(path)
+
+
+def test_lock_files_have_hashes_and_no_urls() -> None:
+    lock = (ROOT / "requirements.lock").read_text(encoding="utf-8")
+    assert "://" not in lock and "--hash=sha256:" in lock
+    packages = (ROOT / "tests" / "generated" / "npm-shrinkwrap.json").read_text(encoding="utf-8")
+    assert '"resolved"' not in packages and '"integrity": "sha512-' in packages
+
+
+def test_no_index_urls_keys_databases_or_logs_are_committed() -> None:
+    needs_tool("git")
+    tracked = subprocess.run(
+        ["git", "ls-files"], cwd=ROOT, capture_output=True, text=True, check=False
+    ).stdout.splitlines()
+    forbidden = {"uv.lock", "pylock.toml", "package-lock.json"}
+    assert not [name for name in tracked if Path(name).name in forbidden]
+    assert not [name for name in tracked if name.endswith((".key", ".db", ".log"))]
+
+
+def test_test_paths_in_the_makefile_exist() -> None:
+    paths = re.findall(r"\btests/[\w/.]+", (ROOT / "Makefile").read_text(encoding="utf-8"))
+    assert paths
+    assert not [path for path in paths if not (ROOT / path).exists()]
+
+
+WHOLE_PACKAGE = {
+    "consensus/test_driver.py",
+    "contracts/test_golden.py",
+    "contracts/test_workload.py",
+    "ledger/test_vectors.py",
+}
+"""Unit test files that cover a whole package instead of one module."""
+
+
+def test_unit_tests_mirror_the_source_tree() -> None:
+    """The tests of `node/http/routes/bulk.py` are `tests/unit/node/http/test_bulk[_topic].py`."""
+    unit = ROOT / "tests" / "unit"
+    unmatched = set()
+    for path in unit.glob("*/**/test_*.py"):
+        test_path = path.relative_to(unit)
+        modules = [entry.stem.strip("_") for entry in (ROOT / test_path.parent).iterdir()]
+        if not any(f"{path.stem}_".startswith(f"test_{module}_") for module in modules):
+            unmatched.add(str(test_path))
+    assert unmatched == WHOLE_PACKAGE

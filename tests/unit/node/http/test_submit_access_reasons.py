@@ -1,0 +1,34 @@
+"""The reason for an access to personal data is on the ledger, so it must not quote that data."""
+
+import pytest
+
+from node.http.submit import _contains_secret
+
+ACCESSED_DATA = (
+    "A-17",
+    "official-7",
+    {"id_number": {"in": ["SYN-0001", 3800108]}, "name": "王小明"},
+)
+
+
+@pytest.mark.parametrize(
+    "reason",
+    [
+        "SYN-0001 complains",
+        "complaint of syn 0001.",
+        "(SYN_0001)",
+        "ＳＹＮ－０００１",
+        "about 380 01 08",
+        "case a17 is late",
+        "王小明投诉",
+    ],
+)
+def test_reason_containing_accessed_data_is_detected(reason: str) -> None:
+    assert _contains_secret(reason, ACCESSED_DATA)
+
+
+@pytest.mark.parametrize(
+    "reason", ["yearly audit", "SYN-00012", "case 17", "小区投诉", "id_number"]
+)
+def test_unrelated_reason_is_accepted(reason: str) -> None:
+    assert not _contains_secret(reason, ACCESSED_DATA)

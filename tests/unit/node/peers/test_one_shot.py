@@ -1,0 +1,45 @@
+"""`PeerNetwork.call_address`: a one-shot call to an address whose key the caller does not know."""
+
+from collections.abc import AsyncIterator
+from hashlib import sha256
+
+import pytest
+
+from node.peers import PeerUnavailable, RpcError
+from unit.node.peers.loopback import allocate_ports, async_test, make_node, running
+
+
+async def echo(sender: bytes, body: bytes) -> AsyncIterator[bytes]:
+    yield sender
+    yield body
+
+
+HANDLERS = {"echo": echo}
+
+
+@async_test
+async def test_known_caller_gets_full_response_or_error_code() -> None:
+    ports = allocate_ports("a", "b")
+    client = make_node("a", ports, dials=[])
+    server = make_node("b", ports, handlers=HANDLERS)
+    address = f"127.0.0.1:{server.port}"
+    async with running(client, server):
+        response = await client.network.call_address(address, "echo", b"body", timeout_s=10)
+        assert response == client.id + b"body"
+        with pytest.raises(RpcError) as refused:
+            await client.network.call_address(address, "what", b"", timeout_s=10)
+        assert refused.value.code == "unknown-method"
+        assert client.network.connected == frozenset()
+
+
+@async_test
+async def test_wrong_ledger_or_unreachable_address_is_unavailable() -> None:
+    ports = allocate_ports("a", "c", "d")
+    client = make_node("a", ports, dials=[])
+    elsewhere = make_node("c", ports, ledger_id=sha256(b"other").digest(), handlers=HANDLERS)
+    async with running(client, elsewhere):
+        for port in (elsewhere.port, ports["d"]):
+            with pytest.raises(PeerUnavailable):
+                await client.network.call_address(f"127.0.0.1:{port}", "echo", b"", timeout_s=10)
+        with pytest.raises(PeerUnavailable):
+            await client.network.call_address("x" * 80 + ".example:1", "echo", b"", timeout_s=10)

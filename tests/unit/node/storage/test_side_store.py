@@ -1,0 +1,113 @@
+"""`node.storage.side_store`: a full disk fails only the writes made while it is full."""
+
+import resource
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from itertools import count
+from pathlib import Path
+from queue import SimpleQueue
+
+import pytest
+
+from node.errors import StoreInUse, Unavailable
+from node.replica.errors import StoreCorrupt
+from node.storage.side_store import PAGE_KEYS, SideStore
+from node.system.alarms import Alarms
+
+REMEDY = "Put a copy in its place."
+
+
+@contextmanager
+def file_size_limit(size_bytes: int) -> Iterator[None]:
+    """Limit the size of this process's files, so that writes are cut short as on a full disk."""
+    before = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (size_bytes, before[1]))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, before)
+
+
+def test_writes_fail_on_full_disk_and_resume_afterwards(tmp_path: Path) -> None:
+    alarms = Alarms()
+    store = SideStore(tmp_path / "side", corruption_remedy=REMEDY, alarms=alarms)
+    store.write({b"a": b"1"})
+    prepared = store.prepare({b"late": b"2"})
+    with file_size_limit(400):
+        for number in range(3):
+            with pytest.raises(Unavailable, match=str(tmp_path / "side")):
+                store.write({b"b%d" % number: bytes(3_000)})
+            assert store.failed and store.get(b"a") == b"1"
+        (alarm,) = alarms.messages
+        assert alarm.startswith("disk-unavailable: ") and str(store.path) in alarm
+    prepared()
+    store.write({b"c": b"3"}, [b"a"])
+    assert alarms.messages == [] and not store.failed
+    store.close()
+    store = SideStore(tmp_path / "side", corruption_remedy=REMEDY)
+    assert list(store.scan(b"")) == [(b"c", b"3"), (b"late", b"2")]
+    store.close()
+
+
+def test_concurrent_access_continues_while_store_recovers(tmp_path: Path) -> None:
+    store = SideStore(tmp_path / "side", corruption_remedy=REMEDY)
+    store.write({b"r": b"read"})
+
+    def write(number: int) -> bool:
+        try:
+            store.write({number.to_bytes(4, "big"): bytes(200)})
+        except Unavailable:
+            return False
+        return store.get(b"r") == b"read"
+
+    with ThreadPoolExecutor(4) as threads:
+        with file_size_limit(2_000):
+            first = list(threads.map(write, range(60)))
+        second = list(threads.map(write, range(100, 160)))
+    assert not all(first) and all(second)
+    store.close()
+    store = SideStore(tmp_path / "side", corruption_remedy=REMEDY)
+    found = {int.from_bytes(key, "big") for key in store.keys(b"\x00")}
+    assert found == {at for at, done in enumerate(first) if done} | set(range(100, 160))
+    store.close()
+
+
+def test_close_waits_for_write_in_progress(tmp_path: Path) -> None:
+    store = SideStore(tmp_path / "side", corruption_remedy=REMEDY)
+    written: SimpleQueue[int] = SimpleQueue()
+
+    def write_until_closed() -> None:
+        for number in count():
+            store.write({number.to_bytes(4, "big"): bytes(1_000_000)})
+            written.put(number)
+
+    with ThreadPoolExecutor(1) as threads:
+        writing = threads.submit(write_until_closed)
+        written.get()
+        store.close()
+        with pytest.raises(RuntimeError, match="closed"):
+            writing.result()
+
+
+def test_scan_returns_all_keys_across_pages(tmp_path: Path) -> None:
+    store = SideStore(tmp_path / "side", corruption_remedy=REMEDY)
+    keys = [b"d" + number.to_bytes(4, "big") for number in range(PAGE_KEYS + 5)]
+    store.write(dict.fromkeys([b"c", *keys, b"e"], b"v"))
+    assert list(store.keys(b"d")) == keys
+    assert sum(1 for _ in store.scan(b"d")) == len(keys)
+    store.close()
+
+
+@pytest.mark.parametrize("damage", ["CURRENT", "MANIFEST"])
+def test_corrupt_store_is_reported_with_configured_remedy(tmp_path: Path, damage: str) -> None:
+    store = SideStore(tmp_path / "side", corruption_remedy=REMEDY)
+    store.write({b"a": b"1"})
+    with pytest.raises(StoreInUse):
+        SideStore(tmp_path / "side", corruption_remedy=REMEDY)
+    store.close()
+    for path in store.path.glob(f"{damage}*"):
+        path.unlink()
+    with pytest.raises(StoreCorrupt, match=str(store.path)) as raised:
+        SideStore(tmp_path / "side", corruption_remedy=REMEDY)
+    assert raised.value.remedy == REMEDY
