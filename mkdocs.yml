@@ -40,11 +40,22 @@ nav:
   - Guides:
       - The example city: guides/example-city.md
       - Building an application: guides/building-an-application.md
+      - Publishing datasets and managing grants: guides/sharing-data.md
       - Using the console: guides/console.md
+      - Auditing a ledger: guides/auditing.md
+      - Governance: guides/governance.md
+  - Operator guides:
+      - Installing a node: guides/installation.md
       - Founding a consortium: guides/founding-a-consortium.md
       - Operating a node: guides/operating-a-node.md
       - Running behind a reverse proxy: guides/reverse-proxy.md
-      - Governance: guides/governance.md
+      - Configuring the console: guides/configuring-the-console.md
+      - Monitoring: guides/monitoring.md
+      - Backing up a node: guides/backups.md
+      - Upgrading: guides/upgrading.md
+      - Hosting other departments: guides/hosting-departments.md
+      - Recovering a node: guides/recovery.md
+      - Disaster recovery: guides/disaster-recovery.md
   - Reference:
       - Command line: reference/cli.md
       - HTTP API: reference/http-api.md

@@ -9,6 +9,7 @@ with `audit.verify.verifier`.
     evidence/       detects forks and equivocation, and writes evidence files
     reports/        SQL queries, reconciliation, lineage, usage statistics and alerts
     cedar           evaluates Cedar policies deterministically
+    click_types     command-line parameter types that cli and node share
     export          writes a ledger as static files (C2SP tlog-tiles)
     id_prefix       resolves abbreviated ids
     ledger_reader   iterates over a ledger's blocks, records and exchange items

@@ -27,7 +27,7 @@ from contracts.grants import GrantRequest
 from contracts.policies import POLICY_BYTES_MAX
 
 ENGINE = f"cedarpy/{version('cedarpy')}"
-"""Name and version of the policy engine, recorded in the citation of each automatic decision."""
+"""Name and version of the policy engine, recorded with each automatic decision."""
 
 SCHEMA = """
 entity Department;
@@ -221,7 +221,7 @@ def evaluate_policy(
             "purpose": request.purpose,
             "legal_basis": request.legal_basis,
             "fields": list(request.fields),
-            "days": -(-(request.valid_until_ms - request.valid_from_ms) // DAY_MS),
+            "days": -(-(request.valid_until_ms - request.valid_from_ms) // DAY_MS),  # rounded up
             "onward": request.onward,
             "exchanges_max": limits.exchanges_max,
             "rows_max": limits.rows_max,

@@ -79,7 +79,7 @@ def _iter_certificates(source: KeyValueReader) -> Iterator[Certificate]:
     """Yield the stored certificates whose leaves are all present."""
     size = sum(1 for _ in iter_all_leaves(source))
     for _, value in source.scan(
-        store_keys.certificate_key(Height(0)), bytes([store_keys.CERTIFICATE[0] + 1])
+        store_keys.certificate_key(Height(0)), store_keys.prefix_end(store_keys.CERTIFICATE)
     ):
         try:
             certificate = parse_certificate(value)

@@ -15,9 +15,9 @@ from contracts.exchanges import (
     Acknowledgement,
     Denial,
     Item,
-    Line,
     Receipt,
     ReceiptLine,
+    SummaryLine,
     Void,
     parse_item,
 )
@@ -90,7 +90,7 @@ class GrantTracker:
             versions = self._versions.get(body.grant_id, [])
             if body.part is not None and 1 <= body.version <= len(versions):
                 narrowed = intersect_approval(versions[body.version - 1], body.part)
-                if not isinstance(narrowed, str):
+                if not isinstance(narrowed, str):  # a string is an error message
                     versions[body.version - 1] = narrowed
             return
         if kind == "grant.amend":
@@ -172,10 +172,10 @@ def read_item(data: bytes) -> Item | None:
         return None
 
 
-def get_lines(record: Record) -> Sequence[ReceiptLine | Line]:
+def get_lines(record: Record) -> Sequence[ReceiptLine | SummaryLine]:
     """Return the per-grant lines of an exchange record."""
     body = CONTRACTS[record.header.kind].body.decode(bytes(record.header.body))
-    lines: Sequence[ReceiptLine | Line] = body.lines
+    lines: Sequence[ReceiptLine | SummaryLine] = body.lines
     return lines
 
 
@@ -190,13 +190,13 @@ def read_attachment(source: KeyValueReader, index: int, record: Record) -> bytes
 
 def read_items_by_line(
     source: KeyValueReader, index: int, record: Record
-) -> list[tuple[ReceiptLine | Line, Sequence[bytes]]] | None:
+) -> list[tuple[ReceiptLine | SummaryLine, Sequence[bytes]]] | None:
     """Group a record's items by line. Return None if the attachment is missing or invalid."""
     attached = read_attachment(source, index, record)
     if attached is None:
         return None
     items = parse_items(attached)
-    groups: list[tuple[ReceiptLine | Line, Sequence[bytes]]] = []
+    groups: list[tuple[ReceiptLine | SummaryLine, Sequence[bytes]]] = []
     start = 0
     for line in get_lines(record):
         groups.append((line, items[start : start + line.count]))

@@ -1,13 +1,16 @@
 """Openings of receipt commitments, which a provider discloses to an auditor.
 
-The format is JSON Lines. A receipt commits to its data subjects (a Merkle root over blinded tags)
-and to the request (a commitment to the fields and the query). An opening reveals the tags and their
-blinding. If the auditor may see personal identifiers, it also reveals the query, with a tag proof
-for each data subject that the query names.
+A receipt hides its data subjects behind a Merkle root over their blinded tags (pseudonyms), and the
+request behind a hash commitment to the fields and the query. An opening reveals the tags and the
+blinding factor, a random salt, so that the auditor can recompute the root. If the auditor may see
+personal identifiers, it also reveals the query and, for each identifier in it, a VRF proof that the
+tag belongs to that identifier.
 
 Tags are pseudonymous but linkable: they show whether two exchanges under one grant concerned the
-same person, which can help to re-identify that person. Any exchange software can write this format,
-including a department's own (docs/reference/formats.md, "Openings").
+same person, which can help to re-identify that person.
+
+The format is JSON Lines. Any exchange software can write it, including a department's own
+(docs/reference/formats.md, "Openings").
 """
 
 from collections.abc import Iterable, Iterator
@@ -30,7 +33,7 @@ class RequestOpening(JsonObject, frozen=True):
     """The opening of a receipt's request commitment.
 
     Attributes:
-        proofs: The tag proof for each data subject that the query names, by identifier
+        proofs: For each identifier that the query names, the VRF proof of its tag
             (`contracts.subjects`).
     """
 
@@ -45,7 +48,7 @@ class Opening(JsonObject, frozen=True):
 
     Attributes:
         tags: The subject tags, without duplicates, in any order.
-        blinding: The blinding of the receipt's tags.
+        blinding: The blinding factor of the receipt's tags.
         request: The opened request, if the auditor may see personal identifiers.
     """
 

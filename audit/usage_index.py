@@ -56,7 +56,7 @@ from ledger.errors import LedgerError, Malformed, ProofMismatch
 from ledger.records import parse_leaf
 from ledger.state_tree import (
     CACHED_PAGES_MAX,
-    Pages,
+    PageStore,
     StateProof,
     StateTree,
     check_absence,
@@ -91,14 +91,18 @@ ACCESSES_MAX = 1_000_000
 RESPONSE_ITEMS_MAX = 10_000
 """Maximum number of list items in one response."""
 
-_GRANT, _ITEM, _PAGE, _ENTRY, _UNOPENED = b"g", b"i", b"p", b"u", b"n"
+_PROGRESS_PREFIX = b"g"
+_ITEM_PREFIX = b"i"
+_PAGE_PREFIX = b"p"
+_ENTRY_PREFIX = b"u"
+_UNOPENED_KEY = b"n"
 
 
 class OpenedTags(Format, frozen=True):
     """The opening of a receipt's subject tags. It reveals no identities.
 
     Attributes:
-        blinding: The blinding of the receipt's tags.
+        blinding: The blinding factor of the receipt's tags.
         tags: The tags, sorted and without duplicates.
     """
 
@@ -142,9 +146,8 @@ def iter_pending_batches(
         if not is_disclosed(grant, until_ms):
             continue
         grant_id = grant.grant_id
-        progress = store(_GRANT + grant_id) or bytes(24)
-        offset = read_number(progress[8:16])
-        for number in range(read_number(progress[:8]), grant.receipts.count):
+        lines_indexed, offset, _ = _read_progress(store, grant_id)
+        for number in range(lines_indexed, grant.receipts.count):
             key = list_item_key(hash_key(receipts_list(grant_id)), number=number)
             item = ledger(key)
             assert item is not None, "a list has as many items as its head counts"
@@ -162,9 +165,8 @@ def iter_pending_batches(
 
 def _iter_personal_data_grants(ledger: Get, view: View, provider: str) -> Iterator[Grant]:
     """Yield the grants on those of a provider's datasets that have a subject field."""
-    for name in (
-        item.decode("ascii") for item in _iter_state_list(ledger, datasets_list(provider))
-    ):
+    for item in _iter_state_list(ledger, datasets_list(provider)):
+        name = item.decode("ascii")
         dataset = get_dataset(view, provider, name)
         if dataset is None or dataset.subject_field is None:
             continue
@@ -180,10 +182,11 @@ def _split_batches(
     """Split `receipts[start:]` into (start, stop) ranges whose tags fit in memory."""
     subjects = 0
     for stop in range(start, len(receipts)):
-        subjects += receipts[stop][1].subjects
+        _, receipt = receipts[stop]
+        subjects += receipt.subjects
         if stop > start and (subjects > SUBJECTS_MAX or stop - start == RECEIPTS_MAX):
             yield start, stop
-            start, subjects = stop, receipts[stop][1].subjects
+            start, subjects = stop, receipt.subjects
     yield start, len(receipts)
 
 
@@ -203,15 +206,15 @@ def _read_line(
     record = parse_leaf(read_leaf(ledger, location.leaf_index))
     body = CONTRACTS["exchange.receipts"].body.decode(bytes(record.header.body))
     assert isinstance(body, Receipts)
-    line = int.from_bytes(item[32:], "big")
+    line_index = int.from_bytes(item[32:], "big")
     attached = ledger(attached_key(location.leaf_index))
     if attached is None:
         raise Malformed("ledger", f"the items of record {record.record_id.hex()} are missing")
-    first = sum(earlier.count for earlier in body.lines[:line])
-    items = parse_items(attached)[first : first + body.lines[line].count]
+    first = sum(earlier.count for earlier in body.lines[:line_index])
+    items = parse_items(attached)[first : first + body.lines[line_index].count]
     return (
         record.header.ledger_id,
-        body.lines[line].subjects_epoch,
+        body.lines[line_index].subjects_epoch,
         [
             (encode_access_item(record.record_id, first + offset), receipt)
             for offset, receipt in enumerate(map(read_item, items))
@@ -262,21 +265,21 @@ def index_batch(
             added.setdefault(key, []).append(access)
     number = batch.line_number if batch.next_offset else batch.line_number + 1
     writes = {
-        _GRANT + batch.grant_id: b"".join(
+        _PROGRESS_PREFIX + batch.grant_id: b"".join(
             map(_encode_u64, (number, batch.next_offset, batch.epoch))
         )
     }
     if unopened:
-        writes[_UNOPENED] = _encode_u64(_read_counter(store, _UNOPENED) + unopened)
+        writes[_UNOPENED_KEY] = _encode_u64(_read_counter(store, _UNOPENED_KEY) + unopened)
     values: dict[bytes, bytes] = {}
     for key, items in added.items():
-        before = get_index_entry(store, key)
-        for number, item in enumerate(items, before.accesses.count):
-            writes[_ITEM + key + _encode_u64(number)] = item
-        values[key] = encode(IndexEntry(key, before.accesses.append(items)))
-        writes[_ENTRY + hash_key(key)] = values[key]
+        entry = get_index_entry(store, key)
+        for number, item in enumerate(items, entry.accesses.count):
+            writes[_ITEM_PREFIX + key + _encode_u64(number)] = item
+        values[key] = encode(IndexEntry(key, entry.accesses.append(items)))
+        writes[_ENTRY_PREFIX + hash_key(key)] = values[key]
     pages = _open_tree(store).update(values).pages
-    return writes | {_PAGE + path: page for path, page in pages.items()}
+    return writes | {_PAGE_PREFIX + path: page for path, page in pages.items()}
 
 
 def finalize_index(ledger: Get, view: View, store: Get, provider: str) -> dict[bytes, bytes]:
@@ -285,8 +288,8 @@ def finalize_index(ledger: Get, view: View, store: Get, provider: str) -> dict[b
     for grant_id in sorted(
         grant.grant_id for grant in _iter_personal_data_grants(ledger, view, provider)
     ):
-        progress = store(_GRANT + grant_id) or bytes(24)
-        for epoch in range(1, read_number(progress[16:]) + 1):
+        _, _, newest_epoch = _read_progress(store, grant_id)
+        for epoch in range(1, newest_epoch + 1):
             key = get_subject_tag_key(view, grant_id, epoch)
             assert key is not None, "a receipt's epoch has a key"
             items.append(grant_id + _encode_u64(epoch) + key)
@@ -294,22 +297,22 @@ def finalize_index(ledger: Get, view: View, store: Get, provider: str) -> dict[b
     if value == get_index_entry(store, COVERED_GRANTS_KEY):
         return {}
     writes = {
-        _ITEM + COVERED_GRANTS_KEY + _encode_u64(position): item
+        _ITEM_PREFIX + COVERED_GRANTS_KEY + _encode_u64(position): item
         for position, item in enumerate(items)
     }
-    writes[_ENTRY + hash_key(COVERED_GRANTS_KEY)] = encode(value)
+    writes[_ENTRY_PREFIX + hash_key(COVERED_GRANTS_KEY)] = encode(value)
     pages = _open_tree(store).update({COVERED_GRANTS_KEY: encode(value)}).pages
-    return writes | {_PAGE + path: page for path, page in pages.items()}
+    return writes | {_PAGE_PREFIX + path: page for path, page in pages.items()}
 
 
 def get_index_summary(store: Get) -> tuple[bytes, int]:
     """Return the index root and the number of receipts whose tags were not opened."""
-    return _open_tree(store).root(), _read_counter(store, _UNOPENED)
+    return _open_tree(store).root(), _read_counter(store, _UNOPENED_KEY)
 
 
 def get_index_entry(store: Get, key: bytes) -> IndexEntry:
     """Return the index entry at a key. Its access list is empty if the key is absent."""
-    value = store(_ENTRY + hash_key(key))
+    value = store(_ENTRY_PREFIX + hash_key(key))
     return IndexEntry(key, EMPTY_LIST) if value is None else parse_index_entry(value)
 
 
@@ -337,7 +340,7 @@ class SubjectAccessProof(Format, frozen=True):
     """Proof of all accesses to one person's data under one grant, in one tag epoch.
 
     Attributes:
-        tag_proof: Proves that the tag belongs to the person (`contracts.subjects`).
+        tag_proof: The VRF proof that the tag belongs to the person (`contracts.subjects`).
         access_list: The accesses at the grant id and tag.
     """
 
@@ -526,10 +529,10 @@ def find_omitted_access(
         Malformed: The provider returned an invalid page.
     """
     rng = Random(seed)  # noqa: S311 - no secret
-    pages = Pages(lambda path: remote(_PAGE + path), CACHED_PAGES_MAX)
+    pages = PageStore(lambda path: remote(_PAGE_PREFIX + path), CACHED_PAGES_MAX)
     tree = StateTree(pages.get)
     for key_hash in _diff_trees(store, pages, rng):
-        key = parse_index_entry(store(_ENTRY + key_hash) or b"").key
+        key = parse_index_entry(store(_ENTRY_PREFIX + key_hash) or b"").key
         grant_id = key[:HASH_BYTES]
         local_accesses = [
             access
@@ -567,7 +570,7 @@ def _fetch_access_list(store: Get, remote: Get, tree: StateTree, key: bytes) -> 
 
 def _diff_trees(
     store: Get,
-    remote: Pages,
+    remote: PageStore,
     rng: Random,
     prefix: bytes = bytes(32),
     depth: int = 0,
@@ -585,16 +588,16 @@ def _diff_trees(
         remote_slots = parse_page(remote.get(path))
     else:
         remote_slots = {nibble(remote_leaf, depth): remote_leaf} if remote_leaf else {}
-    slots = parse_page(store(_PAGE + path) or bytes(4))
-    for number in rng.sample(list(slots), len(slots)):
-        slot, remote_slot = slots[number], remote_slots.get(number, b"")
+    slots = parse_page(store(_PAGE_PREFIX + path) or bytes(4))
+    for slot_index in rng.sample(list(slots), len(slots)):
+        slot, remote_slot = slots[slot_index], remote_slots.get(slot_index, b"")
         if slot == remote_slot:
             continue
-        if len(slot) == 2 * HASH_BYTES:
+        if len(slot) == 2 * HASH_BYTES:  # a leaf: key hash ‖ value hash
             yield slot[:HASH_BYTES]
             continue
         child_prefix = bytearray(prefix)
-        child_prefix[depth >> 1] |= number if depth & 1 else number << 4
+        child_prefix[depth >> 1] |= slot_index if depth & 1 else slot_index << 4
         child_leaf = None if len(remote_slot) == HASH_BYTES else remote_slot
         yield from _diff_trees(store, remote, rng, bytes(child_prefix), depth + 1, child_leaf)
 
@@ -602,7 +605,7 @@ def _diff_trees(
 def read_for_peer(store: Get, key: bytes) -> bytes | None:
     """Read a key for a recounting peer. A list item is concatenated with those that follow it."""
     value = store(key)
-    if value is None or not key.startswith(_ITEM):
+    if value is None or not key.startswith(_ITEM_PREFIX):
         return value
     first, items = read_number(key[-8:]), [value]
     while len(items) < RESPONSE_ITEMS_MAX and (
@@ -616,14 +619,14 @@ def _iter_index_list(store: Get, key: bytes) -> Iterator[bytes]:
     """Yield up to ACCESSES_MAX list items at a key. The store may be remote (`read_for_peer`)."""
     size = COVERED_GRANT_BYTES if key == COVERED_GRANTS_KEY else ACCESS_ITEM_BYTES
     number, count = 0, min(get_index_entry(store, key).accesses.count, ACCESSES_MAX)
-    while number < count and (joined := store(_ITEM + key + _encode_u64(number))):
+    while number < count and (joined := store(_ITEM_PREFIX + key + _encode_u64(number))):
         for offset in range(0, min(len(joined), size * (count - number)), size):
             yield joined[offset : offset + size]
             number += 1
 
 
 def _open_tree(store: Get) -> StateTree:
-    return StateTree(lambda path: store(_PAGE + path))
+    return StateTree(lambda path: store(_PAGE_PREFIX + path))
 
 
 def _iter_state_list(ledger: Get, list_key: bytes) -> Iterator[bytes]:
@@ -632,6 +635,12 @@ def _iter_state_list(ledger: Get, list_key: bytes) -> Iterator[bytes]:
     while (item := ledger(list_item_key(key_hash, number=number))) is not None:
         yield item
         number += 1
+
+
+def _read_progress(store: Get, grant_id: bytes) -> tuple[int, int, int]:
+    """Return a grant's indexed lines, the indexed receipts of its next line, and its tag epoch."""
+    progress = store(_PROGRESS_PREFIX + grant_id) or bytes(24)
+    return read_number(progress[:8]), read_number(progress[8:16]), read_number(progress[16:])
 
 
 def _read_counter(store: Get, key: bytes) -> int:

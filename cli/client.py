@@ -9,8 +9,8 @@ from typing import Any
 import click
 import httpx2
 
+from audit.click_types import ExistingFile
 from audit.sources.ca_bundle import InvalidCaBundle, get_tls_remedy, load_ca_bundle
-from audit.sources.paths import ExistingFile
 from audit.sources.tokens import InvalidToken, read_token
 from cli.output import CommandError
 
@@ -198,14 +198,10 @@ _TLS_REMEDY = "Pass --url with https:// if the node uses TLS. Otherwise, retry t
 
 def _network_error(url: str, error: httpx2.HTTPError) -> CommandError:
     may_have_been_sent = not isinstance(error, httpx2.ConnectError | httpx2.ConnectTimeout)
-    is_plain_http, is_protocol_error = (
-        url.startswith("http:"),
-        isinstance(error, httpx2.RemoteProtocolError),
-    )
+    may_need_tls = url.startswith("http:") and isinstance(error, httpx2.RemoteProtocolError)
     return CommandError(
         f"{url} cannot be reached: {error or type(error).__name__}",
-        get_tls_remedy(error)
-        or (_TLS_REMEDY if is_plain_http and is_protocol_error else _UNREACHABLE_REMEDY),
+        get_tls_remedy(error) or (_TLS_REMEDY if may_need_tls else _UNREACHABLE_REMEDY),
         exit_code=3,
         code="no-response" if may_have_been_sent else "",
     )

@@ -106,51 +106,53 @@ def _submit(writer: Writer, path: str, body: Any, grant_id: str | None = None) -
     result = writer.post(path, body)
     if result is None:
         return
-    view = writer.client.get(f"/v1/grants/{grant_id or result['record_id']}")
-    short_id, next_action = view["grant_id"][:16], view["next_action"]
-    console.print(f"grant {view['grant_id']}: {_format_status(view)}", markup=False)
-    if view["original_request"] is not None:
-        console.print(f"less than requested: {', '.join(_list_restrictions(view))}", markup=False)
+    details = writer.client.get(f"/v1/grants/{grant_id or result['record_id']}")
+    short_id, next_action = details["grant_id"][:16], details["next_action"]
+    console.print(f"grant {details['grant_id']}: {_format_status(details)}", markup=False)
+    if details["original_request"] is not None:
+        console.print(
+            f"less than requested: {', '.join(_list_restrictions(details))}", markup=False
+        )
     if next_action is not None:
         console.print(
             f"next: {_format_next_action(next_action)}: concordat "
             f"{NEXT_ACTION_COMMANDS[next_action['action']]} {short_id}"
         )
-        if grant_id is None and _has_policy(writer.client, view):
+        if grant_id is None and _has_policy(writer.client, details):
             console.print(
                 f"The dataset's policy may already have decided: concordat grant show {short_id}\n"
                 "A second grant with limits is never approved automatically; a steward decides it."
             )
-    elif view["allows_exchange"]:
-        command = f"concordat exchange get {short_id} --purpose {view['purpose']} --case CASE"
-        console.print(f"next: {view['consumer']} gets data: {command} --where FIELD=VALUE")
+    elif details["allows_exchange"]:
+        command = f"concordat exchange get {short_id} --purpose {details['purpose']} --case CASE"
+        console.print(f"next: {details['consumer']} gets data: {command} --where FIELD=VALUE")
 
 
-def _has_policy(client: Client, view: dict[str, Any]) -> bool:
+def _has_policy(client: Client, details: dict[str, Any]) -> bool:
     try:
-        client.request("GET", f"/v1/policies/{view['provider']}/{view['dataset']}")
+        client.request("GET", f"/v1/policies/{details['provider']}/{details['dataset']}")
     except CommandError:
         return False
     return True
 
 
-def _list_restrictions(view: dict[str, Any]) -> list[str]:
+def _list_restrictions(details: dict[str, Any]) -> list[str]:
     """List the ways in which the approved grant is narrower than the request."""
-    requested = view["original_request"]
-    omitted = [f"no {name}" for name in requested["fields"] if name not in view["fields"]]
+    requested = details["original_request"]
+    omitted = [f"no {name}" for name in requested["fields"] if name not in details["fields"]]
     limits = [
         f"{name} {limit}"
-        for name, limit in view["limits"].items()
+        for name, limit in details["limits"].items()
         if limit != requested["limits"][name]
     ]
     expiry = []
-    if view["valid_until_ms"] != requested["valid_until_ms"]:
-        expiry.append(f"until {format_time(view['valid_until_ms'])}")
+    if details["valid_until_ms"] != requested["valid_until_ms"]:
+        expiry.append(f"until {format_time(details['valid_until_ms'])}")
     return [
         *omitted,
         *limits,
         *expiry,
-        *(["no onward sharing"] if requested["onward"] > view["onward"] else []),
+        *(["no onward sharing"] if requested["onward"] > details["onward"] else []),
     ]
 
 
@@ -210,12 +212,12 @@ def grant_list(
 @JsonOption
 def grant_show(url: str, token: str | None, grant_id: str, as_json: bool) -> None:
     """Show a grant, and whether it allows an exchange now."""
-    value = connect(url, token).get(f"/v1/grants/{grant_id}")
+    details = connect(url, token).get(f"/v1/grants/{grant_id}")
     if as_json:
-        emit_json(value)
+        emit_json(details)
     else:
-        print_fields(f"grant {grant_id[:16]}…", value)
-        print_rounding_note(value)
+        print_fields(f"grant {grant_id[:16]}…", details)
+        print_rounding_note(details)
 
 
 @grant.command("request")
@@ -346,11 +348,11 @@ def grant_approve(
         restrictions["valid_until_ms"] = until_ms
     if no_onward:
         restrictions["onward"] = False
-    tighter = {name: value for name, value in limits.items() if value}
+    tighter_limits = {name: value for name, value in limits.items() if value}
     if per_day is not None:
-        tighter["rate"] = {"exchanges": per_day, "window_ms": DAY_MS}
-    if tighter:
-        restrictions["limits"] = tighter
+        tighter_limits["rate"] = {"exchanges": per_day, "window_ms": DAY_MS}
+    if tighter_limits:
+        restrictions["limits"] = tighter_limits
     path = f"/v1/grants/{grant_id}/approve{_version_query(version)}"
     _submit(writer, path, restrictions or None, grant_id)
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from audit.sources.paths import ExistingFile
+from audit.click_types import ExistingFile
 from cli.client import connect, node_options
 from cli.output import CommandError, JsonOption, console, emit_json
 from cli.xroad import REASONS, ImportResult, Side, convert_records, iter_records
@@ -55,7 +55,7 @@ def import_xroad(
 ) -> None:
     """Import X-Road operational-monitoring records from FILES into the ledger.
 
-    FILES contain JSON: a list of records, an object with `iter_records`, an object with `data` and
+    FILES contain JSON: a list of records, an object with `records`, an object with `data` and
     `columns` (X-Road's open data), or concatenated objects. The command pairs the client's and the
     producer's records by message id, client and service, imports this department's side, and
     reports why it skipped any record. The import is idempotent.

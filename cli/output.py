@@ -133,7 +133,9 @@ def print_table(title: str, columns: Sequence[str], rows: Sequence[Sequence[Any]
         rich_table.add_row(*(Text(row[index]) for index in visible))
     output.print(rich_table)
     if len(visible) < len(columns):
-        missing = ", ".join(name[0] for index, name in enumerate(by_column) if index not in visible)
+        missing = ", ".join(
+            name for index, (name, *_) in enumerate(by_column) if index not in visible
+        )
         output.print(f"hidden columns: {missing}. Widen the window or use --json.", markup=False)
 
 
@@ -165,7 +167,7 @@ def _format_value(value: Any) -> str:
     if isinstance(value, list | tuple):
         return ", ".join(_format_value(part) for part in value)
     if isinstance(value, dict):
-        pairs = (_format_field(*item) for item in value.items() if item[1] is not None)
+        pairs = (_format_field(key, part) for key, part in value.items() if part is not None)
         return ", ".join(f"{key}: {_format_value(part)}" for key, part in pairs)
     return "" if value is None else str(value)
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from audit.sources.paths import ExistingDirectory
+from audit.click_types import ExistingDirectory
 from cli.client import Client, connect, node_options
 from cli.consortium.offline_signer import sign_record
 from cli.output import CommandError, JsonOption, console, emit_json

@@ -78,7 +78,7 @@ class ImportResult:
 
 
 def iter_records(text: str) -> Iterator[object]:
-    """Yield the records in a JSON list, an object with `iter_records`, or concatenated objects.
+    """Yield the records in a JSON list, an object with `records`, or concatenated objects.
 
     An object with `client` and `producer` contains two records. One with `data` and `columns`
     contains a table of records, as in X-Road's open data.
@@ -264,20 +264,20 @@ def _build_entry(
     """Build a bulk entry: an acknowledgement, or for a producer a receipt without a row count."""
     exchange_id = _derive_bytes(secret, "exchange", record)
 
-    def committed(role: Literal["request", "response", "case"], content: bytes) -> str:
+    def commit(role: Literal["request", "response", "case"], content: bytes) -> str:
         blinding = _derive_bytes(secret, role, record)
         return commitment(ledger_id, role=role, blinding=blinding, content=content).hex()
 
     entry = {
         "exchange_id": exchange_id.hex(),
         "grant_id": grant_id,
-        "request": committed("request", encode((*record.key, max(record.request_bytes, 0)))),
-        "response": committed("response", encode((*record.key, max(record.response_bytes, 0)))),
+        "request": commit("request", encode((*record.key, max(record.request_bytes, 0)))),
+        "response": commit("response", encode((*record.key, max(record.response_bytes, 0)))),
     }
     if record.side == "client":
         return entry
     return entry | {
-        "case": committed("case", record.issue.encode()),
+        "case": commit("case", record.issue.encode()),
         "size_bytes": max(record.response_bytes, 0),
     }
 

@@ -48,24 +48,24 @@ from consensus.elections import (
 from consensus.follower import Follower
 from consensus.leader import Leader, PeerProgress
 from consensus.log import Log, LogStorage, Outbox
-from consensus.reads import Reads
+from consensus.reads import PendingReads
 from consensus.ready import (
     NOTHING,
+    PendingWrite,
+    ProposalHooks,
     ProposalRefused,
-    Proposals,
     Ready,
     SoftState,
     TransferRefused,
-    Unwritten,
 )
 from consensus.settings import Settings
 from consensus.types import (
     Configuration,
     Consents,
-    EntryPoint,
     HardState,
-    LogBroken,
-    Logged,
+    HashedEntry,
+    LogCorrupt,
+    LogPosition,
     NodeId,
     RaftIndex,
     Role,
@@ -104,7 +104,7 @@ class Raft:
         storage: LogStorage,
         configuration: Configuration,
         applied: int,
-        proposals: Proposals,
+        proposals: ProposalHooks,
         random_ticks: Callable[[int], int],
     ) -> None:
         """Start as a follower from the stored state.
@@ -115,7 +115,7 @@ class Raft:
             random_ticks: Given n, returns a random integer x with 0 ≤ x < n.
 
         Raises:
-            LogBroken: The storage is inconsistent.
+            LogCorrupt: The storage is inconsistent.
         """
         hard = storage.hard_state()
         self._node_id = node_id
@@ -132,7 +132,7 @@ class Raft:
             cached_bytes_max=settings.cached_bytes_max,
         )
         if applied < self._log.compacted.index:
-            raise LogBroken(f"entries after {applied} are to be executed, and are compacted")
+            raise LogCorrupt(f"unapplied entries after {applied} were compacted")
         self._applied = RaftIndex(applied)
         self._handed_out = RaftIndex(applied)
         self._role = Role.FOLLOWER
@@ -145,7 +145,9 @@ class Raft:
         self._following = Follower(
             self._log, proposals, send=self._outbox.send, send_durably=self._send_durably
         )
-        self._reads = Reads(node_id, settings, self._outbox.send, first_number=random_ticks(2**62))
+        self._reads = PendingReads(
+            node_id, settings, self._outbox.send, first_number=random_ticks(2**62)
+        )
         self._last_soft_state = SoftState(Role.FOLLOWER, self._term, None)
 
     # Observable state.
@@ -245,7 +247,7 @@ class Raft:
         """
         return None if self._leading is None else self._leading.peers.get(peer)
 
-    def entry(self, index: int) -> Logged:
+    def entry(self, index: int) -> HashedEntry:
         """Return the log's entry at `index`, which must be within the log."""
         return self._log.get(index)
 
@@ -379,7 +381,7 @@ class Raft:
 
     def applied_to(self, index: int) -> None:
         """Confirm that the driver has applied the entries up to `index`."""
-        assert self._applied <= index <= self._handed_out, "executed what was not handed out"
+        assert self._applied <= index <= self._handed_out, "applied index out of range"
         self._applied = RaftIndex(index)
 
     def adopt(self, configuration: Configuration) -> None:
@@ -389,7 +391,7 @@ class Raft:
         lists the learners to replicate to. List a removed voter as a learner while it still needs
         entries.
         """
-        assert self._configuration.may_become(configuration), "one change at a time (R30)"
+        assert self._configuration.may_become(configuration), "overlapping voter changes (R30)"
         self._configuration = configuration
         if self._leading is not None and not self._leading.adopt(configuration):
             self._become_follower(self._term, None)
@@ -413,10 +415,10 @@ class Raft:
 
         The next write removes them from storage. Entries that are not durable yet are retained.
         """
-        assert index <= self._applied, "only what is executed is compacted"
+        assert index <= self._applied, "cannot compact unapplied entries"
         self._log.compact(index)
 
-    def install(self, point: EntryPoint, configuration: Configuration) -> bool:
+    def install(self, point: LogPosition, configuration: Configuration) -> bool:
         """Install a verified snapshot that the driver has fetched (Raft §7, R41).
 
         Everything up to `point` then counts as applied and is never handed out again, so the driver
@@ -440,7 +442,7 @@ class Raft:
                 self._log.commit_to(point.index)
             else:
                 self._log.restart(point)
-        assert self._log.hash_at(point.index) == point.hash, "two committed entries for one index"
+        assert self._log.hash_at(point.index) == point.hash, "conflicts with a committed entry"
         self._applied = RaftIndex(point.index)
         self._handed_out = max(self._handed_out, self._applied)
         self._configuration = configuration
@@ -453,7 +455,7 @@ class Raft:
 
     # Outputs.
 
-    def take_unwritten(self) -> Unwritten | None:
+    def take_unwritten(self) -> PendingWrite | None:
         """Return the next write, or None if there is nothing to write or a write is in flight.
 
         The write stays in flight until `persisted()` is called or the node terminates.
@@ -737,7 +739,7 @@ class Raft:
 
     # Committed entries.
 
-    def _take_committed(self) -> tuple[Logged, ...]:
+    def _take_committed(self) -> tuple[HashedEntry, ...]:
         """Return the next entries to apply: up to committed_bytes_max, but at least one."""
         if self._handed_out >= self._log.commit:
             return ()

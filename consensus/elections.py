@@ -20,7 +20,7 @@ The rules:
 
 from dataclasses import dataclass, field
 
-from consensus.ready import Proposals
+from consensus.ready import ProposalHooks
 from consensus.types import (
     Configuration,
     Consents,
@@ -102,7 +102,7 @@ class ElectionTimer:
 
 
 def valid_consents(
-    term: int, consents: tuple[tuple[bytes, bytes], ...], proposals: Proposals
+    term: int, consents: tuple[tuple[bytes, bytes], ...], proposals: ProposalHooks
 ) -> Consents:
     """Return the validly signed consents to `term`, sorted by voter, at most one per voter."""
     return tuple(
@@ -113,7 +113,7 @@ def valid_consents(
 
 
 def has_majority_consent(
-    term: int, consents: Consents, configuration: Configuration, proposals: Proposals
+    term: int, consents: Consents, configuration: Configuration, proposals: ProposalHooks
 ) -> bool:
     """Return True if a majority of the voters have signed consent to `term`.
 

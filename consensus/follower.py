@@ -33,11 +33,11 @@ from consensus.ready import (
     EntryVerdict,
     Equivocation,
     Evidence,
-    Proposals,
+    ProposalHooks,
     ReplacementRefused,
     SnapshotRequest,
 )
-from consensus.types import EntryPoint, LogEntry, Logged, NodeId, RaftIndex, Term
+from consensus.types import HashedEntry, LogEntry, LogPosition, NodeId, RaftIndex, Term
 
 
 class AppendStatus(Enum):
@@ -64,7 +64,7 @@ class AppendOutcome(msgspec.Struct, frozen=True):
     status: AppendStatus
     index: RaftIndex = RaftIndex(0)
     evidence: tuple[Evidence, ...] = ()
-    early: EntryPoint | None = None
+    early: LogPosition | None = None
 
 
 @dataclass(slots=True)
@@ -75,12 +75,14 @@ class _Validated:
         early: The rejected entry, if its timestamp is ahead of this node's clock.
     """
 
-    logged: list[Logged] = field(default_factory=list)
+    logged: list[HashedEntry] = field(default_factory=list)
     evidence: list[Evidence] = field(default_factory=list)
-    early: EntryPoint | None = None
+    early: LogPosition | None = None
 
 
-def receive_append(log: Log, proposals: Proposals, sender: NodeId, append: Append) -> AppendOutcome:
+def receive_append(
+    log: Log, proposals: ProposalHooks, sender: NodeId, append: Append
+) -> AppendOutcome:
     """Add the valid prefix of an append's entries to the log.
 
     The sender must be the leader of the current term.
@@ -118,7 +120,7 @@ def _contains(log: Log, entry: LogEntry) -> bool:
 
 
 def _extend(
-    log: Log, proposals: Proposals, sender: NodeId, append: Append, offset: int
+    log: Log, proposals: ProposalHooks, sender: NodeId, append: Append, offset: int
 ) -> AppendOutcome:
     """Append the entries from `offset` on, truncating any conflicting suffix.
 
@@ -153,7 +155,7 @@ def _extend(
 
 
 def _validate(
-    log: Log, proposals: Proposals, sender: NodeId, append: Append, entries: Sequence[LogEntry]
+    log: Log, proposals: ProposalHooks, sender: NodeId, append: Append, entries: Sequence[LogEntry]
 ) -> _Validated | None:
     """Validate entries that are not in this log, each against its predecessor.
 
@@ -171,7 +173,7 @@ def _validate(
         verdict = proposals.check(entry, previous_hash)
         if verdict is EntryVerdict.FORGED:
             break
-        logged = Logged(entry, proposals.entry_hash(entry, previous_hash))
+        logged = HashedEntry(entry, proposals.entry_hash(entry, previous_hash))
         conflict = _find_equivocation(log, logged, previous_hash)
         if conflict is not None and (
             not validated.evidence or validated.evidence[-1].refused.term != term
@@ -179,14 +181,14 @@ def _validate(
             validated.evidence.append(conflict)
         committed = index <= append.commit
         if verdict is EntryVerdict.FAR_AHEAD or (verdict is EntryVerdict.EARLY and not committed):
-            validated.early = EntryPoint(index, term, logged.hash)
+            validated.early = LogPosition(index, term, logged.hash)
             break
         validated.logged.append(logged)
         previous_hash = logged.hash
     return validated
 
 
-def _find_equivocation(log: Log, logged: Logged, previous_hash: bytes) -> Equivocation | None:
+def _find_equivocation(log: Log, logged: HashedEntry, previous_hash: bytes) -> Equivocation | None:
     """Return evidence if the log has an entry of the same leader and term that conflicts with
     `logged`.
 
@@ -228,7 +230,7 @@ class Follower:
     def __init__(
         self,
         log: Log,
-        proposals: Proposals,
+        proposals: ProposalHooks,
         *,
         send: Callable[[NodeId, m.AnyMessage], None],
         send_durably: Callable[[NodeId, m.AnyMessage], None],
@@ -281,7 +283,7 @@ class Follower:
         the log does contain the offered position, it commits up to there, as Raft §7 prescribes for
         a snapshot that describes a prefix of the log.
         """
-        point = EntryPoint(offer.index, offer.entry_term, offer.hash)
+        point = LogPosition(offer.index, offer.entry_term, offer.hash)
         if offer.index <= self._log.commit:
             self.acknowledge(sender, offer.term, self._log.commit)
         elif self._log.point(offer.index) == point:

@@ -30,14 +30,14 @@ from consensus import messages as m
 from consensus.elections import VoteCount
 from consensus.log import Log, Outbox, data_bytes
 from consensus.messages import ENTRIES_MAX, Append, SnapshotOffer
-from consensus.reads import Reads
-from consensus.ready import ProposalRefused, Proposals, TransferRefused
+from consensus.reads import PendingReads
+from consensus.ready import ProposalHooks, ProposalRefused, TransferRefused
 from consensus.settings import Settings
 from consensus.types import (
     Configuration,
     Consents,
+    HashedEntry,
     LogEntry,
-    Logged,
     NodeId,
     RaftIndex,
     Term,
@@ -405,8 +405,8 @@ class Leader:
         configuration: Configuration,
         log: Log,
         outbox: Outbox,
-        proposals: Proposals,
-        reads: Reads,
+        proposals: ProposalHooks,
+        reads: PendingReads,
     ) -> None:
         """Start leading and send the first heartbeats. `consents` are those to this term."""
         self._node_id = node_id
@@ -460,7 +460,7 @@ class Leader:
         )
         entry = LogEntry(self._term, index, data, self._node_id, signature)
         entry_hash = self._proposals.entry_hash(entry, previous_hash)
-        self._log.append([Logged(entry, entry_hash)])
+        self._log.append([HashedEntry(entry, entry_hash)])
         self.uncommitted_bytes += size
         if changes_configuration:
             self._pending_change_index = RaftIndex(index)

@@ -18,13 +18,13 @@ from collections.abc import Iterable
 from typing import Protocol
 
 from consensus.messages import PROTOCOL_VERSION, AnyMessage, Message, for_version, min_version
-from consensus.ready import OutgoingMessage, Unwritten
+from consensus.ready import OutgoingMessage, PendingWrite
 from consensus.types import (
-    EntryPoint,
     HardState,
-    LogBroken,
+    HashedEntry,
+    LogCorrupt,
     LogEntry,
-    Logged,
+    LogPosition,
     NodeId,
     RaftIndex,
     Term,
@@ -37,17 +37,17 @@ class LogStorage(Protocol):
     def hard_state(self) -> HardState:
         """Return the durable term, vote and commit index. A new store has zeros."""
 
-    def compacted(self) -> EntryPoint:
+    def compacted(self) -> LogPosition:
         """Return the position just before the first stored entry.
 
-        This is the last `Unwritten.log_start` that was written, or index 0 and term 0 if there was
-        none.
+        This is the last `PendingWrite.log_start` that was written, or index 0 and term 0 if there
+        was none.
         """
 
     def last_index(self) -> int:
         """Return the last stored entry's index, or that of `compacted()` if there is none."""
 
-    def entry(self, index: int) -> Logged | None:
+    def entry(self, index: int) -> HashedEntry | None:
         """Return the stored entry at `index`, or None if there is none."""
 
 
@@ -71,7 +71,7 @@ class Log:
     def __init__(self, storage: LogStorage, *, commit: int, cached_bytes_max: int) -> None:
         self._storage = storage
         self._compacted = storage.compacted()
-        self._memory: dict[int, Logged] = {}
+        self._memory: dict[int, HashedEntry] = {}
         self._cache_bytes = 0
         self._cached_bytes_max = cached_bytes_max
         self.last = RaftIndex(storage.last_index())
@@ -81,7 +81,7 @@ class Log:
         self._in_flight_last: RaftIndex | None = None
         self._start_moved = False
         if not self._compacted.index <= commit <= self.last:
-            raise LogBroken(f"commit index {commit} is outside the stored log")
+            raise LogCorrupt(f"commit index {commit} is outside the stored log")
 
     @property
     def last_term(self) -> Term:
@@ -91,7 +91,7 @@ class Log:
         return term
 
     @property
-    def compacted(self) -> EntryPoint:
+    def compacted(self) -> LogPosition:
         """The position just before the log's first entry. Entries at or below it cannot be read."""
         return self._compacted
 
@@ -100,19 +100,19 @@ class Log:
         """True if entries or a new log start are waiting to be written."""
         return self._taken_last < self.last or self._start_moved
 
-    def get(self, index: int) -> Logged:
+    def get(self, index: int) -> HashedEntry:
         """Return the entry at `index`, compacted < index ≤ last.
 
-        Raises LogBroken if it is missing from storage.
+        Raises LogCorrupt if it is missing from storage.
         """
         logged = self._memory.get(index)
         if logged is None:
             logged = self._storage.entry(index)
             if logged is None or logged.entry.index != index:
-                raise LogBroken(f"entry {index} is not in the store")
+                raise LogCorrupt(f"entry {index} is not in the store")
         return logged
 
-    def point(self, index: int) -> EntryPoint | None:
+    def point(self, index: int) -> LogPosition | None:
         """Return the position at `index`, or None if that is outside the log."""
         if index == self._compacted.index:
             return self._compacted
@@ -137,11 +137,11 @@ class Log:
         """Return True if a candidate's log is at least as up to date as this one (Raft §5.4.1)."""
         return (last_term, last_index) >= (self.last_term, self.last)
 
-    def append(self, entries: Iterable[Logged]) -> None:
+    def append(self, entries: Iterable[HashedEntry]) -> None:
         """Add entries right after `last`."""
         for logged in entries:
             index = logged.entry.index
-            assert index == self.last + 1, "entries are appended without gaps"
+            assert index == self.last + 1, "appended entries must be contiguous"
             self._memory[index] = logged
             self._cache_bytes += len(logged.entry.data)
             self.last = RaftIndex(index)
@@ -151,7 +151,7 @@ class Log:
 
         If a write is in flight, its completion does not mark the removed indexes as durable (R21).
         """
-        assert self.commit < first <= self.last, "a committed entry is never removed"
+        assert self.commit < first <= self.last, "can truncate only uncommitted entries"
         for index in range(first, self.last + 1):
             self._evict(index)
         new_last = RaftIndex(first - 1)
@@ -161,12 +161,12 @@ class Log:
         if self._in_flight_last is not None:
             self._in_flight_last = min(self._in_flight_last, new_last)
 
-    def take_unwritten(self) -> tuple[EntryPoint | None, tuple[Logged, ...]]:
+    def take_unwritten(self) -> tuple[LogPosition | None, tuple[HashedEntry, ...]]:
         """Return the log's new start (None if unchanged) and the new entries, for one write.
 
         The write is in flight until `written()` is called.
         """
-        assert self._in_flight_last is None, "one batch is in flight at a time"
+        assert self._in_flight_last is None, "a batch is already in flight"
         start = self._compacted if self._start_moved else None
         entries = tuple(self.get(at) for at in range(self._taken_last + 1, self.last + 1))
         self._taken_last = self._in_flight_last = self.last
@@ -185,20 +185,20 @@ class Log:
         index = min(index, self.stable)
         if index <= self._compacted.index:
             return
-        assert index <= self.commit, "only what is committed is compacted"
+        assert index <= self.commit, "cannot compact uncommitted entries"
         first = self._compacted.index + 1
         self._compacted = self._point(index)
         self._start_moved = True
         for at in range(first, index + 1):
             self._evict(at)
 
-    def restart(self, start: EntryPoint) -> None:
+    def restart(self, start: LogPosition) -> None:
         """Replace the log with an empty one that starts after `start` (Raft §7).
 
         The commit index becomes that of `start`. The new log is not durable until the next write
         completes. A write that is already in flight does not count.
         """
-        assert start.index > self.commit, "what is committed is never replaced"
+        assert start.index > self.commit, "cannot replace committed entries"
         for index in list(self._memory):
             self._evict(index)
         self._compacted = start
@@ -212,13 +212,13 @@ class Log:
         """Advance the commit index. Returns True if it changed."""
         if index <= self.commit:
             return False
-        assert index <= self.last, "only entries in the log can be committed"
+        assert index <= self.last, "cannot commit beyond the last entry"
         self.commit = RaftIndex(index)
         return True
 
-    def committed_after(self, index: int, *, bytes_max: int) -> tuple[Logged, ...]:
+    def committed_after(self, index: int, *, bytes_max: int) -> tuple[HashedEntry, ...]:
         """Return committed entries after `index`: up to `bytes_max` of data, but at least one."""
-        entries: list[Logged] = []
+        entries: list[HashedEntry] = []
         size = 0
         for at in range(index + 1, self.commit + 1):
             logged = self.get(at)
@@ -232,7 +232,7 @@ class Log:
         """Return the size in bytes of the entries first … last, as `data_bytes` counts it."""
         return data_bytes(self.get(index).entry for index in range(first, last + 1))
 
-    def find_conflict_by_term(self, *, index: int, term: int) -> EntryPoint:
+    def find_conflict_by_term(self, *, index: int, term: int) -> LogPosition:
         """Return the last position with at most this index and term, where two logs may agree.
 
         This lets log backtracking (end of Raft §5.3) take one round trip per term, not per entry.
@@ -242,9 +242,9 @@ class Log:
         count = bisect_right(indexes, term, key=lambda at: self.get(at).entry.term)
         return self._point(first + count) if count else self._compacted
 
-    def _point(self, index: int) -> EntryPoint:
+    def _point(self, index: int) -> LogPosition:
         logged = self.get(index)
-        return EntryPoint(index, logged.entry.term, logged.hash)
+        return LogPosition(index, logged.entry.term, logged.hash)
 
     def _evict(self, index: int) -> None:
         logged = self._memory.pop(index, None)
@@ -325,7 +325,7 @@ class Outbox:
         else:
             self._put(self._sendable, to, message)
 
-    def take_unwritten(self, hard: HardState) -> Unwritten | None:
+    def take_unwritten(self, hard: HardState) -> PendingWrite | None:
         """Start the next write and return it.
 
         Returns None if there is nothing to write or a write is already in flight.
@@ -338,11 +338,11 @@ class Outbox:
         self._in_flight, self._held = self._held, []
         self._in_flight_state = hard if has_changed else None
         log_start, entries = self._log.take_unwritten()
-        return Unwritten(self._in_flight_state, log_start, entries, self._log.last)
+        return PendingWrite(self._in_flight_state, log_start, entries, self._log.last)
 
     def written(self) -> None:
         """Mark the in-flight write as durable, and release the messages that depend on it."""
-        assert self._in_flight is not None, "nothing is being written"
+        assert self._in_flight is not None, "no write is in flight"
         self._sendable += self._in_flight
         self._in_flight = None
         self.durable = self._in_flight_state or self.durable

@@ -6,8 +6,8 @@
 from dataclasses import dataclass, field
 from hashlib import sha256
 
-from consensus.ready import EntryVerdict, Unwritten
-from consensus.types import NO_HASH, EntryPoint, HardState, LogEntry, Logged, NodeId
+from consensus.ready import EntryVerdict, PendingWrite
+from consensus.types import NO_HASH, HardState, HashedEntry, LogEntry, LogPosition, NodeId
 
 
 @dataclass(slots=True)
@@ -15,11 +15,11 @@ class MemoryStorage:
     """A `LogStorage` in memory, which does not survive the process."""
 
     hard: HardState = HardState()
-    start: EntryPoint = EntryPoint(0, 0, NO_HASH)
-    entries: dict[int, Logged] = field(default_factory=dict)
+    start: LogPosition = LogPosition(0, 0, NO_HASH)
+    entries: dict[int, HashedEntry] = field(default_factory=dict)
     last: int = 0
 
-    def write(self, unwritten: Unwritten) -> None:
+    def write(self, unwritten: PendingWrite) -> None:
         """Apply a write. Storage on disk must do this atomically and sync."""
         if unwritten.hard_state is not None:
             self.hard = unwritten.hard_state
@@ -34,7 +34,7 @@ class MemoryStorage:
         """Return the last hard state that was written."""
         return self.hard
 
-    def compacted(self) -> EntryPoint:
+    def compacted(self) -> LogPosition:
         """Return the position just before the log's first entry."""
         return self.start
 
@@ -42,13 +42,13 @@ class MemoryStorage:
         """Return the last entry's index."""
         return self.last
 
-    def entry(self, index: int) -> Logged | None:
+    def entry(self, index: int) -> HashedEntry | None:
         """Return the entry at `index`, or None."""
         return self.entries.get(index)
 
 
 class UnsignedProposals:
-    """`Proposals` for nodes that trust each other and share one clock."""
+    """`ProposalHooks` for nodes that trust each other and share one clock."""
 
     def sign(self, *, term: int, index: int, previous_hash: bytes, data: bytes) -> bytes:
         """Return an empty signature."""

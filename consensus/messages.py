@@ -71,8 +71,8 @@ class PreVoteReply(Message, frozen=True, tag=2):
     """The response to a PreVoteRequest.
 
     Attributes:
-        consent: The voter's signature that term + 1 may begin (`Proposals.sign_term`). Empty in a
-            rejection.
+        consent: The voter's signature that term + 1 may begin (`ProposalHooks.sign_term`). Empty in
+            a rejection.
     """
 
     granted: bool

@@ -100,7 +100,7 @@ class ReadRounds:
         return reads
 
 
-class Reads:
+class PendingReads:
     """A node's pending reads: those forwarded to its leader, and those it confirms as leader.
 
     Args:

@@ -1,6 +1,6 @@
 """The types exchanged between the Raft core and its driver.
 
-The driver can act on a `Ready` immediately. It must persist an `Unwritten` and then call
+The driver can act on a `Ready` immediately. It must persist an `PendingWrite` and then call
 `persisted()`. Until then, the core holds back the messages that depend on it.
 """
 
@@ -10,7 +10,16 @@ from typing import Protocol
 import msgspec
 
 from consensus.messages import AnyMessage
-from consensus.types import EntryPoint, HardState, LogEntry, Logged, NodeId, RaftIndex, Role, Term
+from consensus.types import (
+    HardState,
+    HashedEntry,
+    LogEntry,
+    LogPosition,
+    NodeId,
+    RaftIndex,
+    Role,
+    Term,
+)
 
 
 class EntryVerdict(Enum):
@@ -22,7 +31,7 @@ class EntryVerdict(Enum):
     FAR_AHEAD = "far ahead"
 
 
-class Proposals(Protocol):
+class ProposalHooks(Protocol):
     """The interface through which the core signs, hashes and validates entries and reads the clock.
 
     All methods except `now_ms`, `is_early` and `is_late` are pure functions. Term signatures have
@@ -152,7 +161,7 @@ class SnapshotRequest(msgspec.Struct, frozen=True):
     """
 
     leader: NodeId
-    point: EntryPoint
+    point: LogPosition
 
 
 class Ready(msgspec.Struct, frozen=True):
@@ -165,7 +174,7 @@ class Ready(msgspec.Struct, frozen=True):
     """
 
     messages: tuple[OutgoingMessage, ...]
-    committed: tuple[Logged, ...]
+    committed: tuple[HashedEntry, ...]
     reads: tuple[ReadState, ...]
     evidence: tuple[Evidence, ...]
     soft_state: SoftState | None
@@ -176,7 +185,7 @@ NOTHING = Ready((), (), (), (), None, None)
 """The usual result: nothing to do."""
 
 
-class Unwritten(msgspec.Struct, frozen=True):
+class PendingWrite(msgspec.Struct, frozen=True):
     """One atomic, synced write. Its entries replace all stored entries at or above their indexes.
 
     Attributes:
@@ -187,6 +196,6 @@ class Unwritten(msgspec.Struct, frozen=True):
     """
 
     hard_state: HardState | None
-    log_start: EntryPoint | None
-    entries: tuple[Logged, ...]
+    log_start: LogPosition | None
+    entries: tuple[HashedEntry, ...]
     last_index: int

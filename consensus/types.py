@@ -5,7 +5,7 @@ Names follow the paper (Ongaro and Ousterhout, "In Search of an Understandable C
 quorum is a majority of the voters, or of both voter sets during joint consensus (Raft §6).
 
 Misuse of this package raises ValueError. Invalid input from peers is ignored or becomes evidence.
-`LogBroken` terminates a node whose storage is corrupt.
+`LogCorrupt` terminates a node whose storage is corrupt.
 """
 
 from collections.abc import Container, Mapping
@@ -66,8 +66,8 @@ class LogEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
         index: Its position in the log.
         data: Opaque to consensus. For the ledger, an encoded `ledger.blocks.Entry`.
         proposer: The leader of `term`.
-        signature: The proposer's signature, verified through `Proposals`. It stays with the entry
-            permanently.
+        signature: The proposer's signature, verified through `ProposalHooks`. It stays with the
+            entry permanently.
     """
 
     term: Number
@@ -77,14 +77,16 @@ class LogEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
     signature: bytes
 
 
-class Logged(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+class HashedEntry(
+    msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False
+):
     """An entry and its hash, which chains to the hash of the previous entry."""
 
     entry: LogEntry
     hash: Digest
 
 
-class EntryPoint(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class LogPosition(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A log position identified by index, term and hash, so that two logs can be compared."""
 
     index: Number
@@ -144,7 +146,7 @@ class Configuration(msgspec.Struct, frozen=True):
         return after.voters == self.voters
 
 
-class LogBroken(Exception):
+class LogCorrupt(Exception):
     """The storage does not return the log that was written. The node must stop.
 
     A node that has forgotten its votes or acknowledgements is Byzantine. It may rejoin only with a

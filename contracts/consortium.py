@@ -40,7 +40,7 @@ from contracts.state import (
 from ledger.blocks import ConfigChange, VoterSets
 from ledger.checkpoints import signatures_needed
 from ledger.codec import Decoder, Format, encode
-from ledger.errors import BadKey, LaterVersion, LedgerError, Malformed
+from ledger.errors import BadKey, LedgerError, Malformed, NewerFormatVersion
 from ledger.genesis import BYZANTINE_VOTERS, Genesis, NodeDescription
 from ledger.signatures import check_public_key
 from ledger.types import Identifier, Natural, NodeId, PublicKey
@@ -307,7 +307,7 @@ def check_genesis(genesis: Genesis) -> None:
         raise Malformed("genesis", f"{count} nodes, at most {NODES_MAX} are allowed")
     values = _genesis_values(genesis)
     if values["rules"] > RULES_SUPPORTED:
-        raise LaterVersion("genesis", "rules", values["rules"])
+        raise NewerFormatVersion("genesis", "rules", values["rules"])
     is_successor = genesis.continues is not None  # inherits the rules version with the state
     settings = settings_for_rules(RULES_SUPPORTED if is_successor else max(1, values["rules"]))
     for setting in genesis.settings:
@@ -559,7 +559,7 @@ class UnsupportedRules(LedgerError):
         self.rules = rules
 
 
-class NextRules(Format, frozen=True):
+class ScheduledUpgrade(Format, frozen=True):
     """The most recently scheduled rules upgrade, pending until version `number` takes effect.
 
     Attributes:
@@ -571,7 +571,7 @@ class NextRules(Format, frozen=True):
     decided_ms: Natural
 
 
-_NEXT: Decoder[NextRules] = Decoder(NextRules, what="next rules", bytes_max=64)
+_NEXT: Decoder[ScheduledUpgrade] = Decoder(ScheduledUpgrade, what="next rules", bytes_max=64)
 
 
 class NodeSupports(Format, frozen=True):
@@ -585,7 +585,7 @@ class NodeSupports(Format, frozen=True):
     rules: Natural
 
 
-def get_next_rules(view: View) -> NextRules | None:
+def get_next_rules(view: View) -> ScheduledUpgrade | None:
     """Return the pending rules upgrade, or None."""
     scheduled = read(view, NEXT_RULES, _NEXT)
     return (
@@ -651,7 +651,7 @@ def schedule_rules_upgrade(context: Context, number: int) -> Refusal | None:
         return Refusal(
             "invalid-setting", f"no voter supports rules version {number}; update one first"
         )
-    context.state.put(NEXT_RULES, encode(NextRules(number, context.time_ms)))
+    context.state.put(NEXT_RULES, encode(ScheduledUpgrade(number, context.time_ms)))
     return None
 
 
@@ -660,7 +660,9 @@ def cancel_rules_upgrade(context: Context, number: int) -> Refusal | None:
     scheduled = get_next_rules(context.state)
     if scheduled is None or scheduled.number != number:
         return Refusal("nothing-to-change", f"rules version {number} is not scheduled")
-    context.state.put(NEXT_RULES, encode(NextRules(context.setting("rules"), context.time_ms)))
+    context.state.put(
+        NEXT_RULES, encode(ScheduledUpgrade(context.setting("rules"), context.time_ms))
+    )
     return None
 
 

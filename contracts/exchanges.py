@@ -87,7 +87,7 @@ class ReceiptLine(Format, frozen=True):
     subjects_epoch: Natural = 0
 
 
-class Line(Format, frozen=True):
+class SummaryLine(Format, frozen=True):
     """The summary of a record's acknowledgements, voids or denials under one grant.
 
     Attributes:
@@ -117,7 +117,7 @@ class Acknowledgements(Format, frozen=True):
         lines: One per grant, sorted by grant id.
     """
 
-    lines: Annotated[tuple[Line, ...], Meta(min_length=1, max_length=LINES_MAX)]
+    lines: Annotated[tuple[SummaryLine, ...], Meta(min_length=1, max_length=LINES_MAX)]
 
 
 class Voids(Format, frozen=True):
@@ -127,7 +127,7 @@ class Voids(Format, frozen=True):
         lines: One per grant, sorted by grant id.
     """
 
-    lines: Annotated[tuple[Line, ...], Meta(min_length=1, max_length=LINES_MAX)]
+    lines: Annotated[tuple[SummaryLine, ...], Meta(min_length=1, max_length=LINES_MAX)]
 
 
 class Denials(Format, frozen=True):
@@ -137,7 +137,7 @@ class Denials(Format, frozen=True):
         lines: One per grant, sorted by grant id.
     """
 
-    lines: Annotated[tuple[Line, ...], Meta(min_length=1, max_length=LINES_MAX)]
+    lines: Annotated[tuple[SummaryLine, ...], Meta(min_length=1, max_length=LINES_MAX)]
 
 
 class Receipt(Format, frozen=True, tag=1):
@@ -342,7 +342,7 @@ def _check_terms_match(
 
 
 def find_reference_mismatch(
-    lines: Sequence[ReceiptLine | Line], reference: AttachmentRef
+    lines: Sequence[ReceiptLine | SummaryLine], reference: AttachmentRef
 ) -> str | None:
     """Describe a mismatch between the lines and the header's attachment reference, or return None.
 
@@ -357,7 +357,9 @@ def find_reference_mismatch(
     return f"the items of grant {line.grant_id.hex()[:16]}… do not match their root"
 
 
-def find_items_mismatch(lines: Sequence[ReceiptLine | Line], items: Sequence[bytes]) -> str | None:
+def find_items_mismatch(
+    lines: Sequence[ReceiptLine | SummaryLine], items: Sequence[bytes]
+) -> str | None:
     """Describe a mismatch between the lines and the attached items, or return None."""
     offset = 0
     for line in lines:
@@ -489,7 +491,7 @@ def record_denials(context: Context, body: Denials) -> Refusal | None:
     return None
 
 
-def _check_lines(context: Context, lines: Sequence[ReceiptLine | Line]) -> Refusal | None:
+def _check_lines(context: Context, lines: Sequence[ReceiptLine | SummaryLine]) -> Refusal | None:
     count = lines[0].count
     if len(lines) > 1:
         grants = [line.grant_id for line in lines]

@@ -42,7 +42,7 @@ class PolicyWithdraw(Format, frozen=True):
     reason: Reason
 
 
-class Citation(Format, frozen=True):
+class PolicyReference(Format, frozen=True):
     """The basis of an automatic decision.
 
     Attributes:
@@ -62,7 +62,7 @@ class GrantPermit(Format, frozen=True):
 
     grant_id: Hash
     version: Natural
-    citation: Citation
+    citation: PolicyReference
 
 
 class GrantForbid(Format, frozen=True):
@@ -70,7 +70,7 @@ class GrantForbid(Format, frozen=True):
 
     grant_id: Hash
     version: Natural
-    citation: Citation
+    citation: PolicyReference
     reason: Reason
 
 
@@ -136,7 +136,7 @@ def forbid(context: Context, body: GrantForbid) -> Refusal | None:
     return refusal or refuse(context, GrantReply(body.grant_id, body.reason, body.version))
 
 
-def _check_citation(context: Context, grant_id: bytes, citation: Citation) -> Refusal | None:
+def _check_citation(context: Context, grant_id: bytes, citation: PolicyReference) -> Refusal | None:
     """Return a refusal unless the author is the provider and cites the dataset's current policy."""
     grant = get_grant(context.state, grant_id)
     if grant is None:

@@ -17,7 +17,7 @@ length or cannot contain a slash, so keys are unambiguous. Values are `ledger.co
 | `roster/departing`                              | ids of retired nodes, oldest first      |
 | `roster/target`                                 | ids of the target voters, sorted        |
 | `roster/issuers`                                | trusted Issuers, sorted by URL          |
-| `rules/next`                                    | NextRules, once an upgrade is scheduled |
+| `rules/next`                                    | ScheduledUpgrade, once an upgrade is scheduled |
 | `proposal/` proposal id                         | Proposal                                |
 | `open/` name                                    | ids of its proposals that may be open   |
 | `dataset/` publisher `/` name                   | Dataset                                 |

@@ -26,7 +26,7 @@ from typing import Any, ClassVar, Generic, TypeAlias, TypeVar
 import msgspec
 from msgspec import inspect
 
-from ledger.errors import LaterVersion, Malformed, OtherKind
+from ledger.errors import Malformed, NewerFormatVersion, WrongFileKind
 from ledger.quotas import GenerationalCache
 
 # Validation rules for strings in records. They give the same result on every replica and every
@@ -273,7 +273,7 @@ class Decoder(Generic[Value]):
         Raises:
             Malformed: The input is too long, is not in this format, is not canonical, or contains
                 an invalid string.
-            LaterVersion: Only a later version of the software can read it.
+            NewerFormatVersion: Only a later version of the software can read it.
         """
         if self._cache is None:
             return self._decode_uncached(data)
@@ -303,14 +303,14 @@ class Decoder(Generic[Value]):
         return value
 
     def _check_versions(self, data: bytes) -> None:
-        """Raise LaterVersion if a version field in `data` exceeds the highest known value."""
+        """Raise NewerFormatVersion if a version field in `data` exceeds the highest known value."""
         for tag, position, name, known in self._version_fields:
             with suppress(msgspec.MsgspecError, RecursionError, IndexError):
                 fields = msgspec.msgpack.decode(data, type=list[msgspec.Raw])
                 number = msgspec.msgpack.decode(fields[position], type=int)
                 is_meant = tag is None or msgspec.msgpack.decode(fields[0]) == tag
                 if is_meant and number > known:
-                    raise LaterVersion(self._what, name, number)
+                    raise NewerFormatVersion(self._what, name, number)
 
 
 def _version_fields(info: inspect.Type) -> tuple[tuple[str | int | None, int, str, int], ...]:
@@ -334,8 +334,8 @@ def check_file_kind(data: bytes, file_type: type[msgspec.Struct], *, what: str) 
     Proof files have two-part kinds, and their parsers check the kind themselves.
 
     Raises:
-        OtherKind: The file is of a different kind than `file_type`.
-        LaterVersion: The file has a later version number.
+        WrongFileKind: The file is of a different kind than `file_type`.
+        NewerFormatVersion: The file has a later version number.
     """
     info = inspect.type_info(file_type)
     assert isinstance(info, inspect.StructType)
@@ -349,9 +349,9 @@ def check_file_kind(data: bytes, file_type: type[msgspec.Struct], *, what: str) 
     number = re.fullmatch(rf"{family}/([0-9]{{1,9}})", str(declared), re.ASCII)
     other = re.fullmatch(r"([a-z-]{1,40})/[0-9]{1,9}", str(declared), re.ASCII)
     if number is None and other is not None and "/" not in family:
-        raise OtherKind(what, other[1])
+        raise WrongFileKind(what, other[1])
     if number is not None and int(number[1]) > int(known):
-        raise LaterVersion(what, "format", declared)
+        raise NewerFormatVersion(what, "format", declared)
 
 
 _Validator: TypeAlias = Callable[[Any], str | None]

@@ -28,7 +28,7 @@ class Malformed(LedgerError):
     remedy = "It was corrupted in transit or created by other software: fetch it again."
 
 
-class LaterVersion(Malformed):
+class NewerFormatVersion(Malformed):
     """Bytes that only a later version of this software can read.
 
     Args:
@@ -42,7 +42,7 @@ class LaterVersion(Malformed):
         super().__init__(what, f"this version does not know its {name} {number}")
 
 
-class OtherKind(Malformed):
+class WrongFileKind(Malformed):
     """A valid Concordat file of an unexpected kind. `kind` is the actual one, e.g. `genesis`."""
 
     remedy = "Pass a different file: the command's --help says which kind it expects."
@@ -69,7 +69,7 @@ class SignatureMissing(BadSignature):
     remedy = "Use the file in which `concordat consortium merge` has combined all signatures."
 
 
-class SignedAnother(LedgerError):
+class ConflictingGenesis(LedgerError):
     """A genesis that a department must not sign, because it has signed a conflicting one."""
 
     remedy = "Sign that one. Remove it and try again only if everyone agrees that it is unused."

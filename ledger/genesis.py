@@ -27,7 +27,7 @@ from msgspec import Meta
 
 from ledger.checkpoints import Certificate
 from ledger.codec import Decoder, Format, check_file_kind
-from ledger.errors import BadSignature, Malformed, SignatureMissing, SignedAnother
+from ledger.errors import BadSignature, ConflictingGenesis, Malformed, SignatureMissing
 from ledger.signatures import Signer, verify
 from ledger.statements import enrolment_statement, genesis_statement
 from ledger.types import Hash, Identifier, Natural, NodeId, PublicKey, Signature
@@ -350,15 +350,15 @@ class GenesisFile:
             name: Name of that file, for errors.
 
         Raises:
-            SignedAnother: `stored` has the same origin but is neither a copy nor a predecessor of
-                this file.
+            ConflictingGenesis: `stored` has the same origin but is neither a copy nor a predecessor
+                of this file.
             BadSignature: `stored` is corrupt.
         """
         lineage, stored_lineage = (
             [file.ledger_id for file in source.lineage] for source in (self, stored)
         )
         if lineage[0] == stored_lineage[0] and lineage[: len(stored_lineage)] != stored_lineage:
-            raise SignedAnother(name, "the department has signed another successor ledger")
+            raise ConflictingGenesis(name, "the department has signed another successor ledger")
         return self.merged([stored]) if lineage == stored_lineage else self
 
     def missing_founders(self) -> tuple[str, ...]:

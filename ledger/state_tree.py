@@ -48,7 +48,7 @@ def branch_commitment(left: bytes, right: bytes) -> bytes:
     return sha256(b"\x02" + left + right).digest()
 
 
-class OtherLeaf(Format, frozen=True):
+class NeighbourLeaf(Format, frozen=True):
     """The only key in the subtree where an absent key would be.
 
     Attributes:
@@ -70,7 +70,7 @@ class StateProof(Format, frozen=True):
     """
 
     siblings: Annotated[tuple[Hash, ...], Meta(max_length=DEPTH_MAX)]
-    other: OtherLeaf | None
+    other: NeighbourLeaf | None
 
     def to_bytes(self) -> bytes:
         """Encode the proof for transmission."""
@@ -234,7 +234,7 @@ class Page:
         return bitmaps.to_bytes(4, "big") + b"".join(self.slots)
 
 
-class Pages:
+class PageStore:
     """The pages of a state tree, with a cache of recently used decoded pages (3 KiB each).
 
     Args:
@@ -365,7 +365,7 @@ class StateUpdate(msgspec.Struct, frozen=True):
 
 
 class StateTree:
-    """The state tree over stored pages. The arguments are those of `Pages`."""
+    """The state tree over stored pages. The arguments are those of `PageStore`."""
 
     __slots__ = ("_pages",)
 
@@ -375,7 +375,7 @@ class StateTree:
         *,
         cached_pages_max: int = CACHED_PAGES_MAX,
     ) -> None:
-        self._pages = Pages(read_page, cached_pages_max)
+        self._pages = PageStore(read_page, cached_pages_max)
 
     def root(self) -> bytes:
         """Return the tree's root hash, 32 bytes. Returns EMPTY if there are no keys."""
@@ -413,7 +413,7 @@ class StateTree:
 
 
 def _proof_ending_at(key_hash: bytes, leaf: bytes, siblings: list[bytes]) -> StateProof:
-    other = None if leaf[:32] == key_hash else OtherLeaf(leaf[:32], leaf[32:])
+    other = None if leaf[:32] == key_hash else NeighbourLeaf(leaf[:32], leaf[32:])
     return StateProof(tuple(siblings), other)
 
 

@@ -14,7 +14,7 @@ recomputes and compares them.
 | `h` key *                    | value of that key during backfill (`node.replica.backfill`)      |
 | `i` list's key hash, number  | one item of an append-only list (`ledger.tree`)                  |
 | `l` leaf index               | leaf data                                                        |
-| `m` name *                   | the node's local metadata, the `_MARK` keys below                |
+| `m` name *                   | the node's local metadata, listed below                          |
 | `n` record key, nonce        | leaf index (8): each pair is accepted once                       |
 | `o` height *                 | the node's own checkpoint signature above the latest certificate |
 | `p` page path                | page of the state tree (`ledger.state_tree`), flushed lazily     |
@@ -85,6 +85,8 @@ TILE = b"t"
 STATE_VALUE = b"v"
 PROMISE = b"w"
 EVIDENCE = b"x"
+
+# A *mark* is one entry of the node's local metadata.
 
 FORMAT_MARK = MARK + b"format"
 """The version of this key layout: `concordat-store/5`."""

@@ -23,4 +23,7 @@ top to bottom. A layer imports only from those below it (see `tool.importlinter`
 | `system/`      | utilities: files, sockets, threads, logging, rate limiting        |
 | `errors.py`    | operational errors and their remedies                             |
 | `replica/`     | the replicated state machine, which performs no I/O               |
+
+Backpressure comes from bounds at each stage: `http/admission.py` limits concurrent requests,
+`replica/mempool.py` limits pending records, and `peers/` limits the bytes queued for each peer.
 """

@@ -356,8 +356,10 @@ def replica_settings(config: Config) -> ReplicaSettings:
         block_records_max=limits.block_records_max,
         log_entries_retained=limits.log_entries_retained,
         mempool=MempoolLimits(
-            pending=QueueLimits(limits.pending_records_max, limits.pending_bytes_max, 20),
-            queue=QueueLimits(limits.queue_records_max, limits.queue_bytes_max, 20),
+            pending=QueueLimits(
+                limits.pending_records_max, limits.pending_bytes_max, resend_ticks=20
+            ),
+            queue=QueueLimits(limits.queue_records_max, limits.queue_bytes_max, resend_ticks=20),
         ),
     )
 

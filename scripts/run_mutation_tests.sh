@@ -30,7 +30,7 @@ if [ "$package" = ledger ]; then
 elif [ "$package" = audit ]; then
     isolation=forkserver  # LevelDB's background thread does not survive a fork
     only='["audit/evidence/statements.py", "audit/evidence/format.py", "audit/evidence/equivocation.py", "audit/verify/verifier.py",
-        "audit/verify/segments.py", "audit/proofs/check.py", "audit/proofs/format.py"]'
+        "audit/verify/segments.py", "audit/proofs/verify.py", "audit/proofs/format.py"]'
     # Keep only the tests that cover these modules and need no running node.
     find "$folder/tests/unit/audit" -name 'test_*.py' \
         | grep -Ev '/test_(clock_skew|emergencies|equivocation|forks|resume|spill|statements)\.py$' \

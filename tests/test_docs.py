@@ -29,7 +29,7 @@ ROOT = Path(__file__).resolve().parent.parent
 DOCS = ROOT / "docs"
 EXAMPLE = ROOT / "docker" / "node.example.toml"
 
-HEALTH_SECTION = "Is the node healthy?"
+HEALTH_SECTION = "Run the health checks"
 
 PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md"), *(ROOT / "docker").rglob("*.md")])
 
@@ -83,9 +83,8 @@ def exchange_codes() -> set[str]:
         "Refusal",
         "StopReason",
         "Denied",
-        "SignInRefused",
     )
-    return codes_in("node/exchange", *names) | codes_in("node", "RpcError")
+    return codes_in("node/exchange", *names) | codes_in("node", "RpcError", "SignInRefused")
 
 
 def peer_codes() -> set[str]:
@@ -108,7 +107,7 @@ def test_documented_codes_match_raised_codes() -> None:
 def test_every_health_check_is_documented() -> None:
     table = re.findall(
         r"^\| `([a-z]+)` \|.*\|.*\|$",
-        section(read("guides/operating-a-node.md"), HEALTH_SECTION),
+        section(read("guides/monitoring.md"), HEALTH_SECTION),
         re.M,
     )
     assert codes_in("node", "HealthCheck", "failed_check") == set(table)
@@ -279,28 +278,30 @@ def test_commands_cited_in_remedies_exist() -> None:
     assert [name for name in cited if name not in generator.commands()] == []
 
 
-TESTED_GUIDES = [runbook_commands.DEFAULT_GUIDE]
-"""File names of the guides whose commands must all be run by tests."""
+TESTED_GUIDES = sorted(path.name for path in runbook_commands.GUIDES.glob("*.md"))
 
 
 @pytest.mark.parametrize("guide", TESTED_GUIDES)
 def test_every_command_in_a_guide_is_run_by_a_test(guide: str) -> None:
+    """In the runbook this covers all programs, and in other guides only Concordat's own."""
+    scope = None if guide in runbook_commands.RUNBOOK else guide
     run: set[str] = set()
     for call in calls_in("tests"):
         function = callee_name(call)
         prefix = string_literal(call.args[0])
         keywords = {keyword.arg: string_literal(keyword.value) for keyword in call.keywords}
-        if prefix is None or keywords.get("guide", runbook_commands.DEFAULT_GUIDE) != guide:
+        if prefix is None or keywords.get("guide") != scope:
             continue
-        if function == "page_text":
-            run.update(
-                runbook_commands.commands_in(runbook_commands.page_text(prefix, guide=guide))
-            )
+        if function == "page_section":
+            run.update(runbook_commands.page_section(prefix, guide=scope))
         elif function in {"page_line", "page_command"}:
-            run.add(runbook_commands.page_line(prefix, guide=guide))
+            run.add(runbook_commands.page_line(prefix, guide=scope))
     names = generator.commands()  # a sentence may mention a command without running it
-    for line, commands in runbook_commands.passages(guide):
-        untested = [command for command in commands if command not in run and command not in names]
+    for line, commands in runbook_commands.parse(runbook_commands.read_guide(guide)):
+        required = [
+            command for command in commands if scope is None or "concordat" in command.split()[0]
+        ]
+        untested = [command for command in required if command not in run and command not in names]
         assert untested == [], f"no test runs this command from docs/guides/{guide}: {line}"
 
 

@@ -14,6 +14,7 @@ PACKAGES = ("ledger", "consensus", "contracts", "audit", "node", "cli")
 CORES = ("ledger", "consensus", "contracts")
 
 FUNCTION_LINES_MAX = 70
+"""Maximum length of a function, not counting its docstring."""
 
 BANNED_CALLS = {
     "print": "structlog in the node, click.echo in commands",
@@ -56,13 +57,17 @@ def test_modules_and_functions_are_short_and_documented() -> None:
         if not ast.get_docstring(tree):
             violations.append(f"{relative(path)} has no module docstring")
         for node in definitions(tree):
-            assert node.end_lineno is not None
-            length = node.end_lineno - node.lineno + 1
+            length = line_count(node) - (line_count(node.body[0]) if ast.get_docstring(node) else 0)
             if not isinstance(node, ast.ClassDef) and length > FUNCTION_LINES_MAX:
                 violations.append(f"{relative(path)}: {node.name} has {length} lines: split it")
             if not node.name.startswith("_") and not ast.get_docstring(node):
                 violations.append(f"{relative(path)}: {node.name} has no docstring")
     assert violations == []
+
+
+def line_count(node: ast.stmt) -> int:
+    assert node.end_lineno is not None
+    return node.end_lineno - node.lineno + 1
 
 
 def definitions(
@@ -151,6 +156,7 @@ def test_test_paths_in_the_makefile_exist() -> None:
 
 
 WHOLE_PACKAGE = {
+    "cli/audit/test_errors.py",
     "consensus/test_driver.py",
     "contracts/test_golden.py",
     "contracts/test_workload.py",

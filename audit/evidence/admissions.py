@@ -29,7 +29,7 @@ from ledger.types import NodeId
 ADMISSION_RECORDS_MAX = 1 + DEPARTMENTS_MAX
 """Maximum number of records in one admission proof."""
 
-_KINDS = ("consortium.propose", "consortium.ballot")
+_GOVERNANCE_KINDS = ("consortium.propose", "consortium.ballot")
 
 
 def collect_signatories(
@@ -44,7 +44,7 @@ def collect_signatories(
         proposals: dict[bytes, bytes] = {}
         ballots: dict[bytes, dict[str, bytes]] = {}
         for leaf in iter_contiguous_leaves(store):
-            if not any(kind.encode() in leaf for kind in _KINDS):
+            if not any(kind.encode() in leaf for kind in _GOVERNANCE_KINDS):
                 continue
             try:
                 record = parse_leaf(leaf)
@@ -113,7 +113,7 @@ def verify_admission(
 
 
 def _verify_founders(records: Sequence[Record], genesis: GenesisFile) -> tuple[str, ...]:
-    """Return the founders that admitted a department. Raises Malformed if they are no majority."""
+    """Return the founders that admitted a department. Raises Malformed without a majority."""
     founders = {entry.department for entry in genesis.genesis.departments}
     if _parse_enrolment(records[0]).enrolment.department.department in founders:
         raise Malformed("admission", "the department is already in the genesis")
@@ -163,19 +163,21 @@ def _parse_ballot(record: Record) -> Ballot:
     return body
 
 
-def _check_author(record: Record, name: str, genesis: GenesisFile) -> None:
+def _check_author(record: Record, department_name: str, genesis: GenesisFile) -> None:
     """Raise BadSignature unless the department signed the record with a key from the genesis."""
     header = record.header
     keys = {
         entry.key
         for department in genesis.genesis.departments
-        if department.department == name
+        if department.department == department_name
         for entry in department.record_keys
     }
     if (
         header.ledger_id != genesis.ledger_id
-        or header.department != name
+        or header.department != department_name
         or header.key not in keys
         or not verify(header.key, record.statement(), record.signature)
     ):
-        raise BadSignature("admission", f"{name} did not sign it with a key from the genesis")
+        raise BadSignature(
+            "admission", f"{department_name} did not sign it with a key from the genesis"
+        )

@@ -1,6 +1,6 @@
 """Detection of equivocation: a node signing two statements that conflict. Performs no I/O.
 
-Two checkpoints conflict if no single ledger can contain both (`ledger.checkpoints.contradict`).
+Two checkpoints conflict if no single ledger can contain both (`ledger.checkpoints`).
 Either their sizes or heights are equal and their contents differ, or a consistency path in the
 larger tree yields a different root at the smaller size. That path can be built from any ledger that
 has the larger root; without such a ledger, nothing can be proved.
@@ -199,7 +199,7 @@ def _find_checkpoint_conflict(
             size = signed.checkpoint.tree_size
             if size < largest.checkpoint.tree_size and store_roots[size] != _root(signed):
                 return signed, largest, store_index
-    # here, equal sizes imply equal roots
+    # Equal sizes imply equal roots here, or the first loop would have returned.
     by_size = {signed.checkpoint.tree_size: signed for signed in ordered}
     for path in paths:
         old, new = by_size.get(path.old_size), by_size.get(path.new_size)

@@ -86,7 +86,6 @@ class _HeadTracker:
         self.head = LedgerHead(0, 0, self._tree.root())
 
     def append(self, leaf: bytes) -> None:
-        """Append the next leaf."""
         self._tree = self._tree.append(leaf_hash(leaf))
         header = _try_parse_header(leaf)
         if header is not None:
@@ -109,7 +108,7 @@ def iter_contiguous_leaves(store: KeyValueReader) -> Iterator[bytes]:
 
 def iter_all_leaves(store: KeyValueReader) -> Iterator[bytes]:
     """Yield all leaves of a ledger. Raises Malformed if any is missing."""
-    stop = bytes([store_keys.LEAF[0] + 1])
+    stop = store_keys.prefix_end(store_keys.LEAF)
     for index, (key, leaf) in enumerate(store.scan(store_keys.LEAF, stop)):
         if key != store_keys.leaf_key(LeafIndex(index)):
             raise Malformed("ledger", f"leaf {index} is missing")
@@ -201,7 +200,7 @@ def compute_roots(store: KeyValueReader, sizes: Sequence[int]) -> dict[int, byte
 def build_consistency_path(
     store: KeyValueReader, *, old_size: int, new_size: int
 ) -> tuple[bytes, ...]:
-    """Build a full consistency path (`ledger.checkpoints.contradict`) from the ledger's leaves.
+    """Build a full consistency path (`ledger.checkpoints.are_conflicting`) from the leaves.
 
     If the old tree is one complete subtree, its root comes first. Memory use is bounded: a dry run
     finds the subtrees on the path, which are then hashed in one pass over the leaves.
@@ -212,11 +211,11 @@ def build_consistency_path(
     """
     ranges: dict[tuple[int, int], CompactRange] = {}
 
-    def note(level: int, index: int) -> bytes:
+    def record_subtree(level: int, index: int) -> bytes:
         ranges[level, index] = CompactRange()
         return bytes(32)
 
-    _full_consistency_proof(note, old_size=old_size, new_size=new_size)
+    _full_consistency_proof(record_subtree, old_size=old_size, new_size=new_size)
     spans = sorted((index << level, (index + 1) << level, level, index) for level, index in ranges)
     span_index = 0
     for leaf_index, leaf in enumerate(iter_contiguous_leaves(store)):
@@ -236,6 +235,6 @@ def _full_consistency_proof(
     nodes: NodeReader, *, old_size: int, new_size: int
 ) -> tuple[bytes, ...]:
     proof = consistency_proof(nodes, old_size=TreeSize(old_size), new_size=TreeSize(new_size))
-    if old_size & (old_size - 1) == 0:
+    if old_size & (old_size - 1) == 0:  # a power of two, whose root RFC 9162 omits from the proof
         return (nodes(old_size.bit_length() - 1, 0), *proof)
     return proof

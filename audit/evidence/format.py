@@ -178,7 +178,7 @@ class VerifiedEvidence:
 
     @property
     def vouched_departments(self) -> tuple[str, ...]:
-        """Accused departments identified only by founders. Either side may be the guilty one."""
+        """Accused departments that only founders identify. The founders could be lying instead."""
         return tuple(sorted({node.department for node in self.accused if node.vouched_by}))
 
     def facts(self) -> dict[str, Any]:
@@ -370,14 +370,13 @@ def _verify_accusation(
         node_id,
         node_id in genesis.genesis.voters,
         "checkpoints" if isinstance(part, CheckpointsPart) else "proposals",
-        (*_describe_accusation(part), *_describe_vouchers(signatory)),
+        (*_describe_accusation(part), *_describe_vouching_founders(signatory)),
         signatory.vouched_by,
         signatory.fingerprint,
     )
 
 
-def _describe_vouchers(signatory: Signatory) -> tuple[str, ...]:
-    """Describe the founders that vouch for the node, if its department is not in the genesis."""
+def _describe_vouching_founders(signatory: Signatory) -> tuple[str, ...]:
     if not signatory.vouched_by:
         return ()
     return (

@@ -96,7 +96,7 @@ class CheckpointSignature:
 
     def is_valid(self, signatory: Signatory, check: SignatureVerifier) -> bool:
         """Return True if the signature is valid."""
-        del signatory
+        del signatory  # the node id is itself the public checkpoint key
         message = cosignature_message(self.checkpoint, self.cosignature.timestamp_s)
         return check(self.node_id, message, self.cosignature.signature)
 
@@ -197,7 +197,7 @@ def collect_statements(
 
 
 def _scan_prefix(store: KeyValueReader, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-    return store.scan(prefix, bytes([prefix[0] + 1]))
+    return store.scan(prefix, store_keys.prefix_end(prefix))
 
 
 def _read_certificate_signatures(store: KeyValueReader) -> Iterator[CheckpointSignature]:
@@ -250,8 +250,7 @@ class _StoredEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     proposer: NodeId
     signature: Signature
 
-    def proposal(self, ledger_id: bytes, previous_hash: bytes) -> ProposalSignature:
-        """Return the leader's signed proposal for the entry."""
+    def to_proposal(self, ledger_id: bytes, previous_hash: bytes) -> ProposalSignature:
         return ProposalSignature(
             ledger_id,
             self.proposer,
@@ -293,12 +292,12 @@ def encode_served_proposal(stored: bytes, previous: bytes | None, ledger_id: byt
         entry, _ = _ENTRY_DECODER.decode(stored)
         previous_hash = ledger_id if entry.index == 1 else None
         if previous is not None:
-            previous_hash = _ENTRY_DECODER.decode(previous)[1]
+            _, previous_hash = _ENTRY_DECODER.decode(previous)
     except msgspec.MsgspecError:
         return None
     if previous_hash is None:
         return None
-    signed = entry.proposal(ledger_id, previous_hash)
+    signed = entry.to_proposal(ledger_id, previous_hash)
     return msgspec.msgpack.encode(
         _ServedProposal(
             signed.node_id,
@@ -333,15 +332,15 @@ def _differing_proposals(
 ) -> Iterator[ProposalSignature]:
     """Yield the proposals at and next to the indexes where two logs have different entries."""
 
-    def log(store_index: int) -> Iterator[tuple[bytes, int, bytes]]:
+    def scan_log(store_index: int) -> Iterator[tuple[bytes, int, bytes]]:
         for key, value in _scan_prefix(stores[store_index], store_keys.ENTRY):
             yield key, store_index, value
 
-    hashes: dict[int, tuple[int, bytes]] = dict.fromkeys(range(len(stores)), (0, ledger_id))
+    last_entries: dict[int, tuple[int, bytes]] = dict.fromkeys(range(len(stores)), (0, ledger_id))
     previous_proposals: list[ProposalSignature] = []
     count = 0
     previous_differs = False
-    for _, group in groupby(merge(*map(log, range(len(stores)))), key=lambda entry: entry[0]):
+    for _, group in groupby(merge(*map(scan_log, range(len(stores)))), key=lambda entry: entry[0]):
         proposals = []
         values = set()
         for _, store_index, value in group:
@@ -350,10 +349,10 @@ def _differing_proposals(
                 entry, digest = _ENTRY_DECODER.decode(value)
             except msgspec.MsgspecError:
                 continue
-            last, previous_hash = hashes[store_index]
-            hashes[store_index] = (entry.index, digest)
-            if last == entry.index - 1:
-                proposals.append(entry.proposal(ledger_id, previous_hash))
+            last_index, previous_hash = last_entries[store_index]
+            last_entries[store_index] = (entry.index, digest)
+            if last_index == entry.index - 1:
+                proposals.append(entry.to_proposal(ledger_id, previous_hash))
         differs = len(values) > 1
         if differs or previous_differs:
             yield from previous_proposals

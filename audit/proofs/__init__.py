@@ -2,7 +2,7 @@
 
     format        the file format, in canonical JSON
     build         builds a proof from a store, as of its newest certificate
-    check         verifies a proof offline, independently of `build`
+    verify        verifies a proof offline, independently of `build`
     trust         follows the voter chain to find who may certify a block
     timelines     verifies that a grant's timeline is complete
     omission      verifies that a usage index omits an exchange

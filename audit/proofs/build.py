@@ -12,7 +12,6 @@ from functools import wraps
 from typing import Concatenate, ParamSpec
 
 from audit.evidence.forks import KeyValueReader
-from audit.proofs.check import check_proof, check_tlog_proof, receipt_lines
 from audit.proofs.format import (
     PROOF_BYTES_MAX,
     AbsenceStatement,
@@ -27,10 +26,9 @@ from audit.proofs.format import (
     ListedDataset,
     ListedGrant,
     ListedIndex,
-    ListedUses,
+    NeighbourLeafPart,
     NodePart,
     OmissionStatement,
-    OtherKey,
     Path,
     Proof,
     ProofSigner,
@@ -41,11 +39,13 @@ from audit.proofs.format import (
     Statement,
     StatePart,
     TimelineStatement,
+    UsageIndexEntries,
     VoterChain,
     VoterChange,
 )
 from audit.proofs.timelines import find_grant_line
 from audit.proofs.trust import TrustRoot
+from audit.proofs.verify import check_proof, check_tlog_proof, receipt_lines
 from audit.usage_index import AccessListProof, OmittedAccess, OpenedTags
 from audit.verify.replay import Replay
 from audit.verify.segment_reader import with_attachment
@@ -164,7 +164,7 @@ class Prover:
                 "Use the genesis file of the store's ledger.",
             )
         try:
-            tip = parse_tip(self._require(store_keys.TIP_MARK, "its tip"))
+            tip = parse_tip(self._read_required(store_keys.TIP_MARK, "its tip"))
             self._certificate = certificate or self._find_newest_certificate(tip.height)
             self._size = TreeSize(self._certificate.tree_size)
             self._nodes = self._tree_reader(self._size)
@@ -241,14 +241,14 @@ class Prover:
 
     # Reading the store.
 
-    def _require(self, key: bytes, description: str) -> bytes:
+    def _read_required(self, key: bytes, description: str) -> bytes:
         value = self._source.get(key)
         if value is None:
             raise Unprovable(f"the store is missing {description}", _CORRUPT_REMEDY)
         return value
 
     def _read_leaf(self, index: int) -> bytes:
-        return self._require(store_keys.leaf_key(LeafIndex(index)), f"leaf {index}")
+        return self._read_required(store_keys.leaf_key(LeafIndex(index)), f"leaf {index}")
 
     def _find_newest_certificate(self, height_max: int) -> Certificate:
         """Return the newest certificate of a block that the store has executed."""
@@ -270,7 +270,7 @@ class Prover:
         return node_reader(
             size,
             leaf=self._read_leaf,
-            tile=lambda level, index: self._require(
+            tile=lambda level, index: self._read_required(
                 store_keys.tile_key(level=level, index=index), f"tile {level}/{index}"
             ),
             roots=self._roots,
@@ -362,18 +362,19 @@ class Prover:
             self._voters_before(certificate.height), self._read_header(certificate.height).voters
         )
         byzantine_voters = self._genesis.genesis.byzantine_voters
-        missing = [
+        signatures_missing = [
             signatures_needed(len(voters), byzantine_voters=byzantine_voters) for voters in sets
         ]
         chosen = []
         for entry in certificate.signers:
             contributes = [
                 remaining > 0 and entry.node_id in voters
-                for remaining, voters in zip(missing, sets, strict=True)
+                for remaining, voters in zip(signatures_missing, sets, strict=True)
             ]
             if any(contributes):
-                missing = [
-                    remaining - hit for remaining, hit in zip(missing, contributes, strict=True)
+                signatures_missing = [
+                    remaining - counts
+                    for remaining, counts in zip(signatures_missing, contributes, strict=True)
                 ]
                 chosen.append(ProofSigner(entry.node_id.hex(), entry.timestamp_s, entry.signature))
         return CertificatePart(
@@ -389,13 +390,13 @@ class Prover:
         return _state_part(self._get_state(), key)
 
     def _get_grant(self, grant_id: bytes) -> Grant:
-        value = get_grant(self._get_state(), grant_id)
-        if value is None:
+        grant = get_grant(self._get_state(), grant_id)
+        if grant is None:
             raise Unprovable(
                 f"there is no grant {grant_id.hex()} at height {self._certificate.height}",
                 "Check the id. A new grant can be proved once it is certified.",
             )
-        return value
+        return grant
 
     def _grant_part(self, grant_id: bytes) -> StatePart:
         return self._state_part(grant_key(self._get_grant(grant_id).grant_id))
@@ -484,7 +485,7 @@ class Prover:
     def _read_list_items(self, key: bytes, head: ListHead) -> list[bytes]:
         list_key_hash = hash_key(key)
         return [
-            self._require(
+            self._read_required(
                 store_keys.list_item_key(list_key_hash, number=position),
                 f"item {position} of a list",
             )
@@ -522,10 +523,10 @@ class Prover:
         ids = self._read_list(list_key)
         header = parse_block_header(self._read_leaf(self._size - 1))
         for grant_id in ids:
-            value = get_grant(state, grant_id)
-            if value is None:
+            grant = get_grant(state, grant_id)
+            if grant is None:
                 raise Malformed("state", f"grant {grant_id.hex()} is listed but missing")
-            if check_grant_usable(state, value, time_ms=header.time_ms) is None:
+            if check_grant_usable(state, grant, time_ms=header.time_ms) is None:
                 raise Unprovable(
                     f"grant {grant_id.hex()} lets {consumer} read {publisher}/{dataset}",
                     f"Prove that grant instead: `concordat audit prove grant {grant_id.hex()}`.",
@@ -587,26 +588,26 @@ class Prover:
     @_as_proof
     def timeline(self, grant_id: bytes) -> TimelineStatement:
         """Prove the complete list of records about a grant."""
-        value = self._get_grant(grant_id)
-        event_ids = frozenset(self._read_list_items(grant_events_list(grant_id), value.events))
+        grant = self._get_grant(grant_id)
+        event_ids = frozenset(self._read_list_items(grant_events_list(grant_id), grant.events))
         return TimelineStatement(
             grant_id=grant_id.hex(),
             state=self._grant_part(grant_id),
-            records=tuple(self._timeline_records(value, event_ids)),
+            records=tuple(self._timeline_records(grant, event_ids)),
         )
 
-    def _timeline_records(self, value: Grant, event_ids: frozenset[bytes]) -> Iterator[RecordPart]:
+    def _timeline_records(self, grant: Grant, event_ids: frozenset[bytes]) -> Iterator[RecordPart]:
         """Yield the records of a grant's timeline, given the record ids in its list of events."""
-        request_part = self._record_part(value.grant_id)
+        request_part = self._record_part(grant.grant_id)
         yield request_part
         for index in range(request_part.leaf_index + 1, self._size):
             data = self._read_leaf(index)
-            if value.grant_id not in data or isinstance(parse_any_leaf(data), BlockHeader):
+            if grant.grant_id not in data or isinstance(parse_any_leaf(data), BlockHeader):
                 continue
             record = parse_leaf(data)
             if record.header.kind.startswith("exchange."):
                 try:
-                    find_grant_line(value, record)
+                    find_grant_line(grant, record)
                 except InvalidProof:
                     continue
             elif record.record_id not in event_ids:
@@ -653,7 +654,7 @@ class Prover:
         """
         part = self._record_part(missing.access[:32])
         record, index = parse_leaf(part.leaf), part.leaf_index
-        attached = self._require(
+        attached = self._read_required(
             store_keys.attached_key(LeafIndex(index)), f"items of leaf {index}"
         )
         items = parse_items(attached)
@@ -665,7 +666,7 @@ class Prover:
             raise Malformed("items", "the item at this index is not a receipt")
         location = find_record(self._source.get, record.record_id)
         assert location is not None, "the record was found above"
-        header = self._header_index(location.height)
+        header_index = self._header_index(location.height)
         tag = missing.tagged.key[HASH_BYTES:]
         if tag not in opened.tags:
             raise Malformed("tags", "the receipt does not contain this subject tag")
@@ -679,7 +680,7 @@ class Prover:
             index=self._state_part(index_key(provider, until_ms)),
             grant=self._grant_part(receipt_lines(record)[receipt_statement.line].grant_id),
             receipt=receipt_statement,
-            block=BlockPart(self._read_leaf(header), self._inclusion_path(header)),
+            block=BlockPart(self._read_leaf(header_index), self._inclusion_path(header_index)),
             tag=tag,
             leaf=leaf,
             blinding=subject_blinding(opened.blinding, leaf),
@@ -691,16 +692,20 @@ class Prover:
 
 def _state_part(state: _State, key: bytes) -> StatePart:
     proof = state.tree.prove(key)
-    other = None if proof.other is None else OtherKey(proof.other.key_hash, proof.other.value_hash)
+    other = (
+        None
+        if proof.other is None
+        else NeighbourLeafPart(proof.other.key_hash, proof.other.value_hash)
+    )
     return StatePart(state.get(key), b"".join(proof.siblings), other)
 
 
-def _index_entries_part(proven: AccessListProof) -> ListedUses:
-    other = proven.proof.other
-    return ListedUses(
-        b"".join(proven.accesses),
-        b"".join(proven.proof.siblings),
-        None if other is None else OtherKey(other.key_hash, other.value_hash),
+def _index_entries_part(access_list: AccessListProof) -> UsageIndexEntries:
+    other = access_list.proof.other
+    return UsageIndexEntries(
+        b"".join(access_list.accesses),
+        b"".join(access_list.proof.siblings),
+        None if other is None else NeighbourLeafPart(other.key_hash, other.value_hash),
     )
 
 

@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from audit.proofs.build import Prover, Unprovable
-from audit.proofs.check import check_proof
+from audit.proofs.verify import check_proof
 from ledger.genesis import GenesisFile
 
 GRANTS_MAX = 10_000
@@ -70,8 +70,7 @@ def build_completeness_proofs(
     Raises:
         Unprovable: A proof cannot be built, or it disagrees with the tables.
     """
-    voters = prover.voters()
-    yield "voters.json", voters
+    yield "voters.json", prover.voters()
     match name:
         case "timeline":
             yield from _prove_timeline(prover, genesis, run_query, str(parameters["grant"]))

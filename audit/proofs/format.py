@@ -2,7 +2,7 @@
 
 Ids are lower-case hexadecimal, all other bytes are base64, and integers are decimal. A file is
 accepted only if re-encoding its content reproduces it exactly, so a change to whitespace, member
-order or unused base64 bits is detected. `audit.proofs.check` interprets the content.
+order or unused base64 bits is detected. `audit.proofs.verify` interprets the content.
 """
 
 from typing import Annotated, Literal, TypeAlias, TypeVar
@@ -12,7 +12,7 @@ from msgspec import Meta
 
 from ledger.checkpoints import SIGNERS_MAX
 from ledger.codec import check_file_kind
-from ledger.errors import LaterVersion, LedgerError
+from ledger.errors import LedgerError, NewerFormatVersion
 from ledger.state_tree import DEPTH_MAX
 from ledger.types import HASH_BYTES, Hash, Identifier, Natural, Signature
 
@@ -94,7 +94,7 @@ class RecordPart(JsonObject, frozen=True):
     path: Path
 
 
-class OtherKey(JsonObject, frozen=True):
+class NeighbourLeafPart(JsonObject, frozen=True):
     """The only leaf in the subtree where an absent key would be (`ledger.state_tree`)."""
 
     key_hash: Hash
@@ -111,7 +111,7 @@ class StatePart(JsonObject, frozen=True):
 
     value: bytes | None
     siblings: Siblings
-    other: OtherKey | None
+    other: NeighbourLeafPart | None
 
 
 class ListedGrant(JsonObject, frozen=True):
@@ -309,7 +309,7 @@ class IndexesStatement(JsonObject, frozen=True, tag_field="kind", tag="indexes")
     indexes: tuple[ListedIndex, ...]
 
 
-class ListedUses(JsonObject, frozen=True):
+class UsageIndexEntries(JsonObject, frozen=True):
     """All entries that a usage index has at one key.
 
     Attributes:
@@ -320,7 +320,7 @@ class ListedUses(JsonObject, frozen=True):
 
     uses: bytes
     siblings: Siblings
-    other: OtherKey | None
+    other: NeighbourLeafPart | None
 
 
 class OmissionStatement(JsonObject, frozen=True, tag_field="kind", tag="omission"):
@@ -335,7 +335,7 @@ class OmissionStatement(JsonObject, frozen=True, tag_field="kind", tag="omission
         block: The block that contains the receipt's record.
         tag: The data subject's tag.
         leaf: The index of the tag's leaf under the receipt's `subjects_root`.
-        blinding: The blinding value of that leaf.
+        blinding: The blinding factor of that leaf.
         leaf_path: The inclusion proof of that leaf.
         tagged: The index entries at grant id ‖ tag.
         untagged: The index entries at grant id ‖ SHA-256(the receipt's index entry), where a
@@ -352,8 +352,8 @@ class OmissionStatement(JsonObject, frozen=True, tag_field="kind", tag="omission
     leaf: Natural
     blinding: Hash
     leaf_path: Path
-    tagged: ListedUses
-    untagged: ListedUses
+    tagged: UsageIndexEntries
+    untagged: UsageIndexEntries
 
 
 Statement: TypeAlias = (
@@ -412,7 +412,7 @@ def decode_canonical_json(
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         try:
             check_file_kind(data, file_type, what=what)
-        except LaterVersion as later:
+        except NewerFormatVersion as later:
             raise InvalidProof(what, later.why, remedy=later.remedy) from None
         raise InvalidProof(what, str(error), remedy=remedy) from None
     if encode_canonical_json(content) != data:

@@ -1,6 +1,6 @@
 """Verification of the claim that a provider omitted an exchange from its usage index.
 
-`audit.proofs.check` has already verified each part of the statement against the certificate. This
+`audit.proofs.verify` has already verified each part of the statement against the certificate. This
 module, which performs no I/O, checks that the parts add up to an omission:
 
 1. The receipt is in a block before the end of the index, under a grant that the index covers.
@@ -13,9 +13,9 @@ An honest provider lists a receipt under its fallback key if it cannot open the 
 
 from audit.proofs.format import (
     InvalidProof,
-    ListedUses,
     OmissionStatement,
     ReceiptStatement,
+    UsageIndexEntries,
 )
 from audit.usage_index import AccessListProof
 from contracts.exchanges import Receipt, ReceiptLine, commitment
@@ -30,7 +30,7 @@ from contracts.usage_index import (
 from ledger.blocks import BlockHeader
 from ledger.proofs import check_inclusion
 from ledger.records import Record
-from ledger.state_tree import OtherLeaf, StateProof
+from ledger.state_tree import NeighbourLeaf, StateProof
 from ledger.tree import hashes_of, leaf_hash
 from ledger.types import LeafIndex, TreeSize
 
@@ -42,16 +42,12 @@ def check_covered(
     grant: Grant,
     header: BlockHeader,
 ) -> None:
-    """Check that the index is required to cover the receipt.
+    """Raise InvalidProof unless the index is required to cover the receipt.
 
     Args:
         record: The record that contains the receipt.
-        line: The line that contains the receipt.
         grant: The grant's state as of the certified block.
         header: The header of the record's block.
-
-    Raises:
-        InvalidProof: The receipt is outside the scope of the index.
     """
     leaf_index = statement.receipt.record.leaf_index
     if not header.tree_size <= leaf_index < header.tree_size + header.record_count:
@@ -96,28 +92,30 @@ def check_omitted(
         root=receipt.subjects_root,
     )
     grant_id = lines[statement.receipt.line].grant_id
-    use = encode_access_item(record.record_id, receipt_index(statement.receipt, lines))
-    if use in _verify_entries(grant_id + statement.tag, statement.tagged, index_state.index.root):
+    access = encode_access_item(record.record_id, receipt_index(statement.receipt, lines))
+    if access in _verify_entries(
+        grant_id + statement.tag, statement.tagged, index_state.index.root
+    ):
         raise InvalidProof("omission", "the index lists the exchange")
-    if use in _verify_entries(
-        untagged_key(grant_id, use), statement.untagged, index_state.index.root
+    if access in _verify_entries(
+        untagged_key(grant_id, access), statement.untagged, index_state.index.root
     ):
         raise InvalidProof("omission", "the index lists the exchange among its untagged entries")
 
 
-def _verify_entries(key: bytes, listed: ListedUses, root: bytes) -> tuple[bytes, ...]:
+def _verify_entries(key: bytes, entries: UsageIndexEntries, root: bytes) -> tuple[bytes, ...]:
     """Verify and return the index entries at `key`. Raises ProofMismatch if the path is invalid."""
-    concatenated, other = listed.uses, listed.other
-    uses = tuple(
+    concatenated, other = entries.uses, entries.other
+    accesses = tuple(
         concatenated[offset : offset + ACCESS_ITEM_BYTES]
         for offset in range(0, len(concatenated), ACCESS_ITEM_BYTES)
     )
     proof = StateProof(
-        tuple(hashes_of(listed.siblings)),
-        None if other is None else OtherLeaf(other.key_hash, other.value_hash),
+        tuple(hashes_of(entries.siblings)),
+        None if other is None else NeighbourLeaf(other.key_hash, other.value_hash),
     )
-    AccessListProof(key, uses, proof).check(root)
-    return uses
+    AccessListProof(key, accesses, proof).check(root)
+    return accesses
 
 
 def receipt_index(statement: ReceiptStatement, lines: tuple[ReceiptLine, ...]) -> int:

@@ -36,7 +36,7 @@ def check_timeline(grant: Grant, records: Sequence[tuple[int, Record]]) -> None:
     event_ids: list[bytes] = []
     receipt_items: list[bytes] = []
     totals = dict.fromkeys(_COUNTED_KINDS, 0)
-    exchanges = [0, 0, 0]
+    receipt_totals = [0, 0, 0]
     for _, record in records:
         area, _, subkind = record.header.kind.partition(".")
         if area != "exchange":
@@ -46,7 +46,9 @@ def check_timeline(grant: Grant, records: Sequence[tuple[int, Record]]) -> None:
         if subkind == "receipts":
             receipt_items.append(record.record_id + line_index.to_bytes(2, "big"))
             amounts = (line.count, line.rows, line.size_bytes)
-            exchanges = [count + amount for count, amount in zip(exchanges, amounts, strict=True)]
+            receipt_totals = [
+                count + amount for count, amount in zip(receipt_totals, amounts, strict=True)
+            ]
         else:
             totals[subkind] += line.count
     if not matches_head(grant.events, event_ids):
@@ -56,7 +58,7 @@ def check_timeline(grant: Grant, records: Sequence[tuple[int, Record]]) -> None:
             "timeline", "its receipts do not match the list that the state commits to"
         )
     expected_totals = (grant.acknowledged, grant.voided, grant.denied)
-    if exchanges != [grant.exchanges, grant.rows, grant.size_bytes] or (
+    if receipt_totals != [grant.exchanges, grant.rows, grant.size_bytes] or (
         tuple(totals.values()) != expected_totals
     ):
         raise InvalidProof("timeline", "its records do not add up to the grant's counts")
@@ -65,7 +67,7 @@ def check_timeline(grant: Grant, records: Sequence[tuple[int, Record]]) -> None:
 def find_grant_line(grant: Grant, record: Record) -> tuple[int, Any]:
     """Return the zero-based index and the content of a record's line for the grant.
 
-    Lines by the wrong author are ignored, since any department can write denials that reference it.
+    Lines by the wrong author are ignored, since any department can write denials for any grant.
 
     Raises:
         InvalidProof: The record has no such line.

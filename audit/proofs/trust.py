@@ -32,7 +32,7 @@ from ledger.checkpoints import (
 from ledger.errors import CertificateRefused, LedgerError
 from ledger.genesis import GenesisFile
 from ledger.proofs import check_inclusion
-from ledger.state_tree import OtherLeaf, StateProof, check_absence, check_presence
+from ledger.state_tree import NeighbourLeaf, StateProof, check_absence, check_presence
 from ledger.tree import hashes_of, leaf_hash
 from ledger.types import LeafIndex, NodeId, TreeSize
 
@@ -164,9 +164,9 @@ class TrustRoot:
             raise InvalidProof("certificate", "its signers are not sorted and unique")
         return Certificate.of(checkpoint, cosignatures)
 
-    def _verify_header(self, part: BlockPart, certificate: Certificate) -> BlockHeader:
+    def _verify_header(self, block: BlockPart, certificate: Certificate) -> BlockHeader:
         """Verify that the header is the certified tree's last leaf, and parse it."""
-        header = parse_block_header(part.header)
+        header = parse_block_header(block.header)
         size = certificate.tree_size
         if (
             header.ledger_id != self.genesis.ledger_id
@@ -176,10 +176,10 @@ class TrustRoot:
         ):
             raise InvalidProof("block header", "it is not the header of the certified block")
         check_inclusion(
-            leaf_hash=leaf_hash(part.header),
+            leaf_hash=leaf_hash(block.header),
             leaf_index=LeafIndex(size - 1),
             tree_size=TreeSize(size),
-            proof=hashes_of(part.path),
+            proof=hashes_of(block.path),
             root=certificate.root,
         )
         return header
@@ -191,7 +191,9 @@ def verify_state_value(header: BlockHeader, key: bytes, part: StatePart) -> byte
     Raises:
         LedgerError: The proof does not lead to the block's state root.
     """
-    other = None if part.other is None else OtherLeaf(part.other.key_hash, part.other.value_hash)
+    other = (
+        None if part.other is None else NeighbourLeaf(part.other.key_hash, part.other.value_hash)
+    )
     proof = StateProof(tuple(hashes_of(part.siblings)), other)
     if part.value is None:
         check_absence(header.state_root, key, proof)

@@ -135,9 +135,9 @@ class Alert(NamedTuple):
         since_ms: Unix time at which the anomaly began.
         number: The observed value.
         usual: The baseline or threshold that it was compared with.
-        total: The requests or exchanges of which `number` is a part; 0 for other topics.
+        total: For denials and unconfirmed exchanges, the total that `number` is part of.
         fields: The newly requested fields.
-        last_ms: Start of the last hour with an access outside office hours; 0 for other topics.
+        last_ms: For the office-hours topic, the start of the last hour with such an access.
     """
 
     topic: Topic
@@ -164,16 +164,16 @@ def detect_alerts(
         day: Local day since the epoch, not later than today.
         days: The consortium's calendar.
     """
-    now = (now_ms + days.offset_ms) // HOUR_MS
+    current_hour = (now_ms + days.offset_ms) // HOUR_MS
     off_hours = frozenset(
         hour
         for week in range(BASELINE_WEEKS + 1)
         for hour in list_off_hours(day - 7 * week, days)
-        if hour + week * WEEK_HOURS <= now
+        if hour + week * WEEK_HOURS <= current_hour
     )
     alerts: list[Alert] = []
     for activity in activities:
-        evaluator = _RuleEvaluator(activity, now, off_hours, days.offset_ms)
+        evaluator = _RuleEvaluator(activity, current_hour, off_hours, days.offset_ms)
         for rule in (
             evaluator.check_rate,
             evaluator.check_office_hours,
@@ -184,17 +184,17 @@ def detect_alerts(
             alert = rule()
             if alert is not None:
                 alerts.append(alert)
-        new = [
+        new_fields = [
             new_field
             for new_field in activity.fields
             if new_field.earlier >= BASELINE_EXCHANGES_MIN and days.day_of(new_field.time_ms) == day
         ]
-        if new:
-            since_ms = max(new_field.time_ms for new_field in new)
-            usual = min(new_field.earlier for new_field in new)
-            names = tuple(new_field.name for new_field in new)
+        if new_fields:
+            since_ms = max(new_field.time_ms for new_field in new_fields)
+            usual = min(new_field.earlier for new_field in new_fields)
+            names = tuple(new_field.name for new_field in new_fields)
             alerts.append(
-                Alert("new-field", activity.grant, since_ms, len(new), usual, fields=names)
+                Alert("new-field", activity.grant, since_ms, len(new_fields), usual, fields=names)
             )
     alerts.sort(key=lambda alert: (-alert.since_ms, alert))
     return tuple(alerts)
@@ -287,38 +287,38 @@ def filter_open_alerts(
         key = inquiry.event.department, body.department, *grant
         newest[key] = max(newest.get(key, 0), inquiry.event.time_ms)
 
-    def is_settled(alert: Alert) -> bool:
+    def is_covered(alert: Alert) -> bool:
         names, department = alert.grant, alert.responsible
         senders = (
             {own_department} if names.provider == department else {own_department, names.provider}
         )
-        kinds = ((), (alert.topic, names.grant_id))
+        scopes = ((), (alert.topic, names.grant_id))
         opened_ms = max(
-            newest.get((sender, department, *kind), -1) for sender in senders for kind in kinds
+            newest.get((sender, department, *scope), -1) for sender in senders for scope in scopes
         )
         return opened_ms >= max(alert.since_ms, alert.last_ms)
 
-    return [alert for alert in alerts if not is_settled(alert)]
+    return [alert for alert in alerts if not is_covered(alert)]
 
 
 class _RuleEvaluator:
     """Evaluates the alert rules for one grant and day.
 
     Args:
-        now: The current local hour since the epoch.
+        current_hour: The current local hour since the epoch.
         off_hours: The hours outside office hours on this day and its baseline days.
         offset_ms: The UTC offset of local time.
     """
 
     def __init__(
-        self, activity: GrantActivity, now: int, off_hours: frozenset[int], offset_ms: int
+        self, activity: GrantActivity, current_hour: int, off_hours: frozenset[int], offset_ms: int
     ) -> None:
-        self._activity, self._now = activity, now
+        self._activity, self._current_hour = activity, current_hour
         self._off_hours, self._offset_ms = off_hours, offset_ms
         self._hours = sorted(activity.hours.items(), key=lambda entry: entry[0])
         self._baseline_offsets: list[int] = []
         if self._hours and activity.first_ms is not None:
-            age_hours = self._hours[0][0] - (activity.first_ms + offset_ms) // HOUR_MS
+            age_hours = min(activity.hours) - (activity.first_ms + offset_ms) // HOUR_MS
             self._baseline_offsets = [
                 week * WEEK_HOURS
                 for week in range(1, BASELINE_WEEKS + 1)
@@ -334,8 +334,8 @@ class _RuleEvaluator:
                 continue
             window = (hour - 1, hour, hour + 1)
             usual = max(
-                self._past_exchanges(other_hour - week)
-                for week in self._baseline_offsets
+                self._past_exchanges(other_hour - offset)
+                for offset in self._baseline_offsets
                 for other_hour in window
             )
             if number >= ALERT_FACTOR * usual:
@@ -352,19 +352,20 @@ class _RuleEvaluator:
         if not accesses or not self._baseline_offsets:
             return None
         number = sum(exchanges for _, exchanges in accesses)
-        day = accesses[0][0] // DAY_HOURS
+        (first_hour, _), (last_hour, _) = accesses[0], accesses[-1]
+        day = first_hour // DAY_HOURS
         usual = max(
             sum(
                 self._past_exchanges(hour)
                 for hour in self._off_hours
-                if hour // DAY_HOURS == day - week
+                if hour // DAY_HOURS == day - offset // DAY_HOURS
             )
-            for week in (hours // DAY_HOURS for hours in self._baseline_offsets)
+            for offset in self._baseline_offsets
         )
         if number < ALERT_FACTOR * usual:
             return None
-        alert = self._build_alert("office-hours", accesses[0][0], number, usual=usual)
-        return alert._replace(last_ms=accesses[-1][0] * HOUR_MS - self._offset_ms)
+        alert = self._build_alert("office-hours", first_hour, number, usual=usual)
+        return alert._replace(last_ms=last_hour * HOUR_MS - self._offset_ms)
 
     def check_people(self) -> Alert | None:
         """Report an exchange that covers far more data subjects than any in the baseline."""
@@ -384,22 +385,23 @@ class _RuleEvaluator:
         requests = denied + sum(usage.exchanges for _, usage in self._hours)
         if denied < DENIED_MIN or DENIED_ONE_IN * denied < requests:
             return None
-        first = next(hour for hour, usage in self._hours if usage.denied)
-        return self._build_alert("denials", first, denied, usual=DENIED_ONE_IN, total=requests)
+        first_hour = next(hour for hour, usage in self._hours if usage.denied)
+        return self._build_alert("denials", first_hour, denied, usual=DENIED_ONE_IN, total=requests)
 
     def check_unconfirmed(self) -> Alert | None:
         """Report exchanges that were neither acknowledged by the consumer nor voided."""
         past_grace = [
             (hour, usage)
             for hour, usage in self._hours
-            if usage.exchanges and hour <= self._now - GRACE_HOURS
+            if usage.exchanges and hour <= self._current_hour - GRACE_HOURS
         ]
         total = sum(usage.exchanges for _, usage in past_grace)
         missing = total - sum(usage.settled for _, usage in past_grace)
         if missing < MISSING_MIN or MISSING_ONE_IN * missing < total:
             return None
+        first_hour, _ = past_grace[0]
         return self._build_alert(
-            "unconfirmed", past_grace[0][0], missing, usual=MISSING_ONE_IN, total=total
+            "unconfirmed", first_hour, missing, usual=MISSING_ONE_IN, total=total
         )
 
     def _past_exchanges(self, hour: int) -> int:

@@ -55,7 +55,7 @@ def iter_clock_samples(source: KeyValueReader, signatories: Signatories) -> Iter
         Malformed: A block is missing.
     """
     certificates: dict[int, Certificate] = {}
-    stop = bytes([store_keys.CERTIFICATE[0] + 1])
+    stop = store_keys.prefix_end(store_keys.CERTIFICATE)
     for _, value in source.scan(store_keys.CERTIFICATE, stop):
         try:
             certificate = parse_certificate(value)

@@ -60,23 +60,23 @@ class ProviderDependence:
     share: int
 
 
-def build_sharing_graph(sharing: Lineage) -> "nx.MultiDiGraph":
+def build_sharing_graph(lineage: Lineage) -> "nx.MultiDiGraph":
     """Build the full graph. Attributes are strings and numbers, as GraphML requires.
 
     Grant edges are keyed by grant id, so each grant is a separate edge.
     """
     graph = nx.MultiDiGraph()
-    for name in sharing.departments:
+    for name in lineage.departments:
         graph.add_node(name, kind="department")
-    for name, row in sharing.datasets.items():
+    for name, row in lineage.datasets.items():
         graph.add_node(name, kind="dataset", **{column: row[column] for column in DATASET_COLUMNS})
         graph.add_edge(name.split("/")[0], name, key="publishes", kind="publishes")
-        for grant_id in sharing.origin_grants(name):
-            origin = sharing.grants[grant_id]["dataset"]
+        for grant_id in lineage.origin_grants(name):
+            origin = lineage.grants[grant_id]["dataset"]
             graph.add_edge(origin, name, key=grant_id, kind="derived")
-    for grant_id, grant in sharing.grants.items():
+    for grant_id, grant in lineage.grants.items():
         attributes = {column: grant[column] for column in GRANT_COLUMNS} | {
-            "active": sharing.is_active(grant_id)
+            "active": lineage.is_active(grant_id)
         }
         graph.add_edge(
             grant["dataset"], grant["consumer"], key=grant_id, kind="grant", **attributes
@@ -84,17 +84,17 @@ def build_sharing_graph(sharing: Lineage) -> "nx.MultiDiGraph":
     return graph
 
 
-def to_graphml(sharing: Lineage) -> bytes:
+def to_graphml(lineage: Lineage) -> bytes:
     """Serialize the graph as GraphML."""
-    lines: Iterator[str] = nx.generate_graphml(build_sharing_graph(sharing))
+    lines: Iterator[str] = nx.generate_graphml(build_sharing_graph(lineage))
     return ('<?xml version="1.0" encoding="UTF-8"?>\n' + "\n".join(lines) + "\n").encode()
 
 
-def _build_department_graph(sharing: Lineage) -> "nx.DiGraph":
+def _build_department_graph(lineage: Lineage) -> "nx.DiGraph":
     """Build a graph of departments, with an edge from each provider to each of its consumers."""
     graph = nx.DiGraph()
-    graph.add_nodes_from(sharing.departments)
-    for grant in sharing.grants.values():
+    graph.add_nodes_from(lineage.departments)
+    for grant in lineage.grants.values():
         edge = (grant["provider"], grant["consumer"])
         if grant["exchanges"]:
             before = graph.edges[edge]["exchanges"] if graph.has_edge(*edge) else 0
@@ -102,48 +102,48 @@ def _build_department_graph(sharing: Lineage) -> "nx.DiGraph":
     return graph
 
 
-def find_cycles(sharing: Lineage) -> list[Cycle]:
+def find_cycles(lineage: Lineage) -> list[Cycle]:
     """List cycles of at most CYCLE_LENGTH_MAX departments, shortest first.
 
     Stops after CYCLES_MAX cycles. Each cycle starts with its alphabetically first department.
     """
-    graph = _build_department_graph(sharing)
-    returned = {
+    graph = _build_department_graph(lineage)
+    returning_edges = {
         (flow.dataset.split("/")[0], flow.consumer)
-        for flow in sharing.flows
-        if any(name.split("/")[0] == flow.consumer for name, _ in flow.carried)
+        for flow in lineage.flows
+        if any(name.split("/")[0] == flow.consumer for name, _ in flow.exposed_fields)
     }
     cycles: list[Cycle] = []
-    for loop in islice(nx.simple_cycles(graph, length_bound=CYCLE_LENGTH_MAX), CYCLES_MAX):
-        start = loop.index(min(loop))
-        names = (*loop[start:], *loop[:start])
+    for members in islice(nx.simple_cycles(graph, length_bound=CYCLE_LENGTH_MAX), CYCLES_MAX):
+        start = members.index(min(members))
+        names = (*members[start:], *members[:start])
         edges = list(zip(names, (*names[1:], names[0]), strict=True))
         cycles.append(
             Cycle(
                 names,
                 sum(graph.edges[edge]["exchanges"] for edge in edges),
-                any(edge in returned for edge in edges),
+                any(edge in returning_edges for edge in edges),
             )
         )
     return sorted(cycles, key=lambda cycle: (len(cycle.departments), cycle.departments))
 
 
-def rank_providers(sharing: Lineage) -> list[ProviderDependence]:
+def rank_providers(lineage: Lineage) -> list[ProviderDependence]:
     """Rank the providers, starting with the one that others depend on most."""
-    graph = _build_department_graph(sharing)
+    graph = _build_department_graph(lineage)
     undirected = graph.to_undirected()
     undirected.remove_nodes_from(list(nx.isolates(undirected)))
     cut_vertices = set(nx.articulation_points(undirected))
     total = sum(exchanges for _, _, exchanges in graph.edges(data="exchanges"))
     ranking: list[ProviderDependence] = []
-    for name in sharing.departments:
+    for name in lineage.departments:
         consumers = sorted(graph.successors(name))
         if not consumers:
             continue
         published = [
-            row for dataset, row in sharing.datasets.items() if dataset.split("/")[0] == name
+            row for dataset, row in lineage.datasets.items() if dataset.split("/")[0] == name
         ]
-        exchanges = sum(graph.edges[name, other]["exchanges"] for other in consumers)
+        exchanges = sum(graph.edges[name, consumer]["exchanges"] for consumer in consumers)
         ranking.append(
             ProviderDependence(
                 department=name,
@@ -151,7 +151,9 @@ def rank_providers(sharing: Lineage) -> list[ProviderDependence]:
                 authoritative=sum(row["authoritative"] for row in published),
                 consumers=len(consumers),
                 only_source_of=tuple(
-                    other for other in consumers if list(graph.predecessors(other)) == [name]
+                    consumer
+                    for consumer in consumers
+                    if list(graph.predecessors(consumer)) == [name]
                 ),
                 cut_off=tuple(_find_disconnected(undirected, name)) if name in cut_vertices else (),
                 exchanges=exchanges,

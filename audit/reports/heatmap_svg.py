@@ -45,15 +45,15 @@ class _Cell:
     purposes: set[str] = field(default_factory=set)
 
 
-def render_heatmap(sharing: Lineage, *, title: str, note: str) -> bytes:
+def render_heatmap(lineage: Lineage, *, title: str, note: str) -> bytes:
     """Render the heatmap as an SVG file. `note` is a subtitle, such as the ledger and height."""
-    datasets = {grant["dataset"] for grant in sharing.grants.values()}
+    datasets = {grant["dataset"] for grant in lineage.grants.values()}
     row_key = "dataset" if len(datasets) <= DATASETS_MAX else "provider"
     cells: dict[tuple[str, str], _Cell] = {}
-    for grant_id, grant in sharing.grants.items():
+    for grant_id, grant in lineage.grants.items():
         cell = cells.setdefault((grant[row_key], grant["consumer"]), _Cell())
         cell.grants += 1
-        cell.active += sharing.is_active(grant_id)
+        cell.active += lineage.is_active(grant_id)
         cell.exchanges += grant["exchanges"]
         cell.purposes.add(grant["purpose"])
     rows, columns = (_sum_by_axis(cells, axis) for axis in (0, 1))

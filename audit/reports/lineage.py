@@ -1,7 +1,7 @@
 """Data lineage: which departments may have seen data, directly or through derived datasets.
 
-Each receipt line carries the fields of its grant version. If the dataset is derived, the line also
-carries everything sent so far under the dataset's origin grants. The catalogue does not map fields
+Each receipt line exposes the fields of its grant version. If the dataset is derived, the line also
+exposes everything sent so far under the dataset's origin grants. The catalogue does not map fields
 to origins, so any field may come from any origin. Lines are processed in ledger order, so no
 department is listed for data that only arrived later.
 
@@ -25,7 +25,7 @@ ExposureKind = Literal["publishes", "read", "derived", "may read", "may derive"]
 
 @dataclass(frozen=True, slots=True)
 class DataFlow:
-    """The data sent under one grant in one record. `carried` has the fields it may have exposed."""
+    """The data sent under one grant in one record, with the fields that it may have exposed."""
 
     grant_id: str
     consumer: str
@@ -33,7 +33,7 @@ class DataFlow:
     time_ms: int
     exchanges: int
     rows: int
-    carried: frozenset[DatasetField]
+    exposed_fields: frozenset[DatasetField]
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,7 @@ class Exposure:
 
 
 @dataclass(frozen=True, slots=True)
-class HeldData:
+class ExposedData:
     """The part of a dataset that a department has and could leak. `grants` has sorted ids."""
 
     dataset: str
@@ -168,12 +168,12 @@ class Lineage:
             grant = self.grants[row["grant_id"]]
             dataset = grant["dataset"]
             fields = self.versions[row["grant_id"], row["version"]]
-            carried = frozenset((dataset, name) for name in fields).union(
+            exposed_fields = frozenset((dataset, name) for name in fields).union(
                 *(sent_by_grant.get(origin, frozenset()) for origin in self.origin_grants(dataset))
             )
             already_sent = sent_by_grant.get(row["grant_id"], frozenset())
-            if not carried <= already_sent:
-                sent_by_grant[row["grant_id"]] = already_sent | carried
+            if not exposed_fields <= already_sent:
+                sent_by_grant[row["grant_id"]] = already_sent | exposed_fields
             yield DataFlow(
                 grant_id=row["grant_id"],
                 consumer=grant["consumer"],
@@ -181,7 +181,7 @@ class Lineage:
                 time_ms=row["time_ms"],
                 exchanges=row["exchanges"],
                 rows=row["rows"],
-                carried=carried,
+                exposed_fields=exposed_fields,
             )
 
     # Exposure.
@@ -199,8 +199,8 @@ class Lineage:
         flows: dict[str, list[DataFlow]] = {}
         for flow in self.flows:
             if any(
-                name == dataset and field in (None, carried_field)
-                for name, carried_field in flow.carried
+                name == dataset and field in (None, exposed_field)
+                for name, exposed_field in flow.exposed_fields
             ):
                 flows.setdefault(flow.grant_id, []).append(flow)
         exposures += [
@@ -239,11 +239,11 @@ class Lineage:
         )
 
     def _find_exposing_grants(
-        self, dataset: str, field: str | None, sources: frozenset[str]
+        self, dataset: str, field: str | None, used_grants: frozenset[str]
     ) -> set[str]:
         """Find the active grants that could expose the data.
 
-        `sources` are the grants under which it has already been sent.
+        `used_grants` are the grants under which it has already been sent.
         """
         allowed = {
             grant_id
@@ -258,7 +258,7 @@ class Lineage:
                 for grant_id, grant in self.grants.items()
                 if self.is_active(grant_id)
                 and any(
-                    origin in allowed or origin in sources
+                    origin in allowed or origin in used_grants
                     for origin in self.origin_grants(grant["dataset"])
                 )
             }
@@ -279,23 +279,27 @@ class Lineage:
 
     # Leak impact.
 
-    def list_held_data(self, department: str) -> list[HeldData]:
+    def list_exposed_data(self, department: str) -> list[ExposedData]:
         """List all data that a leak at a department could expose, sorted by dataset."""
-        held = [
-            HeldData(name, "publishes", row["classification"], tuple(row["fields"].split(",")), ())
+        exposed = [
+            ExposedData(
+                name, "publishes", row["classification"], tuple(row["fields"].split(",")), ()
+            )
             for name, row in self.datasets.items()
             if name.split("/")[0] == department
         ]
         groups: dict[tuple[str, ExposureKind], list[DataFlow]] = {}
         for flow in self.flows:
             if flow.consumer == department:
-                for name in sorted({name for name, _ in flow.carried}):
+                for name in sorted({name for name, _ in flow.exposed_fields}):
                     how: ExposureKind = "read" if name == flow.dataset else "derived"
                     groups.setdefault((name, how), []).append(flow)
         for (name, how), flows in groups.items():
-            fields = {item for flow in flows for origin, item in flow.carried if origin == name}
-            held.append(
-                HeldData(
+            fields = {
+                item for flow in flows for origin, item in flow.exposed_fields if origin == name
+            }
+            exposed.append(
+                ExposedData(
                     dataset=name,
                     how=how,
                     classification=self.datasets[name]["classification"],
@@ -307,7 +311,7 @@ class Lineage:
                     last_ms=max(flow.time_ms for flow in flows),
                 )
             )
-        return sorted(held, key=lambda item: (item.dataset, item.how))
+        return sorted(exposed, key=lambda item: (item.dataset, item.how))
 
     # Revocation impact.
 
@@ -325,23 +329,23 @@ class Lineage:
             reached: list[str] = []
             for revoked in frontier:
                 for dataset in self.derived_datasets(revoked):
-                    for other, grant in sorted(self.grants.items()):
-                        if grant["dataset"] == dataset and other not in paths:
-                            paths[other] = (*paths[revoked], dataset)
-                            reached.append(other)
+                    for affected_id, grant in sorted(self.grants.items()):
+                        if grant["dataset"] == dataset and affected_id not in paths:
+                            paths[affected_id] = (*paths[revoked], dataset)
+                            reached.append(affected_id)
             frontier = reached
         return [
             AffectedGrant(
-                grant_id=other,
-                consumer=self.grants[other]["consumer"],
-                dataset=self.grants[other]["dataset"],
-                purpose=self.grants[other]["purpose"],
+                grant_id=affected_id,
+                consumer=self.grants[affected_id]["consumer"],
+                dataset=self.grants[affected_id]["dataset"],
+                purpose=self.grants[affected_id]["purpose"],
                 path=path,
-                exchanges=self.grants[other]["exchanges"],
-                last_ms=last_ms.get(other),
+                exchanges=self.grants[affected_id]["exchanges"],
+                last_ms=last_ms.get(affected_id),
             )
-            for other, path in paths.items()
-            if self.is_active(other)
+            for affected_id, path in paths.items()
+            if self.is_active(affected_id)
         ]
 
     # Onward sharing.
@@ -371,7 +375,7 @@ class Lineage:
         received: dict[str, set[str]] = {}
         for flow in self.flows:
             first_received_ms.setdefault(flow.grant_id, flow.time_ms)
-            direct_fields = (item for origin, item in flow.carried if origin == flow.dataset)
+            direct_fields = (item for origin, item in flow.exposed_fields if origin == flow.dataset)
             received.setdefault(flow.grant_id, set()).update(direct_fields)
         for name, row in sorted(self.datasets.items()):
             if row["status"] != "offered" or row["subject_field"] is None:

@@ -69,7 +69,6 @@ class _OverlayView:
         self._execution = execution
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value at `key`, or None."""
         written = self._execution.writes.get(key)
         return self._view.get(key) if written is None else written
 
@@ -104,7 +103,7 @@ def _replay_block(
 
 
 def _replay_decision(
-    documents: Mapping[bytes, bytes], before: View, record: Record, height: int
+    documents: Mapping[bytes, bytes], state: View, record: Record, height: int
 ) -> ReplayedDecision:
     header = record.header
     body: GrantPermit | GrantForbid = CONTRACTS[header.kind].body.decode(bytes(header.body))
@@ -119,18 +118,18 @@ def _replay_decision(
         department=header.department,
         engine=citation.engine,
         recorded=recorded,
-        evaluated=_evaluate(documents, before, body),
+        evaluated=_evaluate(documents, state, body),
     )
 
 
 def _evaluate(
-    documents: Mapping[bytes, bytes], before: View, body: GrantPermit | GrantForbid
+    documents: Mapping[bytes, bytes], state: View, body: GrantPermit | GrantForbid
 ) -> PolicyResult:
-    grant = get_grant(before, body.grant_id)
+    grant = get_grant(state, body.grant_id)
     if grant is None or grant.pending is None:
         return PolicyResult("steward")
     request = grant.latest_request
-    dataset = get_dataset(before, request.provider, request.dataset)
+    dataset = get_dataset(state, request.provider, request.dataset)
     document = documents.get(body.citation.document)
     if dataset is None or document is None:
         return PolicyResult("steward")

@@ -18,6 +18,7 @@ record might complete is not reported as a discrepancy.
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from typing import Generic, NamedTuple, TypeVar
 
 from audit.evidence.forks import KeyValueReader
 from audit.ledger_reader import (
@@ -31,9 +32,9 @@ from audit.ledger_reader import (
 from contracts.exchanges import (
     Acknowledgement,
     Item,
-    Line,
     Receipt,
     ReceiptLine,
+    SummaryLine,
     Void,
     parse_item,
 )
@@ -46,42 +47,49 @@ from ledger.records import Record
 GRACE_MS = 3_600_000
 """Default grace period for an acknowledgement, in block time."""
 
-_ASK_BOTH = "Ask both parties for their copies; each has the blindings that open the commitments."
+_ASK_BOTH_PARTIES = (
+    "Ask both parties for their copies; each has the blindings that open the commitments."
+)
 
 DISCREPANCIES: dict[str, Explanation] = {
     "unacknowledged": Explanation(
         "The provider wrote a receipt, but the consumer did not acknowledge the exchange in time.",
-        _ASK_BOTH,
+        _ASK_BOTH_PARTIES,
     ),
     "without-receipt": Explanation(
-        "The consumer acknowledged an exchange that has no receipt on the ledger.", _ASK_BOTH
+        "The consumer acknowledged an exchange that has no receipt on the ledger.",
+        _ASK_BOTH_PARTIES,
     ),
     "request-mismatch": Explanation(
-        "The receipt and the acknowledgement commit to different requests.", _ASK_BOTH
+        "The receipt and the acknowledgement commit to different requests.", _ASK_BOTH_PARTIES
     ),
     "response-mismatch": Explanation(
-        "The receipt and the acknowledgement commit to different responses.", _ASK_BOTH
+        "The receipt and the acknowledgement commit to different responses.", _ASK_BOTH_PARTIES
     ),
     "receipt-mismatch": Explanation(
-        "The acknowledgement references a record other than the receipt's.", _ASK_BOTH
+        "The acknowledgement references a record other than the receipt's.", _ASK_BOTH_PARTIES
     ),
-    "receipted-twice": Explanation("The provider wrote two receipts for one exchange.", _ASK_BOTH),
-    "acknowledged-twice": Explanation("The consumer acknowledged one exchange twice.", _ASK_BOTH),
+    "receipted-twice": Explanation(
+        "The provider wrote two receipts for one exchange.", _ASK_BOTH_PARTIES
+    ),
+    "acknowledged-twice": Explanation(
+        "The consumer acknowledged one exchange twice.", _ASK_BOTH_PARTIES
+    ),
     "voided-and-acknowledged": Explanation(
-        "The provider voided an exchange that the consumer acknowledged.", _ASK_BOTH
+        "The provider voided an exchange that the consumer acknowledged.", _ASK_BOTH_PARTIES
     ),
     "voided-twice": Explanation(
         "The provider voided one exchange twice.",
         "Ask the provider: the grant's voided totals are too high.",
     ),
     "void-without-receipt": Explanation(
-        "The provider voided an exchange that has no receipt.", _ASK_BOTH
+        "The provider voided an exchange that has no receipt.", _ASK_BOTH_PARTIES
     ),
     "counts-mismatch": Explanation(
-        "A line's row or byte count differs from the sum of its items.", _ASK_BOTH
+        "A line's row or byte count differs from the sum of its items.", _ASK_BOTH_PARTIES
     ),
     "invalid-item": Explanation(
-        "The record contains an item that is malformed or of the wrong type.", _ASK_BOTH
+        "The record contains an item that is malformed or of the wrong type.", _ASK_BOTH_PARTIES
     ),
     "outside-hours": Explanation(
         "The receipts were recorded outside the grant's permitted hours.",
@@ -142,13 +150,21 @@ class Reconciliation:
     discrepancies: list[Discrepancy] = field(default_factory=list)
 
 
+_ItemT = TypeVar("_ItemT")
+
+
+class _Located(NamedTuple, Generic[_ItemT]):
+    item: _ItemT
+    location: ItemLocation
+
+
 @dataclass(slots=True)
 class _Exchange:
     """The items seen so far for one exchange."""
 
-    receipt: tuple[Receipt, ItemLocation] | None = None
-    acknowledgement: tuple[Acknowledgement, ItemLocation] | None = None
-    void: tuple[Void, ItemLocation] | None = None
+    receipt: _Located[Receipt] | None = None
+    acknowledgement: _Located[Acknowledgement] | None = None
+    void: _Located[Void] | None = None
 
 
 def reconcile(source: KeyValueReader, *, grace_ms: int = GRACE_MS) -> Reconciliation:
@@ -219,7 +235,7 @@ def _add_line(
     grants: GrantTracker,
     record: Record,
     location: ItemLocation,
-    line: ReceiptLine | Line,
+    line: ReceiptLine | SummaryLine,
     line_items: Sequence[bytes],
 ) -> None:
     """Validate one line's items and add them to `exchanges`, keyed by grant and exchange id."""
@@ -244,26 +260,30 @@ def _add_line(
                 result.receipts += 1
                 if exchange.receipt is not None:
                     report(
-                        "receipted-twice", item.exchange_id, _describe_first(exchange.receipt[1])
+                        "receipted-twice",
+                        item.exchange_id,
+                        _describe_first(exchange.receipt.location),
                     )
                     continue
-                exchange.receipt = (item, location)
+                exchange.receipt = _Located(item, location)
             case Acknowledgement():
                 result.acknowledgements += 1
                 if exchange.acknowledgement is not None:
                     report(
                         "acknowledged-twice",
                         item.exchange_id,
-                        _describe_first(exchange.acknowledgement[1]),
+                        _describe_first(exchange.acknowledgement.location),
                     )
                     continue
-                exchange.acknowledgement = (item, location)
+                exchange.acknowledgement = _Located(item, location)
             case Void():
                 result.voids += 1
                 if exchange.void is not None:
-                    report("voided-twice", item.exchange_id, _describe_first(exchange.void[1]))
+                    report(
+                        "voided-twice", item.exchange_id, _describe_first(exchange.void.location)
+                    )
                     continue
-                exchange.void = (item, location)
+                exchange.void = _Located(item, location)
     if isinstance(line, ReceiptLine):
         receipts = [item for item in parsed if isinstance(item, Receipt)]
         limits = grants.get_limits(line)
@@ -318,11 +338,11 @@ def _check_exchange(
 
     if exchange.receipt is None:
         if exchange.acknowledgement is not None:
-            location = exchange.acknowledgement[1]
+            location = exchange.acknowledgement.location
             if location.grant_id not in last_incomplete:
                 report("without-receipt", location, "")
-        if exchange.void is not None and exchange.void[1].grant_id not in last_incomplete:
-            report("void-without-receipt", exchange.void[1], "")
+        if exchange.void is not None and exchange.void.location.grant_id not in last_incomplete:
+            report("void-without-receipt", exchange.void.location, "")
         return
     receipt, location = exchange.receipt
     may_be_incomplete = last_incomplete.get(location.grant_id, -1) >= location.height
@@ -340,7 +360,7 @@ def _check_exchange(
         report(
             "voided-and-acknowledged",
             ack_location,
-            f"{exchange.void[0].delivered_bytes} bytes were sent",
+            f"{exchange.void.item.delivered_bytes} bytes were sent",
         )
     if acknowledgement.receipt_record != location.record_id:
         report(

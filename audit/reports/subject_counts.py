@@ -151,8 +151,8 @@ class _TrackedReceipt:
     """A receipt under a grant that limits data subjects.
 
     Attributes:
-        key: The public key for its subject tags.
-        order: Its sequence number among all such receipts in the ledger.
+        tag_key: The public key for its subject tags.
+        sequence: Its sequence number among all such receipts in the ledger.
         has_no_subjects: Whether its opening has no tags, for example because the query names no one
             and matched no row, or the request was denied because of the data.
     """
@@ -161,10 +161,10 @@ class _TrackedReceipt:
     ledger_id: bytes
     location: ItemLocation
     line: ReceiptLine
-    key: bytes | None
+    tag_key: bytes | None
     terms: GrantRequest
     description: Description | None
-    order: int
+    sequence: int
     has_opening: bool = False
     has_no_subjects: bool = False
 
@@ -232,8 +232,8 @@ def recount(source: KeyValueReader, openings: Iterable[Opening]) -> Recount:
             tracked
         )
     for (grant_id, epoch), epoch_receipts in by_epoch.items():
-        orders = sorted(first_seen.get((grant_id, epoch), {}).values())
-        _check_limits(result, counts[grant_id], epoch_receipts, orders)
+        first_sequences = sorted(first_seen.get((grant_id, epoch), {}).values())
+        _check_limits(result, counts[grant_id], epoch_receipts, first_sequences)
         if epoch > 1 and epoch_receipts[0].terms.limits.subjects_max:
             _report(
                 result, counts[grant_id], epoch_receipts[0], "subjects-retagged", f"by key {epoch}"
@@ -247,7 +247,7 @@ def _iter_limited_receipts(
 ) -> Iterator[_TrackedReceipt]:
     """Yield the receipts under grants that limit data subjects in any version, in order."""
     descriptions = _DescriptionTracker(source)
-    order = 0
+    sequence = 0
     for header, records in iter_blocks(source):
         result.height, result.time_ms = header.height, header.time_ms
         result.tree_size = header.tree_size + header.record_count + 1
@@ -257,9 +257,9 @@ def _iter_limited_receipts(
                 continue
             if not any(grants.limits_subjects(line.grant_id) for line in get_lines(record)):
                 continue
-            parts = read_items_by_line(source, index, record)
-            result.incomplete_records += parts is None
-            for line, items in parts or ():
+            items_by_line = read_items_by_line(source, index, record)
+            result.incomplete_records += items_by_line is None
+            for line, items in items_by_line or ():
                 assert isinstance(line, ReceiptLine), "a receipts record has receipt lines"
                 terms = grants.get_version(line.grant_id, line.version)
                 if terms is None or not grants.limits_subjects(line.grant_id):
@@ -270,7 +270,7 @@ def _iter_limited_receipts(
                 for item in items:
                     receipt = read_item(item)
                     if isinstance(receipt, Receipt):
-                        order += 1
+                        sequence += 1
                         yield _TrackedReceipt(
                             receipt,
                             record.header.ledger_id,
@@ -279,7 +279,7 @@ def _iter_limited_receipts(
                             grants.get_subject_tag_key(line),
                             terms,
                             descriptions.get(terms),
-                            order,
+                            sequence,
                         )
 
 
@@ -308,7 +308,7 @@ def _check_opening(
         detail = f"{receipt.subjects} reported, {len(distinct)} distinct tags of {len(tags)}"
         _report(result, counts, entry, "subjects-miscounted", detail)
     for tag in tags:
-        first_seen[tag] = min(entry.order, first_seen.get(tag, entry.order))
+        first_seen[tag] = min(entry.sequence, first_seen.get(tag, entry.sequence))
     if opening.request is None:
         return
     counts.queries += 1
@@ -317,10 +317,10 @@ def _check_opening(
     elif entry.description is None:
         result.undescribed += 1
     else:
-        _check_named(result, counts, entry, opening.request, entry.description, distinct)
+        _check_named_subjects(result, counts, entry, opening.request, entry.description, distinct)
 
 
-def _check_named(
+def _check_named_subjects(
     result: Recount,
     counts: GrantCounts,
     entry: _TrackedReceipt,
@@ -353,11 +353,11 @@ def _verify_named_tags(
     entry: _TrackedReceipt, request: RequestOpening, named: frozenset[str]
 ) -> set[bytes | None]:
     """Return the tags of the named subjects for which the opening has a valid proof."""
-    if entry.key is None:
+    if entry.tag_key is None:
         return set()
     return {
         verify_tag_proof(
-            entry.key, entry.location.grant_id, subject, bytes.fromhex(request.proofs[subject])
+            entry.tag_key, entry.location.grant_id, subject, bytes.fromhex(request.proofs[subject])
         )
         for subject in named & request.proofs.keys()
     }
@@ -371,7 +371,10 @@ def _commit_to_request(ledger_id: bytes, request: RequestOpening) -> bytes:
 
 
 def _check_limits(
-    result: Recount, counts: GrantCounts, epoch_receipts: list[_TrackedReceipt], orders: list[int]
+    result: Recount,
+    counts: GrantCounts,
+    epoch_receipts: list[_TrackedReceipt],
+    first_sequences: list[int],
 ) -> None:
     """Check a grant's receipts from one tag epoch against its limits.
 
@@ -379,22 +382,22 @@ def _check_limits(
     count, so they never cause a false report of an exceeded limit.
 
     Args:
-        orders: For each subject, the sequence number of its first receipt, sorted.
+        first_sequences: For each subject, the sequence number of its first receipt, sorted.
     """
-    counts.subjects += len(orders)
+    counts.subjects += len(first_sequences)
     exceeded_versions: set[int] = set()
     for entry in epoch_receipts:
         limit = entry.terms.limits.subjects_max
-        seen = bisect_right(orders, entry.order)
+        subjects_so_far = bisect_right(first_sequences, entry.sequence)
         version = entry.line.version
         if (
             limit
-            and seen > limit
+            and subjects_so_far > limit
             and version not in exceeded_versions
             and not entry.has_no_subjects
         ):
             exceeded_versions.add(version)
-            detail = f"{seen} by this exchange, {limit} allowed by version {version}"
+            detail = f"{subjects_so_far} by this exchange, {limit} allowed by version {version}"
             _report(result, counts, entry, "subjects-over-limit", detail)
     unopened = [entry for entry in epoch_receipts if entry.receipt.rows and not entry.has_opening]
     if unopened:

@@ -33,10 +33,10 @@ from contracts.exchanges import (
     Denial,
     Denials,
     Item,
-    Line,
     Receipt,
     ReceiptLine,
     Receipts,
+    SummaryLine,
     Void,
     Voids,
 )
@@ -131,7 +131,7 @@ class Usage:
         return self.mean_receipt_ms + (self.mean_acknowledge_ms or 0)
 
 
-COUNTER_NAMES = tuple(each.name for each in fields(Usage))
+COUNTER_NAMES = tuple(counter.name for counter in fields(Usage))
 
 
 class GrantNames(NamedTuple):
@@ -177,7 +177,8 @@ class GrantUsage:
     """One grant's usage in a period.
 
     Attributes:
-        purposes: Those of the versions used in the period or, if none was, of the last one before.
+        purposes: The purposes of the grant versions used in the period or, if there are none, of
+            the last version used before it.
         codes: Number of denied and failed requests by code.
     """
 
@@ -188,7 +189,7 @@ class GrantUsage:
 
 
 @dataclass(frozen=True, slots=True)
-class UsageAt:
+class UsageBucket:
     """The usage in the minute or day that starts at Unix time `start_ms`."""
 
     start_ms: int
@@ -328,7 +329,9 @@ class UsageCounter:
                     # An acknowledgement can reference any record, even a later one.
                     usage.acknowledge_ms += max(0, block.time_ms - receipt_ms)
 
-    def _count_settled(self, block: BlockHeader, line: Line, items: Sequence[Item | None]) -> None:
+    def _count_settled(
+        self, block: BlockHeader, line: SummaryLine, items: Sequence[Item | None]
+    ) -> None:
         """Count acknowledged or voided exchanges at their receipt's time, or else this block's."""
         times = Counter(
             min(block.time_ms, self._cached_block_time(item.receipt_record) or block.time_ms)

@@ -1,6 +1,6 @@
-"""Read-only ledger sources for auditors. Start with `open`, which picks one for a CLI argument.
+"""Read-only ledger sources for auditors. Start with `loader`, which picks one for an argument.
 
 `directory` reads a stopped node's data directory or a copy of it, and `leveldb_files` verifies that
-directory's files against their checksums. `exported` reads a ledger export, and `live` reads a
-running node over HTTP.
+directory's files against their checksums. `export_source` reads a ledger export, and `live_source`
+reads a running node over HTTP. `replayed_source` adds the derived keys that those two lack.
 """

@@ -34,10 +34,16 @@ HEADER_BYTES = 7
 FOOTER_BYTES = 48
 TRAILER_BYTES = 5
 MAGIC = 0xDB4775248B80FB57
-_MASK = 0xA282EAD8
+_CRC_MASK_DELTA = 0xA282EAD8
 
 SNAPPY_RATIO_MAX = 22
 """Upper bound of Snappy's compression ratio: a copy element of 3 bytes yields at most 64."""
+
+# The field tags of a version edit (LevelDB's db/version_edit.cc).
+_COMPARATOR, _LOG_NUMBER, _NEXT_FILE_NUMBER, _LAST_SEQUENCE = 1, 2, 3, 4
+_COMPACT_POINTER, _DELETED_FILE, _NEW_FILE, _PREVIOUS_LOG_NUMBER = 5, 6, 7, 9
+
+_BATCH_HEADER_BYTES = 12
 
 FULL, FIRST, MIDDLE, LAST = 1, 2, 3, 4
 TRUNCATED_RECORD = (
@@ -171,7 +177,7 @@ def _check_log(path: Path) -> Iterator[Corruption]:
     for offset, record in log_records(read_regular_file(path, FILE_BYTES_MAX)):
         if isinstance(record, LogCorruption):
             yield Corruption(path.name, offset, record.description)
-        elif len(record) < 12:
+        elif len(record) < _BATCH_HEADER_BYTES:
             yield Corruption(path.name, offset, "a write batch is too short")
 
 
@@ -196,9 +202,9 @@ def log_records(data: bytes) -> Iterator[tuple[int, bytes | LogCorruption]]:
         if problem:
             yield position, LogCorruption(record_offset, problem)
             return
-        content = position + HEADER_BYTES
-        position = content + int.from_bytes(data[position + 4 : position + 6], "little")
-        fragments.append(data[content:position])
+        content_offset = position + HEADER_BYTES
+        position = content_offset + int.from_bytes(data[position + 4 : position + 6], "little")
+        fragments.append(data[content_offset:position])
         if kind[0] in (FULL, LAST):
             yield record_offset, b"".join(fragments)
             fragments = []
@@ -225,22 +231,22 @@ def _apply_edit(record: bytes, live: LiveFiles) -> None:
     position = 0
     while position < len(record):
         tag, position = _read_varint(record, position)
-        if tag in (2, 3, 4, 9):
+        if tag in (_LOG_NUMBER, _NEXT_FILE_NUMBER, _LAST_SEQUENCE, _PREVIOUS_LOG_NUMBER):
             value, position = _read_varint(record, position)
-            if tag == 2:
+            if tag == _LOG_NUMBER:
                 live.log_number = value
-            elif tag == 9:
+            elif tag == _PREVIOUS_LOG_NUMBER:
                 live.previous_log_number = value
-        elif tag == 1:
+        elif tag == _COMPARATOR:
             _, position = _read_string(record, position)
-        elif tag == 5:
+        elif tag == _COMPACT_POINTER:
             _, position = _read_varint(record, position)
             _, position = _read_string(record, position)
-        elif tag == 6:
+        elif tag == _DELETED_FILE:
             _, position = _read_varint(record, position)
             number, position = _read_varint(record, position)
             live.tables.pop(number, None)
-        elif tag == 7:
+        elif tag == _NEW_FILE:
             _, position = _read_varint(record, position)
             number, position = _read_varint(record, position)
             size, position = _read_varint(record, position)
@@ -269,18 +275,18 @@ def _check_live_table(directory: Path, number: int, size: int) -> Iterator[Corru
 
 
 def _check_table(name: str, data: bytes) -> Iterator[Corruption]:
-    footer_at = len(data) - FOOTER_BYTES
-    footer = data[footer_at:]
+    footer_offset = len(data) - FOOTER_BYTES
+    footer = data[footer_offset:]
     if int.from_bytes(footer[40:], "little") != MAGIC:
-        yield Corruption(name, footer_at, "the footer has the wrong magic number")
+        yield Corruption(name, footer_offset, "the footer has the wrong magic number")
         return
     position = 0
-    meta, position = _read_handle(footer, position)
+    meta_index, position = _read_handle(footer, position)
     index, position = _read_handle(footer, position)
     if any(footer[position:40]):
-        yield Corruption(name, footer_at + position, "the footer's padding is not zero")
-    blocks = [meta, index]
-    for index_handle in (index, meta):
+        yield Corruption(name, footer_offset + position, "the footer's padding is not zero")
+    blocks = [meta_index, index]
+    for index_handle in (index, meta_index):
         corruption = _check_block(name, data, index_handle)
         if corruption is not None:
             yield corruption
@@ -294,17 +300,18 @@ def _check_table(name: str, data: bytes) -> Iterator[Corruption]:
         if offset != covered:
             yield Corruption(name, min(offset, covered), "its blocks are not contiguous")
         covered = offset + size + TRAILER_BYTES
-    if covered != footer_at:
+    if covered != footer_offset:
         yield Corruption(name, covered, "its blocks do not end at the footer")
 
 
 def table_blocks(data: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the offset and decompressed content of each data block of an intact table."""
     footer = data[-FOOTER_BYTES:]
-    index, _ = _read_handle(footer, _read_handle(footer, 0)[1])
+    _meta_index, position = _read_handle(footer, 0)
+    index, _ = _read_handle(footer, position)
     for value in _read_block_values(data, index):
-        handle = _read_handle(value, 0)[0]
-        yield handle[0], _read_block(data, handle)
+        (offset, size), _ = _read_handle(value, 0)
+        yield offset, _read_block(data, (offset, size))
 
 
 def _check_block(name: str, data: bytes, handle: tuple[int, int]) -> Corruption | None:
@@ -319,7 +326,6 @@ def _check_block(name: str, data: bytes, handle: tuple[int, int]) -> Corruption 
 
 
 def _read_block_values(data: bytes, handle: tuple[int, int]) -> Iterator[bytes]:
-    """Yield the values of a block's entries."""
     block = _read_block(data, handle)
     restarts = int.from_bytes(block[-4:], "little")
     end = len(block) - 4 * (restarts + 1)
@@ -336,10 +342,10 @@ def _read_block_values(data: bytes, handle: tuple[int, int]) -> Iterator[bytes]:
 def _read_block(data: bytes, handle: tuple[int, int]) -> bytes:
     """Return the decompressed content of a table block."""
     offset, size = handle
-    block, kind = data[offset : offset + size], data[offset + size]
-    if kind > 1:
-        raise _ParseError(f"a block has unknown compression type {kind}")
-    return _decompress(block) if kind else block
+    block, compression = data[offset : offset + size], data[offset + size]
+    if compression > 1:
+        raise _ParseError(f"a block has unknown compression type {compression}")
+    return _decompress(block) if compression else block
 
 
 def _decompress(block: bytes) -> bytes:
@@ -380,4 +386,4 @@ def _read_varint(data: bytes, position: int) -> tuple[int, int]:
 
 def _masked_crc32c(content: bytes) -> int:
     crc: int = google_crc32c.value(content)
-    return (((crc >> 15) | (crc << 17)) + _MASK) & 0xFFFFFFFF
+    return (((crc >> 15) | (crc << 17)) + _CRC_MASK_DELTA) & 0xFFFFFFFF

@@ -6,11 +6,7 @@ from pathlib import Path
 
 
 class InvalidToken(ValueError):
-    """The token is missing or malformed. The message never includes it.
-
-    Attributes:
-        remedy: What the user should do.
-    """
+    """The token is missing or malformed. The message never includes the token."""
 
     def __init__(self, message: str, remedy: str) -> None:
         super().__init__(message)

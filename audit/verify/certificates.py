@@ -91,7 +91,7 @@ def verify_certificates(
 
     Args:
         stored: Store keys and encoded certificates, in key order.
-        lying_voters: The number of Byzantine voters that the genesis tolerates.
+        byzantine_voters: The number of Byzantine voters that the genesis tolerates.
         successor_height: The height at which a successor ledger takes over, or 0 if there is none.
             The certificate for that height is in the successor's genesis.
     """

@@ -116,7 +116,7 @@ class RaftLogVerifier:
         canonical = msgspec.msgpack.encode(
             ((term, stored_index, data, proposer, signature), digest)
         )
-        state = get_node(self._view, proposer)
+        proposer_node = get_node(self._view, proposer)
         statement = proposal_statement(
             self._ledger_id, term=term, index=index, previous_hash=previous_hash, data=data
         )
@@ -127,9 +127,9 @@ class RaftLogVerifier:
             self._add_finding("entry-invalid", location, "its hash or index is wrong")
             return None
         if (
-            state is None
-            or state.since_height >= index
-            or not verify_signature(state.description.proposal_key, statement, signature)
+            proposer_node is None
+            or proposer_node.since_height >= index
+            or not verify_signature(proposer_node.description.proposal_key, statement, signature)
         ):
             self._add_finding("entry-invalid", location, "its proposer did not sign it")
         if index <= self._tip_height and self._get_block_entry_hash(index) != digest:
@@ -141,10 +141,10 @@ class RaftLogVerifier:
         except Malformed as error:
             self._add_finding("entry-invalid", location, str(error))
             return digest
-        executed = (
+        applied_change = (
             config_change if config_change == self._expected_config_changes.get(index) else None
         )
-        if index <= self._tip_height and executed != self._voters.config_change_at(index):
+        if index <= self._tip_height and applied_change != self._voters.config_change_at(index):
             self._add_finding(
                 "entry-invalid", location, "its block applied a different voter change"
             )

@@ -31,8 +31,8 @@ SEGMENT_BYTES_MAX = 4 * 1024 * 1024
 SEGMENTS_AHEAD = 8
 """Maximum number of segments that are verified ahead of the caller."""
 
-_LEAVES_END = bytes([store_keys.LEAF[0] + 1])
-_ATTACHED_END = bytes([store_keys.ATTACHED[0] + 1])
+_LEAVES_END = store_keys.prefix_end(store_keys.LEAF)
+_ATTACHED_END = store_keys.prefix_end(store_keys.ATTACHED)
 _EXHAUSTED = (_ATTACHED_END, b"")
 
 

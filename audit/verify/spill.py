@@ -11,6 +11,7 @@ from heapq import merge
 from typing import Protocol
 
 from ledger.quotas import GenerationalCache
+from ledger.store_keys import prefix_end
 
 UNSAVED_MAX = 16_384
 """Number of buffered values at which a table should be flushed."""
@@ -86,7 +87,7 @@ class ScratchTable:
         """Yield every key and value, in no particular order."""
         yield from self._unsaved.items()
         if self._scratch is not None:
-            for key, value in self._scratch.scan(self._prefix, bytes([self._prefix[0] + 1])):
+            for key, value in self._scratch.scan(self._prefix, prefix_end(self._prefix)):
                 if key[1:] not in self._unsaved:
                     yield key[1:], value
 

@@ -17,8 +17,6 @@ from ledger.genesis import GenesisFile
 from ledger.records import parse_leaf
 from ledger.types import LeafIndex
 
-_LEAVES_END = bytes([store_keys.LEAF[0] + 1])
-
 
 @dataclass(frozen=True, slots=True)
 class OrphanedRecord:
@@ -82,7 +80,7 @@ def _read_blocks_since(
     assert predecessor is not None, "the genesis must be that of a successor ledger"
     start = store_keys.leaf_key(LeafIndex(predecessor.certificate.tree_size))
     leaves: list[bytes] = []
-    for _, leaf in source.scan(start, _LEAVES_END):
+    for _, leaf in source.scan(start, store_keys.prefix_end(store_keys.LEAF)):
         try:
             parsed = parse_any_leaf(leaf)
         except Malformed:

@@ -207,7 +207,7 @@ class Verifier:
         self._submit = submit
         self._level = level
         self._trusted_checkpoint = trusted_checkpoint
-        self._progress = progress
+        self._report_progress = progress
         self._scratch = scratch
         self._secret = secret if level == "full" else None
         if scratch is not None and not scratch.get(PROGRESS_KEY):
@@ -326,7 +326,7 @@ class Verifier:
                     self._verify_block(block, leaf.parsed)
                     block = []
                     self._maybe_flush()
-            self._progress("ledger", segment.first + len(segment.leaves))
+            self._report_progress("ledger", segment.first + len(segment.leaves))
         if block:
             self.report.records += len(block)
             location = f"leaf {self._tip.tree_size}"
@@ -347,12 +347,12 @@ class Verifier:
             return
         progress = decode_progress(saved, self._secret)
         tip = progress.replay.tip
-        last = self._source.get(store_keys.leaf_key(LeafIndex(tip.tree_size - 1)))
+        last_leaf = self._source.get(store_keys.leaf_key(LeafIndex(tip.tree_size - 1)))
         if (
             progress.ledger_id != self._genesis.ledger_id
             or progress.is_full_store != self._source.is_full_store
-            or last is None
-            or block_hash(last) != tip.block_hash
+            or last_leaf is None
+            or block_hash(last_leaf) != tip.block_hash
         ):
             raise ProgressRefused(
                 f"the progress is for a different ledger: block {tip.height} differs"
@@ -368,10 +368,8 @@ class Verifier:
             if file.genesis.height <= tip.height:
                 self._current_genesis = file
         self._expected_config_changes = dict(progress.expected_config_changes)
-        self._attachments, self._missing_attachments = (
-            progress.attachments,
-            progress.missing_attachments,
-        )
+        self._attachments = progress.attachments
+        self._missing_attachments = progress.missing_attachments
         self._last_missing_attachment = progress.last_missing_attachment
         self.report.records, self.report.resumed_height = progress.records, tip.height
 
@@ -379,9 +377,11 @@ class Verifier:
         """After a block, flush tables and progress to the scratch store if either is due."""
         if self._scratch is None:
             return
-        due = self._tip.tree_size - self._saved_size >= SAVE_INTERVAL_LEAVES
+        is_save_due = self._tip.tree_size - self._saved_size >= SAVE_INTERVAL_LEAVES
         if not (
-            self._replay.is_full or self._tree_heads.is_full or (due and self._secret is not None)
+            self._replay.is_full
+            or self._tree_heads.is_full
+            or (is_save_due and self._secret is not None)
         ):
             return
         puts = self._replay.take_unsaved() | self._tree_heads.take_unsaved()
@@ -444,7 +444,7 @@ class Verifier:
             leaves: The leaves of the block's records, followed by the leaf of its header.
         """
         location = f"block {header.height}"
-        last = leaves.pop()
+        header_leaf = leaves.pop()
         records = [leaf.parsed for leaf in leaves if isinstance(leaf.parsed, Record)]
         self.report.records += len(records)
         for leaf, record in zip(leaves, records, strict=True):
@@ -459,16 +459,16 @@ class Verifier:
                     f"leaf {leaf.index}",
                     f"attributed to {record.header.department}",
                 )
-        self._verify_links(location, last.index - len(records), header, len(records))
+        self._verify_links(location, header_leaf.index - len(records), header, len(records))
         if self._level == "full":
             candidates = [
                 Candidate(record, "", leaf.signature_valid, leaf.leaf_hash)
                 for leaf, record in zip(leaves, records, strict=True)
             ]
-            self._replay_block(location, last.data, header, candidates)
+            self._replay_block(location, header_leaf.data, header, candidates)
         else:
-            hashes = [leaf.leaf_hash for leaf in (*leaves, last)]
-            self._tip = tip_after(header, last.data, self._tip.tree().extend(hashes))
+            hashes = [leaf.leaf_hash for leaf in (*leaves, header_leaf)]
+            self._tip = tip_after(header, header_leaf.data, self._tip.tree().extend(hashes))
         tip = self._tip
         tree_head = tip.tree_size.to_bytes(8, "big") + tip.tree().root()
         self._tree_heads.update({tip.height.to_bytes(8, "big"): tree_head})
@@ -523,7 +523,9 @@ class Verifier:
             for key, value in replayed.derived:
                 self._compare_key(key, value, location)
 
-    def _verify_links(self, location: str, first: int, header: BlockHeader, count: int) -> None:
+    def _verify_links(
+        self, location: str, first_leaf_index: int, header: BlockHeader, record_count: int
+    ) -> None:
         tip = self._tip
         if header.ledger_id != self._current_genesis.ledger_id:
             self._add_finding(
@@ -533,9 +535,9 @@ class Verifier:
         checks: tuple[tuple[str, Any, Any], ...] = (
             ("height", header.height, tip.height + 1),
             ("previous hash", header.previous_hash, tip.block_hash),
-            ("tree size", header.tree_size, first),
+            ("tree size", header.tree_size, first_leaf_index),
             ("tree root", header.tree_root, tip.tree().root()),
-            ("record count", header.record_count, count),
+            ("record count", header.record_count, record_count),
         )
         mismatches = [name for name, claimed, expected in checks if claimed != expected]
         if header.time_ms < tip.time_ms:
@@ -574,7 +576,7 @@ class Verifier:
         )
         if self._source.get(store_keys.TIP_MARK) != self._replay.tip.to_bytes():
             self._add_finding("metadata-invalid", "mark tip", "it does not match the last block")
-        known_prefixes = b"".join((*_DERIVED_PREFIXES, b"cehmopsvwx"))
+        known_prefixes = b"".join(KEY_KINDS)
         for key, _ in self._source.scan(b"", b"\xff"):
             if key[0] not in known_prefixes:
                 self._add_finding("key-unexpected", describe_key(key), "unknown key prefix")
@@ -648,20 +650,20 @@ class Verifier:
     def _verify_certificates(self) -> None:
         count = changes = 0
         newest: Certificate | None = None
-        for genesis, history, last in (
+        for genesis, history, last_height in (
             *self._predecessors,
             (self._current_genesis, self._voters, _HEIGHT_MAX),
         ):
             result = verify_certificates(
                 self._source.scan(
                     store_keys.certificate_key(Height(genesis.genesis.height + 1)),
-                    store_keys.certificate_key(Height(last + 1)),
+                    store_keys.certificate_key(Height(last_height + 1)),
                 ),
                 ledger_id=genesis.ledger_id,
                 byzantine_voters=genesis.genesis.byzantine_voters,
                 history=history,
                 get_tree_head=self._get_tree_head,
-                successor_height=0 if genesis is self._current_genesis else last,
+                successor_height=0 if genesis is self._current_genesis else last_height,
             )
             for finding in result.findings:
                 self._add_finding(finding.code, finding.location, finding.detail)
@@ -684,8 +686,8 @@ class Verifier:
         for entry in certificate.signers:
             cosignature = Cosignature(entry.node_id, entry.timestamp_s, entry.signature)
             assert check_cosignature(certificate.checkpoint, cosignature)
-            state = get_node(self._replay.view(), entry.node_id)
-            departments.append("?" if state is None else state.department)
+            node = get_node(self._replay.view(), entry.node_id)
+            departments.append("?" if node is None else node.department)
         return tuple(sorted(departments))
 
     def _verify_consistency(self) -> None:

@@ -53,11 +53,7 @@ _CLUSTER_REMEDY = (
 
 
 class WorkersUnavailable(Exception):
-    """No worker can verify segments. This says nothing about the ledger's validity.
-
-    Attributes:
-        remedy: What the user should do.
-    """
+    """No worker can verify segments. This says nothing about the ledger's validity."""
 
     def __init__(self, message: str, remedy: str) -> None:
         super().__init__(message)
@@ -177,7 +173,10 @@ class DaskCluster:
         self._address = address
         logging.getLogger("distributed.client").setLevel(logging.CRITICAL)
         self._cluster_errors: tuple[type[BaseException], ...] = (
-            *(OSError, CancelledError, ImportError, AttributeError),
+            OSError,
+            CancelledError,
+            ImportError,
+            AttributeError,
             distributed.scheduler.KilledWorker,
         )
         try:

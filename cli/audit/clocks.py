@@ -41,45 +41,47 @@ def clocks(target: str, genesis_path: Path, seconds: int, token: str | None, as_
     """
     genesis = read_genesis(genesis_path)
     with open_certified(target, token, genesis) as source:
-        found = list(iter_clock_samples(source, collect_signatories(genesis, [source])))
-    apart = [each for each in found if abs(each.skew_ms) > 1_000 * seconds]
+        samples = list(iter_clock_samples(source, collect_signatories(genesis, [source])))
+    skewed = [sample for sample in samples if abs(sample.skew_ms) > 1_000 * seconds]
     if as_json:
-        emit_json([_as_json(each, far=each in apart) for each in found])
+        emit_json([_as_json(sample, is_skewed=sample in skewed) for sample in samples])
     else:
-        _print_samples(found, apart)
-    if apart:
+        _print_samples(samples, skewed)
+    if skewed:
         raise SystemExit(1)
 
 
-def _print_samples(found: list[ClockSample], apart: list[ClockSample]) -> None:
+def _print_samples(samples: list[ClockSample], skewed: list[ClockSample]) -> None:
     print_table(
         "Certified blocks and their signers' clocks",
         ("height", "block time", "signers' median", "skew (s)", "signers", "furthest (s)"),
         [
             (
-                each.height,
-                format_time(each.block_ms),
-                format_time(1_000 * each.median_s),
-                f"{each.skew_ms / 1_000:+.1f}" + (" SKEW" if each in apart else ""),
-                each.signers,
-                f"{each.furthest[0]} {each.furthest[1]:+d}",
+                sample.height,
+                format_time(sample.block_ms),
+                format_time(1_000 * sample.median_s),
+                f"{sample.skew_ms / 1_000:+.1f}" + (" SKEW" if sample in skewed else ""),
+                sample.signers,
+                "{} {:+d}".format(*sample.furthest),
             )
-            for each in found
+            for sample in samples
         ],
     )
     console.print(
-        f"{len(apart)} of {len(found)} blocks exceed the limit: contact their signers and leaders"
+        f"{len(skewed)} of {len(samples)} blocks exceed the limit: contact their signers and "
+        "leaders"
     )
 
 
-def _as_json(reading: ClockSample, *, far: bool) -> dict[str, object]:
+def _as_json(sample: ClockSample, *, is_skewed: bool) -> dict[str, object]:
+    furthest_signer, furthest_skew_s = sample.furthest
     return {
-        "height": reading.height,
-        "block_ms": reading.block_ms,
-        "median_ms": 1_000 * reading.median_s,
-        "skew_ms": reading.skew_ms,
-        "signers": reading.signers,
-        "furthest": reading.furthest[0],
-        "furthest_s": reading.furthest[1],
-        "skewed": far,
+        "height": sample.height,
+        "block_ms": sample.block_ms,
+        "median_ms": 1_000 * sample.median_s,
+        "skew_ms": sample.skew_ms,
+        "signers": sample.signers,
+        "furthest": furthest_signer,
+        "furthest_s": furthest_skew_s,
+        "skewed": is_skewed,
     }

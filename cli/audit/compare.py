@@ -25,10 +25,16 @@ from audit.evidence.statements import (
     Statements,
     parse_served_proposal,
 )
-from audit.sources.live import LiveSource
-from audit.sources.open import CheckpointFile, check_ledger, is_live, open_ledger, read_checkpoint
+from audit.sources.live_source import LiveSource
+from audit.sources.loader import CheckpointFile, check_ledger, is_live, open_ledger, read_checkpoint
 from audit.verify.verifier import SourceUnreadable
-from cli.audit.prove import GenesisOption, print_evidence, read_genesis, write_new_file
+from cli.audit.prove import (
+    GenesisOption,
+    check_path_is_free,
+    print_evidence,
+    read_genesis,
+    write_new_file,
+)
 from cli.audit.target import unreadable_error
 from cli.client import target_options
 from cli.output import CommandError, JsonOption, console, emit_json
@@ -80,29 +86,29 @@ def compare_command(
         --token @a.token --other-token @b.token
     """
     with ExitStack() as stack:
-        sides = _open_targets((one, other), token, other_tokens, stack)
-        ids = [_ledger_id(side) for side in sides]
+        ledgers = _open_targets((one, other), token, other_tokens, stack)
+        ids = [_ledger_id(ledger) for ledger in ledgers]
         if None not in ids and ids[0] != ids[1]:
             raise CommandError(
                 f"{one} and {other} are different ledgers", "Compare two copies of one ledger."
             )
         try:
-            facts = _compare(sides)
+            result = _compare(ledgers)
         except Malformed as error:
             raise CommandError(
                 f"{one} and {other} cannot be compared: {error}",
                 "Run `concordat audit verify` on each to see what is missing.",
             ) from None
     if as_json:
-        emit_json({"one": one, "other": other, **facts})
+        emit_json({"one": one, "other": other, **result})
     else:
-        console.print(f"{one} and {other}: {_RELATION_LABELS[facts['relation']]}", markup=False)
-        for name, value in facts.items():
+        console.print(f"{one} and {other}: {_RELATION_LABELS[result['relation']]}", markup=False)
+        for name, value in result.items():
             if name != "relation" and value is not None:
                 console.print(f"  {name.replace('_', ' '):18} {value}", markup=False)
-        if facts["relation"] == "fork":
+        if result["relation"] == "fork":
             console.print(f"\nRun `concordat audit blame {one} {other}` to see who signed both.")
-    if facts["relation"] in ("fork", "unknown"):
+    if result["relation"] in ("fork", "unknown"):
         raise SystemExit(1)
 
 
@@ -120,28 +126,34 @@ def _open_targets(
     fetched too.
     """
     tokens = [token, *other_tokens]
-    sides: list[KeyValueReader | CheckpointFile] = []
+    ledgers: list[KeyValueReader | CheckpointFile] = []
     for target in targets:
-        used = (tokens.pop(0) if len(tokens) > 1 else tokens[0]) if is_live(target) else None
+        target_token = (
+            (tokens.pop(0) if len(tokens) > 1 else tokens[0]) if is_live(target) else None
+        )
         try:
             if is_live(target) or Path(target).is_dir():
-                opened = open_ledger(target, used, statements=genesis is not None)
-                sides.append(stack.enter_context(opened))
+                opened = open_ledger(target, target_token, statements=genesis is not None)
+                ledgers.append(stack.enter_context(opened))
             else:
-                sides.append(read_checkpoint(Path(target)))
+                ledgers.append(read_checkpoint(Path(target)))
             if genesis is not None:
-                check_ledger(target, _ledger_id(sides[-1]), genesis)
+                check_ledger(target, _ledger_id(ledgers[-1]), genesis)
         except SourceUnreadable as error:
             raise unreadable_error(error, target) from None
-    return sides
+    return ledgers
 
 
-def _ledger_id(side: KeyValueReader | CheckpointFile) -> bytes | None:
-    return side.checkpoint.ledger_id if isinstance(side, CheckpointFile) else read_ledger_id(side)
+def _ledger_id(ledger: KeyValueReader | CheckpointFile) -> bytes | None:
+    return (
+        ledger.checkpoint.ledger_id
+        if isinstance(ledger, CheckpointFile)
+        else read_ledger_id(ledger)
+    )
 
 
-def _compare(sides: list[KeyValueReader | CheckpointFile]) -> dict[str, Any]:
-    one, other = sides
+def _compare(ledgers: list[KeyValueReader | CheckpointFile]) -> dict[str, Any]:
+    one, other = ledgers
     if isinstance(one, CheckpointFile) and isinstance(other, CheckpointFile):
         return {"relation": _compare_checkpoints(one, other)}
     if isinstance(one, CheckpointFile):
@@ -164,39 +176,48 @@ def _compare_checkpoints(one: CheckpointFile, other: CheckpointFile) -> Relation
     return "fork" if are_conflicting(one.checkpoint, other.checkpoint) else "unknown"
 
 
-def _format_checkpoint(old: CheckpointFile) -> str:
-    entry = old.checkpoint
-    return f"height {entry.height}, {entry.tree_size} leaves, root {entry.root.hex()}"
+def _format_checkpoint(file: CheckpointFile) -> str:
+    checkpoint = file.checkpoint
+    return (
+        f"height {checkpoint.height}, {checkpoint.tree_size} leaves, root {checkpoint.root.hex()}"
+    )
 
 
-def _comparison_as_json(found: Comparison) -> dict[str, Any]:
+def _comparison_as_json(comparison: Comparison) -> dict[str, Any]:
     names = ("one", "other")
     return {
-        "relation": found.relation,
-        "common_height": found.common.height,
-        "common_leaves": found.common.tree_size,
-        "common_root": found.common.root.hex(),
-        "differs_at_leaf": found.leaf_index,
-        "shorter": None if found.shorter is None else names[found.shorter],
-        **{f"{name}_height": end.height for name, end in zip(names, found.heads, strict=True)},
-        **{f"{name}_root": end.root.hex() for name, end in zip(names, found.heads, strict=True)},
+        "relation": comparison.relation,
+        "common_height": comparison.common.height,
+        "common_leaves": comparison.common.tree_size,
+        "common_root": comparison.common.root.hex(),
+        "differs_at_leaf": comparison.leaf_index,
+        "shorter": None if comparison.shorter is None else names[comparison.shorter],
+        **{
+            f"{name}_height": head.height
+            for name, head in zip(names, comparison.heads, strict=True)
+        },
+        **{
+            f"{name}_root": head.root.hex()
+            for name, head in zip(names, comparison.heads, strict=True)
+        },
     }
 
 
 def _collect_statements(
-    sides: Sequence[KeyValueReader | CheckpointFile], ledger_id: bytes
+    ledgers: Sequence[KeyValueReader | CheckpointFile], ledger_id: bytes
 ) -> Statements:
     """Collect the signatures from checkpoint files and the proposals served by running nodes."""
     checkpoints: list[CheckpointSignature] = []
     proposals: list[ProposalSignature] = []
-    for side in sides:
-        if isinstance(side, CheckpointFile):
-            if side.checkpoint.ledger_id == ledger_id:
+    for ledger in ledgers:
+        if isinstance(ledger, CheckpointFile):
+            if ledger.checkpoint.ledger_id == ledger_id:
                 checkpoints += [
-                    CheckpointSignature(side.checkpoint, each) for each in side.cosignatures
+                    CheckpointSignature(ledger.checkpoint, cosignature)
+                    for cosignature in ledger.cosignatures
                 ]
-        elif isinstance(side, LiveSource):
-            for data in side.proposals:
+        elif isinstance(ledger, LiveSource):
+            for data in ledger.proposals:
                 with suppress(Malformed):
                     proposals.append(parse_served_proposal(data, ledger_id))
     return Statements(tuple(checkpoints), tuple(proposals))
@@ -245,35 +266,35 @@ def blame_command(
     """
     self_test()
     genesis = read_genesis(genesis_path)
-    if output is not None and output.exists():
-        raise CommandError(
-            f"{output} already exists", "Choose another name; nothing is overwritten."
-        )
+    if output is not None:
+        check_path_is_free(output)
     with ExitStack() as stack:
-        sides = _open_targets(targets, token, other_tokens, stack, genesis)
-        stores = [side for side in sides if not isinstance(side, CheckpointFile)]
+        ledgers = _open_targets(targets, token, other_tokens, stack, genesis)
+        stores = [ledger for ledger in ledgers if not isinstance(ledger, CheckpointFile)]
         evidence = []
         for file in genesis.lineage:
             signatories = collect_signatories(file, stores)
-            more = _collect_statements(sides, file.ledger_id)
-            found = find_equivocations(signatories, file.ledger_id, stores, extra=more)
-            if found:
-                evidence.append(build_evidence_file(found, file, signatories))
+            statements = _collect_statements(ledgers, file.ledger_id)
+            equivocations = find_equivocations(
+                signatories, file.ledger_id, stores, extra=statements
+            )
+            if equivocations:
+                evidence.append(build_evidence_file(equivocations, file, signatories))
     if not evidence:
         if as_json:
             emit_json({"departments": [], "vouched": [], "accused": []})
         else:
             console.print("No conflicting signatures were found.")
         return
-    convicted = [check_evidence(data, genesis) for data in evidence]
+    verified_files = [check_evidence(data, genesis) for data in evidence]
     if output is not None:
         for number, data in enumerate(evidence, 1):
             name = output.stem if number == 1 else f"{output.stem}-{number}"
             write_new_file(output.with_stem(name), data)
     if as_json:
-        accused = tuple(entry for each in convicted for entry in each.accused)
-        emit_json(replace(convicted[0], accused=accused).facts())
+        accused = tuple(entry for verified in verified_files for entry in verified.accused)
+        emit_json(replace(verified_files[0], accused=accused).facts())
     else:
-        for each in convicted:
-            print_evidence(each)
+        for verified in verified_files:
+            print_evidence(verified)
     raise SystemExit(1)

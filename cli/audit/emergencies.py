@@ -29,22 +29,24 @@ def emergencies_command(target: str, genesis_path: Path, token: str | None, as_j
     """
     genesis = read_genesis(genesis_path)
     with open_certified(target, token, genesis) as source:
-        found = find_emergencies(source, genesis)
+        report = find_emergencies(source, genesis)
     if as_json:
-        emit_json([_as_json(found, value) for value in found.grants])
+        emit_json([_as_json(report, grant) for grant in report.grants])
     else:
-        _print_emergencies(found)
-    if any(found.outcome(value) in ALARMING for value in found.grants):
+        _print_emergencies(report)
+    if any(report.outcome(grant) in ALARMING for grant in report.grants):
         raise SystemExit(1)
 
 
-def _print_emergencies(found: EmergencyReport) -> None:
-    count = len(found.grants)
-    console.print(f"{count} emergencies as of height {found.height}, {format_time(found.time_ms)}")
-    for value in found.grants:
+def _print_emergencies(report: EmergencyReport) -> None:
+    count = len(report.grants)
+    console.print(
+        f"{count} emergencies as of height {report.height}, {format_time(report.time_ms)}"
+    )
+    for grant in report.grants:
         facts = {
             name: collapse_whitespace(fact) if isinstance(fact, str) else fact
-            for name, fact in _as_json(found, value).items()
+            for name, fact in _as_json(report, grant).items()
         }
         for line in (
             f"\n{facts['outcome']}: grant {facts['grant_id']}",
@@ -58,27 +60,27 @@ def _print_emergencies(found: EmergencyReport) -> None:
             console.print(line, markup=False)
 
 
-def _as_json(found: EmergencyReport, value: Grant) -> dict[str, Any]:
-    emergency = value.emergency
-    assert emergency is not None, "the list holds emergencies"
+def _as_json(report: EmergencyReport, grant: Grant) -> dict[str, Any]:
+    emergency = grant.emergency
+    assert emergency is not None, "the report lists only emergency grants"
     review = emergency.review
     return {
-        "grant_id": value.grant_id.hex(),
-        "outcome": found.outcome(value),
+        "grant_id": grant.grant_id.hex(),
+        "outcome": report.outcome(grant),
         "situation": emergency.situation,
-        "consumer": value.consumer,
-        "dataset": f"{value.request.provider}/{value.request.dataset}",
-        "fields": list(value.request.fields),
-        "started_by": _format_actor(value.requested),
+        "consumer": grant.consumer,
+        "dataset": f"{grant.request.provider}/{grant.request.dataset}",
+        "fields": list(grant.request.fields),
+        "started_by": _format_actor(grant.requested),
         "confirmed_by": None if emergency.confirmed is None else _format_actor(emergency.confirmed),
         "review_due_ms": emergency.review_due_ms or None,
         "findings": None if review is None else review.findings,
         "reviewed_by": None if review is None else _format_actor(review.event),
-        "exchanges": value.exchanges,
-        "rows": value.rows,
-        "height": value.requested.height,
+        "exchanges": grant.exchanges,
+        "rows": grant.rows,
+        "height": grant.requested.height,
     }
 
 
-def _format_actor(act: GrantEvent) -> str:
-    return f"{act.department} ({act.actor})"
+def _format_actor(event: GrantEvent) -> str:
+    return f"{event.department} ({event.actor})"

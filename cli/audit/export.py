@@ -7,7 +7,7 @@ import click
 
 from audit.evidence.forks import build_consistency_path, check_backfill_complete, compute_roots
 from audit.export import ExportError, export_ledger
-from cli.audit.prove import GenesisOption, read_genesis
+from cli.audit.prove import GenesisOption, check_path_is_free, read_genesis
 from cli.audit.target import open_target
 from cli.client import target_options
 from cli.output import CommandError, JsonOption, console, emit_json
@@ -40,10 +40,7 @@ def export(target: str, genesis_path: Path, output: Path, token: str | None) -> 
         --token @auditor.token -o public
     """
     genesis = read_genesis(genesis_path)
-    if output.exists():
-        raise CommandError(
-            f"{output} already exists", "Choose another name; nothing is overwritten."
-        )
+    check_path_is_free(output)
     count = 0
     try:
         with open_target(target, token, genesis) as source:
@@ -64,12 +61,16 @@ def export(target: str, genesis_path: Path, output: Path, token: str | None) -> 
         console.print(key, markup=False)
 
 
-def _read_verifier_keys(checkpoint: Path) -> list[str]:
+def _read_verifier_keys(path: Path) -> list[str]:
     """Return the verifier keys of the nodes that cosigned a checkpoint."""
-    entry, cosignatures = from_note(parse_note(checkpoint.read_bytes()))
+    entry, cosignatures = from_note(parse_note(path.read_bytes()))
     return [
-        verifier_key(cosigner_name(entry.ledger_id, each.node_id), COSIGNATURE_TYPE, each.node_id)
-        for each in cosignatures
+        verifier_key(
+            cosigner_name(entry.ledger_id, cosignature.node_id),
+            COSIGNATURE_TYPE,
+            cosignature.node_id,
+        )
+        for cosignature in cosignatures
     ]
 
 
@@ -100,7 +101,8 @@ def consistency(
             if old_size < new_size
             else ()
         )
-    if path and old_size & (old_size - 1) == 0:
+    # If the old size is a power of two, the first hash is the old root, which RFC 9162 omits.
+    if path and old_size.bit_count() == 1:
         path = path[1:]
     hashes = [base64.b64encode(digest).decode("ascii") for digest in path]
     old_root, new_root = (

@@ -11,8 +11,8 @@ import networkx as nx
 
 from audit.id_prefix import PREFIX_LENGTH_MIN
 from audit.reports import graph as graphs
-from audit.reports.heatmap_svg import render_heatmap as draw_picture
-from audit.reports.lineage import AffectedGrant, Exposure, HeldData, Lineage, OnwardSharingIssue
+from audit.reports.heatmap_svg import render_heatmap
+from audit.reports.lineage import AffectedGrant, ExposedData, Exposure, Lineage, OnwardSharingIssue
 from audit.reports.queries import QueryResult
 from audit.reports.tables import Tables
 from cli.audit.prove import GenesisOption, write_new_file
@@ -54,18 +54,18 @@ def draw(target: str, genesis_path: Path, output: Path, token: str | None) -> No
     concordat audit graph draw public --genesis genesis.json -o sharing.graphml
     """
     tables = read_tables(target, genesis_path, token)
-    sharing = Lineage(tables)
+    lineage = Lineage(tables)
     match output.suffix:
         case ".svg":
-            data = draw_picture(
-                sharing, title="Data sharing between departments", note=_describe_ledger(tables)
+            data = render_heatmap(
+                lineage, title="Data sharing between departments", note=_describe_ledger(tables)
             )
         case ".graphml":
-            data = graphs.to_graphml(sharing)
+            data = graphs.to_graphml(lineage)
         case ".json":
-            linked = nx.node_link_data(graphs.build_sharing_graph(sharing), edges="edges")
+            node_link = nx.node_link_data(graphs.build_sharing_graph(lineage), edges="edges")
             data = json.dumps(
-                result_metadata(tables) | linked, ensure_ascii=False, indent=1
+                result_metadata(tables) | node_link, ensure_ascii=False, indent=1
             ).encode()
         case _:
             raise click.UsageError(f"{output}: write .svg, .graphml or .json")
@@ -85,7 +85,7 @@ def reach(
     target: str,
     field: str | None,
     genesis_path: Path,
-    form: str,
+    output_format: str,
     token: str | None,
 ) -> None:
     """List who may have seen DATASET (publisher/name), directly or through derived data.
@@ -100,14 +100,14 @@ def reach(
     """
     tables = read_tables(target, genesis_path, token)
     try:
-        found = Lineage(tables).find_exposures(dataset, field)
+        exposures = Lineage(tables).find_exposures(dataset, field)
     except KeyError:
-        what = dataset if field is None else f"{dataset} with a field {field}"
+        missing = dataset if field is None else f"{dataset} with a field {field}"
         raise CommandError(
-            f"there is no dataset {what}", '`audit sql "SELECT * FROM datasets"` lists all.'
+            f"there is no dataset {missing}", '`audit sql "SELECT * FROM datasets"` lists all.'
         ) from None
-    of = dataset if field is None else f"{field} of {dataset}"
-    _print_rows(f"Who may have seen {of}", tables, Exposure, found, form)
+    data_name = dataset if field is None else f"{field} of {dataset}"
+    _print_rows(f"Who may have seen {data_name}", tables, Exposure, exposures, output_format)
 
 
 @graph.command()
@@ -116,20 +116,24 @@ def reach(
 @GenesisOption
 @FormatOption
 @target_options
-def revocation(grant: str, target: str, genesis_path: Path, form: str, token: str | None) -> None:
+def revocation(
+    grant: str, target: str, genesis_path: Path, output_format: str, token: str | None
+) -> None:
     """List the grants that revoking GRANT would invalidate, including GRANT itself.
 
     See `audit graph draw` for TARGET. Recipients keep the data already sent: see `reach`.
     """
     tables = read_tables(target, genesis_path, token)
-    sharing = Lineage(tables)
-    meant = [each for each in sharing.grants if each.startswith(grant.lower())]
-    if len(grant) < PREFIX_LENGTH_MIN or len(meant) != 1:
-        count = "more than one" if len(meant) > 1 else "no"
+    lineage = Lineage(tables)
+    matches = [grant_id for grant_id in lineage.grants if grant_id.startswith(grant.lower())]
+    if len(grant) < PREFIX_LENGTH_MIN or len(matches) != 1:
+        count = "more than one" if len(matches) > 1 else "no"
         remedy = '`audit sql "SELECT * FROM grants"` lists all: give the id, or its beginning.'
         raise CommandError(f"{count} grant matches {grant}", remedy)
-    found = sharing.find_revocation_impact(meant[0])
-    _print_rows(f"Impact of revoking grant {grant[:16]}…", tables, AffectedGrant, found, form)
+    affected = lineage.find_revocation_impact(matches[0])
+    _print_rows(
+        f"Impact of revoking grant {grant[:16]}…", tables, AffectedGrant, affected, output_format
+    )
 
 
 @graph.command()
@@ -138,19 +142,21 @@ def revocation(grant: str, target: str, genesis_path: Path, form: str, token: st
 @GenesisOption
 @FormatOption
 @target_options
-def leak(department: str, target: str, genesis_path: Path, form: str, token: str | None) -> None:
+def leak(
+    department: str, target: str, genesis_path: Path, output_format: str, token: str | None
+) -> None:
     """List the data that a breach at DEPARTMENT would expose: all it publishes or has received.
 
     See `audit graph draw` for TARGET.
     """
     tables = read_tables(target, genesis_path, token)
-    sharing = Lineage(tables)
-    if department not in sharing.departments:
+    lineage = Lineage(tables)
+    if department not in lineage.departments:
         raise CommandError(
             f"{department} is not a department of this ledger", "Check the short name."
         )
     title = f"Data exposed by a breach at {department}"
-    _print_rows(title, tables, HeldData, sharing.list_held_data(department), form)
+    _print_rows(title, tables, ExposedData, lineage.list_exposed_data(department), output_format)
 
 
 @graph.command()
@@ -158,14 +164,14 @@ def leak(department: str, target: str, genesis_path: Path, form: str, token: str
 @GenesisOption
 @FormatOption
 @target_options
-def cycles(target: str, genesis_path: Path, form: str, token: str | None) -> None:
+def cycles(target: str, genesis_path: Path, output_format: str, token: str | None) -> None:
     """List sharing cycles, and whether a department's own data flows back to it.
 
     See `audit graph draw` for TARGET.
     """
     tables = read_tables(target, genesis_path, token)
-    found = graphs.find_cycles(Lineage(tables))
-    _print_rows("Sharing cycles", tables, graphs.Cycle, found, form)
+    sharing_cycles = graphs.find_cycles(Lineage(tables))
+    _print_rows("Sharing cycles", tables, graphs.Cycle, sharing_cycles, output_format)
 
 
 @graph.command()
@@ -173,14 +179,16 @@ def cycles(target: str, genesis_path: Path, form: str, token: str | None) -> Non
 @GenesisOption
 @FormatOption
 @target_options
-def providers(target: str, genesis_path: Path, form: str, token: str | None) -> None:
+def providers(target: str, genesis_path: Path, output_format: str, token: str | None) -> None:
     """Rank providers by how much other departments depend on them.
 
     See `audit graph draw` for TARGET.
     """
     tables = read_tables(target, genesis_path, token)
-    found = graphs.rank_providers(Lineage(tables))
-    _print_rows("Dependence on each provider", tables, graphs.ProviderDependence, found, form)
+    ranking = graphs.rank_providers(Lineage(tables))
+    _print_rows(
+        "Dependence on each provider", tables, graphs.ProviderDependence, ranking, output_format
+    )
 
 
 @graph.command()
@@ -188,7 +196,7 @@ def providers(target: str, genesis_path: Path, form: str, token: str | None) -> 
 @GenesisOption
 @FormatOption
 @target_options
-def onward(target: str, genesis_path: Path, form: str, token: str | None) -> None:
+def onward(target: str, genesis_path: Path, output_format: str, token: str | None) -> None:
     """List onward sharing that is no longer permitted or may be undeclared.
 
     See `audit graph draw` for TARGET. `origin-grant-invalid` means that exchanges are no longer
@@ -196,16 +204,16 @@ def onward(target: str, genesis_path: Path, form: str, token: str | None) -> Non
     warrants an inquiry.
     """
     tables = read_tables(target, genesis_path, token)
-    found = Lineage(tables).find_onward_sharing_issues()
-    _print_rows("Onward sharing to investigate", tables, OnwardSharingIssue, found, form)
+    issues = Lineage(tables).find_onward_sharing_issues()
+    _print_rows("Onward sharing to investigate", tables, OnwardSharingIssue, issues, output_format)
 
 
 def _print_rows(
-    title: str, tables: Tables, form: type, found: Sequence[Any], shown_as: str
+    title: str, tables: Tables, row_type: type, results: Sequence[Any], output_format: str
 ) -> None:
-    columns = tuple(each.name for each in fields(form))
-    rows = [tuple(_format_cell(value) for value in asdict(each).values()) for each in found]
-    print_result(title, tables, QueryResult(columns, rows), shown_as)
+    columns = tuple(field.name for field in fields(row_type))
+    rows = [tuple(_format_cell(value) for value in asdict(row).values()) for row in results]
+    print_result(title, tables, QueryResult(columns, rows), output_format)
 
 
 def _format_cell(value: Any) -> Any:

@@ -28,33 +28,33 @@ def policies_command(target: str, genesis_path: Path, token: str | None, as_json
     """
     genesis = read_genesis(genesis_path)
     with open_certified(target, token, genesis) as source:
-        found = replay_decisions(source, genesis)
-    wrong = [each for each in found if not each.supported]
+        decisions = replay_decisions(source, genesis)
+    unsupported = [decision for decision in decisions if not decision.supported]
     if as_json:
-        emit_json([_as_json(each) for each in found])
+        emit_json([_as_json(decision) for decision in decisions])
     else:
-        console.print(f"{len(found)} automatic decisions, {len(wrong)} unsupported")
-        for each in wrong:
-            facts = _as_json(each)
+        console.print(f"{len(decisions)} automatic decisions, {len(unsupported)} unsupported")
+        for decision in unsupported:
+            facts = _as_json(decision)
             console.print(
                 f"  height {facts['height']}, {facts['department']}: {facts['recorded']} of grant "
                 f"{facts['grant_id']}; its policy evaluates to {facts['evaluated']}",
                 markup=False,
             )
-    if wrong:
+    if unsupported:
         raise SystemExit(1)
 
 
-def _as_json(each: ReplayedDecision) -> dict[str, Any]:
+def _as_json(decision: ReplayedDecision) -> dict[str, Any]:
     return {
-        "record_id": each.record_id.hex(),
-        "height": each.height,
-        "grant_id": each.grant_id.hex(),
-        "department": each.department,
-        "engine": each.engine,
-        "recorded": each.recorded.verdict,
-        "recorded_policies": list(each.recorded.policies),
-        "evaluated": each.evaluated.verdict,
-        "evaluated_policies": list(each.evaluated.policies),
-        "supported": each.supported,
+        "record_id": decision.record_id.hex(),
+        "height": decision.height,
+        "grant_id": decision.grant_id.hex(),
+        "department": decision.department,
+        "engine": decision.engine,
+        "recorded": decision.recorded.verdict,
+        "recorded_policies": list(decision.recorded.policies),
+        "evaluated": decision.evaluated.verdict,
+        "evaluated_policies": list(decision.evaluated.policies),
+        "supported": decision.supported,
     }

@@ -8,16 +8,16 @@ from typing import Any
 
 import click
 
+from audit.click_types import ExistingFile
 from audit.evidence.forks import KeyValueReader
 from audit.evidence.format import EVIDENCE_PREFIX, VerifiedEvidence, check_evidence
 from audit.id_prefix import PREFIX_LENGTH_MIN, find_ids
 from audit.proofs.build import Prover, Unprovable
-from audit.proofs.check import VerifiedProof, check_proof, check_tlog_proof
 from audit.proofs.format import PROOF_BYTES_MAX, InvalidProof
 from audit.proofs.trust import TrustRoot
-from audit.sources.open import open_ledger
-from audit.sources.paths import ExistingFile
-from audit.sources.replayed import ReplayedSource
+from audit.proofs.verify import VerifiedProof, check_proof, check_tlog_proof
+from audit.sources.loader import open_ledger
+from audit.sources.replayed_source import ReplayedSource
 from cli.client import parse_dataset_name, target_options, validate_short_name
 from cli.output import ROUNDING_NOTE, CommandError, JsonOption, console, emit_json
 from contracts.refusals import format_time
@@ -70,7 +70,7 @@ VotersOption = click.option(
 )
 @click.option(
     "--format",
-    "form",
+    "output_format",
     type=click.Choice(("json", "tlog-proof")),
     default="json",
     help="Output format. C2SP tlog-proof is available only for records.",
@@ -82,7 +82,7 @@ def prove(
     target: str,
     genesis_path: Path,
     output: Path,
-    form: str,
+    output_format: str,
     token: str | None,
 ) -> None:
     """Write a proof of one statement about the ledger in TARGET, for `audit check`.
@@ -103,23 +103,22 @@ def prove(
     concordat audit prove grant $GRANT https://node.example:8400 \\
         --token @auditor.token --genesis genesis.json -o grant.json
     """
-    shape, _ = KINDS[kind]
-    if len(arguments) != len(shape):
-        raise click.UsageError(f"{kind} takes {' '.join(shape) or 'nothing'}, then TARGET")
-    if form != "json" and kind != "record":
-        raise click.UsageError(f"{form} supports only records; use json for other statements")
-    if output.exists():
-        raise CommandError(
-            f"{output} already exists", "Choose another name; nothing is overwritten."
+    argument_names, _ = KINDS[kind]
+    if len(arguments) != len(argument_names):
+        raise click.UsageError(f"{kind} takes {' '.join(argument_names) or 'nothing'}, then TARGET")
+    if output_format != "json" and kind != "record":
+        raise click.UsageError(
+            f"{output_format} supports only records; use json for other statements"
         )
+    check_path_is_free(output)
     self_test()
     genesis = read_genesis(genesis_path)
     try:
         with open_ledger(target, token, genesis=genesis) as source:
-            ready = source if source.is_full_store else ReplayedSource(genesis, source)
-            prover = Prover(genesis, ready)
-            make = getattr(prover, kind if form == "json" else "tlog_proof")
-            data = make(*_parse_arguments(ready, shape, arguments))
+            store = source if source.is_full_store else ReplayedSource(genesis, source)
+            prover = Prover(genesis, store)
+            build_proof = getattr(prover, kind if output_format == "json" else "tlog_proof")
+            data = build_proof(*_parse_arguments(store, argument_names, arguments))
     except Unprovable as error:
         raise CommandError(str(error), error.remedy) from None
     write_new_file(output, data)
@@ -129,38 +128,39 @@ def prove(
 
 prove.help = inspect.cleandoc(prove.help or "").format(
     kinds="\n".join(
-        f"  {' '.join((kind, *shape)):37}{meaning}" for kind, (shape, meaning) in KINDS.items()
+        f"  {' '.join((kind, *argument_names)):37}{meaning}"
+        for kind, (argument_names, meaning) in KINDS.items()
     )
 )
 
 
 def _parse_arguments(
-    source: KeyValueReader, shape: Sequence[str], texts: Sequence[str]
+    source: KeyValueReader, argument_names: Sequence[str], texts: Sequence[str]
 ) -> Iterator[str | bytes]:
     """Parse a proof kind's arguments according to their names in `KINDS`."""
-    for name, text in zip(shape, texts, strict=True):
+    for name, text in zip(argument_names, texts, strict=True):
         if name == "EXCHANGE_ID" and len(text) < 64:
             raise CommandError(f"{text} is not a full exchange id", "Specify all 64 digits.")
         if name.endswith("_ID"):
-            yield _resolve_id(source, text, what="grant" if name == "GRANT_ID" else "record")
+            yield _resolve_id(source, text, kind="grant" if name == "GRANT_ID" else "record")
         elif name == "PUBLISHER/DATASET":
             yield from parse_dataset_name(text)
         else:
             yield validate_short_name(text)
 
 
-def _resolve_id(source: KeyValueReader, text: str, *, what: str) -> bytes:
+def _resolve_id(source: KeyValueReader, text: str, *, kind: str) -> bytes:
     """Expand an id prefix that matches exactly one id. A full id is not looked up."""
     if not re.fullmatch(rf"[0-9a-fA-F]{{{PREFIX_LENGTH_MIN},64}}", text):
         raise CommandError(
             f"{text} is not an id",
             f"Specify 64 hexadecimal digits, or a prefix of at least {PREFIX_LENGTH_MIN}.",
         )
-    found = [text] if len(text) == 64 else find_ids(source, text.lower(), kind=what)
-    if len(found) != 1:
-        count = "more than one" if found else "no"
-        raise CommandError(f"{count} {what} matches {text}", "Specify the full id.")
-    return bytes.fromhex(found[0])
+    matches = [text] if len(text) == 64 else find_ids(source, text.lower(), kind=kind)
+    if len(matches) != 1:
+        count = "more than one" if matches else "no"
+        raise CommandError(f"{count} {kind} matches {text}", "Specify the full id.")
+    return bytes.fromhex(matches[0])
 
 
 @click.command()
@@ -184,18 +184,18 @@ def check(file: Path, genesis_path: Path, voters_path: Path | None, as_json: boo
         with file.open("rb") as opened:
             data = opened.read(PROOF_BYTES_MAX + 1)
         voters = None if voters_path is None else voters_path.read_bytes()
-        shown = check_file(data, genesis, voters)
+        verified = check_file(data, genesis, voters)
     except InvalidProof as error:
         if not as_json:
             raise CommandError(f"{file} proves nothing: {error}", error.remedy) from None
         emit_json({"file": str(file), "proved": False, "why": str(error), "remedy": error.remedy})
         raise SystemExit(1) from None
     if as_json:
-        emit_json(_as_json(file, shown))
-    elif isinstance(shown, VerifiedEvidence):
-        print_evidence(shown)
+        emit_json(_as_json(file, verified))
+    elif isinstance(verified, VerifiedEvidence):
+        print_evidence(verified)
     else:
-        _print_proof(file, shown)
+        _print_proof(file, verified)
 
 
 def check_file(
@@ -210,9 +210,9 @@ def check_file(
         return check_tlog_proof(data, TrustRoot(genesis, voters))
     if data.startswith(EVIDENCE_PREFIX):
         return check_evidence(data, genesis)
-    for start, what, remedy in _NON_PROOF_FILES:
-        if data.startswith(start):
-            raise InvalidProof("file", f"it is {what}, not a proof", remedy=remedy)
+    for prefix, description, remedy in _NON_PROOF_FILES:
+        if data.startswith(prefix):
+            raise InvalidProof("file", f"it is {description}, not a proof", remedy=remedy)
     return check_proof(data, genesis, voters)
 
 
@@ -231,19 +231,25 @@ _NON_PROOF_FILES = (
 """Files that are easily mistaken for proofs, as (leading bytes, description, remedy)."""
 
 
-def print_evidence(convicted: VerifiedEvidence) -> None:
+def print_evidence(evidence: VerifiedEvidence) -> None:
     """Print the departments that an evidence file accuses."""
-    console.print(f"ledger      {convicted.ledger_id.hex()}", markup=False)
-    console.print(f"fingerprint {convicted.fingerprint}  (compare it by telephone)", markup=False)
-    console.print(f"\naccused: {', '.join(convicted.departments) or 'nobody'}", markup=False)
-    if convicted.vouched_departments:
-        words = f"accused (vouched for by founders): {', '.join(convicted.vouched_departments)}"
-        console.print(words, markup=False)
-    for entry in convicted.accused:
-        voter = "a voter" if entry.voter else "not a voter"
-        console.print(f"\n{entry.department}, {voter}:", markup=False)
+    console.print(f"ledger      {evidence.ledger_id.hex()}", markup=False)
+    console.print(f"fingerprint {evidence.fingerprint}  (compare it by telephone)", markup=False)
+    console.print(f"\naccused: {', '.join(evidence.departments) or 'nobody'}", markup=False)
+    if evidence.vouched_departments:
+        line = f"accused (vouched for by founders): {', '.join(evidence.vouched_departments)}"
+        console.print(line, markup=False)
+    for entry in evidence.accused:
+        role = "a voter" if entry.voter else "not a voter"
+        console.print(f"\n{entry.department}, {role}:", markup=False)
         for sentence in entry.sentences:
             console.print(f"  {sentence}", markup=False)
+
+
+def check_path_is_free(path: Path) -> None:
+    """Raise `CommandError` if an output path already exists."""
+    if path.exists():
+        raise CommandError(f"{path} already exists", "Choose another name; nothing is overwritten.")
 
 
 def write_new_file(path: Path, data: bytes) -> None:
@@ -252,13 +258,13 @@ def write_new_file(path: Path, data: bytes) -> None:
     Raises:
         CommandError: The file exists or cannot be written.
     """
-    made = False
+    is_created = False
     try:
         with path.open("xb") as file:
-            made = True
+            is_created = True
             file.write(data)
     except OSError as error:
-        if made:
+        if is_created:
             path.unlink()
         raise CommandError(
             f"cannot write {path}: {error.strerror}", "Check the path and the free disk space."
@@ -273,50 +279,50 @@ def read_genesis(path: Path) -> GenesisFile:
         raise CommandError(f"{path}: {error}", error.remedy) from None
 
 
-def _print_proof(file: Path, proved: VerifiedProof) -> None:
-    checkpoint = proved.checkpoint
-    count = f"{len(proved.signers)} of {proved.voters} voters"
+def _print_proof(file: Path, proof: VerifiedProof) -> None:
+    checkpoint = proof.checkpoint
+    count = f"{len(proof.signers)} of {proof.voters} voters"
     lines = (
-        f"ledger      {proved.ledger_id.hex()}",
-        f"fingerprint {proved.fingerprint}  (compare it by telephone)",
-        f"as of       height {checkpoint.height}, {format_time(proved.time_ms)}",
+        f"ledger      {proof.ledger_id.hex()}",
+        f"fingerprint {proof.fingerprint}  (compare it by telephone)",
+        f"as of       height {checkpoint.height}, {format_time(proof.time_ms)}",
         f"checkpoint  {checkpoint.tree_size} leaves, root {checkpoint.root.hex()}",
-        f"signed by   {', '.join(proved.signers)} ({count})",
+        f"signed by   {', '.join(proof.signers)} ({count})",
         "",
         f"{file} proves:",
-        *(f"  {sentence}" for sentence in proved.sentences),
-        *_rounding_notes(proved),
+        *(f"  {sentence}" for sentence in proof.sentences),
+        *_rounding_notes(proof),
     )
     for line in lines:
         console.print(line, markup=False)
 
 
-def _rounding_notes(proved: VerifiedProof) -> list[str]:
+def _rounding_notes(proof: VerifiedProof) -> list[str]:
     """Return the note on rounding if the proof states amounts."""
-    has_amounts = any(re.search(r"\d rows[,.]", sentence) for sentence in proved.sentences)
+    has_amounts = any(re.search(r"\d rows[,.]", sentence) for sentence in proof.sentences)
     return [f"Rows, bytes and persons are upper bounds. {ROUNDING_NOTE}"] if has_amounts else []
 
 
-def _as_json(file: Path, proved: VerifiedProof | VerifiedEvidence) -> dict[str, Any]:
-    of = {
+def _as_json(file: Path, verified: VerifiedProof | VerifiedEvidence) -> dict[str, Any]:
+    common = {
         "file": str(file),
         "proved": True,
-        "ledger_id": proved.ledger_id.hex(),
-        "fingerprint": proved.fingerprint,
+        "ledger_id": verified.ledger_id.hex(),
+        "fingerprint": verified.fingerprint,
     }
-    if isinstance(proved, VerifiedEvidence):
-        return {**of, "kind": "evidence", **proved.facts()}
-    checkpoint = proved.checkpoint
+    if isinstance(verified, VerifiedEvidence):
+        return {**common, "kind": "evidence", **verified.facts()}
+    checkpoint = verified.checkpoint
     return {
-        **of,
+        **common,
         "height": checkpoint.height,
         "tree_size": checkpoint.tree_size,
         "root": checkpoint.root.hex(),
-        "time_ms": proved.time_ms,
-        "signed_by": list(proved.signers),
-        "voters": proved.voters,
-        "kind": proved.kind,
-        "statement": list(proved.sentences),
-        "notes": _rounding_notes(proved),
-        "facts": proved.facts,
+        "time_ms": verified.time_ms,
+        "signed_by": list(verified.signers),
+        "voters": verified.voters,
+        "kind": verified.kind,
+        "statement": list(verified.sentences),
+        "notes": _rounding_notes(verified),
+        "facts": verified.facts,
     }

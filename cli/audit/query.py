@@ -26,10 +26,10 @@ from audit.reports.queries import (
     QueryResult,
 )
 from audit.reports.tables import SCHEMA, Tables, build_tables
-from audit.sources.replayed import ReplayedSource
+from audit.sources.replayed_source import ReplayedSource
 from audit.sources.spill_store import LevelDbScratchStore
 from audit.verify.verifier import LedgerSource
-from cli.audit.prove import GenesisOption, read_genesis, write_new_file
+from cli.audit.prove import GenesisOption, check_path_is_free, read_genesis, write_new_file
 from cli.audit.target import open_target
 from cli.audit.verify import verify_fully
 from cli.client import target_options
@@ -49,7 +49,7 @@ FORMATS = ("table", "json", "csv", "parquet")
 
 FormatOption = click.option(
     "--as",
-    "form",
+    "output_format",
     type=click.Choice(("table", "json", "csv")),
     default="table",
     show_default=True,
@@ -58,7 +58,7 @@ FormatOption = click.option(
 
 FileFormatOption = click.option(
     "--as",
-    "form",
+    "output_format",
     type=click.Choice(FORMATS),
     default="table",
     show_default=True,
@@ -72,13 +72,13 @@ OutputOption = click.option(
     help="Parquet file to create; it must not exist.",
 )
 
-LIMITS = {"memory_limit": "1GB"}
+DUCKDB_LIMITS = {"memory_limit": "1GB"}
 """DuckDB resource limits. Beyond them, it spills to disk."""
 
 DAYS_MAX = 36_500
 """Maximum number of days that the `expiring` query looks ahead."""
 
-DEFAULTS = {"days": 30, "from_ms": ALL_TIME[0], "to_ms": ALL_TIME[1]}
+PARAMETER_DEFAULTS = {"days": 30, "from_ms": ALL_TIME[0], "to_ms": ALL_TIME[1]}
 """Default parameter values of named queries."""
 
 _QUERY_REMEDY = "Check the query and its parameters; `audit sql --help` lists tables and columns."
@@ -100,8 +100,8 @@ def _load_ledger(
 ) -> Iterator["LoadedLedger"]:
     """Load all tables of a ledger into a temporary database."""
     with (
-        tempfile.TemporaryDirectory(prefix="concordat-audit-") as folder,
-        Database(path=Path(folder) / "tables.duckdb", limits=LIMITS) as database,
+        tempfile.TemporaryDirectory(prefix="concordat-audit-") as directory,
+        Database(path=Path(directory) / "tables.duckdb", limits=DUCKDB_LIMITS) as database,
         LevelDbScratchStore() as scratch,
         _interruptible(database),
     ):
@@ -116,25 +116,34 @@ def _interruptible(database: Database) -> Iterator[None]:
 
     By default, DuckDB waits for its threads to finish.
     """
-    ends: list[BaseException] = []
+    interruptions: list[BaseException] = []
 
     def interrupt(number: int, _: object) -> None:
-        ends.append(KeyboardInterrupt() if number == signal.SIGINT else SystemExit(128 + number))
+        interruptions.append(
+            KeyboardInterrupt() if number == signal.SIGINT else SystemExit(128 + number)
+        )
         database.interrupt()
-        raise ends[0]
+        raise interruptions[0]
 
-    numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-    heard = [each for each in numbers if signal.getsignal(each) != signal.SIG_IGN]
-    previous = [(each, signal.signal(each, interrupt)) for each in heard]
+    signals = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+    handled_signals = [
+        signal_number
+        for signal_number in signals
+        if signal.getsignal(signal_number) != signal.SIG_IGN
+    ]
+    previous_handlers = [
+        (signal_number, signal.signal(signal_number, interrupt))
+        for signal_number in handled_signals
+    ]
     try:
         yield
     except RuntimeError:
-        if ends:
-            raise ends[0] from None
+        if interruptions:
+            raise interruptions[0] from None
         raise
     finally:
-        for each, handler in previous:
-            signal.signal(each, handler)
+        for signal_number, handler in previous_handlers:
+            signal.signal(signal_number, handler)
 
 
 def _format_epilog(title: str, entries: Mapping[str, str]) -> str:
@@ -145,7 +154,7 @@ def _format_epilog(title: str, entries: Mapping[str, str]) -> str:
 
 @click.command(
     epilog=_format_epilog(
-        "Named queries", {name: each.description for name, each in NAMED_QUERIES.items()}
+        "Named queries", {name: query.description for name, query in NAMED_QUERIES.items()}
     )
 )
 @click.argument("query_name", type=click.Choice(tuple(NAMED_QUERIES)), metavar="QUERY_NAME")
@@ -181,10 +190,10 @@ def ask(
     target: str,
     proof: Path | None,
     genesis_path: Path,
-    form: str,
+    output_format: str,
     output: Path | None,
     token: str | None,
-    **given: Any,
+    **options: Any,
 ) -> None:
     """Run the named query QUERY_NAME against the ledger in TARGET.
 
@@ -211,26 +220,36 @@ def ask(
     concordat audit ask readers node-a/data --genesis genesis.json \\
         --dataset health/vaccinations --proof readers-proof
     """
-    asked = NAMED_QUERIES[query_name]
-    parameters = _resolve_parameters(query_name, asked, given)
-    _check_output(form, output)
+    named_query = NAMED_QUERIES[query_name]
+    parameters = _resolve_parameters(query_name, named_query, options)
+    _check_output(output_format, output)
     genesis = read_genesis(genesis_path)
     with open_target(target, token, genesis) as source:
         height = None if proof is None else _verify_for_proof(genesis, source, proof, target)
-        with _load_ledger(source, genesis, height_max=height) as found:
-            _check_names_exist(found, parameters)
-            complete, lack = REEXECUTED, asked.missing_items_warning(found.tables)
+        with _load_ledger(source, genesis, height_max=height) as ledger:
+            _check_names_exist(ledger, parameters)
+            completeness, warning = REEXECUTED, named_query.missing_items_warning(ledger.tables)
             if proof is not None:
-                complete = f"complete by full verification up to height {height}"
-                if asked.is_provable:
-                    count = _write_proofs(query_name, parameters, genesis, source, found, proof)
-                    words = f"complete by list proofs, {count} files in {proof}"
-                    complete = f"{words}; {complete}"
+                completeness = f"complete by full verification up to height {height}"
+                if named_query.is_provable:
+                    count = _write_proofs(query_name, parameters, genesis, source, ledger, proof)
+                    proof_note = f"complete by list proofs, {count} files in {proof}"
+                    completeness = f"{proof_note}; {completeness}"
                 else:
                     _write_export(genesis, source, proof)
-                    complete += f", which is enclosed in {proof}: there is no shorter proof of it"
-            complete = "\n".join(filter(None, (complete, lack, asked.caveat)))
-            _run_query(asked.description, asked.sql, parameters, found, form, output, complete)
+                    completeness += (
+                        f", which is enclosed in {proof}: there is no shorter proof of it"
+                    )
+            completeness = "\n".join(filter(None, (completeness, warning, named_query.caveat)))
+            _run_query(
+                named_query.description,
+                named_query.sql,
+                parameters,
+                ledger,
+                output_format,
+                output,
+                completeness,
+            )
 
 
 @dataclass(frozen=True, slots=True)
@@ -241,18 +260,22 @@ class LoadedLedger:
     database: Database
 
 
-def _resolve_parameters(name: str, asked: NamedQuery, given: Mapping[str, Any]) -> dict[str, Any]:
+def _resolve_parameters(
+    name: str, named_query: NamedQuery, options: Mapping[str, Any]
+) -> dict[str, Any]:
     """Validate a named query's parameters and apply the defaults. Omitted options are None."""
-    takes = (*asked.parameters, *(("from_ms", "to_ms") if asked.has_period else ()))
-    chosen = {each: value for each, value in given.items() if value is not None}
-    if others := [each for each in chosen if each not in takes]:
+    accepted = (*named_query.parameters, *(("from_ms", "to_ms") if named_query.has_period else ()))
+    provided = {key: value for key, value in options.items() if value is not None}
+    if unexpected := [key for key in provided if key not in accepted]:
         raise click.UsageError(
-            f"{name} takes {_format_options(takes)}, not {_format_options(others)}"
+            f"{name} takes {_format_options(accepted)}, not {_format_options(unexpected)}"
         )
-    parameters = {each: value for each, value in (DEFAULTS | chosen).items() if each in takes}
-    if missing := [each for each in takes if each not in parameters]:
+    parameters = {
+        key: value for key, value in (PARAMETER_DEFAULTS | provided).items() if key in accepted
+    }
+    if missing := [key for key in accepted if key not in parameters]:
         raise click.UsageError(f"{name} needs {_format_options(missing)}")
-    if asked.has_period and parameters["from_ms"] >= parameters["to_ms"]:
+    if named_query.has_period and parameters["from_ms"] >= parameters["to_ms"]:
         raise click.UsageError("this period is empty: --from has to be before --to")
     return parameters
 
@@ -261,12 +284,11 @@ def _format_options(names: Iterable[str]) -> str:
     return ", ".join(f"--{name.removesuffix('_ms')}" for name in names) or "nothing"
 
 
-def _verify_for_proof(genesis: GenesisFile, source: LedgerSource, folder: Path, target: str) -> int:
+def _verify_for_proof(
+    genesis: GenesisFile, source: LedgerSource, directory: Path, target: str
+) -> int:
     """Verify a ledger in full and return the height of its newest certificate."""
-    if folder.exists():
-        raise CommandError(
-            f"{folder} already exists", "Choose another name; nothing is overwritten."
-        )
+    check_path_is_free(directory)
     return verify_fully(genesis, source, target).height
 
 
@@ -275,31 +297,31 @@ def _write_proofs(
     parameters: Mapping[str, str | int],
     genesis: GenesisFile,
     source: LedgerSource,
-    found: LoadedLedger,
-    folder: Path,
+    ledger: LoadedLedger,
+    directory: Path,
 ) -> int:
     """Write the completeness proofs for a query result and return the number of files."""
-    ready = source if source.is_full_store else ReplayedSource(genesis, source)
+    store = source if source.is_full_store else ReplayedSource(genesis, source)
 
-    def told(query: str, given: Mapping[str, str | int]) -> list[tuple[Any, ...]]:
-        return found.database.query(query, given).rows
+    def run_query(query: str, values: Mapping[str, str | int]) -> list[tuple[Any, ...]]:
+        return ledger.database.query(query, values).rows
 
     try:
-        prover = Prover(genesis, ready)
-        files = dict(build_completeness_proofs(query_name, prover, genesis, told, parameters))
+        prover = Prover(genesis, store)
+        files = dict(build_completeness_proofs(query_name, prover, genesis, run_query, parameters))
     except Unprovable as error:
         raise CommandError(str(error), error.remedy) from None
-    folder.mkdir(parents=True)
+    directory.mkdir(parents=True)
     for name, data in files.items():
-        write_new_file(folder / name, data)
+        write_new_file(directory / name, data)
     return len(files)
 
 
-def _write_export(genesis: GenesisFile, source: LedgerSource, folder: Path) -> None:
+def _write_export(genesis: GenesisFile, source: LedgerSource, directory: Path) -> None:
     """Write the whole ledger as an export, so that others can repeat the query."""
     try:
         for name, data in export_ledger(source, genesis):
-            path = folder / name
+            path = directory / name
             path.parent.mkdir(parents=True, exist_ok=True)
             write_new_file(path, data)
     except ExportError as error:
@@ -308,7 +330,7 @@ def _write_export(genesis: GenesisFile, source: LedgerSource, folder: Path) -> N
 
 @click.command(
     epilog="\n\n".join(
-        _format_epilog(f"Table {name}", {column: what for column, _, what in columns})
+        _format_epilog(f"Table {name}", {column: meaning for column, _, meaning in columns})
         for name, columns in SCHEMA.items()
     )
 )
@@ -322,7 +344,7 @@ def sql(
     query: str,
     target: str,
     genesis_path: Path,
-    form: str,
+    output_format: str,
     output: Path | None,
     token: str | None,
 ) -> None:
@@ -337,11 +359,11 @@ def sql(
     concordat audit sql "SELECT * FROM receipts" node-a/data \\
         --genesis genesis.json --as parquet -o receipts.parquet
     """
-    _check_output(form, output)
+    _check_output(output_format, output)
     genesis = read_genesis(genesis_path)
-    with open_target(target, token, genesis) as source, _load_ledger(source, genesis) as found:
-        complete = "\n".join(filter(None, (REEXECUTED, found.tables.missing_items_warning())))
-        _run_query(query, query, {}, found, form, output, complete)
+    with open_target(target, token, genesis) as source, _load_ledger(source, genesis) as ledger:
+        completeness = "\n".join(filter(None, (REEXECUTED, ledger.tables.missing_items_warning())))
+        _run_query(query, query, {}, ledger, output_format, output, completeness)
 
 
 @click.command(name="tables")
@@ -368,20 +390,17 @@ def tables_command(
     \b
     concordat audit tables node-a/data --genesis genesis.json -o tables
     """
-    if output.exists():
-        raise CommandError(
-            f"{output} already exists", "Choose another name; nothing is overwritten."
-        )
+    check_path_is_free(output)
     genesis = read_genesis(genesis_path)
-    with open_target(target, token, genesis) as source, _load_ledger(source, genesis) as found:
-        found.database.save_tables(output)
+    with open_target(target, token, genesis) as source, _load_ledger(source, genesis) as ledger:
+        ledger.database.save_tables(output)
         counts = ", ".join(
-            f"{found.database.query(f'FROM {name} SELECT count(*)').rows[0][0]} {name}"
+            f"{ledger.database.query(f'FROM {name} SELECT count(*)').rows[0][0]} {name}"
             for name in SCHEMA
         )
-        words = f"{output}: {counts}, as of height {found.tables.height}"
+        summary = f"{output}: {counts}, as of height {ledger.tables.height}"
         console.print(
-            "\n".join(filter(None, (words, found.tables.missing_items_warning()))), markup=False
+            "\n".join(filter(None, (summary, ledger.tables.missing_items_warning()))), markup=False
         )
 
 
@@ -397,18 +416,16 @@ def result_metadata(tables: Tables) -> dict[str, Any]:
     }
 
 
-def _check_output(form: str, output: Path | None) -> None:
-    if (form == "parquet") != (output is not None):
+def _check_output(output_format: str, output: Path | None) -> None:
+    if (output_format == "parquet") != (output is not None):
         raise click.UsageError("--as parquet and --output must be used together")
-    if output is not None and output.exists():
-        raise CommandError(
-            f"{output} already exists", "Choose another name; nothing is overwritten."
-        )
+    if output is not None:
+        check_path_is_free(output)
 
 
-def _check_names_exist(found: LoadedLedger, parameters: dict[str, str | int]) -> None:
+def _check_names_exist(ledger: LoadedLedger, parameters: dict[str, str | int]) -> None:
     try:
-        found.database.resolve_parameters(parameters)
+        ledger.database.resolve_parameters(parameters)
     except QueryError as error:
         raise CommandError(str(error), _QUERY_REMEDY) from None
 
@@ -417,69 +434,76 @@ def _run_query(
     title: str,
     query: str,
     parameters: Mapping[str, str | int],
-    found: LoadedLedger,
-    form: str,
+    ledger: LoadedLedger,
+    output_format: str,
     output: Path | None,
-    complete: str,
+    completeness: str,
 ) -> None:
-    tables, database = found.tables, found.database
+    tables, database = ledger.tables, ledger.database
     database.restrict_file_access(output)
     try:
         if output is None:
-            print_result(title, tables, database.query(query, parameters), form, complete)
+            print_result(
+                title, tables, database.query(query, parameters), output_format, completeness
+            )
             return
-        said = {"query": title, "complete": complete, **result_metadata(tables)}
+        metadata = {"query": title, "complete": completeness, **result_metadata(tables)}
         database.save_result(
             query,
             output,
             parameters=parameters,
-            metadata={name: str(value) for name, value in said.items()},
+            metadata={name: str(value) for name, value in metadata.items()},
         )
     except QueryError as error:
         raise CommandError(str(error), _QUERY_REMEDY) from None
-    console.print(f"{output}: as of height {tables.height}; {complete}", markup=False)
+    console.print(f"{output}: as of height {tables.height}; {completeness}", markup=False)
 
 
 def print_result(
-    title: str, tables: Tables, answer: QueryResult, form: str, complete: str = REEXECUTED
+    title: str,
+    tables: Tables,
+    result: QueryResult,
+    output_format: str,
+    completeness: str = REEXECUTED,
 ) -> None:
     """Print a query result with its ledger, height and checkpoint.
 
     Args:
-        form: Output format, one of the choices of `FormatOption`.
-        complete: Why the result is complete. For CSV, it is printed to standard error.
+        output_format: Output format, one of the choices of `FormatOption`.
+        completeness: Why the result is complete. For CSV, it is printed to standard error.
     """
-    of = result_metadata(tables)
-    if form == "json":
+    metadata = result_metadata(tables)
+    if output_format == "json":
         rows = [
             {
                 column: _to_json_value(value)
-                for column, value in zip(answer.columns, row, strict=True)
+                for column, value in zip(result.columns, row, strict=True)
             }
-            for row in answer.rows
+            for row in result.rows
         ]
-        emit_json({"query": title, **of, "complete": complete, "rows": rows})
+        emit_json({"query": title, **metadata, "complete": completeness, "rows": rows})
         return
-    words = (
-        f"{len(answer.rows)} rows; ledger {of['ledger_id']}, height {tables.height}, "
-        f"{format_time(tables.time_ms)}, {tables.tree_size} leaves, root {of['root']}\n{complete}"
+    summary = (
+        f"{len(result.rows)} rows; ledger {metadata['ledger_id']}, height {tables.height}, "
+        f"{format_time(tables.time_ms)}, {tables.tree_size} leaves, root {metadata['root']}\n"
+        f"{completeness}"
     )
-    if form == "csv":
+    if output_format == "csv":
         writer = csv.writer(sys.stdout)
-        for row in (answer.columns, *answer.rows):
+        for row in (result.columns, *result.rows):
             writer.writerow([_escape_formula(value) for value in row])
-        error_console.print(words, markup=False)
+        error_console.print(summary, markup=False)
         return
     print_table(
         title,
-        [column.removesuffix("_ms") for column in answer.columns],
+        [column.removesuffix("_ms") for column in result.columns],
         [
-            [_format_cell(*cell) for cell in zip(answer.columns, row, strict=True)]
-            for row in answer.rows
+            [_format_cell(*cell) for cell in zip(result.columns, row, strict=True)]
+            for row in result.rows
         ],
     )
-    print_rounding_note(answer.columns)
-    console.print(words, markup=False)
+    print_rounding_note(result.columns)
+    console.print(summary, markup=False)
 
 
 def _to_json_value(value: Any) -> Any:

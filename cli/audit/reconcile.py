@@ -46,65 +46,72 @@ def reconcile_command(
     """
     genesis = read_genesis(genesis_path)
     with open_certified(target, token, genesis) as source:
-        found = reconcile(source, grace_ms=60_000 * grace_minutes)
+        report = reconcile(source, grace_ms=60_000 * grace_minutes)
     if as_json:
-        emit_json(_as_json(target, found))
+        emit_json(_as_json(target, report))
     else:
-        _print_reconciliation(found)
-    if found.discrepancies:
+        _print_reconciliation(report)
+    if report.discrepancies:
         raise SystemExit(1)
 
 
-def _print_reconciliation(found: Reconciliation) -> None:
+def _print_reconciliation(report: Reconciliation) -> None:
     console.print(
-        f"as of height {found.height}, {format_time(found.time_ms)}: {found.receipts} receipts, "
-        f"{found.acknowledgements} acknowledgements, {found.voids} voids, {found.open} open",
+        f"as of height {report.height}, {format_time(report.time_ms)}: {report.receipts} receipts, "
+        f"{report.acknowledgements} acknowledgements, {report.voids} voids, {report.open} open",
         markup=False,
     )
-    if found.incomplete_records:
+    if report.incomplete_records:
         console.print(
-            f"{found.incomplete_records} records cannot be compared: their items are missing"
+            f"{report.incomplete_records} records cannot be compared: their items are missing"
         )
-    for gap in found.discrepancies:
-        detail = f" ({gap.detail})" if gap.detail else ""
-        what = f"exchange {gap.exchange_id.hex()}" if gap.exchange_id else "a record's line"
+    for discrepancy in report.discrepancies:
+        detail = f" ({discrepancy.detail})" if discrepancy.detail else ""
+        location = (
+            f"exchange {discrepancy.exchange_id.hex()}"
+            if discrepancy.exchange_id
+            else "a record's line"
+        )
         for line in (
-            f"\n{gap.code}: {what}{detail}",
-            f"  {DISCREPANCIES[gap.code].meaning}",
-            f"  what to do: {DISCREPANCIES[gap.code].remedy}",
-            f"  {gap.provider} to {gap.consumer}, grant {gap.grant_id.hex()}",
-            f"  record {gap.record_id.hex()}, height {gap.height}",
+            f"\n{discrepancy.code}: {location}{detail}",
+            f"  {DISCREPANCIES[discrepancy.code].meaning}",
+            f"  what to do: {DISCREPANCIES[discrepancy.code].remedy}",
+            f"  {discrepancy.provider} to {discrepancy.consumer}, grant "
+            f"{discrepancy.grant_id.hex()}",
+            f"  record {discrepancy.record_id.hex()}, height {discrepancy.height}",
         ):
             console.print(line, markup=False)
-    beside = " among the available items" if found.incomplete_records else ""
-    console.print(f"\n{len(found.discrepancies) or 'no'} discrepancies{beside}")
+    qualifier = " among the available items" if report.incomplete_records else ""
+    console.print(f"\n{len(report.discrepancies) or 'no'} discrepancies{qualifier}")
 
 
-def _as_json(target: str, found: Reconciliation) -> dict[str, Any]:
+def _as_json(target: str, report: Reconciliation) -> dict[str, Any]:
     return {
         "target": target,
-        "height": found.height,
-        "tree_size": found.tree_size,
-        "time_ms": found.time_ms,
-        "receipts": found.receipts,
-        "acknowledgements": found.acknowledgements,
-        "voids": found.voids,
-        "open": found.open,
-        "incomplete_records": found.incomplete_records,
-        "discrepancies": [_discrepancy_as_json(gap) for gap in found.discrepancies],
+        "height": report.height,
+        "tree_size": report.tree_size,
+        "time_ms": report.time_ms,
+        "receipts": report.receipts,
+        "acknowledgements": report.acknowledgements,
+        "voids": report.voids,
+        "open": report.open,
+        "incomplete_records": report.incomplete_records,
+        "discrepancies": [
+            _discrepancy_as_json(discrepancy) for discrepancy in report.discrepancies
+        ],
     }
 
 
-def _discrepancy_as_json(gap: Discrepancy) -> dict[str, Any]:
+def _discrepancy_as_json(discrepancy: Discrepancy) -> dict[str, Any]:
     return {
-        "code": gap.code,
-        "meaning": DISCREPANCIES[gap.code].meaning,
-        "remedy": DISCREPANCIES[gap.code].remedy,
-        "exchange_id": gap.exchange_id.hex() or None,
-        "grant_id": gap.grant_id.hex(),
-        "record_id": gap.record_id.hex(),
-        "height": gap.height,
-        "provider": gap.provider,
-        "consumer": gap.consumer,
-        "detail": gap.detail,
+        "code": discrepancy.code,
+        "meaning": DISCREPANCIES[discrepancy.code].meaning,
+        "remedy": DISCREPANCIES[discrepancy.code].remedy,
+        "exchange_id": discrepancy.exchange_id.hex() or None,
+        "grant_id": discrepancy.grant_id.hex(),
+        "record_id": discrepancy.record_id.hex(),
+        "height": discrepancy.height,
+        "provider": discrepancy.provider,
+        "consumer": discrepancy.consumer,
+        "detail": discrepancy.detail,
     }

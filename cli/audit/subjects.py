@@ -56,14 +56,16 @@ def openings(
         --reason "complaint 7"
     """
     client = connect(url, token)
-    parts = client.stream("/v1/openings", grant_id=grant_id, queries=queries or None, reason=reason)
+    chunks = client.stream(
+        "/v1/openings", grant_id=grant_id, queries=queries or None, reason=reason
+    )
     count = 0
     try:
-        made = os.open(output, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        with _remove_on_error(output), open(made, "wb") as file:
-            for part in parts:
-                count += part.count(b"\n")
-                file.write(part)
+        descriptor = os.open(output, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        with _remove_on_error(output), open(descriptor, "wb") as file:
+            for chunk in chunks:
+                count += chunk.count(b"\n")
+                file.write(chunk)
     except OSError as error:
         raise CommandError(
             f"cannot write {output}: {error.strerror}",
@@ -109,109 +111,110 @@ def subjects(
     """
     genesis = read_genesis(genesis_path)
     with _open_file(openings_file) as lines, open_certified(target, token, genesis) as source:
-        found = recount(source, _read_openings(openings_file, lines))
+        report = recount(source, _read_openings(openings_file, lines))
     if as_json:
-        emit_json(_as_json(target, found))
+        emit_json(_as_json(target, report))
     else:
-        _print_recount(found)
-    if found.violations:
+        _print_recount(report)
+    if report.violations:
         raise SystemExit(1)
 
 
 @contextmanager
-def _open_file(shown: Path) -> Iterator[BinaryIO]:
+def _open_file(path: Path) -> Iterator[BinaryIO]:
     try:
-        file = shown.open("rb")
+        file = path.open("rb")
     except OSError as error:
-        raise CommandError(f"cannot read {shown}: {error.strerror}", "Check the path.") from None
+        raise CommandError(f"cannot read {path}: {error.strerror}", "Check the path.") from None
     with file:
         yield file
 
 
-def _read_openings(shown: Path, lines: BinaryIO) -> Iterator[Opening]:
+def _read_openings(path: Path, lines: BinaryIO) -> Iterator[Opening]:
     """Parse the openings, attributing errors to the file rather than to the ledger."""
     try:
         yield from parse_openings(lines)
     except Malformed as error:
-        raise CommandError(f"{shown}: {error}", "Fetch it again: `audit openings`.") from None
+        raise CommandError(f"{path}: {error}", "Fetch it again: `audit openings`.") from None
 
 
-def _print_recount(found: Recount) -> None:
+def _print_recount(report: Recount) -> None:
     print_table(
         "grants that limit data subjects",
         ("grant", "provider", "consumer", "receipts", "opened", "queries", "subjects", "at most"),
         [
             (
-                f"{each.grant_id.hex()[:16]}…",
-                each.provider,
-                each.consumer,
-                each.receipts,
-                each.opened,
-                each.queries,
-                each.subjects,
-                each.subjects_max or "any",
+                f"{grant.grant_id.hex()[:16]}…",
+                grant.provider,
+                grant.consumer,
+                grant.receipts,
+                grant.opened,
+                grant.queries,
+                grant.subjects,
+                grant.subjects_max or "any",
             )
-            for each in found.grants
+            for grant in report.grants
         ],
     )
-    console.print(f"as of height {found.height}, {format_time(found.time_ms)}", markup=False)
-    for count, what in (
-        (found.ignored, "unrelated or duplicate openings were ignored"),
-        (found.incomplete_records, "records cannot be compared: their items are missing"),
-        (found.undescribed, "queries cannot be read: their dataset's description is missing"),
+    console.print(f"as of height {report.height}, {format_time(report.time_ms)}", markup=False)
+    for count, message in (
+        (report.ignored, "unrelated or duplicate openings were ignored"),
+        (report.incomplete_records, "records cannot be compared: their items are missing"),
+        (report.undescribed, "queries cannot be read: their dataset's description is missing"),
     ):
         if count:
-            console.print(f"{count} {what}", markup=False)
-    for fault in found.violations:
-        detail = f" ({fault.detail})" if fault.detail else ""
+            console.print(f"{count} {message}", markup=False)
+    for violation in report.violations:
+        detail = f" ({violation.detail})" if violation.detail else ""
         for line in (
-            f"\n{fault.code}: exchange {fault.exchange_id.hex()}{detail}",
-            f"  {SUBJECT_VIOLATIONS[fault.code].meaning}",
-            f"  what to do: {SUBJECT_VIOLATIONS[fault.code].remedy}",
-            f"  {fault.provider} to {fault.consumer}, grant {fault.location.grant_id.hex()}",
-            f"  record {fault.location.record_id.hex()}, height {fault.location.height}",
+            f"\n{violation.code}: exchange {violation.exchange_id.hex()}{detail}",
+            f"  {SUBJECT_VIOLATIONS[violation.code].meaning}",
+            f"  what to do: {SUBJECT_VIOLATIONS[violation.code].remedy}",
+            f"  {violation.provider} to {violation.consumer}, grant "
+            f"{violation.location.grant_id.hex()}",
+            f"  record {violation.location.record_id.hex()}, height {violation.location.height}",
         ):
             console.print(line, markup=False)
-    count = len(found.violations)
+    count = len(report.violations)
     console.print(f"\n{count} violations" if count else "\nno violations in the provided openings")
 
 
-def _as_json(target: str, found: Recount) -> dict[str, Any]:
+def _as_json(target: str, report: Recount) -> dict[str, Any]:
     return {
         "target": target,
-        "height": found.height,
-        "tree_size": found.tree_size,
-        "time_ms": found.time_ms,
-        "openings_ignored": found.ignored,
-        "incomplete_records": found.incomplete_records,
-        "undescribed_queries": found.undescribed,
+        "height": report.height,
+        "tree_size": report.tree_size,
+        "time_ms": report.time_ms,
+        "openings_ignored": report.ignored,
+        "incomplete_records": report.incomplete_records,
+        "undescribed_queries": report.undescribed,
         "grants": [
             {
-                "grant_id": each.grant_id.hex(),
-                "provider": each.provider,
-                "consumer": each.consumer,
-                "receipts": each.receipts,
-                "opened": each.opened,
-                "queries": each.queries,
-                "subjects": each.subjects,
-                "subjects_max": each.subjects_max,
+                "grant_id": grant.grant_id.hex(),
+                "provider": grant.provider,
+                "consumer": grant.consumer,
+                "receipts": grant.receipts,
+                "opened": grant.opened,
+                "queries": grant.queries,
+                "subjects": grant.subjects,
+                "subjects_max": grant.subjects_max,
             }
-            for each in found.grants
+            for grant in report.grants
         ],
-        "violations": [_fault_as_json(fault) for fault in found.violations],
+        "violations": [_violation_as_json(violation) for violation in report.violations],
     }
 
 
-def _fault_as_json(fault: SubjectViolation) -> dict[str, Any]:
+def _violation_as_json(violation: SubjectViolation) -> dict[str, Any]:
     return {
-        "code": fault.code,
-        "meaning": SUBJECT_VIOLATIONS[fault.code].meaning,
-        "remedy": SUBJECT_VIOLATIONS[fault.code].remedy,
-        "exchange_id": fault.exchange_id.hex(),
-        "grant_id": fault.location.grant_id.hex(),
-        "record_id": fault.location.record_id.hex(),
-        "height": fault.location.height,
-        "provider": fault.provider,
-        "consumer": fault.consumer,
-        "detail": fault.detail,
+        "code": violation.code,
+        "meaning": SUBJECT_VIOLATIONS[violation.code].meaning,
+        "remedy": SUBJECT_VIOLATIONS[violation.code].remedy,
+        "exchange_id": violation.exchange_id.hex(),
+        "grant_id": violation.location.grant_id.hex(),
+        "record_id": violation.location.record_id.hex(),
+        "height": violation.location.height,
+        "provider": violation.provider,
+        "consumer": violation.consumer,
+        "detail": violation.detail,
     }

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from audit.sources.open import open_ledger
+from audit.sources.loader import open_ledger
 from audit.verify.verifier import LedgerSource, NodeUnreachable, SourceUnreadable
 from cli.output import CommandError
 from ledger.errors import LedgerError

@@ -10,7 +10,7 @@ import click
 from rich.progress import Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
 
 from audit.evidence.forks import KeyValueReader, TruncatedLedger
-from audit.sources.open import open_ledger
+from audit.sources.loader import open_ledger
 from audit.sources.spill_store import LevelDbScratchStore
 from audit.verify.resume import ProgressRefused, count_verified_leaves
 from audit.verify.spill import ScratchStore
@@ -104,41 +104,43 @@ def verify(
     if resume is not None and level != "full":
         raise CommandError("only a full verification can be resumed", "Omit --level or --resume.")
     genesis = read_genesis(genesis_path)
-    kept = TrustedCheckpointStore(state_dir or default_directory())
+    checkpoint_store = TrustedCheckpointStore(state_dir or default_directory())
     try:
-        secret = None if resume is None else kept.get_secret()
+        secret = None if resume is None else checkpoint_store.get_secret()
         with LevelDbScratchStore(resume) as scratch:
-            first = 0 if secret is None else max(0, count_verified_leaves(scratch, secret) - 1)
-            with open_ledger(target, token, first=first) as source:
-                present = identify_ledger(source, genesis)
+            first_leaf = 0 if secret is None else max(0, count_verified_leaves(scratch, secret) - 1)
+            with open_ledger(target, token, first=first_leaf) as source:
+                source_genesis = identify_ledger(source, genesis)
                 report = _run_verifier(
-                    present,
+                    source_genesis,
                     source,
-                    None if no_state else kept.load_newest(genesis),
+                    None if no_state else checkpoint_store.load_newest(genesis),
                     level=level,
                     dask=dask,
                     scratch=scratch,
                     secret=secret,
                     quiet=as_json,
                 )
-                later = find_orphaned_records(source, genesis, report.certified)
+                orphaned = find_orphaned_records(source, genesis, report.certified)
     except (CheckpointStoreCorrupt, ProgressRefused) as error:
         raise CommandError(str(error), error.remedy) from None
     if report.is_valid and report.certified is not None and level == "full" and not no_state:
-        kept.save(report.certified)
+        checkpoint_store.save(report.certified)
     if as_json:
-        emit_json(_as_json(target, report) | {"certified_later": [asdict(each) for each in later]})
+        emit_json(
+            _as_json(target, report) | {"certified_later": [asdict(record) for record in orphaned]}
+        )
     else:
         _print_report(target, report, level)
-        if present is not genesis:
+        if source_genesis is not genesis:
             console.print(
-                f"\nThis ledger has a successor. {len(later)} records were certified here after "
+                f"\nThis ledger has a successor. {len(orphaned)} records were certified here after "
                 "it branched off and are not in the successor:",
                 markup=False,
             )
-        for each in later:
+        for record in orphaned:
             console.print(
-                f"  block {each.height}  {each.department}  {each.kind}  {each.record_id}",
+                f"  block {record.height}  {record.department}  {record.kind}  {record.record_id}",
                 markup=False,
             )
     if not report.is_valid:
@@ -154,34 +156,40 @@ def open_certified(
     Commands that accuse a department must use this, because a node can forge any later block.
     """
     with open_target(target, token, genesis) as source:
-        present = identify_ledger(source, genesis)
-        yield TruncatedLedger(source, verify_fully(genesis, source, target, present))
+        source_genesis = identify_ledger(source, genesis)
+        yield TruncatedLedger(source, verify_fully(genesis, source, target, source_genesis))
 
 
 def verify_fully(
-    genesis: GenesisFile, source: LedgerSource, target: str, present: GenesisFile | None = None
+    genesis: GenesisFile,
+    source: LedgerSource,
+    target: str,
+    source_genesis: GenesisFile | None = None,
 ) -> Checkpoint:
     """Verify a ledger in full and return its newest certified checkpoint.
 
     Args:
-        present: The genesis of the source's ledger, if that may be a predecessor of `genesis`. The
-            trusted checkpoint then shows whether the successor has been seen. Older copies of the
-            same ledger are accepted.
+        source_genesis: The genesis of the source's ledger, if that may be a predecessor of
+            `genesis`. The trusted checkpoint then shows whether the successor has been seen. Older
+            copies of the same ledger are accepted.
 
     Raises:
         CommandError: The ledger is invalid or has no certificate.
     """
     self_test()
-    present, seen = present or genesis, None
-    if present is not genesis:
+    source_genesis, trusted = source_genesis or genesis, None
+    if source_genesis is not genesis:
         try:
-            seen = TrustedCheckpointStore(default_directory()).load_newest(genesis)
+            trusted = TrustedCheckpointStore(default_directory()).load_newest(genesis)
         except CheckpointStoreCorrupt as error:
             raise CommandError(str(error), error.remedy) from None
-    if seen is not None and seen.ledger_id in {each.ledger_id for each in present.lineage}:
-        seen = None
+    lineage_ids = {ancestor.ledger_id for ancestor in source_genesis.lineage}
+    if trusted is not None and trusted.ledger_id in lineage_ids:
+        trusted = None
     with LevelDbScratchStore() as scratch:
-        report = _run_verifier(present, source, seen, level="full", scratch=scratch, quiet=True)
+        report = _run_verifier(
+            source_genesis, source, trusted, level="full", scratch=scratch, quiet=True
+        )
     if not report.is_valid or report.certified is None:
         raise CommandError(
             f"{target} is invalid or has no certificate, so a result would prove nothing",
@@ -193,7 +201,7 @@ def verify_fully(
 def _run_verifier(
     genesis: GenesisFile,
     source: LedgerSource,
-    remembered: Any,
+    trusted_checkpoint: Any,
     *,
     level: Level,
     dask: str | None = None,
@@ -202,7 +210,7 @@ def _run_verifier(
     quiet: bool,
 ) -> Report:
     with (
-        LocalWorkerPool() if dask is None else DaskCluster(dask) as judge,
+        LocalWorkerPool() if dask is None else DaskCluster(dask) as workers,
         Progress(
             SpinnerColumn(),
             TextColumn("{task.description}"),
@@ -220,9 +228,9 @@ def _run_verifier(
         return Verifier(
             genesis,
             source,
-            submit=judge,
+            submit=workers,
             level=level,
-            trusted_checkpoint=remembered,
+            trusted_checkpoint=trusted_checkpoint,
             scratch=scratch,
             secret=secret,
             progress=advance,
@@ -237,20 +245,20 @@ def _print_report(target: str, report: Report, level: Level) -> None:
             f"resumed     after block {report.resumed_height}; earlier ones were not read again",
             markup=False,
         )
-    missing = "not available from this source; requires a data directory"
+    skip_reason = "not available from this source; requires a data directory"
     if not report.is_valid:
-        missing = "not reached"
+        skip_reason = "not reached"
     elif level != "full":
-        missing = "not checked at this level"
+        skip_reason = "not checked at this level"
     for number, name in enumerate(STEPS, start=1):
-        words = report.steps.get(name)
-        state = "ok  " if words is not None and report.is_valid else "    "
-        console.print(f"{number}  {name:13} {state}{words or missing}", markup=False)
+        summary = report.steps.get(name)
+        state = "ok  " if summary is not None and report.is_valid else "    "
+        console.print(f"{number}  {name:13} {state}{summary or skip_reason}", markup=False)
     for finding in report.findings:
-        explained = finding.explanation
+        explanation = finding.explanation
         console.print(f"\nFOUND {finding.code} at {finding.location}", markup=False)
-        console.print(f"  {finding.detail}\n  {explained.meaning}", markup=False)
-        console.print(f"  what to do: {explained.remedy}", markup=False)
+        console.print(f"  {finding.detail}\n  {explanation.meaning}", markup=False)
+        console.print(f"  what to do: {explanation.remedy}", markup=False)
     if report.is_valid and report.certified is not None:
         since = f" from block {report.resumed_height + 1} on" if report.resumed_height else ""
         console.print(
@@ -260,10 +268,10 @@ def _print_report(target: str, report: Report, level: Level) -> None:
         )
     else:
         count = len(report.findings)
-        words = f"{count} finding{'s' * (count != 1)}: {target} is invalid"
-        if [each.code for each in report.findings] == ["ledger-mismatch"]:
-            words = f"nothing was verified: {target} needs the genesis of its own ledger"
-        console.print(f"\n{words}", markup=False)
+        summary = f"{count} finding{'s' * (count != 1)}: {target} is invalid"
+        if [finding.code for finding in report.findings] == ["ledger-mismatch"]:
+            summary = f"nothing was verified: {target} needs the genesis of its own ledger"
+        console.print(f"\n{summary}", markup=False)
 
 
 def _as_json(target: str, report: Report) -> dict[str, Any]:

@@ -14,7 +14,7 @@ from typing import Any
 
 import click
 
-from audit.sources.paths import ExistingFile
+from audit.click_types import ExistingFile
 from cli.consortium.offline_signer import read_key
 from cli.output import CommandError, JsonOption, console, emit_json, print_fields, print_table
 from contracts.consortium import SETTINGS, check_genesis

@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from audit.sources.paths import ExistingFile
+from audit.click_types import ExistingFile
 from cli.client import Client, connect, node_options
 from cli.consortium.genesis import describe_fault_tolerance
 from cli.output import CommandError, JsonOption, console, emit_json, print_fields, print_table
@@ -284,7 +284,7 @@ def recover_key(writer: Writer, key_file: Path) -> None:
 
 @click.command("revoke-key")
 @click.argument("key")
-@click.option("--reason", required=True, help="The reason; visible to all members.")
+@ReasonOption
 @governance_command
 def revoke_key(writer: Writer, key: str, reason: str) -> None:
     """Revoke this department's record KEY (or key prefix). The last key cannot be revoked.
@@ -305,8 +305,11 @@ def status(
     """Show departments, nodes, voters and open proposals, or one PROPOSAL with its ballots."""
     client = connect(url, token)
     if proposal is not None:
-        value = client.get(f"/v1/proposals/{_resolve_proposal_id(client, proposal)}")
-        emit_json(value) if as_json else print_fields(value["proposal_id"], _format_proposal(value))
+        details = client.get(f"/v1/proposals/{_resolve_proposal_id(client, proposal)}")
+        if as_json:
+            emit_json(details)
+        else:
+            print_fields(details["proposal_id"], _format_proposal(details))
         return
     consortium = client.get("/v1/consortium")
     proposals = list(client.pages("/v1/proposals", status=None if include_closed else "open"))
@@ -345,14 +348,15 @@ def _print_consortium(consortium: dict[str, Any]) -> None:
     print_table(
         consortium["title"], ("department", "title", "status", "record keys", "nodes"), rows
     )
-    sizes = len(consortium["voters"]), len(consortium["incoming"]), len(consortium["target_voters"])
+    voter_count = len(consortium["voters"])
+    incoming_count, target_count = len(consortium["incoming"]), len(consortium["target_voters"])
     if consortium["incoming"]:
-        console.print(f"voters: {sizes[0]}, changing to {sizes[1]}: both sets must agree")
+        console.print(f"voters: {voter_count}, changing to {incoming_count}: both sets must agree")
     elif consortium["voters"] != consortium["target_voters"]:
-        console.print(f"voters: {sizes[0]}; a change to {sizes[2]} is approved and pending")
+        console.print(f"voters: {voter_count}; a change to {target_count} is approved and pending")
     else:
-        console.print(f"voters: {sizes[0]}")
-    console.print(describe_fault_tolerance(sizes[0], consortium["settings"]["byzantine-voters"]))
+        console.print(f"voters: {voter_count}")
+    console.print(describe_fault_tolerance(voter_count, consortium["settings"]["byzantine-voters"]))
     if upgrade := consortium["next_rules"]:
         nodes = [node for entry in consortium["departments"] for node in entry["nodes"]]
         ready_count = sum(
@@ -362,7 +366,7 @@ def _print_consortium(consortium: dict[str, Any]) -> None:
         console.print(
             f"rules version: {consortium['settings']['rules']}; version {upgrade['number']} is "
             f"approved and takes effect on {format_time(upgrade['earliest_ms'])} at the "
-            f"earliest; {ready_count} of {sizes[0]} voters support it"
+            f"earliest; {ready_count} of {voter_count} voters support it"
         )
 
 
@@ -432,12 +436,14 @@ def _resolve_node_id(client: Client, text: str) -> str:
         return text
     matches = []
     for entry in client.get("/v1/consortium")["departments"]:
-        ids = [each["node_id"] for each in entry["nodes"]]
+        ids = [node["node_id"] for node in entry["nodes"]]
         if entry["department"] == text:
             matches = ids
             break
         matches += [
-            each for each in ids if len(text) >= PREFIX_LENGTH_MIN and each.startswith(text)
+            node_id
+            for node_id in ids
+            if len(text) >= PREFIX_LENGTH_MIN and node_id.startswith(text)
         ]
     return _single_match(matches, text, "active node", "`concordat consortium status`")
 

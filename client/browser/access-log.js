@@ -27,6 +27,7 @@ async function listHead(items) {
   }
   const count = items.length;
   const digits = [count >>> 24, (count >> 16) & 255, (count >> 8) & 255, count & 255];
+  // MessagePack: [count, roots], with each integer and length in its shortest encoding.
   const size = count < 2 ** 7 ? 0 : count < 2 ** 8 ? 1 : count < 2 ** 16 ? 2 : 4;
   const tag = { 0: [count], 1: [0xcc], 2: [0xcd], 4: [0xce] }[size];
   const length = roots.length < 16 ? [0x90 | roots.length] : [0xdc, 0, roots.length];
@@ -111,6 +112,7 @@ yieldToPage.since = 0;
 async function findAccesses(root, { covered, people }, identifiers) {
   const recordIds = [];
   let isWhole = true;
+  // The all-zero key lists the indexed grants: grant ID (32 bytes), epoch (8) and VRF key (32).
   for (const item of await verifyList(root, new Uint8Array(32), covered, 72)) {
     const [grant, key] = [item.slice(0, 32), item.slice(40)];
     const epoch = Number(`0x${hex(item.slice(32, 40))}`);
@@ -136,7 +138,7 @@ async function checkLog(text, genesis, voters) {
   require(format === "concordat/uses/1" && person.identifiers.length, "not-an-access-log");
   const { facts, ...certified } = await verify(proof, genesis, voters);
   require(facts.indexes, "not-an-access-log");
-  const counts = new Map();
+  const counts = new Map(); // by record ID: indexed accesses minus those listed in the log
   const count = (record, delta) => counts.set(record, (counts.get(record) ?? 0) + delta);
   const results = [];
   for (const { provider: department, root, ...status } of facts.indexes) {

@@ -6,7 +6,7 @@
 // The arguments are file contents: a record, receipt or grant proof, the genesis file, and the voter
 // chain if the voters have changed. Web Crypto needs HTTPS, localhost or a file URL.
 //
-// Parts refer to docs/reference/formats.md. Signed fields were validated by the contracts.
+// "Part N" refers to docs/reference/formats.md. The contracts have already validated signed fields.
 
 /** An error with a stable `code`, such as "too-few-signers", and the `values` that describe it. */
 class CodedError extends Error {
@@ -230,7 +230,7 @@ async function verifyLeaf(leaf, index, size, path, root) {
   require(!last && equal(hash, root), "not-in-ledger");
 }
 
-/** Returns a key's position in the state tree. */
+/** Returns a key's position in the state tree. A key ending in "/" (47) and an ID keeps two ID bytes. */
 export async function hashKey(key) {
   const digest = await sha(key);
   return key.at(-33) === 47 ? join(key.slice(-32, -30), digest.slice(2)) : digest;

@@ -1,4 +1,4 @@
-# Scrapes a department's nodes. See docs/guides/operating-a-node.md for how to create the token.
+# Scrapes a department's nodes. See docs/guides/monitoring.md for how to create the token.
 rule_files:
   - alerts.yml
 

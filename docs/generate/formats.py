@@ -347,12 +347,12 @@ GENERATORS: dict[str, Callable[[], str]] = {
         "contracts.grants:GrantRequest GrantAmend GrantAccept GrantApprove PartialApproval "
         "GrantReply GrantDecision GrantDefer",
         "contracts.limits:Limits Rate Hours",
-        "contracts.policies:PolicyPublish PolicyWithdraw GrantPermit GrantForbid Citation",
+        "contracts.policies:PolicyPublish PolicyWithdraw GrantPermit GrantForbid PolicyReference",
         "contracts.emergencies:EmergencyStart EmergencyConfirm EmergencyReview",
         "contracts.inquiries:InquiryOpen InquiryReply",
         "contracts.subjects:SubjectsKey",
         "contracts.usage_index:SubjectsIndex SubjectsRecount",
-        "contracts.exchanges:Receipts ReceiptLine Acknowledgements Voids Denials Line",
+        "contracts.exchanges:Receipts ReceiptLine Acknowledgements Voids Denials SummaryLine",
     ),
     "actions": actions_table,
     "action formats": partial(
@@ -367,7 +367,7 @@ GENERATORS: dict[str, Callable[[], str]] = {
     "state keys": partial(docstring_table, "contracts.state"),
     "state formats": partial(
         describe_formats,
-        "contracts.consortium:Member Host KeyState NodeState NextRules",
+        "contracts.consortium:Member Host KeyState NodeState ScheduledUpgrade",
         "contracts.governance:Proposal CastVote",
         "contracts.catalogue:Dataset",
         "contracts.grants:Grant GrantEvent PendingVersion Emergency Review Deferral Suspension",

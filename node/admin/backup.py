@@ -30,7 +30,7 @@ from dataclasses import dataclass, replace
 from io import BytesIO
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import IO, Annotated, BinaryIO
+from typing import IO, Annotated, BinaryIO, cast
 
 import msgspec
 from msgspec import Meta
@@ -71,7 +71,7 @@ from node.errors import (
 from node.exchange.vault import Vault, check_vault_exists
 from node.replica.errors import StoreCorrupt
 from node.runtime.peer_monitor import TIMESTAMP_MAX_S
-from node.storage.leveldb import LevelStore
+from node.storage.leveldb import LedgerStore
 from node.storage.torn_write import truncate_torn_writes
 from node.system.files import (
     atomic_writer,
@@ -91,8 +91,8 @@ VERSION = 1
 FILES_BYTES_MAX = 16 * 1024 * 1024
 """Maximum total size of the configuration files. The vault's size is not limited."""
 
-NAME_BYTES_MAX = 16 * 1024
-"""Maximum size of a tar long-name header."""
+TAR_HEADER_BYTES_MAX = 32 * 1024
+"""Maximum bytes read to parse one member's tar headers, including `tarfile`'s read-ahead."""
 
 ATTEMPTS_MAX = 10
 """Maximum attempts to get a consistent copy of files that are being modified."""
@@ -250,9 +250,9 @@ def _read_config_files(config_path: Path) -> dict[str, bytes]:
                 remedy="Move that file to another directory, and update the configuration.",
             )
         if path.exists() or name not in optional:
-            inside = path.is_relative_to(config.base)
-            stored = path.relative_to(config.base) if inside else path
-            contents[stored.as_posix()] = _read_file(path)
+            is_inside = path.is_relative_to(config.base)
+            stored_path = path.relative_to(config.base) if is_inside else path
+            contents[stored_path.as_posix()] = _read_file(path)
     if sum(map(len, contents.values())) > FILES_BYTES_MAX:
         raise ConfigInvalid(
             f"the files that the configuration references exceed {FILES_BYTES_MAX} bytes: "
@@ -350,8 +350,8 @@ def _copy_files(vault: Path, copy: Path) -> None:
         shutil.copyfile(log, copy / log.name)
     _link_tables(vault, copy)
     delete_unreferenced_tables(copy)
-    oldest = read_live_files(copy).log_number
-    if oldest and not (copy / f"{oldest:06d}.log").exists():
+    oldest_log_number = read_live_files(copy).log_number
+    if oldest_log_number and not (copy / f"{oldest_log_number:06d}.log").exists():
         raise FileNotFoundError(f"{vault}: a log file was deleted during the copy")
 
 
@@ -368,7 +368,12 @@ def _link_tables(vault: Path, copy: Path) -> None:
 
 
 def _verify_vault(vault: Path, identity: Identity, *, is_copy: bool = False) -> None:
-    """Verify an unused vault by decrypting one entry. Raises StoreCorrupt or Unavailable."""
+    """Verify a vault that no process has open, by decrypting one entry.
+
+    Raises:
+        StoreCorrupt: The vault is corrupt, or the secret does not decrypt it.
+        Unavailable: Its files cannot be accessed.
+    """
     opened = Vault(vault, identity)
     try:
         opened.check_secret()
@@ -390,24 +395,24 @@ def read_backup(file: BinaryIO, key: RecoveryKey) -> Backup:
     Raises:
         BackupInvalid: It is truncated, damaged, too new or encrypted for another key.
     """
-    parts: dict[str, bytes] = {}
+    contents: dict[str, bytes] = {}
     vault_bytes = 0
     with closing(_iter_members(file, key)) as members:
-        for name, part in members:
+        for name, stream in members:
             if name.startswith(_VAULT_PREFIX):
-                while block := part.read(FILES_BYTES_MAX):
+                while block := stream.read(FILES_BYTES_MAX):
                     vault_bytes += len(block)
                 continue
-            parts[name] = part.read(FILES_BYTES_MAX)
+            contents[name] = stream.read(FILES_BYTES_MAX)
             if name == "backup.json":
-                manifest = _parse_manifest(parts[name])
+                manifest = _parse_manifest(contents[name])
     files = {
         name.removeprefix("files/").removeprefix("outside"): content
-        for name, content in parts.items()
+        for name, content in contents.items()
         if name.startswith(("files/", "outside/"))
     }
     try:
-        secret = bytes.fromhex(parts["secret.key"].decode("ascii"))
+        secret = bytes.fromhex(contents["secret.key"].decode("ascii"))
         if manifest.config not in files or "/" in manifest.config or len(secret) != 32:
             raise ValueError
     except (KeyError, ValueError, UnboundLocalError):
@@ -444,37 +449,43 @@ def _parse_manifest(content: bytes) -> _Manifest:
         raise BackupDamaged(_NOT_A_BACKUP) from None
 
 
-class _BoundedTarInfo(tarfile.TarInfo):
-    """A tar header that limits long names, which `tarfile` would read into memory in full.
+class _LimitedReader:
+    """Limits how much `tarfile` reads, because it loads extended headers of any size into memory.
 
-    `_proc_member` is the hook for subclasses that every header passes through, in all Python
-    versions.
+    Attributes:
+        remaining_bytes: How much more may be read. The caller resets it for each member.
     """
 
-    def _proc_member(self, archive: tarfile.TarFile) -> tarfile.TarInfo:
-        if not self.isreg() and self.size > NAME_BYTES_MAX:
+    def __init__(self, stream: IO[bytes]) -> None:
+        self._stream = stream
+        self.remaining_bytes = TAR_HEADER_BYTES_MAX
+
+    def read(self, size: int) -> bytes:
+        self.remaining_bytes -= size
+        if self.remaining_bytes < 0:
             raise BackupDamaged(_NOT_A_BACKUP)
-        member: tarfile.TarInfo = super()._proc_member(archive)  # type: ignore[misc]
-        return member
+        return self._stream.read(size)
 
 
 def _iter_members(file: BinaryIO, key: RecoveryKey) -> Generator[tuple[str, IO[bytes]], None, None]:
     """Yield the name and content of each archive member, then authenticate the rest of the file."""
     files_bytes = 0
     try:
-        with (
-            decrypt_stream(file, key.identity) as stream,
-            tarfile.open(fileobj=stream, mode="r|", tarinfo=_BoundedTarInfo) as archive,
-        ):
+        with ExitStack() as stack:
+            reader = _LimitedReader(stack.enter_context(decrypt_stream(file, key.identity)))
+            archive = stack.enter_context(
+                tarfile.open(fileobj=cast("IO[bytes]", reader), mode="r|")
+            )
             for member in archive:
-                part = archive.extractfile(member) if _is_expected_member(member) else None
-                if part is None:
+                reader.remaining_bytes = member.size + TAR_HEADER_BYTES_MAX
+                content = archive.extractfile(member) if _is_expected_member(member) else None
+                if content is None:
                     raise BackupDamaged(f"unexpected archive member {member.name[:100]!a}")
                 if not member.name.startswith(_VAULT_PREFIX):
                     files_bytes += member.size + tarfile.BLOCKSIZE
                     if files_bytes > FILES_BYTES_MAX + _OVERHEAD_BYTES_MAX:
                         raise BackupDamaged("its files exceed the size limit")
-                yield member.name, part
+                yield member.name, content
     except tarfile.TarError:
         raise BackupDamaged(_NOT_A_BACKUP) from None
 
@@ -603,7 +614,7 @@ def restore_vault(file: BinaryIO, key: RecoveryKey, config: Config) -> Backup:
     data = config.path(config.node.data)
     if (data / "CURRENT").exists():
         with suppress(StoreCorrupt):
-            LevelStore(data).close()  # fails if the node is running: it would not see the vault
+            LedgerStore(data).close()  # fails if the node is running: it would not see the vault
     backup = read_backup(file, key)
     keys, spool = config.path(config.node.keys), config.path(config.node.spool)
     secret, vault = keys / "secret.key", spool / "vault"
@@ -650,8 +661,8 @@ def _creating_paths(paths: Iterable[Path], directory: Path) -> Iterator[None]:
             undo.callback(_remove, path)
         yield
         try:
-            for top in filter(Path.exists, roots):
-                for path in (top, *top.rglob("*")):
+            for root in filter(Path.exists, roots):
+                for path in (root, *root.rglob("*")):
                     copy_owner(path, like=directory)
         except OSError as error:
             raise unavailable(error) from None
@@ -695,10 +706,10 @@ def _extract_vault(file: BinaryIO, key: RecoveryKey, spool: Path) -> None:
     make_private_directory(directory)
     try:
         with closing(_iter_members(file, key)) as members:
-            for name, part in members:
+            for name, stream in members:
                 if name.startswith(_VAULT_PREFIX):
                     with atomic_writer(directory / Path(name).name, mode=0o600) as target:
-                        shutil.copyfileobj(part, target)
+                        shutil.copyfileobj(stream, target)
     except OSError as error:
         raise unavailable(error, directory) from None
 

@@ -41,12 +41,12 @@ from node.credentials.tokens import PREFIX
 from node.errors import ConfigInvalid, Unavailable
 from node.replica import ports
 from node.roles import ROLES
-from node.server.http_server import AppServer
+from node.server.http_server import HttpServer
 from node.server.main import bind_http_socket
 from node.server.reload import hot_reload
 from node.server.wiring import run_node
 from node.system.files import write_atomically
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 YEAR_MS = 365 * 86_400_000
 
@@ -79,8 +79,8 @@ async def run_dev(directory: Path | None, *, http_listen: str) -> None:
         Unavailable: A port is in use.
     """
     addresses = _http_addresses(http_listen)
-    with ExitStack() as bound, tempfile.TemporaryDirectory(prefix="concordat-dev-") as temporary:
-        listeners = [bound.enter_context(_bind(address)) for address in addresses]
+    with ExitStack() as sockets, tempfile.TemporaryDirectory(prefix="concordat-dev-") as temporary:
+        listeners = [sockets.enter_context(_bind(address)) for address in addresses]
         base = directory or Path(temporary)
         if not (base / DEPARTMENTS[0]).exists():
             _create_consortium(base, DEPARTMENTS, http_listen)
@@ -109,7 +109,7 @@ async def run_dev(directory: Path | None, *, http_listen: str) -> None:
             servers = []
             for department, listener in zip(departments, listeners, strict=True):
                 listener.listen()  # queues connections until the server starts
-                servers.append(AppServer(department, listener))
+                servers.append(HttpServer(department, listener))
             _print_instructions(
                 base.resolve(), dict(zip(DEPARTMENTS, addresses, strict=True)), grant_id
             )
@@ -120,7 +120,7 @@ async def run_dev(directory: Path | None, *, http_listen: str) -> None:
                     department.node.events.stop()
 
 
-async def _wait_for_leader(departments: Sequence[Department]) -> None:
+async def _wait_for_leader(departments: Sequence[DepartmentContext]) -> None:
     """Wait for a leader. After a restart, no write has been made that would have waited for one."""
     with suppress(TimeoutError):
         async with asyncio.timeout(30):
@@ -176,14 +176,17 @@ def _has_terminal() -> bool:
 
 def _add_sample_rows(base: Path) -> None:
     """Add deterministic sample rows: more residents, and the tax office's companies."""
-    first, last = ("Dora", "Emil", "Fay", "Gus", "Hana"), ("Sample", "Specimen", "Test", "Mock")
+    first_names, last_names = (
+        ("Dora", "Emil", "Fay", "Gus", "Hana"),
+        ("Sample", "Specimen", "Test", "Mock"),
+    )
     with closing(sqlite3.connect(base / DEPARTMENTS[0] / "residents.db")) as database, database:
         database.executemany(
             "INSERT INTO residents VALUES (?, ?, ?, ?)",
             [
                 (
                     f"SYN-{number:04}",
-                    f"{first[number % 5]} {last[number % 4]}",
+                    f"{first_names[number % 5]} {last_names[number % 4]}",
                     f"{1940 + number % 70}-{1 + number % 12:02}-{1 + number % 28:02}",
                     number % 7 > 0,
                 )
@@ -207,7 +210,7 @@ def _add_sample_rows(base: Path) -> None:
 
 
 async def _publish_policy_and_companies(
-    registry: Department, _: Department, tax_office: Department
+    registry: DepartmentContext, _: DepartmentContext, tax_office: DepartmentContext
 ) -> None:
     """Publish the registry's auto-approval policy and the tax office's dataset."""
     await _submit(
@@ -284,7 +287,7 @@ def _create_consortium(
         )
 
 
-async def _set_up_sample_grant(departments: list[Department]) -> str:
+async def _set_up_sample_grant(departments: list[DepartmentContext]) -> str:
     """Publish the residents dataset, and return the id of a valid grant for it.
 
     The grant from the previous run is reused if it is still valid.
@@ -324,17 +327,17 @@ async def _set_up_sample_grant(departments: list[Department]) -> str:
     return grant_id.hex()
 
 
-def _find_valid_grant(desk: Department, request: GrantRequest) -> bytes | None:
+def _find_valid_grant(desk: DepartmentContext, request: GrantRequest) -> bytes | None:
     """Return the id of the service desk's valid grant for the same data, or None."""
     view, now_ms = desk.node.view(), desk.node.ledger_clock.now_ms()
     prefix = store_keys.STATE_VALUE + b"grant/"
     for _, value in view.reader.scan(prefix, prefix + b"\xff"):
         grant = parse_grant(value)
-        if grant.consumer == desk.node.department and _request_scope(
-            grant.request
-        ) == _request_scope(request):
+        has_same_scope = _request_scope(grant.request) == _request_scope(request)
+        if grant.consumer == desk.node.department and has_same_scope:
             refusal = check_grant_valid(view, grant, time_ms=now_ms)
-            if refusal is None or refusal.code == "dataset-withdrawn":  # a new request would fail
+            # If the dataset was withdrawn, a new request would be refused too.
+            if refusal is None or refusal.code == "dataset-withdrawn":
                 return grant.grant_id
     return None
 
@@ -344,7 +347,7 @@ def _request_scope(request: GrantRequest) -> tuple[object, ...]:
 
 
 async def _submit(
-    department: Department,
+    department: DepartmentContext,
     kind: str,
     body: Format,
     idempotency_key: str | None,
@@ -352,9 +355,9 @@ async def _submit(
     document: bytes | None = None,
 ) -> bytes:
     """Submit a record and return its id. The idempotency key also applies across restarts."""
-    draft = UnsignedRecord(kind=kind, body=body, actor="developer", document=document)
+    unsigned = UnsignedRecord(kind=kind, body=body, actor="developer", document=document)
     record = department.signer.build(
-        draft, idempotency=None if idempotency_key is None else ("developer", idempotency_key)
+        unsigned, idempotency=None if idempotency_key is None else ("developer", idempotency_key)
     )
     outcome = await department.node.submit(record.to_bytes(), wait="certified", timeout_s=30.0)
     if not isinstance(outcome, ports.Accepted):
@@ -388,27 +391,27 @@ def _write_tokens(directory: Path) -> None:
 def _print_instructions(base: Path, addresses: dict[str, str], grant_id: str) -> None:
     """Print the URLs, the tokens and example commands."""
     urls = {name: f"http://{address}" for name, address in addresses.items()}
-    desk, app_token = urls["service-desk"], _dev_token("service-desk", "app")
+    desk_url, app_token = urls["service-desk"], _dev_token("service-desk", "app")
     scripts = sysconfig.get_path("scripts")
     program = shlex.quote(str(Path(scripts) / "concordat"))
     genesis = shlex.quote(str(base / "service-desk" / "genesis.json"))
-    steward = _dev_token("tax-office", "steward")
-    click.echo(f"open {urls['tax-office']}/console in a browser, and sign in with {steward}")
-    click.echo(f"ready {desk}")
+    steward_token = _dev_token("tax-office", "steward")
+    click.echo(f"open {urls['tax-office']}/console in a browser, and sign in with {steward_token}")
+    click.echo(f"ready {desk_url}")
     click.echo(f"grant {grant_id} (the service desk may read registry/residents)")
     click.echo("\nfor an application of the service desk:")
-    click.echo(f"  export URL={desk} TOKEN={app_token}")
+    click.echo(f"  export URL={desk_url} TOKEN={app_token}")
     click.echo(f"  export GRANT={grant_id}")
     click.echo(f"  export GENESIS={genesis}")
     click.echo(f"\nyour own data: edit {base}/DEPARTMENT/node.toml, then: kill -HUP {os.getpid()}")
     click.echo("\ndepartments and their tokens, which stay the same across restarts:")
     for name, url in urls.items():
         click.echo(f"  {name:13} {url}  {_dev_token(name, 'steward')}")
-    others = ", ".join(role for role in ROLES if role != "steward")
-    click.echo(f"  for another role, replace steward with one of: {others}")
+    other_roles = ", ".join(role for role in ROLES if role != "steward")
+    click.echo(f"  for another role, replace steward with one of: {other_roles}")
     click.echo("\nfor short commands as the tax office's steward:")
     click.echo(f'  export PATH={shlex.quote(scripts)}:"$PATH"')
-    click.echo(f"  export CONCORDAT_URL={urls['tax-office']} CONCORDAT_TOKEN={steward}")
+    click.echo(f"  export CONCORDAT_URL={urls['tax-office']} CONCORDAT_TOKEN={steward_token}")
     purpose = "--purpose dpv:ResearchAndDevelopment"
     justification = f"{purpose} --legal-basis dpv:Consent"
 
@@ -423,9 +426,9 @@ def _print_instructions(base: Path, addresses: dict[str, str], grant_id: str) ->
         "query": {"where": {"id_number": "SYN-0001"}},
     }
     examples = {
-        "get data under the grant": f"curl -s {desk}/v1/exchanges -H 'Authorization: Bearer "
+        "get data under the grant": f"curl -s {desk_url}/v1/exchanges -H 'Authorization: Bearer "
         f"{app_token}' \\\n    -H 'Content-Type: application/json' -d '{json.dumps(body)}'",
-        "verify the whole ledger, as an auditor": f"{program} audit verify {desk} --genesis "
+        "verify the whole ledger, as an auditor": f"{program} audit verify {desk_url} --genesis "
         f"{genesis} --token {_dev_token('service-desk', 'auditor')}",
         "use another purpose: denied, and logged on the ledger": command(
             f"exchange get {grant_id[:16]} --purpose dpv:Marketing --case A-2 --where "

@@ -15,7 +15,7 @@ from pathlib import Path
 from shutil import rmtree
 
 from audit.evidence.forks import KeyValueReader
-from audit.sources.open import open_ledger
+from audit.sources.loader import open_ledger
 from audit.verify.segment_reader import verify_segments
 from audit.verify.segments import parse_verified_leaves
 from audit.verify.verifier import SourceUnreadable
@@ -44,7 +44,7 @@ from node.replica.nonce_filter import NonceFilter
 from node.replica.rollback_guard import ReplicaStatus
 from node.replica.settings import ReplicaSettings
 from node.replica.write_buffer import WriteBuffer
-from node.storage.leveldb import LevelStore, StateView
+from node.storage.leveldb import LedgerStore, StateView
 from node.system.files import sync_directory, write_atomically
 
 _SETTINGS = ReplicaSettings()
@@ -69,7 +69,7 @@ def draft_genesis(config: Config, *, suspended: Sequence[str]) -> GenesisFile:
         )
     predecessor = load_genesis(config.path(config.node.genesis))
     data = config.path(config.node.data)
-    with closing(LevelStore(data)) as store:
+    with closing(LedgerStore(data)) as store:
         certificate = newest_certificate(store)
         if certificate is None or certificate.ledger_id != predecessor.ledger_id:
             raise ConfigInvalid(
@@ -93,8 +93,9 @@ def draft_genesis(config: Config, *, suspended: Sequence[str]) -> GenesisFile:
 def choose_voters(
     view: View, old_voters: Sequence[NodeId], suspended: Sequence[str]
 ) -> list[NodeId]:
-    """Choose as many voters as old_voters: surviving voters first, then each department's first
-    node.
+    """Choose as many voters as the old ledger had.
+
+    Surviving voters come first, then each department's first node, then its further nodes.
 
     Raises:
         ConfigInvalid: A name in `suspended` is not an active department.
@@ -105,12 +106,12 @@ def choose_voters(
             raise ConfigInvalid(
                 f"{name} is not an active department", remedy=f"Choose from: {', '.join(active)}."
             )
-    owners = [get_member(view, name) for name in active if name not in suspended]
+    members = [get_member(view, name) for name in active if name not in suspended]
     candidates = [
         (node_id not in old_voters, index, node_id)
-        for owner in owners
-        if owner is not None
-        for index, node_id in enumerate(owner.nodes)
+        for member in members
+        if member is not None
+        for index, node_id in enumerate(member.nodes)
     ]
     return [node_id for _, _, node_id in sorted(candidates)[: len(old_voters)]]
 
@@ -140,7 +141,7 @@ def sign(config: Config, file: GenesisFile) -> GenesisFile:
     """
     data = config.path(config.node.data)
     if data.exists():
-        with closing(LevelStore(data)) as store:
+        with closing(LedgerStore(data)) as store:
             newest = newest_certificate(store)
         if newest is not None and newest.height > file.genesis.height:
             raise ConfigInvalid(
@@ -158,7 +159,7 @@ def save_signed(path: Path, file: GenesisFile) -> GenesisFile:
     """Write a signed genesis, keeping the signatures of any copy at `path`, and return it.
 
     Raises:
-        SignedAnother: The department has already signed a different genesis.
+        ConflictingGenesis: The department has already signed a different genesis.
     """
     if path.exists():
         file = file.merged_with_stored(parse_genesis_file(path.read_bytes()), str(path))
@@ -209,7 +210,7 @@ def migrate(
         )
     data = config.path(config.node.data)
     configs = [
-        *(load_hosted_config(config, suffix) for suffix in config.hosted_departments),
+        *(load_hosted_config(config, name) for name in config.hosted_departments),
         config,
     ]
     staging, suffix = _staging_path(data), f"before-{genesis.ledger_id.hex()[:16]}"
@@ -225,7 +226,7 @@ def migrate(
             elif not data.exists():
                 raise _predecessor_error("it is not on this machine")
             else:
-                with closing(LevelStore(data)) as store:
+                with closing(LedgerStore(data)) as store:
                     _build_successor_store(staging, store, genesis)
         if _may_have_dropped_blocks(data, genesis):
             for department_config in configs:
@@ -250,7 +251,7 @@ def enrol_again(config: Config, genesis: GenesisFile) -> tuple[str, EnrolmentFil
         propose.
     """
     identity = load_identity(config.path(config.node.keys))
-    with closing(LevelStore(config.path(config.node.data))) as store:
+    with closing(LedgerStore(config.path(config.node.data))) as store:
         view = StateView(store)
         is_known = get_node(view, identity.node_id) is not None
         if is_known or get_member(view, config.node.department) is None:
@@ -285,7 +286,7 @@ def _may_have_dropped_blocks(data: Path, genesis: GenesisFile) -> bool:
     """Return whether the old store is missing, has no certificate, or extends past the genesis."""
     if not data.exists():
         return True
-    with closing(LevelStore(data)) as store:
+    with closing(LedgerStore(data)) as store:
         newest = newest_certificate(store)
     return newest is None or newest.height > genesis.genesis.height
 
@@ -304,10 +305,10 @@ def _retire_store(data: Path, suffix: str) -> tuple[Path, ...]:
     """Mark the old store so that it can never rejoin the old ledger, and move it aside."""
     if not data.exists():
         return ()
-    with closing(LevelStore(data)) as store:
+    with closing(LedgerStore(data)) as store:
         puts = {store_keys.KEY_DISABLED_MARK: ReplicaStatus.SUPERSEDED.value.encode("ascii")}
-        mark = ports.Watermark(store.batch_number + 1, 0, None, 0)
-        store.write(ports.Batch(store.batch_number + 1, puts, (), mark))
+        watermark = ports.Watermark(store.batch_number + 1, 0, None, 0)
+        store.write(ports.Batch(store.batch_number + 1, puts, (), watermark))
     return move_aside(data, suffix)
 
 
@@ -331,7 +332,7 @@ def _contains_ledger(directory: Path, genesis: GenesisFile) -> bool:
     """Return whether the store in `directory` belongs to the ledger of `genesis`."""
     if not directory.exists():
         return False
-    with closing(LevelStore(directory)) as store:
+    with closing(LedgerStore(directory)) as store:
         return store.get(store_keys.GENESIS_MARK) == genesis.genesis_bytes
 
 
@@ -344,7 +345,7 @@ class _Replayer:
     def __init__(self, directory: Path, source: KeyValueReader) -> None:
         self._directory = directory
         self._source = source
-        self.store = LevelStore(directory)
+        self.store = LedgerStore(directory)
 
     def start_successor(self, genesis: GenesisFile) -> None:
         """Replay the predecessor, then initialize the successor ledger. Raises LedgerError."""
@@ -365,7 +366,7 @@ class _Replayer:
         if chain is None or chain.tip.height > end.height:
             self.store.close()
             rmtree(self._directory)
-            self.store = LevelStore(self._directory)
+            self.store = LedgerStore(self._directory)
             if genesis.predecessor is not None:
                 self.start_successor(genesis)
             chain = self._open(genesis)
@@ -377,12 +378,12 @@ class _Replayer:
         self._flush()
         return chain
 
-    def _replay_blocks(self, chain: Chain, last: int) -> None:
+    def _replay_blocks(self, chain: Chain, last_height: int) -> None:
         """Execute the source's blocks from the chain's tip up to height `last`."""
         records: list[Candidate] = []
-        with LocalWorkerPool() as cores:
+        with LocalWorkerPool() as workers:
             for segment, verified in verify_segments(
-                self._source, cores, first=chain.tip.tree_size
+                self._source, workers, first=chain.tip.tree_size
             ):
                 for leaf in parse_verified_leaves(segment, verified):
                     if leaf.finding is not None or leaf.parsed is None:
@@ -393,7 +394,7 @@ class _Replayer:
                         )
                         continue
                     self._execute(chain, leaf.parsed, leaf.data, records)
-                    if chain.tip.height == last:
+                    if chain.tip.height == last_height:
                         return
                     records = []
 

@@ -7,6 +7,7 @@ an operator can validate a change before the node loads it.
 
 import asyncio
 import contextlib
+import math
 import ssl
 import threading
 import time
@@ -32,7 +33,7 @@ from node.peers.frames import abort
 from node.replica.errors import NodeError
 from node.runtime.peer_monitor import PeerClocks
 from node.server.source_monitor import check_source, published_fields
-from node.sources.base import Sources
+from node.sources.base import SourceRegistry
 from node.sources.config import load_sources
 from node.tasks.health import HEALTH_METHOD, HealthResponse
 from node.tasks.health_checks import (
@@ -96,7 +97,7 @@ def format_report(checks: Sequence[HealthCheck], *, width: int = 0) -> str:
     failed = sum(check.state == "failed" for check in checks)
     lines = [f"NOT HEALTHY: {failed} of {len(checks)} checks failed" if failed else "healthy", ""]
 
-    def add(state: str, name: str, text: str) -> None:
+    def add_line(state: str, name: str, text: str) -> None:
         text = "".join(char if char.isprintable() else " " for char in text)  # untrusted input
         prefix = f"{state:8} {name:14} "
         if width > 2 * len(prefix):
@@ -110,9 +111,11 @@ def format_report(checks: Sequence[HealthCheck], *, width: int = 0) -> str:
         return -STATES.index(check.state), check.name not in _ROOT_CAUSES
 
     for check in sorted(checks, key=sort_key):
-        add(check.state.upper() if check.state == "failed" else check.state, check.name, check.text)
+        add_line(
+            check.state.upper() if check.state == "failed" else check.state, check.name, check.text
+        )
         if check.remedy:
-            add("", "what to do:", check.remedy)
+            add_line("", "what to do:", check.remedy)
     return "\n".join(lines)
 
 
@@ -173,7 +176,7 @@ async def _check_running_node(config: Config) -> list[HealthCheck]:
     response = await probe.request(config.rpc.listen, own_key, HealthResponse, method=HEALTH_METHOD)
     if isinstance(response, HealthResponse):
         return [await _check_http(config), *response.checks]
-    address = _check_peer_address(config, genesis, identity.node_id)
+    address_checks = _check_peer_address(config, genesis, identity.node_id)
     if response is _NO_RESPONSE:
         node = HealthCheck("node", "failed", "it is running but does not respond", _RESTART_REMEDY)
     elif response is KEY_MISMATCH:
@@ -181,7 +184,7 @@ async def _check_running_node(config: Config) -> list[HealthCheck]:
         node = HealthCheck("node", "failed", text, _OTHER_KEY_REMEDY)
     else:
         node = HealthCheck("node", "failed", "it is not running", _START_REMEDY)
-    return [node, *address, *await _check_peers(config, probe, identity.node_id)]
+    return [node, *address_checks, *await _check_peers(config, probe, identity.node_id)]
 
 
 async def _check_http(config: Config) -> HealthCheck:
@@ -197,10 +200,10 @@ async def _check_http(config: Config) -> HealthCheck:
             reader, writer = await asyncio.open_connection(host, port, ssl=context)
             try:
                 writer.write(b"GET /healthz HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n")
-                line = await reader.readline()
+                status_line = await reader.readline()
             finally:
                 abort(writer)
-        if line.startswith(b"HTTP/1.1 200"):
+        if status_line.startswith(b"HTTP/1.1 200"):
             return HealthCheck("node", "ok", f"it is running, and serves HTTP at {url}")
     remedy = (
         "If http.listen or http.tls_certificate has changed since the node started, restart it. "
@@ -229,12 +232,12 @@ def _check_peer_address(config: Config, genesis: GenesisFile, node_id: NodeId) -
 async def _check_peers(config: Config, probe: PeerProbe, own_id: NodeId) -> list[HealthCheck]:
     """Probe the other members to check connectivity and clock skew."""
     members = await asyncio.to_thread(_load_members, config, probe.genesis)
-    nodes = {member.node_id for member in members}
+    node_ids = {member.node_id for member in members}
     others = [  # skip the department's old node while its replacement awaits admission
         member
         for member in members
         if member.node_id != own_id
-        and (own_id in nodes or member.department != config.node.department)
+        and (own_id in node_ids or member.department != config.node.department)
     ]
     tolerance_ms = config.rpc.clock_tolerance_ms
     clocks = PeerClocks(tolerance_ms=tolerance_ms)
@@ -312,8 +315,8 @@ def _check_all_sources(config: Config, hosted_configs: Sequence[Config]) -> list
     return checks
 
 
-def _source_failures(
-    sources: Sources, published: Mapping[str, tuple[SourceField, ...]]
+def _iter_source_failures(
+    sources: SourceRegistry, published: Mapping[str, tuple[SourceField, ...]]
 ) -> Iterator[HealthCheck]:
     """Check the sources in parallel, and yield a failed check for each error or timeout."""
     pending = iter(list(sources))
@@ -329,7 +332,7 @@ def _source_failures(
 
     # Daemon threads, not an executor, so that a hung source cannot block the command's exit.
     threads = [threading.Thread(target=worker, daemon=True) for _ in range(SOURCE_THREADS)]
-    rounds = -(-len(sources.datasets) // SOURCE_THREADS)
+    rounds = math.ceil(len(sources.datasets) / SOURCE_THREADS)
     deadline_s = time.monotonic() + SOURCE_TIMEOUT_S * rounds
     for thread in threads:
         thread.start()
@@ -370,12 +373,12 @@ def _check_sources(config: Config, node_config: Config) -> list[HealthCheck]:
         skip_reason = (
             "only connected; run `concordat-node doctor` for the host, which has the ledger"
         )
-    failures = list(_source_failures(sources, published))
+    failures = list(_iter_source_failures(sources, published))
     sources.close()
     if failures:
         return failures
     sampled = [name for name in names if published.get(name)]
     messages = [f"a sample matches {format_names(sampled)}"] if sampled else []
-    if others := [name for name in names if name not in sampled]:
-        messages.append(f"{skip_reason}: {format_names(others)}")
+    if skipped := [name for name in names if name not in sampled]:
+        messages.append(f"{skip_reason}: {format_names(skipped)}")
     return [HealthCheck("sources", "ok", "; ".join(messages))]

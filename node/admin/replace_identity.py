@@ -43,7 +43,7 @@ from node.errors import (
 )
 from node.exchange.vault import MARKER_FILE
 from node.replica.errors import StoreCorrupt
-from node.storage.leveldb import LevelStore, StateView, check_store, check_store_exists
+from node.storage.leveldb import LedgerStore, StateView, check_store, check_store_exists
 from node.storage.watermark import WatermarkFile
 from node.system.files import sync_directory, write_atomically
 
@@ -101,12 +101,12 @@ def replace_identity(
     if address is None:
         raise ConfigInvalid("this node's address is unknown", remedy="Pass --rpc-address.")
     check_host_port("--rpc-address", address)
-    text = config.file.read_bytes()
-    changed = update_rpc_address(config, text, old_address=old_address, address=address)
+    old_toml = config.file.read_bytes()
+    new_toml = update_rpc_address(config, old_toml, old_address=old_address, address=address)
     if recovery is not None:
         with suppress(ConfigInvalid):
-            decoded = changed.decode("utf-8")
-            changed = _set_toml_string(
+            decoded = new_toml.decode("utf-8")
+            new_toml = _set_toml_string(
                 decoded, "node", "backup_recipient", recovery.recipient
             ).encode("utf-8")
     proposal = _proposal_from_store(config, genesis, node_id)
@@ -128,9 +128,9 @@ def replace_identity(
         rpc_address=address,
         recovery=recovery,
     )
-    if changed != text:
+    if new_toml != old_toml:
         file = config.file.resolve()  # preserves a symlink
-        write_atomically(file, changed, mode=file.stat().st_mode & 0o777)
+        write_atomically(file, new_toml, mode=file.stat().st_mode & 0o777)
     write_atomically(path, enrolment.to_json())
     set_aside += move_aside(keys, suffix)
     _new_keys_path(keys).rename(keys)
@@ -141,7 +141,7 @@ def _proposal_from_store(config: Config, genesis: GenesisFile, node_id: bytes | 
     """Build the proposal from the local ledger, or from the genesis if the store is unusable."""
     data = config.path(config.node.data)
     if data.exists():
-        with suppress(StoreCorrupt), closing(LevelStore(data)) as store:
+        with suppress(StoreCorrupt), closing(LedgerStore(data)) as store:
             if store.get(store_keys.GENESIS_MARK) == genesis.genesis_bytes:
                 return admission_proposal(config, StateView(store), node_id)
     return admission_proposal(config, genesis_state(genesis.genesis), node_id)
@@ -177,7 +177,7 @@ def _load_old_identity(keys: Path, data: Path, *, force: bool) -> Identity | Non
             raise
         if data.exists():
             with suppress(StoreCorrupt):
-                LevelStore(data).close()  # fails if the node is running
+                LedgerStore(data).close()  # fails if the node is running
         return None
     _check_replaceable(keys, data, force=force)
     return old
@@ -230,9 +230,9 @@ def find_title_and_address(
             return enrolled.title, next((node.rpc_address for node in enrolled.nodes), None)
     for entry in genesis.departments:
         if entry.department == name:
-            only = node_id is None and len(entry.nodes) == 1
+            is_only_node = node_id is None and len(entry.nodes) == 1
             addresses = (
-                node.rpc_address for node in entry.nodes if only or node.node_id == node_id
+                node.rpc_address for node in entry.nodes if is_only_node or node.node_id == node_id
             )
             return entry.title, next(addresses, None)
     raise ConfigInvalid(
@@ -321,13 +321,13 @@ def _check_replaceable(keys: Path, data: Path, *, force: bool) -> None:
         IdentityStillUsable: Both the key and the store are usable.
     """
     with closing(WatermarkFile(keys / "watermark")) as watermark:
-        mark = watermark.read()
+        stored_watermark = watermark.read()
     may_replace = force or read_disabled_marker(keys) is not None
     try:
         check_store_exists(data, keys=keys)
         if data.exists():
-            with closing(LevelStore(data)) as store:
-                check_store(mark, store)
+            with closing(LedgerStore(data)) as store:
+                check_store(stored_watermark, store)
     except (StoreCorrupt, StoreBehind):
         return
     except StoreMissing:

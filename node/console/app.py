@@ -45,7 +45,7 @@ from node.errors import StatsNotReady, Unavailable
 from node.http.pagination import open_snapshot
 from node.http.problems import PROBLEMS, Problem
 from node.storage.leveldb import StateView
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 PACKAGE_DIR = Path(__file__).parent
 
@@ -82,13 +82,13 @@ log = structlog.get_logger("concordat")
 Result = TypeVar("Result")
 
 COOKIE_BYTES_MAX = 4_096
-"""Largest cookie that browsers are required to store (RFC 6265 §6.1)."""
+"""Size of the largest cookie that browsers are required to store (RFC 6265 §6.1)."""
 
 
 class Console:
     """The ASGI application that serves the pages. `node.http.admission` dispatches to it."""
 
-    def __init__(self, department: Department) -> None:
+    def __init__(self, department: DepartmentContext) -> None:
         """Load templates, translations and static files. Takes a fraction of a second."""
         self._department = department
         config = department.node.config
@@ -175,8 +175,14 @@ class Console:
         preferred = request.query_params.get("lang") or request.cookies.get(LANGUAGE_COOKIE)
         tag = negotiate_language(preferred, request.headers.get("accept-language", ""))
         translator = self._translators[tag]
-        indexes = self._pseudonyms, self._open_grants, self._inquiries
-        ctx = PageContext(request, self._department, translator, *indexes)
+        ctx = PageContext(
+            request,
+            self._department,
+            translator,
+            self._pseudonyms,
+            self._open_grants,
+            self._inquiries,
+        )
         ctx.is_halted = self._department.health.not_ready_reason() is not None
         session: Session | None = request.scope.get("state", {}).get("session")
         if session is not None and not is_my_data_request(request):
@@ -226,14 +232,15 @@ class Console:
             csrf.check_origin(ctx.request)
             content_type = ctx.request.headers.get("content-type", "").lower()
             if "multipart" in content_type:
-                # No page sends multipart forms, and a client could select any Python codec.
+                # No page sends multipart forms, and parsing one lets the client pick any Python
+                # codec.
                 raise Problem("invalid-request", "")
             body = await ctx.request.body() if content_type.startswith(FORM_MEDIA_TYPE) else b""
             ctx.form = await self.run_in_thread(ctx, _parse_form, body)
             ctx.submitted = True
         headers: tuple[tuple[str, str], ...] = ()
         if page.roles != PUBLIC:
-            if "secret" in ctx.form:
+            if "secret" in ctx.form:  # the sign-in form posts to the URL of the requested page
                 session = await self.authenticator.sign_in_with_token(ctx)
                 if session is None:
                     return login.render_sign_in(ctx, invalid_token=True)
@@ -249,7 +256,7 @@ class Console:
             # A form with an earlier session's CSRF token is redisplayed with its input.
             ctx.submitted = ctx.submitted and csrf.has_valid_token(ctx.form, ctx.csrf_token)
             ctx.form = login.strip_reserved_fields(ctx.form)
-            if headers and not ctx.form:
+            if headers and not ctx.form:  # just signed in, with no input to redisplay
                 url = ctx.request.url.path + (f"?{ctx.request.url.query}" if ctx.query else "")
                 return PageResponse(location=url, status=303, headers=headers)
             if ctx.token.role not in page.roles:
@@ -326,7 +333,7 @@ class Console:
             "has_oidc": self.authenticator.provider is not None,
             "current_path": next((page.path for page in ctx.menu if _is_under_page(ctx, page)), ""),
             "now_ms": local_node.clock.now_ms(),
-            "own_department": ctx.department.signer.department,
+            "own_department": ctx.department.name,
             "department": department_title,
             "departments": lambda names: ctx._(", ").join(map(department_title, names)),
             "consortium": local_node.genesis.genesis.title,
@@ -378,13 +385,13 @@ class Console:
             label=translator.format_label,
             last_day=translator.format_last_day,
             limits=translator.format_limits,
-            meaning=_meaning,
+            meaning=_problem_title,
             message=translator.format_message,
             month=translator.format_month,
             nest_quotes=nest_quotes,
             number=translator.format_number,
             quoted=translator.quote,
-            remedy=_remedy,
+            remedy=_problem_remedy,
             term=translator.format_term,
             time=translator.format_time,
             weekday=translator.format_weekday,
@@ -415,12 +422,13 @@ def is_my_data_request(request: Request) -> bool:
 def _page_query(ctx: PageContext) -> list[tuple[str, str]]:
     """Return the query parameters, without those that the console itself handles."""
     items = ctx.request.query_params.multi_items()
-    return [item for item in items if item[0] not in ("lang", post_redirect.QUERY_PARAMETER)]
+    reserved = ("lang", post_redirect.QUERY_PARAMETER)
+    return [(name, value) for name, value in items if name not in reserved]
 
 
 def _parse_form(raw: bytes) -> FormData:
     """Parse a URL-encoded form (WHATWG URL §5.2). Blocks. Raises Problem if it is invalid."""
-    if re.search(rb"%(?![0-9A-Fa-f]{2})", raw):  # 1 MB of these takes a second to decode
+    if re.search(rb"%(?![0-9A-Fa-f]{2})", raw):  # malformed escapes: 1 MB takes a second to decode
         raise Problem("invalid-request", "a percent sign in a form must be encoded as %25")
     try:
         fields = parse_qsl(
@@ -445,11 +453,11 @@ def _is_under_page(ctx: PageContext, page: WebPage) -> bool:
     return path == page.path or path.startswith(page.path + "/")
 
 
-def _meaning(problem: Problem) -> str:
+def _problem_title(problem: Problem) -> str:
     return str(problem.content()["title"])
 
 
-def _remedy(problem: Problem) -> str:
+def _problem_remedy(problem: Problem) -> str:
     return str(problem.content()["remedy"])
 
 

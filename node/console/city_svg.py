@@ -18,17 +18,22 @@ from typing import Literal
 from markupsafe import Markup, escape
 
 COLUMNS_DEPARTMENTS_MAX = 12
-"""Most departments that the two-column layout shows."""
+"""Maximum number of departments that the two-column layout shows."""
 
 COLUMNS_LINES_MAX = 40
-"""Most lines in the two-column layout. More are merged per pair, and then the hub layout is used.
+"""Maximum number of lines in the two-column layout.
+
+More are merged per pair, and then the hub layout is used.
 """
 
 HUB_PROVIDERS_MAX = 14
-"""Most providers that the hub layout shows individually. The rest are merged into one entry."""
+"""Maximum number of providers that the hub layout shows individually.
+
+The rest are merged into one entry.
+"""
 
 HUB_DOTTED_MAX = 60
-"""Most lines with animated dots in the hub layout."""
+"""Maximum number of lines with animated dots in the hub layout."""
 
 DOT_SPEED_PX_PER_S = 30
 """Speed of the dots."""

@@ -25,8 +25,8 @@ def check_origin(request: Request) -> None:
         Problem: `Sec-Fetch-Site` is not "same-origin", or is absent and `Origin` is not this host.
     """
     site = request.headers.get("sec-fetch-site")
-    host = request.headers.get("origin", "").partition("://")[2]
-    if site != "same-origin" and (site is not None or host != request.headers.get("host")):
+    origin_host = request.headers.get("origin", "").partition("://")[2]
+    if site != "same-origin" and (site is not None or origin_host != request.headers.get("host")):
         raise Problem("invalid-request", LocalizedText("this form was submitted from another site"))
 
 

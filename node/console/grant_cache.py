@@ -23,7 +23,7 @@ INCREMENTAL_LEAVES_MAX = 50_000
 """Number of new leaves above which a full rescan is faster than an incremental update."""
 
 READ_MAX = 1_000
-"""Most grants loaded for one page.
+"""Maximum number of grants loaded for one page.
 
 The limit is divided fairly among consumers, so that none can crowd out the others or slow the page.
 """
@@ -44,7 +44,8 @@ class _Summary(NamedTuple):
     """
 
     consumer: str
-    dataset: tuple[str, str]
+    provider: str
+    dataset: str
     departments: frozenset[str]
     awaits_action: bool
     is_approved: bool
@@ -53,7 +54,7 @@ class _Summary(NamedTuple):
 
 
 class GrantCache:
-    """Index of a ledger's open grants. Methods block and are thread-safe."""
+    """Index of a ledger's open grants: active or awaiting action. Blocking and thread-safe."""
 
     def __init__(self) -> None:
         """Create an empty index, which the first lookup fills."""
@@ -86,8 +87,7 @@ class GrantCache:
             view,
             now_ms,
             lambda summary: (
-                summary.is_approved
-                and (summary.consumer, summary.dataset[0]) == (consumer, provider)
+                summary.is_approved and (summary.consumer, summary.provider) == (consumer, provider)
             ),
         )
 
@@ -98,7 +98,9 @@ class GrantCache:
         return self._select(
             view,
             now_ms,
-            lambda summary: summary.is_approved and summary.dataset == (provider, name),
+            lambda summary: (
+                summary.is_approved and (summary.provider, summary.dataset) == (provider, name)
+            ),
         )
 
     def _select(
@@ -124,11 +126,11 @@ class GrantCache:
 
     def _refresh(self, view: StateView) -> None:
         """Update the index from the blocks added since the last call."""
-        mark = view.reader.get(store_keys.TIP_MARK)
-        tree_size = 0 if mark is None else parse_tip(mark).tree_size
+        encoded_tip = view.reader.get(store_keys.TIP_MARK)
+        tree_size = 0 if encoded_tip is None else parse_tip(encoded_tip).tree_size
         if self._tree_size is None or tree_size - self._tree_size > INCREMENTAL_LEAVES_MAX:
             self._summaries = {}
-            for _, value in view.reader.scan(_PREFIX, _PREFIX[:-1] + b"0"):
+            for _, value in view.reader.scan(_PREFIX, _PREFIX[:-1] + b"0"):  # "0" follows "/"
                 self._index(view, parse_grant(value))
         else:
             for grant_id in self._changed_grant_ids(view, self._tree_size, tree_size):
@@ -144,27 +146,30 @@ class GrantCache:
             return
         request = grant.request
         evict_at_ms: float = request.valid_until_ms
-        if awaited is not None:  # only an unconfirmed emergency lapses
+        if awaited is not None:  # of the awaited actions, only confirming an emergency lapses
             evict_at_ms = awaited.due_ms or 0 if awaited.action == "confirm" else float("inf")
         pending_approvers = () if grant.pending is None else grant.pending.co_approvers
         departments = frozenset(
             (grant.consumer, request.provider, *grant.co_approvers, *pending_approvers)
         )
         self._summaries[grant.grant_id] = _Summary(
-            grant.consumer,
-            (request.provider, request.dataset),
-            departments,
-            awaited is not None,
-            grant.status == "approved",
-            request.valid_until_ms,
-            evict_at_ms,
+            consumer=grant.consumer,
+            provider=request.provider,
+            dataset=request.dataset,
+            departments=departments,
+            awaits_action=awaited is not None,
+            is_approved=grant.status == "approved",
+            until_ms=request.valid_until_ms,
+            evict_at_ms=evict_at_ms,
         )
 
-    def _changed_grant_ids(self, view: StateView, first: int, last: int) -> Iterator[bytes]:
+    def _changed_grant_ids(
+        self, view: StateView, start_index: int, end_index: int
+    ) -> Iterator[bytes]:
         """Yield the ids of the grants that the records in a leaf range refer to."""
-        start = store_keys.leaf_key(LeafIndex(first))
-        for _, leaf in view.reader.scan(start, store_keys.leaf_key(LeafIndex(last))):
-            if not any(kind in leaf for kind in _KIND_PREFIXES):
+        start = store_keys.leaf_key(LeafIndex(start_index))
+        for _, leaf in view.reader.scan(start, store_keys.leaf_key(LeafIndex(end_index))):
+            if not any(kind in leaf for kind in _KIND_PREFIXES):  # avoids parsing most leaves
                 continue
             parsed = parse_any_leaf(leaf)
             if not isinstance(parsed, RecordLeaf):

@@ -141,9 +141,9 @@ class Translator:
     def format_datetime(self, time_ms: int) -> str:
         """Format a date and time."""
         local_time = self._to_local(time_ms)
-        pattern = str(self.locale.datetime_formats["medium"])  # {1}, {0}
-        clock = format_time(local_time, "short", locale=self.locale)
-        return pattern.format(clock, self.format_date(time_ms))
+        pattern = str(self.locale.datetime_formats["medium"])  # {0} is the time, {1} the date
+        time_of_day = format_time(local_time, "short", locale=self.locale)
+        return pattern.format(time_of_day, self.format_date(time_ms))
 
     def format_day(self, time_ms: int) -> str:
         """Format the day of the month."""
@@ -161,47 +161,47 @@ class Translator:
         """Format a vocabulary term: dpv:ServiceProvision becomes "Service provision"."""
         return self(_humanize_term(name))
 
-    def format_limits(self, value: Limits) -> str:
+    def format_limits(self, limits: Limits) -> str:
         """Describe a grant's limits, or state that it has none."""
         parts = []
-        if value.subjects_named:
+        if limits.subjects_named:
             parts.append(self("named individuals only, no bulk queries"))
-        if value.exchanges_max:
+        if limits.exchanges_max:
             parts.append(
-                self("at most %(count)s exchanges", count=self.format_number(value.exchanges_max))
+                self("at most %(count)s exchanges", count=self.format_number(limits.exchanges_max))
             )
-        if value.rows_max:
+        if limits.rows_max:
             parts.append(
-                self("at most %(count)s rows in total", count=self.format_number(value.rows_max))
+                self("at most %(count)s rows in total", count=self.format_number(limits.rows_max))
             )
-        if value.subjects_max:
+        if limits.subjects_max:
             parts.append(
-                self("at most %(count)s people", count=self.format_number(value.subjects_max))
+                self("at most %(count)s people", count=self.format_number(limits.subjects_max))
             )
-        if value.size_bytes_max:
-            size = self.format_number(round(value.size_bytes_max / 1_000_000, 1))
+        if limits.size_bytes_max:
+            size = self.format_number(round(limits.size_bytes_max / 1_000_000, 1))
             parts.append(self("at most %(size)s MB", size=size))
-        if value.rate is not None:
+        if limits.rate is not None:
             count, window = (
-                self.format_number(value.rate.exchanges),
-                self.format_duration(value.rate.window_ms),
+                self.format_number(limits.rate.exchanges),
+                self.format_duration(limits.rate.window_ms),
             )
             parts.append(self("%(count)s exchanges per %(window)s", count=count, window=window))
-        if value.hours is not None:
-            parts.append(self.format_hours(value.hours))
+        if limits.hours is not None:
+            parts.append(self.format_hours(limits.hours))
         return self(", ").join(parts) or self("no limits")
 
-    def format_hours(self, value: Hours) -> str:
+    def format_hours(self, hours: Hours) -> str:
         """Describe the hours of the day in which a grant may be used."""
         start, end = (
             f"{minute // 60:02}:{minute % 60:02}"
-            for minute in (value.from_minute, value.until_minute)
+            for minute in (hours.from_minute, hours.until_minute)
         )
         return self(
             "only from %(start)s to %(end)s (UTC%(offset)s)",
             start=start,
             end=end,
-            offset=value.utc_offset,
+            offset=hours.utc_offset,
         )
 
     def format_label(self, name: str) -> str:
@@ -342,9 +342,9 @@ def extract_messages() -> Catalog:
         catalogue.add(rule.condition)
         catalogue.add(rule.rationale)
     for table in (PROBLEMS, REFUSALS, FAILURES, ALARMS):
-        for explained in table.values():
-            catalogue.add(explained.meaning)
-            catalogue.add(explained.remedy)
+        for entry in table.values():
+            catalogue.add(entry.meaning)
+            catalogue.add(entry.remedy)
     return catalogue
 
 

@@ -19,7 +19,7 @@ from node.privacy.inquiries import TOPIC
 from node.storage.leveldb import StateView
 
 READ_MAX = 500
-"""Most inquiries loaded for one page, divided fairly among their senders."""
+"""Maximum number of inquiries loaded for one page, divided fairly among their senders."""
 
 _LIST_PREFIX = store_keys.LIST_ITEM + store_keys.hash_key(inquiries_list())
 
@@ -34,9 +34,10 @@ class InquiryCache:
         """Create an empty index, which the first lookup fills."""
         self._lock = threading.Lock()
         self._indexed_count = 0
+        # recipient -> inquiry id -> (sender, is from a data subject), which is the unit of fairness
         self._open: dict[str, dict[bytes, tuple[str, bool]]] = {}
-        self._by_sender: dict[str, deque[bytes]] = {}
-        self._recipients: dict[str, set[str]] = {}
+        self._by_sender: dict[str, deque[bytes]] = {}  # only inquiries between departments
+        self._recipients: dict[str, set[str]] = {}  # by portal
 
     def unanswered(self, view: StateView, department: str) -> list[InquiryState]:
         """Return the inquiries that a department has not replied to, newest first.

@@ -41,13 +41,15 @@ class Authenticator:
 
 def strip_reserved_fields(form: FormData) -> FormData:
     """Return a form without the reserved fields."""
-    return FormData([item for item in form.multi_items() if item[0] not in RESERVED_FIELDS])
+    items = form.multi_items()
+    return FormData([(name, value) for name, value in items if name not in RESERVED_FIELDS])
 
 
 def render_sign_in(ctx: PageContext, *, invalid_token: bool = False) -> PageResponse:
     """Render the sign-in form, preserving any submitted input."""
     request = ctx.request
     if request.method == "GET" and request.headers.get("sec-fetch-site") == "cross-site":
+        # The browser withheld the SameSite=Strict cookie. It sends it after a same-site redirect.
         return ctx.render("redirect.html", url=str(request.url.path), query=request.url.query)
     hidden_fields = [
         (name, str(value)) for name, value in strip_reserved_fields(ctx.form).multi_items()
@@ -85,6 +87,7 @@ def is_secure(request: Request) -> bool:
 
 
 def _sign_in(ctx: PageContext) -> PageResponse:
+    """Redirect a signed-in user. Anyone else gets the sign-in form before this view is called."""
     return ctx.redirect("/console")
 
 

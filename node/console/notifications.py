@@ -39,7 +39,7 @@ from node.replica.ports import Alarm
 from node.storage.leveldb import StateView
 from node.system.files import write_atomically
 from node.system.periodic import run_periodically
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 from node.tasks.mail import deliver
 
 POLL_INTERVAL_S = 300.0
@@ -125,17 +125,19 @@ def pending_notifications(
     for inquiry in inquiries.unanswered(view, own_department):
         grant = None if inquiry.body.grant_id is None else get_grant(view, inquiry.body.grant_id)
         title = translator(EXCHANGES) if grant is None else grant_title(view, grant)
-        name, origin = inquiry.inquiry_id.hex(), inquiry.event.department
-        page = f"/console/inquiries/{name}"
+        inquiry_id, origin = inquiry.inquiry_id.hex(), inquiry.event.department
+        page = f"/console/inquiries/{inquiry_id}"
         is_from_subject = inquiry.body.topic == TOPIC
         sentence, due_ms = (
             (SUBJECT_INQUIRY, inquiry.event.time_ms + REPLY_DEADLINE_MS)
             if is_from_subject
             else (AUDITOR_INQUIRY, None)
         )
-        yield Notification(f"{name[:32]} explain", origin, "steward", sentence, title, due_ms, page)
-    in_force = get_active_departments(view)
-    for proposer in in_force if own_department in in_force else ():
+        yield Notification(
+            f"{inquiry_id[:32]} explain", origin, "steward", sentence, title, due_ms, page
+        )
+    active_departments = get_active_departments(view)
+    for proposer in active_departments if own_department in active_departments else ():
         for proposal in get_open_proposals(view, proposer, time_ms=now_ms):
             if own_department not in (ballot.department for ballot in proposal.ballots):
                 description = DepartmentTitles(()).describe_action(
@@ -153,22 +155,22 @@ def _grant_notifications(
 ) -> Iterator[Notification]:
     """Yield a notification if a grant awaits this department's action or expires soon."""
     awaited = get_next_action(view, grant, time_ms=now_ms)
-    name = grant.grant_id.hex()
-    page, title = f"/console/requests/{name}", grant_title(view, grant)
+    grant_id = grant.grant_id.hex()
+    page, title = f"/console/requests/{grant_id}", grant_title(view, grant)
     if awaited is not None and own_department in awaited.departments:
         # An answer restarts the approvers' deadline, which causes a new notification.
         since_ms = grant.requested.time_ms if grant.pending is None else grant.pending.clock_from_ms
-        key = f"{name[:32]} {awaited.action} {since_ms}"
+        key = f"{grant_id[:32]} {awaited.action} {since_ms}"
         sentence = _action_sentence(grant, awaited, own_department)
         yield Notification(key, grant.consumer, "steward", sentence, title, awaited.due_ms, page)
         return
     until_ms = grant.request.valid_until_ms
-    is_own = (
+    is_renewable = (
         grant.consumer == own_department and grant.status == "approved" and grant.emergency is None
     )
-    if is_own and grant.pending is None and now_ms < until_ms < now_ms + EXPIRING_MS:
+    if is_renewable and grant.pending is None and now_ms < until_ms < now_ms + EXPIRING_MS:
         yield Notification(
-            f"{name[:32]} ends {until_ms}",
+            f"{grant_id[:32]} ends {until_ms}",
             own_department,
             "steward",
             EXPIRES,
@@ -198,7 +200,7 @@ def sanitize_title(title: str) -> str:
 class Notifier:
     """Sends one department's notification emails from this node."""
 
-    def __init__(self, department: Department, grants: GrantCache) -> None:
+    def __init__(self, department: DepartmentContext, grants: GrantCache) -> None:
         """Load the announced items, or start with none if their file is unreadable.
 
         Args:
@@ -224,7 +226,7 @@ class Notifier:
 
     async def _poll_with_backoff(self) -> float:
         """Poll once and return the seconds until the next poll (exponential backoff on failure)."""
-        alarms, department_name = self._department.node.alarms, self._department.signer.department
+        alarms, department_name = self._department.node.alarms, self._department.name
         try:
             await self.poll()
         except NodeError as error:
@@ -252,7 +254,7 @@ class Notifier:
         now_ms = department.node.ledger_clock.now_ms()
         pending = await asyncio.to_thread(self._pending, now_ms)
         stages = {notification.key: _stage(notification, now_ms) for notification in pending}
-        announced = {  # a deadline may have been postponed
+        announced = {  # min() rearms the reminder if a deadline was postponed
             key: min(stage, self._announced[key])
             for key, stage in stages.items()
             if key in self._announced
@@ -261,7 +263,7 @@ class Notifier:
         try:
             for role, page in ROLE_PAGES.items():
                 recipients = split_email_addresses(getattr(department.config.mail, f"{role}s"))
-                new = [
+                unannounced = [
                     notification
                     for notification in pending
                     if notification.role == role
@@ -269,20 +271,20 @@ class Notifier:
                     and now_ms - self._last_sent_ms.get((role, notification.origin), -COOLDOWN_MS)
                     >= COOLDOWN_MS
                 ]
-                if recipients and new:
+                if recipients and unannounced:
                     if sender == "this":
                         try:
                             await deliver(
-                                department.config, self._build_email(recipients, new, page)
+                                department.config, self._build_email(recipients, unannounced, page)
                             )
                         except NodeError as error:  # still try the other role's email
                             failure = error
                             continue
                     self._last_sent_ms |= {
-                        (role, notification.origin): now_ms for notification in new
+                        (role, notification.origin): now_ms for notification in unannounced
                     }
                     announced |= {
-                        notification.key: stages[notification.key] for notification in new
+                        notification.key: stages[notification.key] for notification in unannounced
                     }
         finally:
             if announced != self._announced:
@@ -294,7 +296,7 @@ class Notifier:
 
     def _pending(self, now_ms: int) -> list[Notification]:
         """Return the pending items, earliest deadline first. Blocks."""
-        own_department = self._department.signer.department
+        own_department = self._department.name
         with open_snapshot(self._department) as view:
             caches = self._grants, self._inquiries
             pending = pending_notifications(
@@ -303,7 +305,10 @@ class Notifier:
             return sorted(pending, key=_by_deadline)
 
     def _current_sender(self) -> Literal["this", "other", "unclear"]:
-        """Determine which node sends the emails. A hosted department has only this one."""
+        """Determine which node sends the emails: "unclear" while a takeover is pending.
+
+        A hosted department has only this node.
+        """
         if self._department.is_hosted:
             return "this"
         node = self._department.node
@@ -323,13 +328,13 @@ class Notifier:
         return "unclear" if lower_ids and self._missed_polls < TAKEOVER_POLLS else "this"
 
     def _build_email(
-        self, recipients: Sequence[str], new: Sequence[Notification], page: str
+        self, recipients: Sequence[str], notifications: Sequence[Notification], page: str
     ) -> EmailMessage:
         translator, config = self._translator, self._department.config
         base_url = config.console.public_url.rstrip("/")
         parts = []
         for notification in select_fairly(
-            new, SHOWN_MAX, owner_of=lambda notification: notification.origin
+            notifications, SHOWN_MAX, owner_of=lambda notification: notification.origin
         ):
             lines = [f"{translator(notification.sentence)}: {sanitize_title(notification.title)}"]
             if notification.due_ms is not None:
@@ -337,11 +342,11 @@ class Notifier:
                     translator(DEADLINE, day=translator.format_datetime(notification.due_ms - 1))
                 )
             parts.append("\n".join([*lines, base_url + notification.path]))
-        if len(new) > SHOWN_MAX:
-            more = translator(MORE, count=translator.format_number(len(new) - SHOWN_MAX))
+        if len(notifications) > SHOWN_MAX:
+            more = translator(MORE, count=translator.format_number(len(notifications) - SHOWN_MAX))
             parts.append(f"{more}\n{base_url}{page}")
         email = EmailMessage()
-        email["Subject"] = f"Concordat: {translator(EMAIL_SUBJECT)} ({len(new)})"
+        email["Subject"] = f"Concordat: {translator(EMAIL_SUBJECT)} ({len(notifications)})"
         email["From"] = config.mail.sender
         email["To"] = ", ".join(recipients)
         email["Date"] = localtime()
@@ -365,4 +370,5 @@ def _by_deadline(notification: Notification) -> tuple[float, str]:
 
 def _stage(notification: Notification, now_ms: int) -> int:
     """Return 1 if an item is due for its first announcement, or 2 for its final reminder."""
-    return 1 if notification.due_ms is None or notification.due_ms - now_ms > REMINDER_MS else 2
+    is_urgent = notification.due_ms is not None and notification.due_ms - now_ms <= REMINDER_MS
+    return 2 if is_urgent else 1

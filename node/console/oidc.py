@@ -41,7 +41,7 @@ STATE_LIFETIME_S = 900
 """Time that a user has to complete the sign-in at the provider."""
 
 NEXT_URL_LENGTH_MAX = 2_000
-"""Longest return URL. It is stored in a cookie, and browsers reject cookies over 4 KB."""
+"""Maximum length of the return URL. It is stored in a cookie, which browsers limit to 4 KB."""
 
 REQUEST_TIMEOUT_S = 10.0
 """Timeout of one request to the provider."""
@@ -52,7 +52,7 @@ LEEWAY_S = 60
 RESPONSE_BYTES_MAX = 1024 * 1024
 
 THREADS_MAX = 4
-"""Most threads that wait for the provider at a time.
+"""Maximum number of threads that wait for the provider at a time.
 
 Anonymous clients can start any number of sign-ins, and exchanges need the node's other threads.
 """
@@ -376,12 +376,9 @@ class OpenIdProvider(OpenIdClient):
 
     def _build_user(self, claims: dict[str, Any], next_url: str) -> OpenIdUser:
         role_claim = get_claim(claims, self._role_claim)
-        groups = tuple(
-            map(
-                str,
-                role_claim if isinstance(role_claim, list) else [role_claim] if role_claim else [],
-            )
-        )
+        if not isinstance(role_claim, list):
+            role_claim = [role_claim] if role_claim else []
+        groups = tuple(map(str, role_claim))
         roles = tuple(dict.fromkeys(role for group, role in self._roles.items() if group in groups))
         name = str(claims.get("name") or claims.get("preferred_username") or claims["sub"])
         actor = self._pseudonyms.remember(f"{claims['iss']} {claims['sub']}", name) if roles else ""

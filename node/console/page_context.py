@@ -22,7 +22,7 @@ from node.credentials.tokens import Token
 from node.errors import LocalizedText
 from node.http.problems import Problem
 from node.roles import ROLES
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 PUBLIC: tuple[str, ...] = ()
 """The `roles` of a page that requires no sign-in."""
@@ -86,7 +86,7 @@ class PageContext:
     """
 
     request: Request
-    department: Department
+    department: DepartmentContext
     translator: Translator
     pseudonyms: Pseudonyms
     open_grants: GrantCache

@@ -44,7 +44,7 @@ class RenderedPageStore:
         key = secrets.token_urlsafe(12)
         with self._lock:
             evicted = self._quotas.add(key, page.user, len(page.body))
-            while key in evicted and self._pages:
+            while key in evicted and self._pages:  # the new page did not fit, so make room for it
                 owners = {stored_key: stored.user for stored_key, stored in self._pages.items()}
                 own_pages = {
                     stored_key: user for stored_key, user in owners.items() if user == page.user

@@ -9,7 +9,10 @@ CENTRE, RADIUS, GAP_DEGREES = 12, 9.2, 16
 """Geometry of the seal in a 24×24 view box. The gap separates adjacent arcs."""
 
 VOTERS_SHOWN_MAX = 24
-"""Most arcs that fit. With more voters, the arcs show the proportion that signed."""
+"""Maximum number of arcs that fit.
+
+With more voters, the arcs show the proportion that signed.
+"""
 
 
 def draw_seal(signed: Sequence[bool], *, checked: bool = False) -> Markup:

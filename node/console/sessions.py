@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from hashlib import sha256
 from threading import Lock
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 from cachetools import LRUCache
@@ -19,7 +19,7 @@ from itsdangerous import BadData, Signer, URLSafeSerializer
 
 from node.credentials.tokens import Token, principal_key
 from node.roles import READER_ROLES
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 T = TypeVar("T")
 
@@ -29,7 +29,7 @@ SESSION_LIFETIME_MS = 10 * 3_600_000
 """Maximum session lifetime: one working day."""
 
 REVOKED_MAX = 10_000
-"""Most signed-out sessions in the revocation list.
+"""Maximum number of signed-out sessions in the revocation list.
 
 When the list is full, all existing sessions of the user with the most entries are revoked together.
 """
@@ -93,20 +93,25 @@ class Session:
     """A valid session, with the token to pass to API route functions and its CSRF token."""
 
     content: SessionContent
-    department: Department
+    department: DepartmentContext
     token: Token
     csrf_token: str
+
+
+class _Revocation(NamedTuple):
+    user: str
+    expires_at_ms: int
 
 
 class Sessions:
     """Creates, validates and revokes the sessions of one node."""
 
-    def __init__(self, department: Department) -> None:
+    def __init__(self, department: DepartmentContext) -> None:
         """Generate a signing key and start with an empty revocation list."""
         self._department = department
         self.signer = CookieSigner()
         self._lock = Lock()
-        self._revoked: dict[str, tuple[str, int]] = {}  # session id -> (user, expiry)
+        self._revoked: dict[str, _Revocation] = {}  # by session id
         # user -> time up to which all started sessions are revoked
         self._revoked_up_to_ms: dict[str, int] = {}
 
@@ -122,21 +127,33 @@ class Sessions:
                 continue
             if token.expires_at_ms > now_ms:
                 until_ms = min(token.expires_at_ms, now_ms + SESSION_LIFETIME_MS)
-                identity = department.signer.department, token.sha256, token.name, token.name
-                return self._start(
-                    SessionContent(secrets.token_hex(8), now_ms, *identity, (token.role,), until_ms)
+                content = SessionContent(
+                    session_id=secrets.token_hex(8),
+                    started_at_ms=now_ms,
+                    department=department.name,
+                    digest=token.sha256,
+                    actor=token.name,
+                    name=token.name,
+                    roles=(token.role,),
+                    expires_at_ms=until_ms,
                 )
+                return self._start(content)
         return None
 
     def start_with_roles(self, actor: str, name: str, roles: tuple[str, ...]) -> Session | None:
         """Start a session for a user whom the department's identity provider authenticated."""
         now_ms = self._department.node.clock.now_ms()
-        identity = self._department.signer.department, "", actor, name[:100]
-        return self._start(
-            SessionContent(
-                secrets.token_hex(8), now_ms, *identity, roles, now_ms + SESSION_LIFETIME_MS
-            )
+        content = SessionContent(
+            session_id=secrets.token_hex(8),
+            started_at_ms=now_ms,
+            department=self._department.name,
+            digest="",
+            actor=actor,
+            name=name[:100],
+            roles=roles,
+            expires_at_ms=now_ms + SESSION_LIFETIME_MS,
         )
+        return self._start(content)
 
     def switch_role(self, session: Session, role: str) -> Session | None:
         """Return the session with another active role, or None if the user does not have it."""
@@ -166,7 +183,9 @@ class Sessions:
         with self._lock:
             if len(self._revoked) >= REVOKED_MAX:
                 self._revoked = {
-                    key: entry for key, entry in self._revoked.items() if entry[1] > now_ms
+                    key: entry
+                    for key, entry in self._revoked.items()
+                    if entry.expires_at_ms > now_ms
                 }
             if len(self._revoked) >= REVOKED_MAX:
                 top_user, _ = Counter(user for user, _ in self._revoked.values()).most_common(1)[0]
@@ -177,9 +196,9 @@ class Sessions:
                 }
                 self._revoked_up_to_ms = recent | {top_user: now_ms}
                 self._revoked = {
-                    key: entry for key, entry in self._revoked.items() if entry[0] != top_user
+                    key: entry for key, entry in self._revoked.items() if entry.user != top_user
                 }
-            self._revoked[content.session_id] = content.user, content.expires_at_ms
+            self._revoked[content.session_id] = _Revocation(content.user, content.expires_at_ms)
 
     def _start(self, content: SessionContent) -> Session | None:
         """Open a new session and queue the sign-in for the admin audit log."""
@@ -189,11 +208,12 @@ class Sessions:
         return session
 
     def _open(self, content: SessionContent) -> Session | None:
+        """Build the session, or return None if it has expired or its token is no longer valid."""
         now_ms = self._department.node.clock.now_ms()
         if content.expires_at_ms <= now_ms:
             return None
         for department in self._department.departments:
-            if department.signer.department != content.department:
+            if department.name != content.department:
                 continue
             token: Token | None = Token(content.actor, content.roles[0], "", content.expires_at_ms)  # type: ignore[arg-type]
             if content.digest:
@@ -212,10 +232,13 @@ class LoginThrottle:
     """
 
     ADDRESSES_MAX = 1_000
-    """Most addresses tracked. The one whose last failure is oldest is evicted first."""
+    """Maximum number of addresses tracked.
+
+    The one whose last failure is oldest is evicted first.
+    """
 
     DELAYED_MAX = 200
-    """Most responses delayed at a time. Further failures get an immediate response."""
+    """Maximum number of responses delayed at a time. Further failures get an immediate response."""
 
     DELAY_S_MAX = 30.0
 

@@ -28,6 +28,7 @@ from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import NamedTuple
 
 from contracts.consortium import check_genesis
 from ledger.errors import LedgerError
@@ -280,7 +281,7 @@ def load_identity(directory: Path) -> Identity:
     marker = read_disabled_marker(directory)
     if marker is not None and not (directory / "checkpoint.key").exists():
         raise IdentityInvalid(
-            f"{marker[1]}: the keys in {directory} have been destroyed",
+            f"{marker.detail}: the keys in {directory} have been destroyed",
             remedy=(
                 "This node cannot run again. Create a new one in a new directory with "
                 "`concordat-node init` and `--join`."
@@ -344,19 +345,23 @@ def destroy_keys(directory: Path) -> None:
         path.unlink()
 
 
-def read_disabled_marker(directory: Path) -> tuple[str, str] | None:
-    """Return the status and reason if the keys are disabled, otherwise None.
+class DisabledMarker(NamedTuple):
+    """The content of `disabled.json`: a final `ReplicaStatus` value and its explanation."""
 
-    An unreadable marker counts as a rollback.
-    """
+    status: str
+    detail: str
+
+
+def read_disabled_marker(directory: Path) -> DisabledMarker | None:
+    """Return the marker if the keys are disabled, or None. An unreadable one means a rollback."""
     path = directory / "disabled.json"
     try:
         content = json.loads(path.read_text(encoding="utf-8"))
-        return str(content["status"]), str(content["detail"])
+        return DisabledMarker(str(content["status"]), str(content["detail"]))
     except FileNotFoundError:
         return None
     except (OSError, ValueError, KeyError, TypeError):
-        return "rolled-back", f"{path} exists but cannot be read"
+        return DisabledMarker("rolled-back", f"{path} exists but cannot be read")
 
 
 def load_genesis(path: Path) -> GenesisFile:

@@ -11,6 +11,7 @@ records with the same nonce, and the contracts accept only one of them.
 import secrets
 from dataclasses import dataclass
 from hashlib import sha256
+from typing import NamedTuple
 
 import msgspec
 from cachetools import FIFOCache
@@ -48,7 +49,7 @@ WINDOW_CACHE_TTL_MS = 1_000
 _WINDOW_KEY = store_keys.state_key(setting_key("record-window-ms"))
 
 
-class KeyReused(Exception):
+class IdempotencyKeyReused(Exception):
     """An idempotency key was reused with different content."""
 
 
@@ -68,9 +69,14 @@ class UnsignedRecord:
     items_root: bytes | None = None
 
 
-def _cache_cost(entry: tuple[bytes, Record]) -> int:
+class _CachedRecord(NamedTuple):
+    content_digest: bytes
+    record: Record
+
+
+def _cache_cost(entry: _CachedRecord) -> int:
     # The minimum cost makes the byte limit bound the number of entries as well.
-    return max(len(entry[1].attached or b""), CACHE_BYTES_MAX // CACHE_ENTRIES_MAX)
+    return max(len(entry.record.attached or b""), CACHE_BYTES_MAX // CACHE_ENTRIES_MAX)
 
 
 class RecordSigner:
@@ -91,16 +97,18 @@ class RecordSigner:
         self.identity = identity
         self._clock = clock
         self._store = store
-        self._valid_ms = valid_ms
+        self._validity_ms_max = valid_ms
         self._ledger_window_ms = valid_ms
         self._ledger_window_read_ms: int | None = None
         # A retry of an evicted record builds another one with the same nonce. The ledger accepts
         # only one of them.
-        self._cache: FIFOCache[bytes, tuple[bytes, Record]] = FIFOCache(
+        self._cache: FIFOCache[bytes, _CachedRecord] = FIFOCache(
             CACHE_BYTES_MAX, getsizeof=_cache_cost
         )
 
-    def build(self, draft: UnsignedRecord, *, idempotency: tuple[str, str] | None = None) -> Record:
+    def build(
+        self, unsigned: UnsignedRecord, *, idempotency: tuple[str, str] | None = None
+    ) -> Record:
         """Build a signed record.
 
         Args:
@@ -108,38 +116,41 @@ class RecordSigner:
                 record.
 
         Raises:
-            KeyReused: The key was used before with different content.
-            Malformed: The draft is too large.
+            IdempotencyKeyReused: The key was used before with different content.
+            Malformed: The record is too large.
         """
         if idempotency is None:
-            return self._sign(draft, secrets.token_bytes(16))
+            return self._sign(unsigned, secrets.token_bytes(16))
         token, key = idempotency
         nonce = self._derive_nonce(token, key)
-        content_digest = _digest(draft)
+        content_digest = _digest(unsigned)
         stored = self._find_on_ledger(nonce)
         if stored is not None:
-            if not _matches_draft(stored, draft):
-                raise KeyReused(key)
+            if not _has_same_content(stored, unsigned):
+                raise IdempotencyKeyReused(key)
             return stored
         cached = self._cache.get(nonce)
         if cached is not None:
-            if cached[0] != content_digest:
-                raise KeyReused(key)
-            if self._is_still_valid(cached[1].header):
-                return cached[1]
-        record = self._sign(draft, nonce)
-        self._cache[nonce] = (content_digest, record)
+            if cached.content_digest != content_digest:
+                raise IdempotencyKeyReused(key)
+            if self._is_still_valid(cached.record.header):
+                return cached.record
+        record = self._sign(unsigned, nonce)
+        self._cache[nonce] = _CachedRecord(content_digest, record)
         return record
 
     def renew(self, record: Record) -> Record:
         """Re-sign a record for this ledger, with the same nonce and a new validity period."""
-        return self._sign_header(record.header, attached=record.attached)
+        return self._sign_header(record.header, attachment=record.attached)
 
     def find_first_attempt(self, token: str, key: str) -> RecordHeader | None:
         """Return the header for an idempotency key from the ledger or else the cache, or None."""
         nonce = self._derive_nonce(token, key)
-        record = self._find_on_ledger(nonce) or self._cache.get(nonce, (b"", None))[1]
-        return None if record is None else record.header
+        stored = self._find_on_ledger(nonce)
+        if stored is not None:
+            return stored.header
+        cached = self._cache.get(nonce)
+        return None if cached is None else cached.record.header
 
     def _derive_nonce(self, token: str, key: str) -> bytes:
         return self.identity.derive("nonce", token.encode(), key.encode())[:16]
@@ -153,69 +164,69 @@ class RecordSigner:
 
     def _is_still_valid(self, header: RecordHeader) -> bool:
         now_ms = self._clock.now_ms()
-        window_ms = header.valid_until_ms - header.created_ms
-        return header.valid_until_ms > now_ms and window_ms <= self._window_ms(now_ms)
+        validity_ms = header.valid_until_ms - header.created_ms
+        return header.valid_until_ms > now_ms and validity_ms <= self._get_validity_ms(now_ms)
 
-    def _window_ms(self, now_ms: int) -> int:
+    def _get_validity_ms(self, now_ms: int) -> int:
         """Return the validity period for a new record, capped by the ledger's limit."""
         read_ms = self._ledger_window_read_ms
         if read_ms is None or not 0 <= now_ms - read_ms < WINDOW_CACHE_TTL_MS:
             setting = self._store.get(_WINDOW_KEY)
             self._ledger_window_ms = (
-                self._valid_ms if setting is None else store_keys.read_number(setting)
+                self._validity_ms_max if setting is None else store_keys.read_number(setting)
             )
             self._ledger_window_read_ms = now_ms
-        return min(self._valid_ms, self._ledger_window_ms)
+        return min(self._validity_ms_max, self._ledger_window_ms)
 
-    def _sign(self, draft: UnsignedRecord, nonce: bytes) -> Record:
-        attached = data = None
-        if draft.items:
-            attached, data = attach_items(draft.items, draft.items_root)
-        elif draft.document is not None:
-            attached, data = attach_document(draft.document)
+    def _sign(self, unsigned: UnsignedRecord, nonce: bytes) -> Record:
+        attachment_ref = attachment = None
+        if unsigned.items:
+            attachment_ref, attachment = attach_items(unsigned.items, unsigned.items_root)
+        elif unsigned.document is not None:
+            attachment_ref, attachment = attach_document(unsigned.document)
         header = RecordHeader(
             version=1,
             ledger_id=self._ledger_id,
-            kind=draft.kind,
+            kind=unsigned.kind,
             department=self.department,
-            actor=draft.actor,
+            actor=unsigned.actor,
             key=self.identity.record_key,
             created_ms=0,
             valid_until_ms=0,
             nonce=nonce,
-            body=msgspec.Raw(encode(draft.body)),
-            attached=attached,
+            body=msgspec.Raw(encode(unsigned.body)),
+            attached=attachment_ref,
         )
-        return self._sign_header(header, attached=data)
+        return self._sign_header(header, attachment=attachment)
 
-    def _sign_header(self, header: RecordHeader, *, attached: bytes | None) -> Record:
+    def _sign_header(self, header: RecordHeader, *, attachment: bytes | None) -> Record:
         """Sign a header with this node's key, with a validity period that starts now."""
         now_ms = self._clock.now_ms()
-        window_ms = self._window_ms(now_ms)
+        validity_ms = self._get_validity_ms(now_ms)
         header = msgspec.structs.replace(
             header,
             ledger_id=self._ledger_id,
             key=self.identity.record_key,
             created_ms=now_ms,
-            valid_until_ms=now_ms + window_ms,
+            valid_until_ms=now_ms + validity_ms,
         )
         statement = record_statement(self._ledger_id, encode(header))
-        return assemble_record(header, self.identity.sign_record(statement), attached=attached)
+        return assemble_record(header, self.identity.sign_record(statement), attached=attachment)
 
 
-def _digest(draft: UnsignedRecord) -> bytes:
-    digest = sha256(draft.kind.encode() + b"\x00" + encode(draft.body))
-    for part in (*draft.items, draft.document or b""):
+def _digest(unsigned: UnsignedRecord) -> bytes:
+    digest = sha256(unsigned.kind.encode() + b"\x00" + encode(unsigned.body))
+    for part in (*unsigned.items, unsigned.document or b""):
         digest.update(sha256(part).digest())
     return digest.digest()
 
 
-def _matches_draft(record: Record, draft: UnsignedRecord) -> bool:
+def _has_same_content(record: Record, unsigned: UnsignedRecord) -> bool:
     header = record.header
-    attached = None
-    if draft.items:
-        attached, _ = attach_items(draft.items)
-    elif draft.document is not None:
-        attached, _ = attach_document(draft.document)
-    same_body = bytes(header.body) == encode(draft.body)
-    return header.kind == draft.kind and same_body and header.attached == attached
+    attachment_ref = None
+    if unsigned.items:
+        attachment_ref, _ = attach_items(unsigned.items)
+    elif unsigned.document is not None:
+        attachment_ref, _ = attach_document(unsigned.document)
+    same_body = bytes(header.body) == encode(unsigned.body)
+    return header.kind == unsigned.kind and same_body and header.attached == attachment_ref

@@ -9,7 +9,8 @@
 | `operator` | read the node's status and metrics                                       |
 | `portal`   | show signed-in data subjects the access log of their data                |
 
-Every role except `portal` may read the ledger.
+Every role except `portal` may read the ledger. `node.http.admission` authenticates each request,
+and `node.http.authorization` checks its role.
 
 A token is 32 random bytes. The token file contains its SHA-256 hash, so reading the file grants no
 access. If the file becomes unreadable, a running node keeps using the tokens that it last loaded.
@@ -56,7 +57,7 @@ class Token:
     datasets: tuple[str, ...] = ()
 
 
-class Tokens:
+class TokenStore:
     """The token file, which is reloaded whenever it changes.
 
     Attributes:

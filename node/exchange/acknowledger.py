@@ -38,8 +38,7 @@ class Acknowledger:
     def acknowledge(self, attempt: Attempt, receipt_record: bytes, receipt: Receipt) -> None:
         """Acknowledge an exchange that succeeded at its first attempt.
 
-        Args:
-            receipt_record: Id of the record that contains the receipt.
+        `receipt_record` is the id of the record that contains the receipt.
         """
         request = attempt.request
         self._acknowledged[request.exchange_id] = True

@@ -26,7 +26,7 @@ REQUEST_AGE_MS_MAX = 300_000
 SEEN_IDS_MAX = 100_000
 """Maximum number of exchange ids that are kept in memory to detect replays."""
 
-MAYBE_STALE = ("unknown-grant", "grant-not-active", "version-mismatch")
+POSSIBLY_STALE_CODES = ("unknown-grant", "grant-not-active", "version-mismatch")
 """Refusals that may only mean that this node lags behind the consumer's."""
 
 CATCH_UP_S = 1.0
@@ -43,7 +43,7 @@ class RequestAuthorizer:
         self._department = department
         self._vault = vault
         self._revocations = revocations
-        self._seen: dict[bytes, None] = {}
+        self._seen_ids: dict[bytes, None] = {}
 
     def speaks_for(self, sender: bytes, consumer: str) -> bool:
         """Return True if the node `sender` belongs to the department `consumer` or hosts it."""
@@ -94,11 +94,11 @@ class RequestAuthorizer:
         Raises:
             Unavailable: The vault cannot be read.
         """
-        if exchange_id in self._seen or self._vault.has_entry(exchange_id):
+        if exchange_id in self._seen_ids or self._vault.has_entry(exchange_id):
             return False
-        self._seen[exchange_id] = None
-        if len(self._seen) > SEEN_IDS_MAX:
-            del self._seen[next(iter(self._seen))]
+        self._seen_ids[exchange_id] = None
+        if len(self._seen_ids) > SEEN_IDS_MAX:
+            del self._seen_ids[next(iter(self._seen_ids))]
         return True
 
     async def authorize(self, request: ExchangeRequest) -> Grant:
@@ -110,7 +110,7 @@ class RequestAuthorizer:
             Denied: The grant does not allow the request.
         """
         decision = self._evaluate(request)
-        if isinstance(decision, Refusal) and decision.code in MAYBE_STALE:
+        if isinstance(decision, Refusal) and decision.code in POSSIBLY_STALE_CODES:
             await self._node.read_barrier(timeout_s=CATCH_UP_S)
             decision = self._evaluate(request)
         if isinstance(decision, Refusal):
@@ -119,8 +119,8 @@ class RequestAuthorizer:
 
     def _evaluate(self, request: ExchangeRequest) -> Grant | Refusal:
         view = self._node.executed_view()
-        current = get_grant(view, request.grant_id)
-        if current is None:
+        grant = get_grant(view, request.grant_id)
+        if grant is None:
             return Refusal("unknown-grant", request.grant_id.hex())
         if self._revocations.is_pending(request.grant_id):
             return Refusal("grant-revoked", "a revocation of the grant is being submitted")
@@ -129,8 +129,8 @@ class RequestAuthorizer:
             times_ms.append(self._node.clock.now_ms())
         for time_ms in times_ms:
             refusal = check_exchange_request(
-                view, current, request, provider=self._department, time_ms=time_ms
+                view, grant, request, provider=self._department, time_ms=time_ms
             )
             if refusal is not None:
                 return refusal
-        return current
+        return grant

@@ -23,7 +23,7 @@ from audit.cedar import ENGINE, evaluate_policy
 from contracts.catalogue import Dataset, get_dataset
 from contracts.grants import Grant, GrantAmend, get_grant
 from contracts.limits import Limits
-from contracts.policies import Citation, GrantForbid, GrantPermit, get_policy
+from contracts.policies import GrantForbid, GrantPermit, PolicyReference, get_policy
 from contracts.state import View, consumer_grants_list, grants_list, policy_key
 from ledger import store_keys
 from ledger.blocks import parse_any_leaf
@@ -278,7 +278,7 @@ def _evaluate_policy(policy_input: _PolicyInput, text: str) -> Format | None:
         decision.verdict == "permit" and policy_input.stacks_limits
     ):
         return None
-    citation = Citation(policy_input.policy_digest, ENGINE, decision.policies)
+    citation = PolicyReference(policy_input.policy_digest, ENGINE, decision.policies)
     version = grant.pending.version
     if decision.verdict == "permit":
         return GrantPermit(grant.grant_id, version, citation)

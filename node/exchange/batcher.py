@@ -21,9 +21,9 @@ from contracts.exchanges import (
     LINES_MAX,
     Acknowledgements,
     Denials,
-    Line,
     ReceiptLine,
     Receipts,
+    SummaryLine,
     Voids,
 )
 from ledger.attachments import items_root
@@ -58,7 +58,7 @@ TRANSIENT_REJECTIONS = ("busy", "expired", "key-disabled", "not-yet-valid", "quo
 TIMEOUT_S = 30.0
 """How long callers wait for a record to be certified."""
 
-_BODIES: Mapping[str, Callable[..., Format]] = {
+_BODY_TYPES: Mapping[str, Callable[..., Format]] = {
     "exchange.receipts": Receipts,
     "exchange.acknowledgements": Acknowledgements,
     "exchange.voids": Voids,
@@ -249,27 +249,27 @@ class Batcher:
                 candidates.append(item)
             else:
                 _resolve([item], rejection)
-        ordered = self._filter_admissible(candidates)
-        if not ordered:
+        admitted = self._filter_admissible(candidates)
+        if not admitted:
             return
-        lines = _build_lines(ordered)
+        lines = _build_lines(admitted)
         record = self._author.build(
             UnsignedRecord(
                 kind=self._kind,
-                body=_BODIES[self._kind](lines),
+                body=_BODY_TYPES[self._kind](lines),
                 actor=ACTOR,
-                items=tuple(item.data for item in ordered),
+                items=tuple(item.data for item in admitted),
                 items_root=lines[0].items_root if len(lines) == 1 else None,
             )
         )
         outcome = await self._node.submit(record.to_bytes(), wait="certified", timeout_s=None)
         if isinstance(outcome, ports.Accepted):
-            _resolve(ordered, CertifiedItem(record, outcome))
+            _resolve(admitted, CertifiedItem(record, outcome))
         elif isinstance(outcome, ports.Rejected) and outcome.code != "busy" and attempts > 1:
-            parts = [list(part) for _, part in itertools.groupby(ordered, key=_grant_of)]
-            await asyncio.gather(*(self._submit(part, attempts - 1) for part in parts))
+            groups = [list(part) for _, part in itertools.groupby(admitted, key=_grant_of)]
+            await asyncio.gather(*(self._submit(part, attempts - 1) for part in groups))
         else:
-            _resolve(ordered, outcome)
+            _resolve(admitted, outcome)
 
     def _filter_admissible(self, items: Sequence[_Item]) -> list[_Item]:
         """Return the items that the next block would accept, and reject the others.
@@ -278,17 +278,17 @@ class Batcher:
         """
         admitted: list[_Item] = []
         for _, group in itertools.groupby(items, key=_grant_of):
-            part = list(group)
-            amounts = [(item.rows, item.size_bytes) for item in part]
-            build_line = partial(_build_line, part[0], bytes(32))
+            grant_items = list(group)
+            amounts = [(item.rows, item.size_bytes) for item in grant_items]
+            build_line = partial(_build_line, grant_items[0], bytes(32))
             rejections = predict_rejections(
                 self._node, self._author.department, self._kind, amounts, build_line
             )
-            for item, refusal in zip(part, rejections, strict=True):
-                if refusal is None:
+            for item, rejection in zip(grant_items, rejections, strict=True):
+                if rejection is None:
                     admitted.append(item)
                 else:
-                    _resolve([item], refusal)
+                    _resolve([item], rejection)
         return admitted
 
 
@@ -297,7 +297,7 @@ def predict_rejections(
     department: str,
     kind: str,
     amounts: Sequence[tuple[int, int]],
-    build_line: Callable[[int, int, int], ReceiptLine | Line],
+    build_line: Callable[[int, int, int], ReceiptLine | SummaryLine],
 ) -> list[ports.Rejected | None]:
     """Predict which of a department's items under one grant the next block would reject.
 
@@ -313,7 +313,7 @@ def predict_rejections(
     trial = node.replica.chain.dry_run(time_ms=node.ledger_clock.now_ms())
 
     def dry_run(count: int, rows: int, size_bytes: int) -> ports.Rejected | None:
-        body = _BODIES[kind]((build_line(count, rows, size_bytes),))
+        body = _BODY_TYPES[kind]((build_line(count, rows, size_bytes),))
         result = trial.dry_run(kind, body, department=department, actor=ACTOR, items=count)
         return None if result is None else ports.Rejected(result.code, result.detail)
 
@@ -321,17 +321,18 @@ def predict_rejections(
         return [None] * len(amounts)
     result: list[ports.Rejected | None] = []
     count = total_rows = total_bytes = 0
-    smallest: tuple[int, int, ports.Rejected] | None = None
+    last_rejection: ports.Rejected | None = None
+    rejected_rows = rejected_bytes = 0
     for rows, size_bytes in amounts:
-        if smallest is not None and rows >= smallest[0] and size_bytes >= smallest[1]:
-            result.append(smallest[2])  # a smaller item was already rejected
+        if last_rejection is not None and rows >= rejected_rows and size_bytes >= rejected_bytes:
+            result.append(last_rejection)  # a smaller item was already rejected
             continue
         rejection = dry_run(count + 1, total_rows + rows, total_bytes + size_bytes)
         result.append(rejection)
         if rejection is None:
             count, total_rows, total_bytes = count + 1, total_rows + rows, total_bytes + size_bytes
         else:
-            smallest = rows, size_bytes, rejection
+            last_rejection, rejected_rows, rejected_bytes = rejection, rows, size_bytes
     return result
 
 
@@ -345,24 +346,24 @@ def _resolve(items: Sequence[_Item], outcome: Outcome) -> None:
             item.done.set_result(outcome)
 
 
-def _build_lines(items: Sequence[_Item]) -> tuple[ReceiptLine | Line, ...]:
+def _build_lines(items: Sequence[_Item]) -> tuple[ReceiptLine | SummaryLine, ...]:
     """Build one line per grant from items that are sorted by grant."""
     lines = []
     for _, group in itertools.groupby(items, key=_grant_of):
-        part = list(group)
-        root = items_root([item.data for item in part])
-        rows = sum(item.rows for item in part)
-        size_bytes = sum(item.size_bytes for item in part)
-        lines.append(_build_line(part[0], root, len(part), rows, size_bytes))
+        grant_items = list(group)
+        root = items_root([item.data for item in grant_items])
+        rows = sum(item.rows for item in grant_items)
+        size_bytes = sum(item.size_bytes for item in grant_items)
+        lines.append(_build_line(grant_items[0], root, len(grant_items), rows, size_bytes))
     return tuple(lines)
 
 
 def _build_line(
     item: _Item, root: bytes, count: int, rows: int, size_bytes: int
-) -> ReceiptLine | Line:
+) -> ReceiptLine | SummaryLine:
     """Build the line for a grant's items, given any one of them."""
     terms = item.terms
     if terms is None:
-        return Line(item.grant_id, count, root)
+        return SummaryLine(item.grant_id, count, root)
     fields = (terms.version, terms.purpose, terms.legal_basis)
     return ReceiptLine(item.grant_id, *fields, count, rows, size_bytes, root, terms.subjects_epoch)

@@ -32,10 +32,10 @@ from contracts.exchanges import (
     TOTAL_MAX,
     Acknowledgement,
     Acknowledgements,
-    Line,
     Receipt,
     ReceiptLine,
     Receipts,
+    SummaryLine,
     parse_item,
 )
 from contracts.grants import Grant, get_grant
@@ -251,21 +251,21 @@ class BulkImporter:
             ImportInterrupted: The outcome of a batch was not known in time.
         """
         assert not self.is_busy(actor), "an application has one stream at a time"
-        outcome = ImportResult()
+        result = ImportResult()
         reader = _StreamReader(entries)
         self._actors.add(actor)
         try:
             while await reader.next_part is not None:
                 async with self._lock:
-                    await self._run_time_slice(reader, outcome, actor)
+                    await self._run_time_slice(reader, result, actor)
         finally:
             self._actors.discard(actor)
             reader.next_part.cancel()
             await asyncio.gather(reader.next_part, return_exceptions=True)
-        return outcome
+        return result
 
     async def _run_time_slice(
-        self, reader: _StreamReader, outcome: ImportResult, actor: str
+        self, reader: _StreamReader, result: ImportResult, actor: str
     ) -> None:
         """Record the entries that arrive within `TIME_SLICE_S`."""
         await asyncio.to_thread(self._journal.load)
@@ -277,40 +277,40 @@ class BulkImporter:
         batch = _Batch()
         try:
             while reader.next_part.done() and (part := reader.next_part.result()) is not None:
-                outcome.received += len(part)
-                remaining = await self._fill_batch(part, batch, outcome)
+                result.received += len(part)
+                remaining = await self._fill_batch(part, batch, result)
                 while remaining:
-                    await self._start_batch(batch, outcome, actor)
+                    await self._start_batch(batch, result, actor)
                     batch = _Batch()
-                    remaining = await self._fill_batch(remaining, batch, outcome)
+                    remaining = await self._fill_batch(remaining, batch, result)
                 reader.advance()
                 if now_s() >= end_s:
                     break
                 await asyncio.wait([reader.next_part], timeout=end_s - now_s())
-            await self._start_batch(batch, outcome, actor)
+            await self._start_batch(batch, result, actor)
             await self._wait_for_batches(in_flight_max=0)
         finally:
             await asyncio.gather(*self._in_flight, return_exceptions=True)
             self._in_flight.clear()
 
     async def _fill_batch(
-        self, part: Sequence[StreamEntry | RefusedStreamEntry], batch: _Batch, outcome: ImportResult
+        self, part: Sequence[StreamEntry | RefusedStreamEntry], batch: _Batch, result: ImportResult
     ) -> Sequence[StreamEntry | RefusedStreamEntry]:
         """Add new entries to the batch, count duplicates, and refuse conflicting content.
 
         Returns:
             The entries that remain once the batch is full.
         """
-        exchange_ids = [other.item.exchange_id for other in part if isinstance(other, StreamEntry)]
+        exchange_ids = [entry.item.exchange_id for entry in part if isinstance(entry, StreamEntry)]
         if not all(
-            other.entries.keys().isdisjoint(exchange_ids) for other in self._in_flight.values()
+            sent.entries.keys().isdisjoint(exchange_ids) for sent in self._in_flight.values()
         ):
             await self._wait_for_batches(in_flight_max=0)
         await self._journal.ready()
         recorded = self._journal.find_recorded(self._side, exchange_ids)
         for index, entry in enumerate(part):
             if isinstance(entry, RefusedStreamEntry):
-                outcome.refuse(entry.position, entry.code, entry.detail)
+                result.refuse(entry.position, entry.code, entry.detail)
                 continue
             exchange_id = entry.item.exchange_id
             batched = batch.entries.get(exchange_id)
@@ -323,19 +323,19 @@ class BulkImporter:
             else:
                 return part[index:]
             if is_same and batched is not None:
-                outcome.duplicates[batched.position] += 1
+                result.duplicates[batched.position] += 1
             elif is_same:
-                outcome.known += 1
+                result.known += 1
             else:
                 detail = "the exchange is already known with different content"
-                outcome.refuse(entry.position, "content-mismatch", detail)
+                result.refuse(entry.position, "content-mismatch", detail)
         return ()
 
-    async def _start_batch(self, batch: _Batch, outcome: ImportResult, actor: str) -> None:
+    async def _start_batch(self, batch: _Batch, result: ImportResult, actor: str) -> None:
         """Start submitting a batch once fewer than `IN_FLIGHT_MAX` are in flight."""
         await self._wait_for_batches(in_flight_max=IN_FLIGHT_MAX - 1)
         entries = sorted(batch.entries.values(), key=attrgetter("grant_id"))
-        self._in_flight[asyncio.create_task(self._submit_entries(entries, outcome, actor))] = batch
+        self._in_flight[asyncio.create_task(self._submit_entries(entries, result, actor))] = batch
 
     async def _wait_for_batches(self, *, in_flight_max: int) -> None:
         """Wait until at most `in_flight_max` batches are in flight."""
@@ -347,7 +347,7 @@ class BulkImporter:
     async def _submit_entries(
         self,
         entries: Sequence[StreamEntry],
-        outcome: ImportResult,
+        result: ImportResult,
         actor: str,
         attempts: int = ATTEMPTS_MAX,
     ) -> None:
@@ -366,30 +366,30 @@ class BulkImporter:
             rejected = ports.Rejected(body.code, body.detail)
         else:
             root = body.lines[0].items_root if len(body.lines) == 1 else root_of(leaves)
-            draft = UnsignedRecord(self._kind, body, actor, items=items, items_root=root)
+            unsigned = UnsignedRecord(self._kind, body, actor, items=items, items_root=root)
             response = await self._submit(
-                self._author.build(draft),
+                self._author.build(unsigned),
                 {entry.item.exchange_id: leaf for entry, leaf in zip(entries, leaves, strict=True)},
             )
             if isinstance(response, ports.Accepted):
-                outcome.accept(entries)
+                result.accept(entries)
                 return
             rejected = response
         parts = _group_by_grant(entries)
         if len(parts) > 1:
             for part in parts.values():
-                await self._submit_entries(part, outcome, actor, attempts)
+                await self._submit_entries(part, result, actor, attempts)
             return
         remaining = []
         rejections = (
             self._predict_rejections(entries) if attempts > 1 else [rejected] * len(entries)
         )
-        for entry, refusal in zip(entries, rejections, strict=True):
-            if refusal is None:
+        for entry, rejection in zip(entries, rejections, strict=True):
+            if rejection is None:
                 remaining.append(entry)
             else:
-                outcome.refuse(entry.position, refusal.code, refusal.detail)
-        await self._submit_entries(remaining, outcome, actor, attempts - 1)
+                result.refuse(entry.position, rejection.code, rejection.detail)
+        await self._submit_entries(remaining, result, actor, attempts - 1)
 
     async def _ensure_tag_keys(self, grant_ids: Set[bytes]) -> None:
         """Record a subject tag key for each grant that needs one and has none.
@@ -417,10 +417,10 @@ class BulkImporter:
         if grant is None:
             return [ports.Rejected("unknown-grant", grant_id.hex())] * len(entries)
 
-        def line(count: int, rows: int, size_bytes: int) -> ReceiptLine | Line:
+        def line(count: int, rows: int, size_bytes: int) -> ReceiptLine | SummaryLine:
             if self._side == "r":
                 return _build_receipt_line(grant, bytes(32), count, rows, size_bytes)
-            return Line(grant_id, count, bytes(32))
+            return SummaryLine(grant_id, count, bytes(32))
 
         amounts = [_amounts(entry) for entry in entries]
         return predict_rejections(self._node, self._author.department, self._kind, amounts, line)
@@ -481,8 +481,8 @@ class BulkImporter:
         start, stop = self._journal.next_leaf(self._side), 0 if last is None else last + 1
         while start < stop:
             start_s = time.monotonic()
-            step = min(start + SCAN_STEP_LEAVES, stop)
-            start, record_id, leaves = await in_thread(self._find_unjournaled, start, step)
+            step_stop = min(start + SCAN_STEP_LEAVES, stop)
+            start, record_id, leaves = await in_thread(self._find_unjournaled, start, step_stop)
             if leaves:
                 await self._journal_outcome(record_id, leaves)
             await asyncio.to_thread(self._journal.set_next_leaf, self._side, start)
@@ -544,8 +544,8 @@ class BulkImporter:
         The body has one line per grant, under the grant's current version.
         """
         view = self._node.view()
-        lines: list[ReceiptLine] = []
-        acknowledged: list[Line] = []
+        receipt_lines: list[ReceiptLine] = []
+        acknowledgement_lines: list[SummaryLine] = []
         start = 0
         for grant_id, part in _group_by_grant(entries).items():
             grant = get_grant(view, grant_id)
@@ -553,17 +553,17 @@ class BulkImporter:
                 return RefusedStreamEntry(part[0].position, "unknown-grant", grant_id.hex())
             root = root_of(leaves[start : start + len(part)])
             start += len(part)
-            acknowledged.append(Line(grant_id, len(part), root))
+            acknowledgement_lines.append(SummaryLine(grant_id, len(part), root))
             if self._side == "r":
-                rows, size_bytes = (sum(map(attrgetter(name), part)) for name in _AMOUNTS)
+                rows, size_bytes = (sum(map(attrgetter(name), part)) for name in _AMOUNT_ATTRIBUTES)
                 if max(rows, size_bytes) > TOTAL_MAX:  # too large to encode
                     return RefusedStreamEntry(
                         part[0].position, "invalid-lines", "too many rows or bytes"
                     )
-                lines.append(_build_receipt_line(grant, root, len(part), rows, size_bytes))
+                receipt_lines.append(_build_receipt_line(grant, root, len(part), rows, size_bytes))
         if self._side == "r":
-            return Receipts(tuple(lines))
-        return Acknowledgements(tuple(acknowledged))
+            return Receipts(tuple(receipt_lines))
+        return Acknowledgements(tuple(acknowledgement_lines))
 
     def find_receipt_record(self, grant_id: bytes, exchange_id: bytes) -> bytes | None:
         """Return the id of the record with an exchange's receipt, or None. Blocking.
@@ -580,7 +580,8 @@ class BulkImporter:
             line = store.get(store_keys.list_item_key(list_id, number=number))
             if line is None:
                 return self._journal.get_receipt_record(grant_id, exchange_id)
-            location = find_record(store.get, line[:32])
+            record_id = line[:32]
+            location = find_record(store.get, record_id)
             assert location is not None, "a listed receipt is on the ledger"
             attached = store.get(store_keys.attached_key(location.leaf_index))
             items = [] if attached is None else parse_items(attached)
@@ -588,10 +589,10 @@ class BulkImporter:
             exchange_ids = _parse_exchange_ids(items)
             if location.height <= certified_height:
                 self._journal.index_receipts(
-                    grant_id, number, dict.fromkeys(exchange_ids, line[:32])
+                    grant_id, number, dict.fromkeys(exchange_ids, record_id)
                 )
             elif exchange_id in exchange_ids:
-                return line[:32]
+                return record_id
 
 
 def _parse_if_intact(record_id: bytes, raw: bytes) -> Record | None:
@@ -612,13 +613,8 @@ def _leaf_hashes_by_exchange(attached: bytes) -> dict[bytes, bytes]:
     hashes = {}
     for data, leaf in zip(items, leaf_hashes(items), strict=True):
         with contextlib.suppress(Malformed):
-            hashes[_parse_exchange_id(data)] = leaf
+            hashes[parse_item(data).exchange_id] = leaf
     return hashes
-
-
-def _parse_exchange_id(data: bytes) -> bytes:
-    item = parse_item(data)
-    return item.exchange_id
 
 
 def _parse_exchange_ids(items: Sequence[bytes]) -> list[bytes]:
@@ -629,11 +625,11 @@ def _parse_exchange_ids(items: Sequence[bytes]) -> list[bytes]:
     exchange_ids = []
     for data in items:
         with contextlib.suppress(Malformed):
-            exchange_ids.append(_parse_exchange_id(data))
+            exchange_ids.append(parse_item(data).exchange_id)
     return exchange_ids
 
 
-_AMOUNTS = ("item.rows", "item.size_bytes")
+_AMOUNT_ATTRIBUTES = ("item.rows", "item.size_bytes")
 """Attribute paths of the amounts in a receipt entry."""
 
 

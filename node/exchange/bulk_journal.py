@@ -25,7 +25,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from node.storage.side_store import SideStore
+from node.storage.kv_store import KeyValueStore
 from node.system.alarms import Alarms
 from node.system.files import make_private_directory, unavailable
 
@@ -65,7 +65,7 @@ class BulkJournal:
             StoreCorrupt: The database is corrupt.
             Unavailable: The disk cannot be accessed.
         """
-        self._store = SideStore(
+        self._store = KeyValueStore(
             path,
             corruption_remedy=CORRUPTION_REMEDY,
             alarms=alarms,
@@ -225,17 +225,17 @@ class _BloomFilter:
 
     def add(self, exchange_ids: Sequence[bytes]) -> None:
         """Add exchange ids."""
-        words, masks, last = self._words, self._masks, len(self._words) - 1
+        words, masks, index_mask = self._words, self._masks, len(self._words) - 1
         for value in _hash_values(exchange_ids):
-            words[value & last] |= masks[value >> 48]
+            words[value & index_mask] |= masks[value >> 48]
 
     def candidates(self, exchange_ids: Sequence[bytes]) -> list[bytes]:
         """Return the ids that may have been added. There are no false negatives."""
-        words, masks, last = self._words, self._masks, len(self._words) - 1
+        words, masks, index_mask = self._words, self._masks, len(self._words) - 1
         return [
             exchange_id
             for exchange_id, value in zip(exchange_ids, _hash_values(exchange_ids), strict=True)
-            if not masks[value >> 48] & ~words[value & last]
+            if not masks[value >> 48] & ~words[value & index_mask]
         ]
 
 

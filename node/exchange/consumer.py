@@ -11,7 +11,7 @@ import secrets
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 import structlog
 
@@ -124,6 +124,12 @@ class DataResponse:
         self.result.discard()
 
 
+class _RetainedResponse(NamedTuple):
+    response: DataResponse
+    owner: str
+    expiry_s: float
+
+
 class Consumer:
     """The client side of the exchange gateway."""
 
@@ -135,7 +141,7 @@ class Consumer:
         self._fetcher = ReleaseFetcher(node=node, author=author)
         self._verifier = ReceiptVerifier(node)
         self.acknowledger = Acknowledger(node=node, author=author)
-        self._retained: dict[bytes, tuple[DataResponse, str, float]] = {}
+        self._retained: dict[bytes, _RetainedResponse] = {}
         self._slots: FairQuota[str] = FairQuota(node.config.limits.exchanges_in_flight_max)
 
     @property
@@ -241,10 +247,8 @@ class Consumer:
         request = attempt.request
         await self._vault.ready()
         header = await self._fetcher.fetch(attempt, grant, result, timeout_s, persist)
-        entry.receipt_record, entry.response_blinding = (
-            header.receipt_record,
-            header.response_blinding,
-        )
+        entry.receipt_record = header.receipt_record
+        entry.response_blinding = header.response_blinding
         if header.subjects is not None:
             entry.subjects_blinding = header.subjects.blinding
             entry.tag_proofs = header.subjects.proofs
@@ -344,23 +348,25 @@ class Consumer:
 
     def retain(self, response: DataResponse, actor: str) -> None:
         """Retain a large response for `RETAINED_S`, so that its application can page through it."""
-        previous, _, _ = self._retained.get(response.exchange_id, (response, "", 0.0))
-        if previous is not response:
+        previous = self._retained.get(response.exchange_id)
+        if previous is not None and previous.response is not response:
             self.drop(response.exchange_id)
         while len(self._retained) >= RETAINED_MAX:
             evictable = (
                 exchange_id
-                for exchange_id, (retained, _, _) in self._retained.items()
-                if retained.result.is_evictable
+                for exchange_id, retained in self._retained.items()
+                if retained.response.result.is_evictable
             )
-            owners = {exchange_id: owner for exchange_id, (_, owner, _) in self._retained.items()}
+            owners = {exchange_id: each.owner for exchange_id, each in self._retained.items()}
             self.drop(next(evictable, None) or select_eviction(owners))
-        self._retained[response.exchange_id] = (response, actor, self._now() + RETAINED_S)
+        self._retained[response.exchange_id] = _RetainedResponse(
+            response, actor, self._now() + RETAINED_S
+        )
         asyncio.get_running_loop().call_later(RETAINED_S + 1, self._drop_expired)
 
     def _drop_expired(self) -> None:
-        for exchange_id, (_, _, expiry_s) in list(self._retained.items()):
-            if expiry_s <= self._now():
+        for exchange_id, retained in list(self._retained.items()):
+            if retained.expiry_s <= self._now():
                 self.drop(exchange_id)
 
     def get_retained(self, exchange_id: bytes, actor: str) -> DataResponse | None:
@@ -372,7 +378,7 @@ class Consumer:
         """Discard a retained response."""
         retained = self._retained.pop(exchange_id, None)
         if retained is not None:
-            retained[0].close()
+            retained.response.close()
 
     @staticmethod
     def _now() -> float:

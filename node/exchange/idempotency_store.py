@@ -28,7 +28,7 @@ from node.exchange.consumer import DataResponse
 from node.exchange.release_fetcher import Attempt
 from node.replica.errors import StoreCorrupt
 from node.storage.group_commit import GroupCommitWriter
-from node.storage.side_store import SideStore
+from node.storage.kv_store import KeyValueStore
 from node.system.alarms import Alarms
 
 log = structlog.get_logger("concordat.exchange")
@@ -160,9 +160,7 @@ class IdempotencyStore:
         Raises:
             StoreCorrupt: The chunk is missing or corrupt.
         """
-        key = _chunk_key(name, number)
-        ciphertext = self._store.get(key)
-        content = None if ciphertext is None else self._decrypt(key, ciphertext)
+        content = self._get_plaintext(_chunk_key(name, number))
         if content is None:
             raise StoreCorrupt(f"a response in {self._store.path} is incomplete", remedy=_REMEDY)
         return content
@@ -219,9 +217,7 @@ class IdempotencyStore:
             self._store.write({}, orphans)
 
     def _read(self, name: bytes) -> IdempotencyEntry | None:
-        key = b"a" + name
-        ciphertext = self._store.get(key)
-        content = None if ciphertext is None else self._decrypt(key, ciphertext)
+        content = self._get_plaintext(b"a" + name)
         try:
             return None if content is None else _ENTRY.decode(content)
         except msgspec.DecodeError:  # written by another version of the node
@@ -237,8 +233,11 @@ class IdempotencyStore:
         nonce = secrets.token_bytes(_NONCE_BYTES)
         return {key: nonce + self._cipher.encrypt(nonce, content, key)}
 
-    def _decrypt(self, key: bytes, ciphertext: bytes) -> bytes | None:
-        """Return the plaintext, or None if the value is corrupt or was written by another node."""
+    def _get_plaintext(self, key: bytes) -> bytes | None:
+        """Return a value, or None if it is missing, corrupt or was written by another node."""
+        ciphertext = self._store.get(key)
+        if ciphertext is None:
+            return None
         try:
             return self._cipher.decrypt(ciphertext[:_NONCE_BYTES], ciphertext[_NONCE_BYTES:], key)
         except InvalidTag:
@@ -257,10 +256,10 @@ def _chunk_key(name: bytes, number: int) -> bytes:
     return b"c" + name + number.to_bytes(4, "big")
 
 
-def _open_or_reset(path: Path, alarms: Alarms) -> SideStore:
+def _open_or_reset(path: Path, alarms: Alarms) -> KeyValueStore:
     try:
-        return SideStore(path, corruption_remedy=_REMEDY, alarms=alarms)
+        return KeyValueStore(path, corruption_remedy=_REMEDY, alarms=alarms)
     except StoreCorrupt as error:
         log.warning("idempotency store is corrupt and was reset", error=str(error))
         shutil.rmtree(path)
-        return SideStore(path, corruption_remedy=_REMEDY, alarms=alarms)
+        return KeyValueStore(path, corruption_remedy=_REMEDY, alarms=alarms)

@@ -51,7 +51,7 @@ from node.exchange.vault import Vault
 from node.exchange.voids import VoidRecorder
 from node.peers.rpc import ResponsePart, RpcError
 from node.runtime.node import Node
-from node.sources.base import Sources
+from node.sources.base import SourceRegistry
 
 
 class Provider:
@@ -67,7 +67,7 @@ class Provider:
         *,
         node: Node,
         author: RecordSigner,
-        sources: Sources,
+        sources: SourceRegistry,
         vault: Vault,
         spool: Spool,
         tag_keys: TagKeys,

@@ -128,9 +128,8 @@ class ReceiptCertifier:
             self._table.open(exchange, outcome)
             return
         self._reservations.end(request.grant_id, prepared.counts)
-        if isinstance(
-            outcome, OutcomeUnknown
-        ):  # the node is stopping; recovery settles the exchange
+        if isinstance(outcome, OutcomeUnknown):
+            # The node is stopping. Recovery settles the exchange after the restart.
             outcome = TIMED_OUT
         else:
             self._vault.end(request.exchange_id)

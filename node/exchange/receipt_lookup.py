@@ -16,9 +16,9 @@ from contracts.exchanges import (
     EXCHANGE_ID,
     Acknowledgement,
     Item,
-    Line,
     Receipt,
     ReceiptLine,
+    SummaryLine,
     Void,
     parse_item,
 )
@@ -58,7 +58,7 @@ async def wait_until_certified(
 
 def read_items(
     node: Node, index: int, *, kind: str, department: str
-) -> Iterator[tuple[ReceiptLine | Line, Item]]:
+) -> Iterator[tuple[ReceiptLine | SummaryLine, Item]]:
     """Yield each item of the record at a leaf index with its line, if kind and department match."""
     for line, data in _read_raw_items(node, index, kind=kind, department=department):
         with contextlib.suppress(Malformed):
@@ -75,12 +75,12 @@ class ReceiptLineCache:
     def __init__(self, node: Node, *, kind: str) -> None:
         self._node = node
         self._kind = kind
-        self._cache: LRUCache[tuple[int, str], dict[tuple[bytes, bytes], ReceiptLine | Line]]
+        self._cache: LRUCache[tuple[int, str], dict[tuple[bytes, bytes], ReceiptLine | SummaryLine]]
         self._cache = LRUCache(CACHED_RECORDS_MAX)
 
     def find_line(
         self, index: int, item: bytes, *, department: str, grant_id: bytes
-    ) -> ReceiptLine | Line | None:
+    ) -> ReceiptLine | SummaryLine | None:
         """Return the grant's line that contains exactly this item, in the record at a leaf index.
 
         Returns None if there is no such line, or if the record has another department or kind.
@@ -95,7 +95,7 @@ class ReceiptLineCache:
 
 def _read_raw_items(
     node: Node, index: int, *, kind: str, department: str
-) -> Iterator[tuple[ReceiptLine | Line, bytes]]:
+) -> Iterator[tuple[ReceiptLine | SummaryLine, bytes]]:
     record = parse_leaf(read_leaf(node.store.get, index))
     attached = node.store.get(store_keys.attached_key(LeafIndex(index)))
     if (record.header.kind, record.header.department) == (kind, department) and attached:
@@ -104,7 +104,7 @@ def _read_raw_items(
 
 def _lines_with_items(
     record: Record, attached: bytes
-) -> Iterator[tuple[ReceiptLine | Line, bytes]]:
+) -> Iterator[tuple[ReceiptLine | SummaryLine, bytes]]:
     items = iter(parse_items(attached))
     for line in CONTRACTS[record.header.kind].body.decode(bytes(record.header.body)).lines:
         for data in itertools.islice(items, line.count):
@@ -192,7 +192,8 @@ def _items_since(
     """
     start = store_keys.find_header(reader.get, height) or 0
     grants = sorted(set(grant_by_exchange.values()))
-    for key, leaf in reader.scan(store_keys.leaf_key(LeafIndex(start)), b"m"):
+    end_of_leaves = b"m"  # the prefix after that of leaf keys
+    for key, leaf in reader.scan(store_keys.leaf_key(LeafIndex(start)), end_of_leaves):
         if not any(grant_id in leaf for grant_id in grants):
             continue
         parsed = parse_any_leaf(leaf)

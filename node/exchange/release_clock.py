@@ -11,13 +11,13 @@ _CLOCK_ID = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 class ReleaseClock:
-    """Measures release windows."""
+    """Measures release windows: the time after a receipt's submission in which data may be sent."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
 
     def monotonic_s(self) -> float:
-        """Return the monotonic time in seconds."""
+        """Return the monotonic time, which includes suspension where the system allows."""
         return time.clock_gettime(_CLOCK_ID)
 
     def monotonic_ms(self) -> int:

@@ -179,7 +179,8 @@ class ReleaseFetcher:
         failure: Exception | None = None
         method, body = "exchange", self.sign(request)
         window_s = get_setting(self._node.executed_view(), "release-window-ms") / 1000
-        transfer.deadline_s = self._now() + timeout_s + window_s + timeout_s  # read, send, transit
+        # Allow for the provider's read of its source, the release window, and the network.
+        transfer.deadline_s = self._now() + timeout_s + window_s + timeout_s
         for _ in range(RESUMPTIONS_MAX):
             transfer.last_activity_s = self._now()
             try:

@@ -63,7 +63,7 @@ from node.exchange.subject_tags import TagKeys
 from node.exchange.vault import (
     PendingEntry,
     ProviderEntry,
-    SubjectsExhausted,
+    SubjectLimitExceeded,
     SubjectTag,
     TagKey,
     UnfinishedExchange,
@@ -74,9 +74,9 @@ from node.runtime.node import Node
 from node.sources.base import (
     RowLimiter,
     Source,
-    SourceBroken,
-    SourceMisbehaved,
-    Sources,
+    SourceConfigError,
+    SourceDataError,
+    SourceRegistry,
     SourceUnavailable,
 )
 
@@ -101,9 +101,9 @@ _EXPECTED_ERRORS = (
     Denied,
     QueryRefused,
     SpoolFull,
-    SubjectsExhausted,
+    SubjectLimitExceeded,
     SourceUnavailable,
-    SourceMisbehaved,
+    SourceDataError,
     Unavailable,
 )
 
@@ -206,7 +206,7 @@ class _SubjectCollector:
                 if self._named is None:
                     self.identifiers[identifier] = None
                 elif identifier not in self._named:
-                    raise SourceMisbehaved("the source returned subjects that were not requested")
+                    raise SourceDataError("the source returned subjects that were not requested")
             yield row[:width]
 
 
@@ -224,7 +224,7 @@ class ResponseBuilder:
         self,
         *,
         node: Node,
-        sources: Sources,
+        sources: SourceRegistry,
         vault: Vault,
         spool: Spool,
         tag_keys: TagKeys,
@@ -278,7 +278,7 @@ class ResponseBuilder:
                 self._unresponsive.add(name)
             elif timed_out and name not in self._unresponsive:
                 raise RpcError("busy", "too many queries are in progress") from None
-            if isinstance(error, SourceUnavailable | SourceMisbehaved | TimeoutError):
+            if isinstance(error, SourceUnavailable | SourceDataError | TimeoutError):
                 metrics.source_errors.labels(name).inc()
             failure = _translate_error(error, name)
             if not isinstance(failure, Denied) or (job.named and job.subjects is None):
@@ -389,7 +389,7 @@ class ResponseBuilder:
         and the spool propagate.
 
         Raises:
-            SubjectsExhausted: The response has more data subjects than the grant allows.
+            SubjectLimitExceeded: The response has more data subjects than the grant allows.
         """
         job.started_s = time.monotonic()
         if key is not None and job.named is not None:
@@ -397,9 +397,9 @@ class ResponseBuilder:
         collector = _SubjectCollector(dataset, job)
         try:
             limited_rows = self._spool_rows(request, job, collector, result)
-        except (QueryRefused, SourceMisbehaved) as error:
+        except (QueryRefused, SourceDataError) as error:
             self._unresponsive.discard(dataset.offer.name)
-            if job.named and not isinstance(error, SourceBroken):
+            if job.named and not isinstance(error, SourceConfigError):
                 self._tag_subjects(grant, key, job, collector)
             raise
         self._unresponsive.discard(dataset.offer.name)
@@ -447,7 +447,7 @@ class ResponseBuilder:
         """Tag the response's data subjects and count them against the grant. Blocking.
 
         Raises:
-            SubjectsExhausted: The grant's limit on subjects would be exceeded.
+            SubjectLimitExceeded: The grant's limit on subjects would be exceeded.
             TimeoutError: The caller has already timed out.
         """
         if not job.claim.acquire(blocking=False):
@@ -497,13 +497,12 @@ class ResponseBuilder:
             ),
             request.created_ms,
         )
-        granted = grant.request
-        grant_terms = (grant.version, granted.purpose, granted.legal_basis)
+
         subject_proofs = None
         if subjects is not None and subjects.named:
             proofs = b"".join([subject.proof for subject in tagged])
             subject_proofs = SubjectProofs(subjects_blinding, proofs)
-        terms = ReceiptTerms(*grant_terms, epoch)
+        terms = ReceiptTerms(grant.version, grant.request.purpose, grant.request.legal_basis, epoch)
         return PreparedResponse(
             request,
             grant,
@@ -531,10 +530,11 @@ class ResponseBuilder:
             blinding: Blinding of the commitment to the content.
         """
         ledger_id = self._node.ledger_id
-        subjects, root = 0, NO_SUBJECTS
+        subject_count, root = 0, NO_SUBJECTS
         if subjects_opening is not None:
-            subjects = round_up_count(len(subjects_opening[1]))
-            root = subjects_root(ledger_id, *subjects_opening, count=subjects)
+            subjects_blinding, tags = subjects_opening
+            subject_count = round_up_count(len(tags))
+            root = subjects_root(ledger_id, subjects_blinding, tags, count=subject_count)
         return Receipt(
             exchange_id=request.exchange_id,
             request=request_commitment(ledger_id, request),
@@ -547,13 +547,13 @@ class ResponseBuilder:
             case=request.case,
             rows=amount.rows,
             size_bytes=amount.size_bytes,
-            subjects=subjects,
+            subjects=subject_count,
             subjects_root=root,
             actor=request.actor,
         )
 
 
-def _translate_error(error: Exception, name: str) -> Exception:
+def _translate_error(error: Exception, dataset_name: str) -> Exception:
     """Convert an error to the one that the consumer receives. Details are only logged."""
     match error:
         case QueryRefused():
@@ -563,19 +563,19 @@ def _translate_error(error: Exception, name: str) -> Exception:
         case Unavailable():
             log.error("cannot spool response", error=str(error), remedy=error.remedy)
             return RpcError("disk-unavailable", DISK_UNAVAILABLE)
-        case SubjectsExhausted():
+        case SubjectLimitExceeded():
             return Denied("subjects-exhausted", str(error))
         case TimeoutError():
-            log.warning("source timed out", dataset=name)
+            log.warning("source timed out", dataset=dataset_name)
             return RpcError("source-unavailable", "the source timed out")
         case SourceUnavailable():
-            log.warning("source unavailable", dataset=name, error=str(error))
+            log.warning("source unavailable", dataset=dataset_name, error=str(error))
             return RpcError("source-unavailable", "the department's source is down")
-        case SourceBroken():
-            log.error("source broken", dataset=name, error=str(error))
+        case SourceConfigError():
+            log.error("source broken", dataset=dataset_name, error=str(error))
             return RpcError("source-invalid-data", error.public_detail)
-        case SourceMisbehaved():
-            log.error("source returned invalid data", dataset=name, error=str(error))
+        case SourceDataError():
+            log.error("source returned invalid data", dataset=dataset_name, error=str(error))
             return Denied("source-invalid-data", error.public_detail)
     return error
 
@@ -583,7 +583,7 @@ def _translate_error(error: Exception, name: str) -> Exception:
 def _discard_abandoned(done: "asyncio.Future[PreparedResponse]", result: SpooledResult) -> None:
     """Discard the result of a read that nobody is waiting for."""
     if not done.cancelled():
-        done.exception()
+        done.exception()  # mark it as retrieved, or asyncio would log it
     result.discard()
 
 

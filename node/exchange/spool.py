@@ -121,14 +121,14 @@ def encode_chunks(fields: Sequence[str], rows: Iterable[Row]) -> Iterator[bytes]
     names = tuple(fields)
     buffered: list[Row] = []
     size = 0
-    empty = True
+    is_first_chunk = True
     for row in rows:
         buffered.append(row)
         size += row_bytes(row)
         if size >= CHUNK_BYTES:
             yield encode(Chunk(names, tuple(buffered)))
-            buffered, size, empty = [], 0, False
-    if buffered or empty:
+            buffered, size, is_first_chunk = [], 0, False
+    if buffered or is_first_chunk:
         yield encode(Chunk(names, tuple(buffered)))
 
 
@@ -162,7 +162,7 @@ class SpoolFull(Exception):
     """The spool's quota is exhausted."""
 
 
-class Discarded(Exception):
+class ResultDiscarded(Exception):
     """The caller read a result that was discarded."""
 
 
@@ -281,7 +281,7 @@ class SpooledResult:
         """Read a chunk, 0 ≤ number < count.
 
         Raises:
-            Discarded: The result was discarded.
+            ResultDiscarded: The result was discarded.
             Unavailable: The spool file is corrupt.
         """
         if self._last_chunk is not None:
@@ -317,7 +317,7 @@ class SpooledResult:
 
     def _check_not_discarded(self) -> None:
         if self._discarded:
-            raise Discarded("the result was discarded")
+            raise ResultDiscarded("the result was discarded")
 
     def _write(self, chunk: bytes) -> None:
         if self._cipher is None:

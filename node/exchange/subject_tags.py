@@ -161,8 +161,8 @@ class TagKeys:
         await self._store_key(public_key, seed)
         shared = SharedKey(public_key, seed)
         await asyncio.gather(*(self._send_key(node_id, shared) for node_id in self._peer_nodes()))
-        draft = UnsignedRecord("subjects.key", SubjectsKey(grant_id, epoch, public_key), ACTOR)
-        record = self._author.build(draft).to_bytes()
+        unsigned = UnsignedRecord("subjects.key", SubjectsKey(grant_id, epoch, public_key), ACTOR)
+        record = self._author.build(unsigned).to_bytes()
         outcome = await self._node.submit(record, wait="certified", timeout_s=TIMEOUT_S)
         if isinstance(outcome, OutcomeUnknown):
             raise RpcError("not-certified", "the subject tag key was not certified in time")
@@ -187,7 +187,7 @@ class TagKeys:
                 )
             except (PeerUnavailable, RpcError) as error:
                 code = error.code if isinstance(error, RpcError) else ""
-                if code != "unknown-method" or self._method(node_id) == TAG_KEY_METHOD:
+                if code != "unknown-method" or self._method_name_at(node_id) == TAG_KEY_METHOD:
                     failure = error  # otherwise that node does not host this department
                 continue
             if seed is not None:
@@ -210,10 +210,10 @@ class TagKeys:
         """Return the other node's response, or None if it is empty."""
         network = self._node.network
         assert network is not None
-        method, body = self._method(node_id), encode(shared)
+        method, body = self._method_name_at(node_id), encode(shared)
         return await first_chunk(network.call(node_id, method, body, timeout_s=timeout_s))
 
-    def _method(self, node_id: bytes) -> str:
+    def _method_name_at(self, node_id: bytes) -> str:
         return method_name_at(self._node.view(), node_id, TAG_KEY_METHOD, self._author.department)
 
     def _peer_nodes(self) -> tuple[bytes, ...]:

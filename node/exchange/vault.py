@@ -41,7 +41,7 @@ from node.credentials.identity import Identity
 from node.errors import StoreMissing
 from node.replica.errors import StoreCorrupt
 from node.storage.group_commit import GroupCommitWriter
-from node.storage.side_store import SideStore
+from node.storage.kv_store import KeyValueStore
 from node.system.alarms import Alarms
 from node.system.files import write_atomically
 
@@ -125,7 +125,8 @@ class ConsumerEntry(msgspec.Struct, array_like=True, tag="consumer"):
     Attributes:
         app: Name of the requesting token.
         actor: The same name, or an official's pseudonym.
-        tag_proofs: Proofs for the data subjects that the query names.
+        tag_proofs: Proofs for the data subjects that the query names. With `subjects_blinding` they
+            open the receipt's subject tags. They are stored as evidence; no command exports them.
     """
 
     grant_id: bytes
@@ -152,7 +153,7 @@ IndexedAttribute = Literal["case", "actor"]
 """The attributes by which a consumer's exchanges are indexed."""
 
 
-class SubjectsExhausted(Exception):
+class SubjectLimitExceeded(Exception):
     """A response has more data subjects than its grant allows."""
 
 
@@ -234,7 +235,7 @@ class Vault:
         self._identity = identity
         self._subject_count_lock = threading.Lock()
         self._cipher = ChaCha20Poly1305(identity.derive("vault"))
-        self._store = SideStore(path, corruption_remedy=CORRUPTION_REMEDY, alarms=alarms)
+        self._store = KeyValueStore(path, corruption_remedy=CORRUPTION_REMEDY, alarms=alarms)
         self._writer = GroupCommitWriter(self._store.write)
         self._field_usage: LRUCache[bytes, FieldUsage] = LRUCache(CACHED_GRANTS_MAX)
 
@@ -273,11 +274,10 @@ class Vault:
 
     def get_field_usage(self, grant_id: bytes) -> FieldUsage | None:
         """Return which fields were requested under a grant, or None if there are none. Blocking."""
-        store_key = self._field_usage_key(grant_id)
-        ciphertext = self._store.get(store_key)
-        if ciphertext is None:
+        content = self._get_plaintext(self._field_usage_key(grant_id))
+        if content is None:
             return None
-        exchanges, first = json.loads(self._decrypt(store_key, ciphertext))
+        exchanges, first = json.loads(content)
         return FieldUsage(
             exchanges, {field: (time_ms, number) for field, (time_ms, number) in first.items()}
         )
@@ -337,9 +337,8 @@ class Vault:
 
     def get(self, exchange_id: bytes) -> Entry | None:
         """Return the entry of an exchange, or None if there is none."""
-        store_key = b"x" + exchange_id
-        ciphertext = self._store.get(store_key)
-        return None if ciphertext is None else _ENTRY.decode(self._decrypt(store_key, ciphertext))
+        content = self._get_plaintext(b"x" + exchange_id)
+        return None if content is None else _ENTRY.decode(content)
 
     def find_requests(
         self, attribute: IndexedAttribute, value: str, *, after: bytes = b""
@@ -373,7 +372,7 @@ class Vault:
             subjects_max: Maximum number of distinct subjects under the key; 0 for no limit.
 
         Raises:
-            SubjectsExhausted: The limit would be exceeded. No subject was counted.
+            SubjectLimitExceeded: The limit would be exceeded. No subject was counted.
         """
         computed: dict[bytes, SubjectTag] = {}
         tags: list[SubjectTag] = []
@@ -399,7 +398,7 @@ class Vault:
     def check_subject_limit(
         self, key: TagKey, identifiers: Iterable[str], subjects_max: int
     ) -> None:
-        """Raise `SubjectsExhausted` if the subjects exceed the limit. Counts none. Blocking."""
+        """Raise `SubjectLimitExceeded` if the subjects exceed the limit. Counts none. Blocking."""
         if subjects_max:
             store_keys = [
                 self._subject_key(key.prover.public_key, identifier) for identifier in identifiers
@@ -407,13 +406,12 @@ class Vault:
             self._count_subjects(key, store_keys, subjects_max)
 
     def _count_subjects(self, key: TagKey, store_keys: Iterable[bytes], subjects_max: int) -> int:
-        """Return the key's subject count including these, or raise `SubjectsExhausted`."""
-        counter = self._counter_key(key)
-        stored = self._store.get(counter)
-        seen = 0 if stored is None else int.from_bytes(self._decrypt(counter, stored), "big")
+        """Return the key's subject count including these, or raise `SubjectLimitExceeded`."""
+        stored = self._get_plaintext(self._counter_key(key))
+        seen = 0 if stored is None else int.from_bytes(stored, "big")
         count = seen + sum(self._store.get(store_key) is None for store_key in store_keys)
         if subjects_max and count > subjects_max:
-            raise SubjectsExhausted(f"the grant allows {subjects_max} subjects in all")
+            raise SubjectLimitExceeded(f"the grant allows {subjects_max} subjects in all")
         return count
 
     def _counter_key(self, key: TagKey) -> bytes:
@@ -425,11 +423,8 @@ class Vault:
         return None if tag is None else tag.proof or None
 
     def _get_tag(self, store_key: bytes) -> SubjectTag | None:
-        ciphertext = self._store.get(store_key)
-        if ciphertext is None:
-            return None
-        entry = self._decrypt(store_key, ciphertext)
-        return SubjectTag(entry[:TAG_BYTES], entry[TAG_BYTES:])
+        content = self._get_plaintext(store_key)
+        return None if content is None else SubjectTag(content[:TAG_BYTES], content[TAG_BYTES:])
 
     def put_tag_key(self, public_key: bytes, seed: bytes) -> asyncio.Future[None]:
         """Store the private key of a grant's subject tags."""
@@ -438,9 +433,7 @@ class Vault:
 
     def get_tag_key(self, public_key: bytes) -> bytes | None:
         """Return the 32-byte seed of a subject tag key, or None if it is not stored."""
-        store_key = b"k" + public_key
-        ciphertext = self._store.get(store_key)
-        return None if ciphertext is None else self._decrypt(store_key, ciphertext)
+        return self._get_plaintext(b"k" + public_key)
 
     def put_inquiry(self, commitment: bytes, person: str, content: bytes) -> asyncio.Future[None]:
         """Store a data subject's inquiry, or a reply with its inquiry, under its commitment."""
@@ -453,9 +446,7 @@ class Vault:
 
     def get_inquiry(self, commitment: bytes) -> bytes | None:
         """Return the inquiry or reply with this commitment, or None. Blocking."""
-        store_key = b"q" + commitment
-        ciphertext = self._store.get(store_key)
-        return None if ciphertext is None else self._decrypt(store_key, ciphertext)
+        return self._get_plaintext(b"q" + commitment)
 
     def find_inquiries(self, person: str) -> Iterator[bytes]:
         """Yield a person's inquiries and their replies. Blocking."""
@@ -497,6 +488,10 @@ class Vault:
     def _encrypt(self, store_key: bytes, content: bytes) -> bytes:
         nonce = secrets.token_bytes(_NONCE_BYTES)
         return nonce + self._cipher.encrypt(nonce, content, store_key)
+
+    def _get_plaintext(self, store_key: bytes) -> bytes | None:
+        ciphertext = self._store.get(store_key)
+        return None if ciphertext is None else self._decrypt(store_key, ciphertext)
 
     def _decrypt(self, store_key: bytes, ciphertext: bytes) -> bytes:
         try:

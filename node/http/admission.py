@@ -27,7 +27,7 @@ from node.http.json_limits import check_json
 from node.http.problems import Problem
 from node.system.listener import ConnectionSlot, client_network
 from node.system.rlimits import descriptors_max
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 RETRY_AFTER_MS = 1_000
 
@@ -118,7 +118,7 @@ class ConsoleUser(Protocol):
     """A user who is signed in to the console."""
 
     @property
-    def department(self) -> Department:
+    def department(self) -> DepartmentContext:
         """The user's department."""
 
     @property
@@ -161,8 +161,8 @@ class AdmissionMiddleware:
     def __init__(
         self,
         api: ASGIApp,
-        department: Department,
-        make_console: Callable[[Department], Awaitable[ConsoleApp]] | None = None,
+        department: DepartmentContext,
+        make_console: Callable[[DepartmentContext], Awaitable[ConsoleApp]] | None = None,
     ) -> None:
         self._api = api
         self._department = department
@@ -200,9 +200,7 @@ class AdmissionMiddleware:
             return
         department, token = await self._authenticate(path, headers)
         scope["state"].update(department=department, token=token)
-        with self._slot(
-            scope, principal_key(department.signer.department, token.name)
-        ) as principal:
+        with self._slot(scope, principal_key(department.name, token.name)) as principal:
             if path.startswith(UPLOAD_PREFIX):
                 await self._api(scope, receive, send)
                 return
@@ -210,7 +208,8 @@ class AdmissionMiddleware:
             with ExitStack() as slots:
                 body = await self._read_body(headers, receive, bytes_max, principal, slots)
                 # The token may have been revoked while the body was arriving.
-                if (await self._authenticate(path, headers))[1] != token:
+                _, current_token = await self._authenticate(path, headers)
+                if current_token != token:
                     raise Problem("unknown-token", f"token {token.name} changed during the request")
                 if body and "json" in headers.get("content-type", "").lower():
                     check_json(body)
@@ -224,11 +223,7 @@ class AdmissionMiddleware:
         headers = Headers(scope=scope)
         cookies = headers.get("cookie", "")
         user = console.get_session(cookies)
-        name = (
-            None
-            if user is None
-            else principal_key(user.department.signer.department, user.token.name)
-        )
+        name = None if user is None else principal_key(user.department.name, user.token.name)
         bytes_max = ANONYMOUS_FORM_BYTES_MAX if user is None else SESSION_FORM_BYTES_MAX
         with ExitStack() as slots:
             try:
@@ -247,7 +242,7 @@ class AdmissionMiddleware:
             except Problem as problem:
                 await console.send_error_page(problem, scope, receive, send)
 
-    async def _authenticate(self, path: str, headers: Headers) -> tuple[Department, Token]:
+    async def _authenticate(self, path: str, headers: Headers) -> tuple[DepartmentContext, Token]:
         """Return the request's department and token. Raises Problem if it has no valid token."""
         authorization = headers.get("authorization", "")
         if not authorization and self._console is not None and SESSION_API_PATHS.fullmatch(path):

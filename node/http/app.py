@@ -40,10 +40,10 @@ from node.http.routes import (
     usage_stats,
 )
 from node.http.routing import StrictRoute
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 
-def create_api(department: Department) -> FastAPI:
+def create_api(department: DepartmentContext) -> FastAPI:
     """Create the application with all routes, but without the middleware."""
     app = FastAPI(
         title="Concordat node",

@@ -14,22 +14,25 @@ from node.credentials.tokens import Token
 from node.http.problems import Problem
 from node.http.schemas.sharing import ShortId
 from node.roles import READER_ROLES, ROLES
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 
-def get_department(request: Request) -> Department:
+def get_department(request: Request) -> DepartmentContext:
     """Return the department of the request's token, or else the one that runs the node."""
     state = request.scope.get("state", {})
-    department: Department = state.get("department") or request.app.state.department
+    department: DepartmentContext = state.get("department") or request.app.state.department
     return department
 
 
-async def _department(request: Request) -> Department:
+async def _department(request: Request) -> DepartmentContext:
     return get_department(request)
 
 
-DepartmentDep = Annotated[Department, Depends(_department)]
-"""Each FastAPI dependency costs 50 µs per request, so other dependencies call `get_department`."""
+DepartmentDep = Annotated[DepartmentContext, Depends(_department)]
+"""Injects the department into a route.
+
+Other dependencies call `get_department` directly, because each level costs 50 µs per request.
+"""
 
 
 def require_role(*roles: str) -> Callable[[Request], Awaitable[Token]]:
@@ -68,7 +71,7 @@ Operator = Annotated[Token, Depends(require_role("operator"))]
 # first 16 characters and users copy them.
 
 
-def resolve_id(department: Department, prefix: str, *, what: str) -> str:
+def resolve_id(department: DepartmentContext, prefix: str, *, what: str) -> str:
     """Expand an ID prefix using this node's store. A full ID is returned without a lookup.
 
     Args:
@@ -91,23 +94,23 @@ def resolve_id(department: Department, prefix: str, *, what: str) -> str:
     return ids[0]
 
 
-async def _grant(request: Request, grant_id: Annotated[ShortId, Path()]) -> str:
+async def _resolve_grant_id(request: Request, grant_id: Annotated[ShortId, Path()]) -> str:
     return resolve_id(get_department(request), grant_id, what="grant")
 
 
-async def _proposal(request: Request, proposal_id: Annotated[ShortId, Path()]) -> str:
+async def _resolve_proposal_id(request: Request, proposal_id: Annotated[ShortId, Path()]) -> str:
     return resolve_id(get_department(request), proposal_id, what="proposal")
 
 
-async def _key(request: Request, key: Annotated[ShortId, Path()]) -> str:
+async def _resolve_key(request: Request, key: Annotated[ShortId, Path()]) -> str:
     return resolve_id(get_department(request), key, what="record key")
 
 
-async def _record(request: Request, record_id: Annotated[ShortId, Path()]) -> str:
+async def _resolve_record_id(request: Request, record_id: Annotated[ShortId, Path()]) -> str:
     return resolve_id(get_department(request), record_id, what="record")
 
 
-GrantPath = Annotated[str, Depends(_grant)]
-ProposalPath = Annotated[str, Depends(_proposal)]
-KeyPath = Annotated[str, Depends(_key)]
-RecordPath = Annotated[str, Depends(_record)]
+GrantPath = Annotated[str, Depends(_resolve_grant_id)]
+ProposalPath = Annotated[str, Depends(_resolve_proposal_id)]
+KeyPath = Annotated[str, Depends(_resolve_key)]
+RecordPath = Annotated[str, Depends(_resolve_record_id)]

@@ -14,7 +14,7 @@ NEEDS_BACKFILL = re.compile(
     r"|/v1/datasets/[^/]+/[^/]+/description|/catalogue"
     r"|/verify(/.*)?|/my-data(/.*)?|/console/(?!node|role|sign|static/).+"
 )
-"""Routes and pages that read the whole ledger. During backfill they would report false absences."""
+"""Routes and pages that read the whole ledger. During backfill they would miss older records."""
 
 SERVED_DURING_BACKFILL = re.compile(
     r"/v1/(exchanges/[^/]+/rows|records/[0-9a-f]{64}(/inclusion)?|ledger/consistency)"

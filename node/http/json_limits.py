@@ -42,11 +42,11 @@ def _is_too_deep(value: object) -> bool:
     level = [value]
     for _ in range(JSON_DEPTH_MAX + 1):
         containers = (
-            each.values() if isinstance(each, dict) else each
-            for each in level
-            if isinstance(each, dict | list)
+            item.values() if isinstance(item, dict) else item
+            for item in level
+            if isinstance(item, dict | list)
         )
-        level = [inner for each in containers for inner in each]
+        level = [child for container in containers for child in container]
     return bool(level)
 
 

@@ -13,12 +13,12 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from contracts.consortium import RULES_SUPPORTED
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 from node.tasks.health import VERSION
 from node.tasks.health_checks import STATES
 
 
-def render_metrics(department: Department) -> bytes:
+def render_metrics(department: DepartmentContext) -> bytes:
     """Return all of a node's metrics in the text exposition format."""
     registry = CollectorRegistry()
     ProcessCollector(registry=registry)
@@ -29,7 +29,7 @@ def render_metrics(department: Department) -> bytes:
 class _NodeCollector(Collector):
     """Collects the values that are read at scrape time."""
 
-    def __init__(self, department: Department) -> None:
+    def __init__(self, department: DepartmentContext) -> None:
         self._department = department
 
     def collect(self) -> Iterator[Metric]:
@@ -115,9 +115,9 @@ class _NodeCollector(Collector):
 
     def _exchanges(self) -> Iterator[Metric]:
         department = self._department
-        providers = [each.provider for each in department.departments]
-        served = sum(each.served for each in providers)
-        denied = sum(each.denied for each in providers)
+        providers = [context.provider for context in department.departments]
+        served = sum(provider.served for provider in providers)
+        denied = sum(provider.denied for provider in providers)
         yield _gauge("exchanges_in_flight", "Exchanges in progress", department.in_flight)
         yield _counter("exchanges_served", "Exchanges whose data was released", served)
         yield _counter("exchanges_denied", "Exchanges denied by this provider", denied)
@@ -127,16 +127,16 @@ class _NodeCollector(Collector):
             "1 if the last attempt to read the dataset's source succeeded",
             "dataset",
             (
-                (each.qualified_name(name), each.qualified_name(name) not in failing)
-                for each in department.departments
-                for name in each.sources.datasets
+                (context.qualified_name(name), context.qualified_name(name) not in failing)
+                for context in department.departments
+                for name in context.sources.datasets
             ),
         )
 
     def _files(self) -> Iterator[Metric]:
-        facts = self._department.health.local_stats
-        free = ((disk.name, disk.free_bytes) for disk in facts.disks)
-        size = ((disk.name, disk.size_bytes) for disk in facts.disks)
+        stats = self._department.health.local_stats
+        free = ((disk.name, disk.free_bytes) for disk in stats.disks)
+        size = ((disk.name, disk.size_bytes) for disk in stats.disks)
         yield _labelled_gauge(
             "disk_free_bytes", "Free bytes on a directory's disk", "directory", free
         )
@@ -145,17 +145,17 @@ class _NodeCollector(Collector):
             "token_expires_timestamp_seconds",
             "Expiry time of each of the 20 tokens that expire first",
             "token",
-            ((name, until_ms / 1000) for name, until_ms in facts.tokens.items()),
+            ((name, until_ms / 1000) for name, until_ms in stats.tokens.items()),
         )
-        if facts.certificate_ms is not None:
+        if stats.certificate_ms is not None:
             yield _gauge(
                 "certificate_expires_timestamp_seconds",
                 "Expiry time of the HTTP server's TLS certificate",
-                facts.certificate_ms / 1000,
+                stats.certificate_ms / 1000,
             )
-        if facts.backup_ms is not None:
+        if stats.backup_ms is not None:
             yield _gauge(
-                "backup_timestamp_seconds", "Time of the last backup", facts.backup_ms / 1000
+                "backup_timestamp_seconds", "Time of the last backup", stats.backup_ms / 1000
             )
 
 

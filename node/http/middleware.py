@@ -49,7 +49,7 @@ class TrustedProxyMiddleware:
         hosts = Headers(scope=scope).getlist("x-forwarded-host")
         if hosts and self._is_trusted(scope):
             host = hosts[-1].rpartition(",")[2].strip().encode("latin-1")
-            others = [header for header in scope["headers"] if header[0] != b"host"]
+            others = [(name, value) for name, value in scope["headers"] if name != b"host"]
             scope["headers"] = [(b"host", host), *others]
         await self._proxied(scope, receive, send)
 
@@ -85,7 +85,8 @@ class RequestMiddleware:
             if message["type"] == "http.response.start":
                 status = message["status"]
                 present = dict(message["headers"])
-                missing = [h for h in self._default_headers(request_id) if h[0] not in present]
+                defaults = self._default_headers(request_id)
+                missing = [(name, value) for name, value in defaults if name not in present]
                 message["headers"] = [*message["headers"], *missing]
             await send(message)
 

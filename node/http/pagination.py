@@ -16,7 +16,7 @@ from node.http.authorization import Reader, get_department
 from node.http.problems import Problem, blocks_missing
 from node.replica.ports import StoreReader
 from node.storage.leveldb import StateView
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 CursorQuery = Annotated[
     str | None, Query(max_length=600, description="`next` from the previous page")
@@ -32,7 +32,7 @@ ConsistentQuery = Annotated[
 
 
 @contextmanager
-def open_snapshot(department: Department) -> Iterator[StateView]:
+def open_snapshot(department: DepartmentContext) -> Iterator[StateView]:
     """Open a snapshot of the state."""
     snapshot = department.node.store.snapshot()
     try:
@@ -41,7 +41,7 @@ def open_snapshot(department: Department) -> Iterator[StateView]:
         snapshot.close()
 
 
-def check_leaf_backfilled(department: Department, view: StateView, index: int) -> None:
+def check_leaf_backfilled(department: DepartmentContext, view: StateView, index: int) -> None:
     """Raise the Problem `blocks-missing` if `index` lies in blocks that are not backfilled yet.
 
     Args:
@@ -56,7 +56,7 @@ def iter_offered_datasets(view: StateView, *, after: str = "") -> Iterator[Datas
     """Yield the offered datasets in order, starting after the "publisher/name" `after`."""
     prefix = store_keys.STATE_VALUE + b"dataset/"
     start = prefix + after.encode() + b"\x00" if after else prefix
-    for _, value in view.reader.scan(start, prefix[:-1] + b"0"):
+    for _, value in view.reader.scan(start, store_keys.prefix_end(prefix)):
         dataset = parse_dataset(value)
         if dataset.status == "offered":
             yield dataset
@@ -97,7 +97,7 @@ def encode_cursor(key: bytes) -> str:
 
 
 def paginate(
-    department: Department,
+    department: DepartmentContext,
     view: StateView,
     prefix: bytes,
     cursor: str | None,
@@ -130,12 +130,9 @@ def paginate(
 
 def height_of_leaf(reader: StoreReader, leaf_index: int) -> int:
     """Find a leaf's block by binary search: the first whose header is not before the leaf."""
-    low, high = (
-        1,
-        store_keys.read_number(
-            next(iter(reader.scan(store_keys.BLOCK, b"c", reverse=True)))[0][1:]
-        ),
-    )
+    blocks = reader.scan(store_keys.BLOCK, store_keys.prefix_end(store_keys.BLOCK), reverse=True)
+    last_key, _ = next(iter(blocks))
+    low, high = 1, store_keys.read_number(last_key[1:])
     while low < high:
         middle = (low + high) // 2
         header = find_header(reader.get, middle)

@@ -1,4 +1,8 @@
-"""The API's errors as RFC 9457 problem details, and the exception handlers that return them."""
+"""The API's errors as RFC 9457 problem details, and the exception handlers that return them.
+
+`_expand_missing_body` uses FastAPI's undocumented `body_field`, and `_allowed_methods` depends on
+how FastAPI lists its routes. `pyproject.toml` caps FastAPI's version for this reason.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -285,7 +289,9 @@ async def handle_validation_error(request: Request, error: Exception) -> JSONRes
     """Handle a validation failure by listing the first invalid fields."""
     assert isinstance(error, RequestValidationError)
     violations = [
-        each for violation in error.errors() for each in _expand_missing_body(request, violation)
+        expanded
+        for violation in error.errors()
+        for expanded in _expand_missing_body(request, violation)
     ]
     errors = [
         {

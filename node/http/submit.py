@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
 from typing import Annotated, Any, Literal, TypeAlias
 
+from anyio.to_thread import run_sync
 from fastapi import Depends, Header, Query
 from pydantic import BaseModel
-from starlette.concurrency import run_in_threadpool
 
 from contracts.admin_events import AdminEvent
 from contracts.emergencies import EmergencyReview
@@ -18,14 +18,14 @@ from contracts.registry import CONTRACTS
 from ledger.codec import Format, text_error
 from ledger.errors import Malformed
 from ledger.records import RECORD_BYTES_MAX, Record, parse_record
-from node.credentials.record_signer import KeyReused, UnsignedRecord
+from node.credentials.record_signer import IdempotencyKeyReused, UnsignedRecord
 from node.credentials.tokens import Token, principal_key
 from node.errors import Unavailable
 from node.http.problems import Problem
 from node.http.schemas.sharing import DryRunResult, WriteResult
 from node.replica import ports
 from node.runtime.node import OutcomeUnknown, Wait
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 WaitQuery = Annotated[
     Literal["certified", "committed"],
@@ -78,7 +78,7 @@ can reuse the same defaults.
 
 
 async def write(
-    department: Department,
+    department: DepartmentContext,
     token: Token,
     options: WriteOptions,
     *,
@@ -112,7 +112,7 @@ async def write(
 
 
 def _first_attempt_body(
-    department: Department, token: Token, options: WriteOptions, kind: str
+    department: DepartmentContext, token: Token, options: WriteOptions, kind: str
 ) -> Format | None:
     """Return the body of the first attempt with this idempotency key, if its kind matches."""
     if options.dry_run or options.key is None:
@@ -140,7 +140,7 @@ ReasonQuery = Annotated[
 
 
 async def log_data_access(
-    department: Department,
+    department: DepartmentContext,
     token: Token,
     reason: str,
     *,
@@ -165,7 +165,7 @@ async def log_data_access(
     error = text_error(reason)
     if error is not None:
         raise Problem("invalid-request", f"reason: {error}")
-    if await run_in_threadpool(_contains_secret, reason, secret):
+    if await run_sync(_contains_secret, reason, secret):
         reason = ""
     body = AdminEvent(act, () if about is None else (about.hex(),), reason)
     options = WriteOptions(wait="certified", dry_run=False, key=None)
@@ -213,13 +213,13 @@ def _normalize(text: str) -> str:
 
 
 async def _build_and_submit(
-    department: Department, draft: UnsignedRecord, options: WriteOptions
+    department: DepartmentContext, draft: UnsignedRecord, options: WriteOptions
 ) -> WriteResult | DryRunResult:
     key = None if options.dry_run else options.key
     idempotency = None if key is None else (draft.actor, key)
     try:
         record = department.signer.build(draft, idempotency=idempotency)
-    except KeyReused:
+    except IdempotencyKeyReused:
         raise Problem(
             "idempotency-key-reused", f"{options.key} was used for another request"
         ) from None
@@ -229,7 +229,7 @@ async def _build_and_submit(
 
 
 async def submit_signed(
-    department: Department, raw: bytes, token: Token, *, wait: Wait, dry_run: bool
+    department: DepartmentContext, raw: bytes, token: Token, *, wait: Wait, dry_run: bool
 ) -> WriteResult | DryRunResult:
     """Parse and submit a record that the client has signed.
 
@@ -246,16 +246,14 @@ async def submit_signed(
     except Malformed as error:
         raise Problem("refused", str(error), code="malformed-record") from None
     contract = CONTRACTS.get(record.header.kind)
-    is_own = record.header.department == department.signer.department
+    is_own = record.header.department == department.name
     if not is_own and (contract is None or contract.by_host):
-        raise Problem(
-            "wrong-role", f"this node only accepts records of {department.signer.department}"
-        )
+        raise Problem("wrong-role", f"this node only accepts records of {department.name}")
     return await submit(department, record, token.name, wait=wait, dry_run=dry_run)
 
 
 async def submit(
-    department: Department,
+    department: DepartmentContext,
     record: Record,
     sender: str,
     *,
@@ -286,14 +284,14 @@ async def submit(
 
 
 async def _submit(
-    department: Department, record: Record, sender: str, *, wait: Wait
+    department: DepartmentContext, record: Record, sender: str, *, wait: Wait
 ) -> WriteResult:
     timeout_s = department.node.config.http.wait_timeout_ms / 1000
     [outcome] = await department.node.submit_all(
         [record],
         wait=wait,
         timeout_s=timeout_s,
-        sender=principal_key(department.signer.department, sender),
+        sender=principal_key(department.name, sender),
     )
     if isinstance(outcome, ports.Accepted):
         return WriteResult(
@@ -318,7 +316,7 @@ GRANT_STOPPING_KINDS = ("grant.revoke", "grant.suspend", "emergency.review")
 
 @asynccontextmanager
 async def block_releases(
-    department: Department, grant_id: bytes, record: Record
+    department: DepartmentContext, grant_id: bytes, record: Record
 ) -> AsyncIterator[None]:
     """Block releases under a grant while the record that ends or suspends it is submitted (P2).
 
@@ -352,7 +350,7 @@ def stopped_grant_id(kind: str, body: Format) -> bytes | None:
     return None
 
 
-def dry_run_record(department: Department, record: Record) -> DryRunResult:
+def dry_run_record(department: DepartmentContext, record: Record) -> DryRunResult:
     """Check whether the next block would accept the record."""
     refusal = department.node.replica.would_refuse(record)
     if refusal is None:

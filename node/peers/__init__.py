@@ -35,7 +35,7 @@ replica tolerates, and excess RPCs are rejected.
 | batch small writes                              | `coalescing_writer` |
 | resolve and connect to a peer's address         | `dialer`            |
 | multiplex requests and streamed responses       | `rpc`               |
-| call an address whose key may be unknown        | `one_shot`          |
+| call an address whose key may be unknown        | `single_request`    |
 """
 
 from node.peers.dialer import DialFailure

@@ -47,9 +47,9 @@ class Resolver:
 
     def __init__(self, getaddrinfo: Callable[..., Any] = socket.getaddrinfo) -> None:
         self._getaddrinfo = getaddrinfo
-        self._threads = asyncio.Semaphore(LOOKUPS_MAX)
+        self._thread_slots = asyncio.Semaphore(LOOKUPS_MAX)
         self._lookups: dict[tuple[str, int], asyncio.Task[list[Address]]] = {}
-        self._peers: dict[tuple[str, int], Hashable] = {}
+        self._peer_by_lookup: dict[tuple[str, int], Hashable] = {}
 
     async def resolve(
         self, host: str, port: int, *, timeout_s: float, peer: Hashable = None
@@ -69,9 +69,12 @@ class Resolver:
             return self._resolve_blocking(host, port, flags=socket.AI_NUMERICHOST)
         host_port = (host, port)
         if host_port not in self._lookups:
-            if peer is not None and [*self._peers.values()].count(peer) >= LOOKUPS_PER_PEER_MAX:
+            if (
+                peer is not None
+                and [*self._peer_by_lookup.values()].count(peer) >= LOOKUPS_PER_PEER_MAX
+            ):
                 raise socket.gaierror(socket.EAI_AGAIN, "earlier DNS lookups are still pending")
-            self._peers[host_port] = peer
+            self._peer_by_lookup[host_port] = peer
             lookup = self._lookups[host_port] = asyncio.create_task(self._look_up(host, port))
             lookup.add_done_callback(partial(self._on_lookup_done, host_port))
         async with asyncio.timeout(timeout_s):
@@ -85,12 +88,12 @@ class Resolver:
     def _on_lookup_done(
         self, host_port: tuple[str, int], lookup: asyncio.Task[list[Address]]
     ) -> None:
-        del self._lookups[host_port], self._peers[host_port]
+        del self._lookups[host_port], self._peer_by_lookup[host_port]
         if not lookup.cancelled():
             lookup.exception()  # mark it as retrieved; remaining waiters still receive it
 
     async def _look_up(self, host: str, port: int) -> list[Address]:
-        async with self._threads:
+        async with self._thread_slots:
             loop = asyncio.get_running_loop()
             done: asyncio.Future[list[Address]] = loop.create_future()
 
@@ -182,7 +185,8 @@ class Dialer:
 
     def _sort_addresses(self, resolved: Sequence[Address]) -> list[Address]:
         families = [
-            [entry for entry in resolved if entry[0] == family] for family in _families(resolved)
+            [(family, sockaddr) for family, sockaddr in resolved if family == preferred]
+            for preferred in _families(resolved)
         ]
         interleaved = [
             entry for group in zip_longest(*families) for entry in group if entry is not None

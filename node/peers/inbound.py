@@ -79,9 +79,8 @@ class InboundServer:
         self._node_ids_by_key = {
             connection.peer.tls_key: node_id for node_id, connection in connections.items()
         }
-        self._node_ids_by_key[Signer(local.tls_seed).public_key] = (
-            local.node_id
-        )  # for operator commands
+        # Operator commands, such as `doctor`, connect with this node's own key.
+        self._node_ids_by_key[Signer(local.tls_seed).public_key] = local.node_id
         self._server: Listener | None = None
         self._context: ssl.SSLContext | None = None
         self._tasks_by_peer: dict[bytes, list[asyncio.Task[None]]] = {}

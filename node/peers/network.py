@@ -18,7 +18,6 @@ from node.peers.frames import (
 )
 from node.peers.handshake import LocalNode
 from node.peers.inbound import InboundServer
-from node.peers.one_shot import call_address
 from node.peers.outbound import OutboundConnector
 from node.peers.read_scheduler import ReadScheduler
 from node.peers.rpc import (
@@ -28,6 +27,7 @@ from node.peers.rpc import (
     RpcHandler,
 )
 from node.peers.send_queue import PeerConnection
+from node.peers.single_request import call_address
 from node.peers.streams import DIAL_ERRORS
 
 DEFER_S = 0.05
@@ -283,7 +283,7 @@ class PeerNetwork:
     async def call_address(
         self, address: str, method: str, body: bytes, *, timeout_s: float
     ) -> bytes:
-        """Call a method at an address, accepting any TLS key. See `one_shot.call_address`."""
+        """Call a method at an address, accepting any TLS key. See `node.peers.single_request`."""
         return await call_address(
             address,
             method,

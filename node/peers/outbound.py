@@ -139,19 +139,19 @@ class OutboundConnector:
 
         def on_disconnect(_: asyncio.Task[None]) -> None:
             """Wake the loop below, whether it waits for a message or for the buffer to drain."""
-            if not replies.cancelled():
+            if not replies_task.cancelled():
                 abort(writer)
                 connection.small.wake.set()
 
         connection.small.drain()
         connection.writer, connection.pinged_ms, connection.pending_pings = writer, None, 0
-        bulk = asyncio.create_task(self._send_bulk_messages(connection))
-        replies = asyncio.create_task(self._read_ping_replies(connection, reader))
-        replies.add_done_callback(on_disconnect)
-        pinging = asyncio.create_task(self._ping(connection))
+        bulk_task = asyncio.create_task(self._send_bulk_messages(connection))
+        replies_task = asyncio.create_task(self._read_ping_replies(connection, reader))
+        replies_task.add_done_callback(on_disconnect)
+        ping_task = asyncio.create_task(self._ping(connection))
         try:
             self._events.on_connected(connection.peer.node_id, connection.version)
-            while not replies.done():
+            while not replies_task.done():
                 await connection.small.wake.wait()
                 await writer.drain()
                 writer.write(connection.small.drain())
@@ -159,10 +159,10 @@ class OutboundConnector:
             pass
         finally:
             connection.writer = None
-            helpers = (replies, bulk, pinging)
-            for task in helpers:
+            tasks = (replies_task, bulk_task, ping_task)
+            for task in tasks:
                 task.cancel()
-            await asyncio.gather(*helpers, return_exceptions=True)
+            await asyncio.gather(*tasks, return_exceptions=True)
             if not writer.is_closing():
                 writer.write(connection.small.drain())
             await close_gracefully(writer, self._limits)

@@ -4,7 +4,7 @@ Anyone can send bytes that are expensive to read, such as tiny TLS records, and 
 megabytes from one connection at a time. That can take seconds and cost a leader its term. The
 scheduler therefore sits below TLS and accounts for decryption and parsing together.
 
-This requires the event loop's `SSLProtocol` class, the only private interface that the node uses.
+This requires the event loop's `SSLProtocol` class, which is private to asyncio and to uvloop.
 """
 
 import asyncio

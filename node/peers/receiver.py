@@ -13,7 +13,7 @@ is not read until its backlog has been processed.
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from typing import SupportsIndex
+from typing import SupportsIndex, cast
 
 from ledger.errors import Malformed
 from node.peers.frames import (
@@ -39,7 +39,13 @@ class DirectReader(asyncio.StreamReader):
     """A stream reader that can divert its data to a `FrameReceiver`, whose errors `read` raises."""
 
     _receiver: "FrameReceiver | None" = None
+    _read_transport: asyncio.ReadTransport | None = None
     _is_paused = False
+
+    def set_transport(self, transport: asyncio.BaseTransport) -> None:
+        """Remember the transport, in order to pause it under backpressure."""
+        super().set_transport(transport)
+        self._read_transport = cast("asyncio.ReadTransport", transport)
 
     def set_receiver(self, receiver: "FrameReceiver | None") -> None:
         """Divert all further data to `receiver`, or with None, buffer it for `read` again.
@@ -79,7 +85,7 @@ class DirectReader(asyncio.StreamReader):
             loop.call_soon(self._process)
 
     def _set_paused(self, *, paused: bool) -> None:
-        transport: asyncio.ReadTransport | None = self._transport  # type: ignore[attr-defined]
+        transport = self._read_transport
         if paused == self._is_paused or transport is None or transport.is_closing():
             return
         self._is_paused = paused

@@ -159,30 +159,30 @@ class _ResponseQueue:
 
     def __init__(self) -> None:
         self._parts: deque[bytes | RpcError | PeerUnavailable | None] = deque()
-        self._arrival: asyncio.Future[None] | None = None
-        self._capacity: asyncio.Future[None] | None = None
+        self._consumer_waiter: asyncio.Future[None] | None = None
+        self._producer_waiter: asyncio.Future[None] | None = None
 
     async def add(self, chunk: bytes) -> None:
         """Add a chunk, and wait until there is capacity for another."""
         self._parts.append(chunk)
-        _wake(self._arrival)
+        _wake(self._consumer_waiter)
         if len(self._parts) >= RESPONSE_CHUNKS_MAX:
-            self._capacity = asyncio.get_running_loop().create_future()
-            await self._capacity
+            self._producer_waiter = asyncio.get_running_loop().create_future()
+            await self._producer_waiter
 
     def end(self, error: RpcError | PeerUnavailable | None) -> None:
         """End the response with an error, or with None if it is complete."""
         self._parts.append(error)
-        _wake(self._arrival)
+        _wake(self._consumer_waiter)
 
     async def next(self, timeout_s: float) -> bytes | RpcError | PeerUnavailable | None:
         """Return the next chunk or the end marker. Raises TimeoutError after `timeout_s`."""
         if not self._parts:
             loop = asyncio.get_running_loop()
-            self._arrival = loop.create_future()
-            timer = loop.call_later(timeout_s, _wake, self._arrival)
+            self._consumer_waiter = loop.create_future()
+            timer = loop.call_later(timeout_s, _wake, self._consumer_waiter)
             try:
-                await self._arrival
+                await self._consumer_waiter
             finally:
                 timer.cancel()
             if not self._parts:
@@ -192,7 +192,7 @@ class _ResponseQueue:
 
     def wake_producer(self) -> None:
         """Unblock `add`, because a chunk was consumed or the call was abandoned."""
-        _wake(self._capacity)
+        _wake(self._producer_waiter)
 
 
 def _wake(waiter: asyncio.Future[None] | None) -> None:
@@ -287,9 +287,8 @@ class RpcClient:
                 if (response := self._responses.get(chunk.request_id)) is not None:
                     await response.add(chunk.data)
             case FrameType.END:
-                if (
-                    response := self._responses.pop(STREAM_END.decode(payload).request_id, None)
-                ) is not None:
+                end = STREAM_END.decode(payload)
+                if (response := self._responses.pop(end.request_id, None)) is not None:
                     response.end(None)
             case FrameType.ERROR:
                 failure = ERROR_RESPONSE.decode(payload)

@@ -38,7 +38,7 @@ async def close_gracefully(writer: asyncio.StreamWriter, limits: PeerLimits) -> 
     try:
         async with asyncio.timeout(limits.close_timeout_s):
             await writer.wait_closed()
-    except (OSError, asyncio.IncompleteReadError):
+    except CONNECTION_ERRORS:
         pass
     finally:
         abort(writer)

@@ -139,10 +139,8 @@ class AccessLogService:
         self._vault = vault
         self._indexer = indexer
         self._tag_keys = tag_keys
-        self._log_rate_limiter, self._details_rate_limiter = (
-            LookupRateLimiter(),
-            LookupRateLimiter(),
-        )
+        self._log_rate_limiter = LookupRateLimiter()
+        self._details_rate_limiter = LookupRateLimiter()
         self.portal_rate_limiter = LookupRateLimiter()
         self.proofs = CapacityLimiter(1)
 
@@ -223,51 +221,51 @@ class AccessLogService:
             covered = prove_access_list(get, COVERED_GRANTS_KEY)
             keys: dict[tuple[bytes, int], VrfKey] = {}
             for item in covered.accesses:
-                grant_epoch, seed = (
-                    (item[:32], read_number(item[32:40])),
-                    self._vault.get_tag_key(item[40:]),
-                )
+                grant_id, epoch, public_key = item[:32], read_number(item[32:40]), item[40:]
+                seed = self._vault.get_tag_key(public_key)
                 if seed is None:
-                    fetch = self._tag_keys.fetch_seed(*grant_epoch, item[40:])
+                    fetch = self._tag_keys.fetch_seed(grant_id, epoch, public_key)
                     seed = asyncio.run_coroutine_threadsafe(fetch, loop).result()
                 if seed is not None:
-                    keys[grant_epoch] = VrfKey(seed)
+                    keys[grant_id, epoch] = VrfKey(seed)
             detailed_count = 1 + DETAILED_ACCESSES_MAX // (1 + len(keys) * len(identifiers))
             with closing(self._node.store.snapshot()) as ledger:
-                uses = tuple(
+                accesses = tuple(
                     tuple(
                         self._add_requested_fields(
                             ledger.get,
-                            prove_subject_accesses(get, key, *grant_epoch, identifier),
+                            prove_subject_accesses(get, key, grant_id, epoch, identifier),
                             detailed_count,
                         )
-                        for grant_epoch, key in keys.items()
+                        for (grant_id, epoch), key in keys.items()
                     )
                     for identifier in identifiers
                 )
         except (RpcError, Unavailable) as error:
             raise SourceUnavailable(str(error)) from None
-        return VerifiableAccessLog(until_ms, covered, tuple(identifiers), uses)
+        return VerifiableAccessLog(until_ms, covered, tuple(identifiers), accesses)
 
     def _add_requested_fields(
         self, ledger: Get, proven: SubjectAccessProof, detailed_count: int
     ) -> GrantAccesses:
         """Add the requested fields to the newest `detailed_count` accesses."""
-        uses = proven.access_list.accesses
-        detailed = [self._get_requested_fields(ledger, use) for use in uses[-detailed_count:]]
-        older = len(uses) - len(detailed)
-        fields = ((),) * older + tuple(names for names, _ in detailed)
+        accesses = proven.access_list.accesses
+        detailed = [
+            self._get_requested_fields(ledger, access) for access in accesses[-detailed_count:]
+        ]
+        older_count = len(accesses) - len(detailed)
+        fields = ((),) * older_count + tuple(names for names, _ in detailed)
         return GrantAccesses(
-            proven, fields, (False,) * older + tuple(named for _, named in detailed)
+            proven, fields, (False,) * older_count + tuple(named for _, named in detailed)
         )
 
-    def _get_requested_fields(self, ledger: Get, use: bytes) -> tuple[tuple[str, ...], bool]:
+    def _get_requested_fields(self, ledger: Get, access: bytes) -> tuple[tuple[str, ...], bool]:
         """Return the fields that an exchange requested, and whether its query named subjects.
 
         Returns `(), False` if this node does not know the exchange.
         """
         try:
-            _, receipt = read_receipt(ledger, use)
+            _, receipt = read_receipt(ledger, access)
         except Malformed:
             return (), False
         entry = self._vault.get(receipt.exchange_id)

@@ -16,6 +16,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from cachetools import LRUCache
 from joserfc import jws, jwt
 from joserfc.errors import JoseError
 from joserfc.jwk import import_key
@@ -23,7 +24,6 @@ from joserfc.jwk import import_key
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
 from contracts.issuers import Issuer, IssuerKey, get_issuers, to_jwk
 from contracts.state import View
-from ledger.quotas import GenerationalCache
 from node.exchange.errors import SignInRefused
 
 SIGN_IN_AGE_MS_MAX = 600_000
@@ -64,10 +64,7 @@ class VerifiedSubject:
 
 
 def verify_id_token(view: View, token: str, *, portal: str, now_ms: int) -> VerifiedSubject:
-    """Verify an ID token and return the person whom it identifies.
-
-    Args:
-        portal: The requesting department.
+    """Verify an ID token that the department `portal` presents, and return whom it identifies.
 
     Raises:
         SignInRefused: The token is invalid or expired, or the representation has expired.
@@ -146,15 +143,10 @@ def _verify_signature(view: View, token: str) -> tuple[Issuer, dict[str, Any]]:
 def _decode_claims(token: str, issuer_key: IssuerKey) -> dict[str, Any] | None:
     """Return a token's claims, or None if this key did not sign it."""
     try:
-        return dict(
-            jwt.decode(token, _import_key(issuer_key), algorithms=[issuer_key.algorithm]).claims
-        )
+        key: Any = import_key(dict(to_jwk(issuer_key)))
+        return dict(jwt.decode(token, key, algorithms=[issuer_key.algorithm]).claims)
     except (JoseError, ValueError):
         return None
-
-
-def _import_key(issuer_key: IssuerKey) -> Any:
-    return import_key(dict(to_jwk(issuer_key)))
 
 
 def _get_timestamp_ms(claims: Mapping[str, Any], path: str) -> int:
@@ -199,9 +191,7 @@ class LookupRateLimiter:
     """
 
     def __init__(self) -> None:
-        self._windows: GenerationalCache[str, tuple[int, int]] = GenerationalCache(
-            TRACKED_PEOPLE_MAX
-        )
+        self._windows: LRUCache[str, tuple[int, int]] = LRUCache(TRACKED_PEOPLE_MAX)
 
     def acquire(self, principal: str, now_ms: int) -> int:
         """Count a lookup and return 0, or return the milliseconds to wait if over the limit."""
@@ -210,5 +200,5 @@ class LookupRateLimiter:
             window_start_ms, count = now_ms, 0
         if count >= LOOKUPS_MAX:
             return window_start_ms + RATE_WINDOW_MS - now_ms
-        self._windows.put(principal, (window_start_ms, count + 1))
+        self._windows[principal] = window_start_ms, count + 1
         return 0

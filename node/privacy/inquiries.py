@@ -178,10 +178,8 @@ class InquiryService:
         self._author = author
         self._vault = vault
         self._access_log = access_log
-        self._inquiry_rate_limiter, self._replies_rate_limiter = (
-            LookupRateLimiter(),
-            LookupRateLimiter(),
-        )
+        self._inquiry_rate_limiter = LookupRateLimiter()
+        self._replies_rate_limiter = LookupRateLimiter()
         self._reply_lock = asyncio.Lock()
 
     # The receiving department's side.
@@ -211,7 +209,7 @@ class InquiryService:
         stored = StoredInquiry(thread, person.principal, person.identifiers, case, None)
         try:
             await self._vault.put_inquiry(
-                self._commit(subject_inquiry), stored.principal, encode(stored)
+                self._commitment(subject_inquiry), stored.principal, encode(stored)
             )
         except Unavailable:
             raise RpcError("disk-unavailable", DISK_UNAVAILABLE) from None
@@ -252,7 +250,7 @@ class InquiryService:
         """Return True if the ledger commits to exactly this reply."""
         state = get_inquiry(self._node.view(), inquiry_id)
         reply_text = None if state is None or state.reply is None else state.reply.reason
-        return reply_text is not None and extract_commitment(reply_text) == self._commit(thread)
+        return reply_text is not None and extract_commitment(reply_text) == self._commitment(thread)
 
     def get_stored(self, state: InquiryState) -> StoredInquiry | None:
         """Return the content of an inquiry, or None if this node does not have it. Blocking.
@@ -283,9 +281,9 @@ class InquiryService:
                     stored, thread=thread, inquiry_id=state.inquiry_id
                 )
                 await self._vault.put_inquiry(
-                    self._commit(thread), stored.principal, encode(updated)
+                    self._commitment(thread), stored.principal, encode(updated)
                 )
-        return REPLY_LEDGER_TEXT.format(self._commit(thread).hex())
+        return REPLY_LEDGER_TEXT.format(self._commitment(thread).hex())
 
     def _find_reply(self, state: InquiryState, person: str, text: str) -> InquiryThread | None:
         """Return a stored reply with the same text, or None. Blocking."""
@@ -309,7 +307,7 @@ class InquiryService:
             raise RpcError("lookup-rate-limited", "too many requests from this person")
         return person
 
-    def _commit(self, content: SubjectInquiry | InquiryThread) -> bytes:
+    def _commitment(self, content: SubjectInquiry | InquiryThread) -> bytes:
         """Return the commitment to an inquiry or to its reply."""
         subject_inquiry = content.inquiry if isinstance(content, InquiryThread) else content
         return commitment(
@@ -334,7 +332,7 @@ class InquiryService:
         responses = await call_department(self._node, department, INQUIRY_METHOD, body)
         if not responses:
             raise PeerUnavailable(f"no node of {department} can be reached")
-        return INQUIRY_LEDGER_TEXT.format(self._commit(subject_inquiry).hex())
+        return INQUIRY_LEDGER_TEXT.format(self._commitment(subject_inquiry).hex())
 
     async def fetch_replies(self, department: str, sign_in: str) -> Sequence[InquiryThread]:
         """Return the person's inquiries to a department, newest first; none if it is down."""
@@ -348,7 +346,7 @@ class InquiryService:
                         by_blinding[key] = thread
         except (Malformed, PeerUnavailable, RpcError) as error:
             log.warning(
-                "cannot fetch a data subject's inquiries", office=department, error=str(error)
+                "cannot fetch a data subject's inquiries", department=department, error=str(error)
             )
         return sorted(by_blinding.values(), key=lambda thread: -thread.inquiry.asked_ms)
 

@@ -72,9 +72,7 @@ class PortalGrantManager:
             await self._submit("dataset.publish", offer, document=encode(DESCRIPTION))
         for portal in portal_departments:  # per portal: the list of all requests is unbounded
             list_key = consumer_grants_list(portal, department, ACCESS_LOG_DATASET)
-            for grant in islice(
-                _iter_grants(self._node, list_key, reverse=True), RECENT_GRANTS_MAX
-            ):
+            for grant in islice(_iter_grants(self._node, list_key), RECENT_GRANTS_MAX):
                 is_pending = grant.status == "requested" and grant.pending
                 # Under a deferred grant, people would not see who read their log.
                 if is_pending and grant.request.disclosure != "deferred":
@@ -95,8 +93,8 @@ class PortalGrantManager:
         if grant is None:
             return True
         renewal_ms = self._node.ledger_clock.now_ms() + RENEW_BEFORE_MS
-        is_open = grant.status not in (*MANUAL_STATUSES, "requested")
-        return is_open and grant.request.valid_until_ms <= renewal_ms
+        is_renewable = grant.status not in (*MANUAL_STATUSES, "requested")
+        return is_renewable and grant.request.valid_until_ms <= renewal_ms
 
     def _build_request(self, view: View, provider: str) -> GrantRequest:
         now_ms = self._node.ledger_clock.now_ms()
@@ -125,24 +123,20 @@ class PortalGrantManager:
         outcome = await self._node.submit(record, wait="certified", timeout_s=TIMEOUT_S)
         error = "" if isinstance(outcome, ports.Accepted) else f"{kind}: {outcome}"
         if error and error != self._last_error:
-            log.warning("cannot record portal grant setup", why=error)
+            log.warning("cannot record portal grant setup", error=error)
         self._last_error = error
 
 
 def latest_portal_grant(node: Node, portal: str, provider: str) -> Grant | None:
     """Return a portal's newest grant on a provider's access log, or None."""
-    return next(
-        _iter_grants(
-            node, consumer_grants_list(portal, provider, ACCESS_LOG_DATASET), reverse=True
-        ),
-        None,
-    )
+    list_key = consumer_grants_list(portal, provider, ACCESS_LOG_DATASET)
+    return next(_iter_grants(node, list_key), None)
 
 
-def _iter_grants(node: Node, list_key: bytes, *, reverse: bool = False) -> Iterator[Grant]:
-    """Yield the grants in a list on the ledger."""
+def _iter_grants(node: Node, list_key: bytes) -> Iterator[Grant]:
+    """Yield the grants in a list on the ledger, newest first."""
     view, prefix = node.view(), LIST_ITEM + hash_key(list_key)
-    for _, grant_id in node.store.scan(prefix, prefix + b"\xff" * 8, reverse=reverse):
+    for _, grant_id in node.store.scan(prefix, prefix + b"\xff" * 8, reverse=True):
         grant = get_grant(view, grant_id)
         assert grant is not None, "a listed grant is in the state"
         yield grant

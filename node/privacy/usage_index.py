@@ -77,8 +77,8 @@ from node.replica import ports
 from node.replica.ports import Alarm
 from node.runtime.node import Node
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
+from node.storage.kv_store import KeyValueStore
 from node.storage.leveldb import StateView
-from node.storage.side_store import SideStore
 from node.system.files import make_private_directory, write_atomically
 from node.system.periodic import run_periodically
 from node.system.threads import in_thread
@@ -140,10 +140,10 @@ class UsageIndexer:
         self._author = author
         self._vault = vault
         self._directory = directory
-        self._stores: dict[str, SideStore] = {}
+        self._stores: dict[str, KeyValueStore] = {}
         self._published: tuple[int, Get] | None = None
         self._stores_lock = Lock()
-        self._senders: set[bytes] = set()
+        self._active_senders: set[bytes] = set()
         self._last_errors: dict[str, str] = {}
         self._recounted: dict[str, bytes] = {}
         self._published_ms = 0
@@ -173,11 +173,11 @@ class UsageIndexer:
         self._loop = asyncio.get_running_loop()
         if not self.settled_ms():
             return  # the store may still be empty
-        if not self._unpublished_ms() and not any(self._recount_candidates()):
+        if not self._due_index_until_ms() and not any(self._recount_candidates()):
             return
         if await self._node.read_barrier(timeout_s=TIMEOUT_S) is None:
             return  # this node may be missing blocks
-        if until_ms := self._unpublished_ms():
+        if until_ms := self._due_index_until_ms():
             with self._log_errors(self._author.department):
                 await self._publish(until_ms)
                 self._published_ms = until_ms
@@ -189,12 +189,12 @@ class UsageIndexer:
                 if (store := self._stores.pop(provider, None)) is not None:
                     await in_thread(store.close)
 
-    def _unpublished_ms(self) -> int:
+    def _due_index_until_ms(self) -> int:
         """Return the end time of this department's index that is due, or 0 if none is."""
         view, now_ms = self._node.view(), self._node.ledger_clock.now_ms()
-        settled_ms, every_ms = self.settled_ms(), get_setting(view, "index-interval-ms")
-        until_ms = settled_ms - settled_ms % every_ms
-        latest_ms = until_ms + every_ms + get_setting(view, "record-window-ms")
+        settled_ms, interval_ms = self.settled_ms(), get_setting(view, "index-interval-ms")
+        until_ms = settled_ms - settled_ms % interval_ms
+        latest_ms = until_ms + interval_ms + get_setting(view, "record-window-ms")
         return until_ms if self._published_ms < until_ms and now_ms < latest_ms else 0
 
     def _recount_candidates(self) -> Iterator[tuple[str, IndexState]]:
@@ -247,7 +247,7 @@ class UsageIndexer:
         if not body or len(body) % HASH_BYTES or len(body) > HASH_BYTES * OPEN_TAGS_IDS_MAX:
             raise RpcError("malformed-request", f"expected 1 to {OPEN_TAGS_IDS_MAX} exchange ids")
         ids = [body[offset : offset + HASH_BYTES] for offset in range(0, len(body), HASH_BYTES)]
-        async with SingleRequestGuard(self._senders, sender):
+        async with SingleRequestGuard(self._active_senders, sender):
             response = await in_thread(self._encode_local_openings, ids, until_ms)
             for offset in range(0, len(response), RESPONSE_TARGET_BYTES):
                 yield response[offset : offset + RESPONSE_TARGET_BYTES]
@@ -312,10 +312,8 @@ class UsageIndexer:
         That includes an index that it has already disputed, because a node that has restarted since
         then has lost its alarm and may be missing the proof.
         """
-        department, due_departments = (
-            self._author.department,
-            self._due_recounters(view, provider, state),
-        )
+        department = self._author.department
+        due_departments = self._due_recounters(view, provider, state)
         if must_recount(state, department, due_departments):
             return True
         if department not in state.differing and is_recount_settled(
@@ -332,7 +330,7 @@ class UsageIndexer:
         department = self._author.department
         previous = get_latest_index(self._node.view(), department)
         if previous is None and not await in_thread(
-            self.has_uses, department, until_ms, executor=self._executor
+            self.has_accesses, department, until_ms, executor=self._executor
         ):
             return
         await in_thread(self._snapshot_published)  # readers use the snapshot during the update
@@ -415,7 +413,7 @@ class UsageIndexer:
             Malformed: A response is invalid.
         """
         store = self._open_store(provider)
-        worked_s = time.thread_time()
+        previous_cpu_s = time.thread_time()
         with self._unindexed_lines(provider, until_ms, store.get) as lines:
             for line in lines:
                 if self._stopping.is_set():
@@ -423,16 +421,16 @@ class UsageIndexer:
                 receipts = [receipt for _, receipt in line.receipts]
                 openings = self._collect_openings(provider, line.ledger_id, receipts)
                 store.write(index_batch(store.get, line, openings))
-                now_s = time.thread_time()
-                self._stopping.wait(THROTTLE_FACTOR * (now_s - worked_s))
-                worked_s = now_s
+                cpu_s = time.thread_time()
+                self._stopping.wait(THROTTLE_FACTOR * (cpu_s - previous_cpu_s))
+                previous_cpu_s = cpu_s
         with contextlib.closing(self._node.store.snapshot()) as ledger:
             added = finalize_index(ledger.get, StateView(ledger), store.get, provider)
         if added:
             store.write(added)
         return get_index_summary(store.get)
 
-    def has_uses(self, provider: str, until_ms: int) -> bool:
+    def has_accesses(self, provider: str, until_ms: int) -> bool:
         """Return True if a provider's index would not be empty. Blocking."""
         with self._unindexed_lines(provider, until_ms, lambda _: None) as lines:
             return any(True for _ in lines)
@@ -470,7 +468,8 @@ class UsageIndexer:
             accept_matching(range(len(receipts)), local)
         view = self._node.view()
         serving_member = get_member(view, get_serving_department(view, provider))
-        tagged = [position for position, each in enumerate(receipts) if each.subjects]  # skip bulk
+        # A receipt without subjects, such as one from a bulk import, has no tags to open.
+        tagged = [position for position, each in enumerate(receipts) if each.subjects]
         for node_id in () if serving_member is None else serving_member.nodes:
             missing = [position for position in tagged if openings[position] is None]
             while missing and node_id != self._node.identity.node_id:
@@ -583,14 +582,14 @@ class UsageIndexer:
         if not isinstance(outcome, ports.Accepted) and not is_duplicate:
             raise Unavailable(f"{kind} was not recorded: {outcome}")
 
-    def _open_store(self, provider: str) -> SideStore:
+    def _open_store(self, provider: str) -> KeyValueStore:
         """Open or create the store of a provider's index."""
         with self._stores_lock:  # RPC handlers may open it concurrently
             store = self._stores.get(provider)
             if store is None:
                 make_private_directory(self._directory)
                 path = self._directory / provider
-                store = SideStore(
+                store = KeyValueStore(
                     path, corruption_remedy=CORRUPTION_REMEDY, alarms=self._node.alarms
                 )
                 self._stores[provider] = store

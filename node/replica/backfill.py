@@ -3,7 +3,7 @@
 A second chain starts at genesis and executes every block up to the snapshot, with the same checks
 as on a node that never used state sync. It writes its leaves, tiles, lists and indexes to their
 usual keys in the store. Its state differs from the node's current state, so it is stored separately
-under `store_keys.HISTORY` and deleted at the end.
+under `store_keys.BACKFILL` and deleted at the end.
 
 After a restart, the second chain resumes from its last block.
 """
@@ -28,7 +28,9 @@ from node.replica.write_buffer import WriteBuffer
 CLEANUP_BATCH_SIZE = 1_000
 """Keys of the backfill state that one tick deletes during cleanup, in a few milliseconds."""
 
-_SEPARATE_PREFIXES = b"mpsv"
+_SEPARATE_PREFIXES = (
+    store_keys.MARK + store_keys.STATE_PAGE + store_keys.CHANGED + store_keys.STATE_VALUE
+)
 """Key prefixes whose backfill values are stored separately from the node's own."""
 
 _LEAF_INDEX_PREFIXES = store_keys.DOCUMENT + store_keys.NONCE
@@ -99,7 +101,7 @@ class Backfill:
         self._buffer = buffer
         self._store = environment.store
         self._mempool = mempool
-        self._is_clean = False
+        self._is_cleanup_done = False
         self.has_more = False
         self._chain: Chain | None = None
         snapshot_mark = buffer.get(store_keys.BACKFILL_MARK)
@@ -123,13 +125,13 @@ class Backfill:
         if self._chain is not None:
             self._block_sync.sync_to(self._snapshot_tip.height)
             self._block_sync.tick(leaderless=False)
-        elif not self._is_clean:
+        elif not self._is_cleanup_done:
             end = bytes([store_keys.BACKFILL[0] + 1])
             rows = self._store.scan(store_keys.BACKFILL, end)
             keys = [key for key, _ in islice(rows, CLEANUP_BATCH_SIZE)]
             for key in keys:
                 self._buffer.delete(key)
-            self._is_clean = not keys
+            self._is_cleanup_done = not keys
 
     def next_request(self, members: Sequence[NodeId]) -> tuple[NodeId, BlocksRequest] | None:
         """Return the next member to query and the request, or None if no request is due."""

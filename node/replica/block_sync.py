@@ -1,4 +1,4 @@
-"""Block sync: catching up from certified blocks, in place of Raft's InstallSnapshot (§7, R41).
+"""Block sync: catching up from certified blocks, in place of Raft's InstallSnapshot (Raft §7).
 
     request ──> blocks and certificate ── verify ──> pending ── signatures ──> execute, install
 
@@ -9,9 +9,10 @@
    have signed too.
 3. Every block is executed normally, including signature verification of its records, and must
    reproduce the received header. The same batch installs it in Raft, so ledger and log are
-   consistent after any crash (R40).
+   consistent after any crash.
 
-No peer is trusted, so any peer may be queried: the leader first, then the others round-robin.
+No peer is trusted, so any peer may be queried: the leader first, then the others round-robin. See
+also R40 and R41 in docs/internals/pitfalls.md.
 """
 
 from collections import deque
@@ -90,10 +91,10 @@ class BlockServer:
         self._send = send
         self._response_counts: dict[NodeId, int] = {}
         self._deferred: dict[NodeId, BlocksRequest] = {}
-        self._target: Certificate | None = None
-        self._target_from = 0
-        self._nodes: NodeReader | None = None
-        self._roots: TileRoots = GenerationalCache(TILE_ROOTS_MAX)
+        self._cached_certificate: Certificate | None = None
+        self._cached_from_height = 0
+        self._tree_nodes: NodeReader | None = None
+        self._tile_roots: TileRoots = GenerationalCache(TILE_ROOTS_MAX)
 
     @property
     def is_idle(self) -> bool:
@@ -147,8 +148,11 @@ class BlockServer:
         Returns None if there is none. The choice is reused for every height below its own, so that
         its tree is read only once.
         """
-        if self._target is not None and self._target_from <= height < self._target.height:
-            return self._target
+        if (
+            self._cached_certificate is not None
+            and self._cached_from_height <= height < self._cached_certificate.height
+        ):
+            return self._cached_certificate
         start = store_keys.certificate_key(Height(height + 1))
         end = bytes([store_keys.CERTIFICATE[0] + 1])
         chosen = latest
@@ -160,12 +164,12 @@ class BlockServer:
                 break
         if chosen is None or chosen.height <= height:
             return None
-        self._target, self._target_from = chosen, height
-        self._nodes = node_reader(
+        self._cached_certificate, self._cached_from_height = chosen, height
+        self._tree_nodes = node_reader(
             TreeSize(chosen.tree_size),
             leaf=self._chain.leaf,
             tile=self._chain.tile,
-            roots=self._roots,
+            roots=self._tile_roots,
         )
         return chosen
 
@@ -195,9 +199,9 @@ class BlockServer:
         return header.tree_size + header.record_count + 1
 
     def _consistency_proof(self, size: int, target: Certificate) -> tuple[bytes, ...]:
-        assert self._nodes is not None
+        assert self._tree_nodes is not None
         return consistency_proof(
-            self._nodes, old_size=TreeSize(size), new_size=TreeSize(target.tree_size)
+            self._tree_nodes, old_size=TreeSize(size), new_size=TreeSize(target.tree_size)
         )
 
 
@@ -223,7 +227,8 @@ class VerifiedBlock:
     """A block that a certificate proves.
 
     Attributes:
-        candidates: The parsed records with their leaf hashes.
+        candidates: The parsed records with their leaf hashes. Their signatures are not verified
+            yet.
         certificate: The certificate, if it is for exactly this block.
     """
 

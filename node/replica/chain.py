@@ -45,7 +45,7 @@ from node.replica.write_buffer import StoreView
 FLUSH_FACTOR = 4
 """Pages that a block flushes per page that it changed, or in total if it changed none."""
 
-_path = itemgetter(0)
+_by_path = itemgetter(0)
 """Sort key for (path, page) pairs. A path starts with its depth."""
 
 
@@ -106,7 +106,7 @@ class DirtyPages:
             not self._flushing
             and len(self._dirty) + height - self._flushed_height >= self._dirty_pages_max
         ):
-            self._flushing = dict(sorted(self._dirty.items(), key=_path))
+            self._flushing = dict(sorted(self._dirty.items(), key=_by_path))
             self._dirty, self._flushing_height = {}, height
         puts = {store_keys.changed_key(height): changed_keys(writes)}
         for _ in range(min(FLUSH_FACTOR * max(1, len(pages)), len(self._flushing))):
@@ -125,8 +125,8 @@ class DirtyPages:
 
     def _mark_flushed(self, height: Height) -> None:
         """Record that the buffer has every page as of the block at `height`."""
-        for written in range(self._flushed_height + 1, height + 1):
-            self._buffer.delete(store_keys.changed_key(Height(written)))
+        for flushed_height in range(self._flushed_height + 1, height + 1):
+            self._buffer.delete(store_keys.changed_key(Height(flushed_height)))
         self._flushed_height = height
 
 
@@ -134,7 +134,7 @@ STORE_NAME, STORE_VERSION = b"concordat-store/", 5
 """The version of all of a node's stores: `ledger.store_keys` and the auxiliary formats."""
 
 
-def initial_marks(
+def initial_metadata(
     genesis: GenesisFile, tip: Tip, *, voter_change_height: int
 ) -> dict[bytes, bytes]:
     """Return the metadata entries of a store that starts at `tip`.
@@ -233,7 +233,7 @@ class Chain:
         if stored is None:
             self.tip = self._init_from_genesis()
         else:
-            self._check_marks()
+            self._check_metadata()
             self.tip = parse_tip(stored)
             self._restore_pages()
         snapshot_mark = buffer.get(store_keys.BACKFILL_MARK)
@@ -386,7 +386,7 @@ class Chain:
         start = (height, 0, self.header(height).entry_hash)
         self._buffer.put(store_keys.FIRST_ENTRY_MARK, encode(start))
         self._buffer.put(store_keys.SIGNED_MARK, height.to_bytes(8, "big"))
-        self._write_marks(genesis, successor_tip(self.tip, genesis, state_root=update.root))
+        self._write_metadata(genesis, successor_tip(self.tip, genesis, state_root=update.root))
 
     def _write(self, block: ExecutedBlock) -> None:
         height = block.header.height.to_bytes(8, "big")
@@ -455,11 +455,12 @@ class Chain:
             self._buffer.put(store_keys.state_key(key), value)
         for path, page in update.pages.items():
             self._buffer.put(store_keys.state_page_key(path), page)
-        return self._write_marks(self._genesis, genesis_tip(self._genesis, state_root=update.root))
+        return self._write_metadata(
+            self._genesis, genesis_tip(self._genesis, state_root=update.root)
+        )
 
-    def _write_marks(self, genesis: GenesisFile, tip: Tip) -> Tip:
-        """Write the metadata of a ledger that starts at `tip`, and return the tip."""
-        self._buffer.put_all(initial_marks(genesis, tip, voter_change_height=tip.height))
+    def _write_metadata(self, genesis: GenesisFile, tip: Tip) -> Tip:
+        self._buffer.put_all(initial_metadata(genesis, tip, voter_change_height=tip.height))
         return tip
 
     def _load_voter_change_height(self) -> int:
@@ -468,15 +469,15 @@ class Chain:
         is_current = mark[8:] == self.tip.height.to_bytes(8, "big")
         return store_keys.read_number(mark[:8]) if is_current else self.tip.height
 
-    def _check_marks(self) -> None:
-        name, _, number = (self._buffer.get(store_keys.FORMAT_MARK) or b"").rpartition(b"/")
-        if name + b"/" != STORE_NAME or not number.isdigit():
+    def _check_metadata(self) -> None:
+        name, _, version = (self._buffer.get(store_keys.FORMAT_MARK) or b"").rpartition(b"/")
+        if name + b"/" != STORE_NAME or not version.isdigit():
             raise StoreCorrupt("the store does not record which version wrote it")
-        if int(number) > STORE_VERSION:
-            raise StoreTooNew(int(number), supported=STORE_VERSION)
-        if int(number) < STORE_VERSION:
+        if int(version) > STORE_VERSION:
+            raise StoreTooNew(int(version), supported=STORE_VERSION)
+        if int(version) < STORE_VERSION:
             raise StoreCorrupt(
-                f"the store has layout {int(number)}, and this version reads {STORE_VERSION}",
+                f"the store has layout {int(version)}, and this version reads {STORE_VERSION}",
                 remedy=(
                     "It was written before 0.1.0. Use the version that wrote it, or create a new "
                     "ledger."

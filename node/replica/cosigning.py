@@ -56,7 +56,10 @@ from node.replica.write_buffer import WriteBuffer
 DAY_S = 86_400
 
 TIMESTAMP_LIMIT_S = 2**53
-"""Signatures with this timestamp or later stay out of new certificates: browsers cannot read it."""
+"""Signatures with this timestamp or later stay out of new certificates.
+
+JavaScript, and so a browser that verifies a certificate, cannot represent such integers exactly.
+"""
 
 SIGNATURES_PER_NODE_MAX = 1_024
 """Maximum number of one node's signatures that await execution or a certificate."""
@@ -220,7 +223,6 @@ class Cosigner:
                 self._sign(checkpoint)
 
     def _start_collecting(self, block: UncertifiedBlock) -> None:
-        """Start collecting signatures for an executed block."""
         height = Height(block.checkpoint.height)
         self._uncertified[height] = block
         if block.changes_voters:
@@ -352,7 +354,6 @@ class Cosigner:
             self._relayed.setdefault(peer, _RelayedSignatures()).queued = unknown
 
     def _is_known(self, node_id: NodeId, signed: SignedCheckpoint) -> bool:
-        """Return True if exactly this signature is already known."""
         height = Height(signed.height)
         by_height = (
             table.get(node_id, {}).get(height) for table in (self._signatures, self._conflicting)
@@ -719,7 +720,8 @@ class Cosigner:
         """Restore the latest certificate and own signatures. Returns the highest signed height."""
         latest = next(iter(self._scan(store_keys.CERTIFICATE, reverse=True)), None)
         if latest is not None:
-            self._advance(parse_certificate(latest[1]))
+            _, value = latest
+            self._advance(parse_certificate(value))
         self._first_stored_height = self.certified_height + 1
         signed = {
             signature.height: signature

@@ -38,7 +38,7 @@ class EffectQueue:
     """Queues effects for the runtime, in order, and tracks the store's progress.
 
     Invariant: the certificates in `_assembled` are newer than `reported_certificate`. Each is
-    stored with the two flags of `report_certificate`.
+    stored as (certificate, must_be_durable, has_own_signature).
 
     Attributes:
         durable: The store's current progress.

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 
-from consensus import Configuration, EntryPoint, LogEntry, Logged, Raft
+from consensus import Configuration, HashedEntry, LogEntry, LogPosition, Raft
 from contracts.consortium import config_change_between, get_active_nodes, get_departing_nodes
 from contracts.consortium import get_node as state_of
 from contracts.state import DEPARTING_NODES, NODES
@@ -203,10 +203,10 @@ class Executor:
         self._iteration_cost = 0
         self._stopped_early = False
         self._may_postpone = True
-        self.backlog: deque[Logged] = deque()
+        self.backlog: deque[HashedEntry] = deque()
         self._prefetched_counts: deque[int] = deque()
         self._prefetched_records = 0
-        self._to_install: EntryPoint | None = None
+        self._to_install: LogPosition | None = None
 
     @property
     def has_capacity(self) -> bool:
@@ -259,7 +259,7 @@ class Executor:
                 with suppress(Malformed):
                     self._mempool.prefetch(parse_entry(entry.data).records)
 
-    def add_committed(self, committed: Iterable[Logged]) -> None:
+    def add_committed(self, committed: Iterable[HashedEntry]) -> None:
         """Add committed entries to the backlog, and start verifying the first ones."""
         self.backlog.extend(committed)
         self._prefetch()
@@ -274,7 +274,7 @@ class Executor:
             self._prefetched_counts.append(len(records))
             self._prefetched_records += len(records)
 
-    def _pop_backlog(self) -> Logged:
+    def _pop_backlog(self) -> HashedEntry:
         if self._prefetched_counts:
             self._prefetched_records -= self._prefetched_counts.popleft()
         logged = self.backlog.popleft()
@@ -368,11 +368,15 @@ class Executor:
             self._report_certificate(block.certificate)
         if self._membership.on_executed(appended):
             self._announce(ports.MembersChanged())
-        self._to_install = EntryPoint(header.height, header.term, header.entry_hash)
+        self._to_install = LogPosition(header.height, header.term, header.entry_hash)
         self._block_sync.drop_executed()
 
     def _install(self) -> None:
-        """Install the last synced block in Raft, in the same batch as the block (R40)."""
+        """Install the last synced block in Raft, in the same batch as the block.
+
+        A crash then cannot leave the ledger and the log inconsistent (R40 in
+        docs/internals/pitfalls.md).
+        """
         point, self._to_install = self._to_install, None
         if point is not None:
             self._raft.install(point, self._membership.configuration())
@@ -410,6 +414,6 @@ def _execution_cost(candidates: Sequence[Candidate]) -> int:
     return len(candidates) + items // ITEMS_PER_RECORD
 
 
-def parse_logged(logged: Logged) -> Entry:
+def parse_logged(logged: HashedEntry) -> Entry:
     """Parse a log entry, which Raft has already accepted with the same parser."""
     return parse_entry(logged.entry.data)

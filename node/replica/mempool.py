@@ -120,6 +120,8 @@ class Capacity:
 
 @dataclass(slots=True)
 class _PendingRecord:
+    """A serialized record of a local client, with its expiry and its resend timer."""
+
     raw: bytes
     valid_until_ms: int
     sent_at_tick: int
@@ -348,7 +350,7 @@ class _CacheEntry:
 
     Attributes:
         since_tick: When the record first arrived.
-        in_log: A log entry contains the record and needs the result.
+        in_log: True if a log entry contains the record and needs the result.
     """
 
     candidate: Candidate
@@ -714,7 +716,7 @@ class Mempool:
 
     def _settle(self, record_id: bytes, outcome: ports.Accepted | ports.Rejected) -> None:
         """Report the outcome to the client once all earlier writes are durable."""
-        self._effects.emit_when_durable(ports.Settled(record_id, outcome))
+        self._effects.emit_when_durable(ports.RecordSettled(record_id, outcome))
 
     def _forward(self, raws: Sequence[bytes]) -> None:
         """Pass this node's verified records to the leader, which may be this node."""

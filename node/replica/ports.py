@@ -3,34 +3,34 @@
 The replica (`node.replica.replica`) is one synchronous, sans-I/O object. The runtime passes inputs
 by calling its methods, then collects its effects with `effects()` and carries them out.
 
-| input (method)                | when                                                      |
-|-------------------------------|-----------------------------------------------------------|
-| `tick()`                      | every `tick_ms`                                           |
-| `receive(sender, message)`    | a message arrived from an authenticated peer              |
-| `on_connected(peer)`          | a connection to a peer was established                    |
-| `submit(record)`              | a local client submits a record to the ledger             |
-| `certify_eagerly()`           | a client is waiting for a certificate                     |
-| `read_barrier(token)`         | a client requests a linearizable read                     |
-| `on_verified(effect, results)`| the jobs of a `Verify` effect are done                    |
-| `on_persisted(number)`        | the batch of a `Persist` effect is durable                |
-| `hold()` … `release()`        | around inputs that arrived together, to share an iteration|
+| input (method)                    | when                                                |
+|-----------------------------------|-----------------------------------------------------|
+| `tick()`                          | every `tick_ms`                                     |
+| `receive(sender, message)`        | a message arrived from an authenticated peer        |
+| `on_connected(peer)`              | a connection to a peer was established              |
+| `submit(record)`                  | a local client submits a record to the ledger       |
+| `certify_eagerly()`               | a client is waiting for a certificate               |
+| `read_barrier(request_id)`        | a client requests a linearizable read               |
+| `on_verified(effect, results)`    | the jobs of a `Verify` effect are done              |
+| `on_persisted(number)`            | the batch of a `Persist` effect is durable          |
+| `begin_inputs()` … `end_inputs()` | around several inputs, to process them all together |
 
 | effect           | the runtime must                                                          |
 |------------------|---------------------------------------------------------------------------|
 | `Send`           | queue the message, which may be lost, or delayed if `can_delay(effect)`   |
 | `Persist`        | write and sync the batch atomically, one at a time; call `on_persisted`   |
 | `Verify`         | run the jobs, on any thread; call `on_verified`                           |
-| `Settled`        | notify the clients that are waiting for the record                        |
-| `Executed`       | notify streams and gateways that the blocks are durable here              |
+| `RecordSettled`  | notify the clients that are waiting for the record                        |
+| `Executed`       | notify event streams and exchanges that the blocks are durable here       |
 | `Certified`      | treat every block up to that height as certified                          |
 | `BarrierReady`   | let the read proceed                                                      |
 | `Alarm`          | notify the operator                                                       |
 | `MembersChanged` | connect to the current members, and to no other node                      |
 | `KeyDisabled`    | write a marker next to the key, for every later startup                   |
 
-`Settled`, `Executed` and `Certified` report only blocks that are durable on this node. Their
-signatures are durable at the signers, and become durable here with the next batch
-(`node.replica.effect_queue.EffectQueue`).
+`RecordSettled`, `Executed` and `Certified` report only blocks that are durable on this node. A
+certificate's signatures are on their signers' disks, but may not be on this node's yet; the next
+batch writes them (`node.replica.effect_queue`).
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -105,7 +105,7 @@ class SignatureJob(NamedTuple):
 
 
 class AttachmentJob(NamedTuple):
-    """One attachment to verify against its record's header and receipt lines."""
+    """One attachment to verify against its record's header and per-grant receipt summaries."""
 
     record: Record
     attached: bytes
@@ -115,10 +115,10 @@ Job = SignatureJob | AttachmentJob
 
 
 class Watermark(msgspec.Struct, frozen=True):
-    """The progress below which a node must never fall, written next to its keys after each batch.
+    """The last term, vote and signed height, stored beside the keys to detect a rolled-back store.
 
     Attributes:
-        batch_number: The batch that it belongs to.
+        batch_number: The batch after which it is written.
         signed_height: Height of the highest checkpoint signed, or 0.
     """
 
@@ -192,8 +192,8 @@ class Rejected(msgspec.Struct, frozen=True):
     retry_after_ms: int | None = None
 
 
-class Settled(msgspec.Struct, frozen=True):
-    """The outcome of a record that this node submitted."""
+class RecordSettled(msgspec.Struct, frozen=True):
+    """The final outcome of a record that this node submitted."""
 
     record_id: bytes
     outcome: Accepted | Rejected
@@ -215,7 +215,7 @@ class Certified(msgspec.Struct, frozen=True):
 class BarrierReady(msgspec.Struct, frozen=True):
     """The result of a read barrier. If `height` is None, there was no leader; retry."""
 
-    token: int
+    request_id: int
     height: Height | None
 
 
@@ -226,7 +226,7 @@ class Alarm(msgspec.Struct, frozen=True):
     detail: str
 
     def __post_init__(self) -> None:
-        assert self.code in ALARMS, f"{self.code} is not in the table of alarms"
+        assert self.code in ALARMS, f"{self.code} is not in ALARMS"
 
 
 class MembersChanged(msgspec.Struct, frozen=True):
@@ -244,7 +244,7 @@ Effect = (
     Send
     | Persist
     | Verify
-    | Settled
+    | RecordSettled
     | Executed
     | Certified
     | BarrierReady

@@ -5,9 +5,9 @@ from typing import TypeVar
 
 import msgspec
 
-from consensus import EntryPoint, EntryVerdict, HardState, Logged, ProposalRefused, Raft, Role
+from consensus import EntryVerdict, HardState, HashedEntry, LogPosition, ProposalRefused, Raft, Role
 from consensus import LogEntry as RaftEntry
-from consensus.ready import Unwritten
+from consensus.ready import PendingWrite
 from consensus.types import Tick
 from contracts import consortium
 from contracts.consortium import next_config_change
@@ -45,9 +45,9 @@ slow clock would make correctly dated records appear to be from the future.
 Value = TypeVar("Value")
 
 _ENCODER = msgspec.msgpack.Encoder()
-_LOGGED = msgspec.msgpack.Decoder(Logged)
+_LOGGED = msgspec.msgpack.Decoder(HashedEntry)
 _HARD_STATE = msgspec.msgpack.Decoder(HardState)
-_START = msgspec.msgpack.Decoder(EntryPoint)
+_START = msgspec.msgpack.Decoder(LogPosition)
 
 
 COMPACTION_STEP = 100
@@ -99,7 +99,7 @@ class RaftLog:
         self._buffer = buffer
         start = buffer.get(store_keys.FIRST_ENTRY_MARK)
         self._start = (
-            EntryPoint(0, 0, ledger_id) if start is None else _decode(_START, start, "log start")
+            LogPosition(0, 0, ledger_id) if start is None else _decode(_START, start, "log start")
         )
         last = next(
             iter(store.scan(store_keys.ENTRY, bytes([store_keys.ENTRY[0] + 1]), reverse=True)),
@@ -112,7 +112,7 @@ class RaftLog:
         """Return the stored hard state."""
         return read_hard_state(self._buffer.get(store_keys.HARD_STATE_MARK))
 
-    def compacted(self) -> EntryPoint:
+    def compacted(self) -> LogPosition:
         """Return the position before the first entry. At index 0, its hash is the ledger id."""
         return self._start
 
@@ -120,12 +120,12 @@ class RaftLog:
         """Return the index of the last stored entry, or of `compacted()` if there is none."""
         return self._last
 
-    def entry(self, index: int) -> Logged | None:
+    def entry(self, index: int) -> HashedEntry | None:
         """Return the stored entry at `index`, or None."""
         value = self._buffer.get(store_keys.entry_key(index))
         return None if value is None else _decode(_LOGGED, value, f"Raft entry {index}")
 
-    def write(self, unwritten: Unwritten) -> None:
+    def write(self, unwritten: PendingWrite) -> None:
         """Add Raft's unwritten state and entries to the next batch."""
         if unwritten.hard_state is not None:
             self._buffer.put(store_keys.HARD_STATE_MARK, _ENCODER.encode(unwritten.hard_state))
@@ -155,7 +155,7 @@ def _decode(decoder: msgspec.msgpack.Decoder[Value], value: bytes, what: str) ->
 
 
 class NodeProposals:
-    """Signs and validates Raft proposals with this node's keys (`consensus.ready.Proposals`)."""
+    """Signs and validates proposals with this node's keys (`consensus.ready.ProposalHooks`)."""
 
     def __init__(
         self, ledger_id: bytes, chain: Chain, log: RaftLog, environment: Environment
@@ -308,7 +308,8 @@ class Proposer:
         self._last_time_ms = chain.tip.time_ms
         self._last_clock_ms = clock.now_ms()
         self._clock_jump_term = -1
-        self._next_step: tuple[int, ConfigChange | None] = (-1, None)
+        self._next_change: ConfigChange | None = None
+        self._next_change_height = -1
 
     def propose(self) -> bool:
         """Propose the next entry, if one is due. Returns True if one was proposed."""
@@ -396,7 +397,7 @@ class Proposer:
         a recent checkpoint, so that the ledger does not wait for nodes that are behind or down.
         Leaving requires the block that entered the joint configuration to be certified.
         """
-        step = self._step_after_tip()
+        step = self._next_config_change()
         if step is None:
             return None
         if self._raft.applied_index < self._raft.last_index:
@@ -423,12 +424,13 @@ class Proposer:
             return True
         return progress.match > 0 and progress.is_active(Tick(2 * self._transfer_timeout_ticks))
 
-    def _step_after_tip(self) -> ConfigChange | None:
+    def _next_config_change(self) -> ConfigChange | None:
         """Return `next_config_change` as of the tip, cached per block."""
         height = self._chain.tip.height
-        if self._next_step[0] != height:
-            self._next_step = (height, next_config_change(self._chain.view, self._chain.tip.voters))
-        return self._next_step[1]
+        if self._next_change_height != height:
+            self._next_change = next_config_change(self._chain.view, self._chain.tip.voters)
+            self._next_change_height = height
+        return self._next_change
 
     def _propose(self, step: ConfigChange | None, records: tuple[bytes, ...]) -> bool:
         self._last_time_ms = max(self._last_time_ms, self._clock.now_ms())

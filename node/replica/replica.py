@@ -77,7 +77,7 @@ class ReadBarriers:
 
     def __init__(self, *, reads_max: int) -> None:
         self._reads_max = reads_max
-        self._waiting: list[tuple[int, int]] = []
+        self._waiting: list[tuple[int, int]] = []  # (log index, request id)
 
     def add(self, read: ReadState) -> list[BarrierReady]:
         """Queue a read. Returns a refusal if Raft did not confirm it or the queue is full."""
@@ -91,14 +91,18 @@ class ReadBarriers:
         if not self._waiting:
             return []
         ready = [
-            BarrierReady(token, Height(height)) for index, token in self._waiting if index <= height
+            BarrierReady(request_id, Height(height))
+            for index, request_id in self._waiting
+            if index <= height
         ]
-        self._waiting = [(index, token) for index, token in self._waiting if index > height]
+        self._waiting = [
+            (index, request_id) for index, request_id in self._waiting if index > height
+        ]
         return ready
 
     def refuse_all(self) -> list[BarrierReady]:
         """Refuse all waiting reads."""
-        refused = [BarrierReady(token, None) for _, token in self._waiting]
+        refused = [BarrierReady(request_id, None) for _, request_id in self._waiting]
         self._waiting = []
         return refused
 
@@ -131,7 +135,7 @@ class Replica:
         last_batch_number: int,
         clock: ports.Clock,
         signer: ports.NodeSigner,
-        check: ports.SignatureChecker,
+        verify_signature: ports.SignatureChecker,
         random_ticks: Callable[[int], int],
         settings: ReplicaSettings,
         key_disabled: ReplicaStatus | None = None,
@@ -145,7 +149,7 @@ class Replica:
 
         Raises:
             StoreCorrupt: The store is damaged or belongs to a different ledger.
-            LogBroken: The stored Raft log is inconsistent.
+            LogCorrupt: The stored Raft log is inconsistent.
         """
         self._ledger_id = genesis.ledger_id
         self._node_id = node_id
@@ -160,7 +164,7 @@ class Replica:
             dirty_pages_max=settings.dirty_pages_max,
             rules_version_max=settings.rules_version_max,
         )
-        self._environment = ports.Environment(store, clock, signer, check)
+        self._environment = ports.Environment(store, clock, signer, verify_signature)
         self._log = RaftLog(self._buffer, store, ledger_id=self._ledger_id)
         self._log_retention = LogRetention(
             entries_max=settings.log_entries_retained, bytes_max=settings.log_bytes_retained
@@ -176,7 +180,7 @@ class Replica:
         self._membership = Membership(node_id, self.chain, self._cosigner)
         self.raft = self._open_raft(random_ticks)
         self._block_server = BlockServer(store, self.chain, self._send)
-        self._block_sync = BlockSync(self._ledger_id, node_id, self.chain, check)
+        self._block_sync = BlockSync(self._ledger_id, node_id, self.chain, verify_signature)
         self._effects = EffectQueue(self._cosigner.pending_progress())
         self._mempool, self._proposer, self._executor = self._build_components()
         self._backfill = self._open_backfill(genesis)
@@ -184,8 +188,8 @@ class Replica:
         self._known_leader: NodeId | None = None
         self._ticks = 0
         self._is_busy = True
-        self._eager_until: dict[NodeId, int] = {}  # tick by node, including this one
-        self._seen_index = 0
+        self._eager_until: dict[NodeId, int] = {}  # by node, including this one: the last tick
+        self._last_index_at_tick = 0
         self._peer_versions: dict[NodeId, int] = {}
         self._raft_write_in_flight = False
         self._is_deferring = self._iteration_due = False
@@ -268,9 +272,9 @@ class Replica:
             self._cosigner.sign_latest()
         if self._ticks % CERTIFICATE_REQUEST_TICKS == 0:
             self._request_missing_certificate()
-        previous_index, self._seen_index = self._seen_index, self.raft.last_index
+        previous_index, self._last_index_at_tick = self._last_index_at_tick, self.raft.last_index
         self._is_busy = (
-            previous_index < self._seen_index
+            previous_index < self._last_index_at_tick
             or self._effects.has_effects
             or not self._buffer.is_empty
         )
@@ -355,7 +359,7 @@ class Replica:
                 of signature verification.
 
         Returns:
-            The record's id, and a `Settled` effect follows. Or `Rejected`, and no effect follows.
+            The record's id, after which a `RecordSettled` effect follows, or `Rejected`.
         """
         if self.status.is_final:
             return ports.Rejected("key-disabled", f"this node's status is {self.status.value}")
@@ -388,12 +392,12 @@ class Replica:
         candidate = Candidate(record, "", signature_valid=valid)
         return self.chain.would_refuse(candidate, time_ms=self._environment.clock.now_ms())
 
-    def read_barrier(self, token: int) -> None:
+    def read_barrier(self, request_id: int) -> None:
         """Start a linearizable read of everything committed so far. `BarrierReady` follows."""
         if self._rollback_check.is_participating:
-            self.raft.read_index(token)
+            self.raft.read_index(request_id)
         else:
-            self._effects.emit(ports.BarrierReady(token, None))
+            self._effects.emit(ports.BarrierReady(request_id, None))
         self._iterate()
 
     def on_verified(self, effect: ports.Verify, results: Sequence[bool]) -> None:
@@ -451,12 +455,12 @@ class Replica:
         self._halt(ReplicaStatus.SUPERSEDED, "the departments have moved to a successor ledger")
         self._iterate()
 
-    def hold(self) -> None:
-        """Defer the iterations of the following inputs, which `release` runs as one."""
+    def begin_inputs(self) -> None:
+        """Start a group of inputs. They trigger no iteration until `end_inputs`."""
         self._is_deferring = True
 
-    def release(self) -> None:
-        """Run one iteration for all inputs since `hold`, if any of them needs it.
+    def end_inputs(self) -> None:
+        """Run one iteration for all inputs since `begin_inputs`, if any of them needs it.
 
         If `has_more` is True afterwards, another iteration must follow.
         """
@@ -620,10 +624,10 @@ class Replica:
         progressed = may_sign and self._cosigner.sign_missed(idle=idle)
         try:
             progressed |= self._executor.execute(sign=may_sign)
-        except UnsupportedRules as unknown:
+        except UnsupportedRules as error:
             self._halt(
                 ReplicaStatus.OUTDATED,
-                f"{unknown.why}, and block {self.chain.tip.height + 1} needs them",
+                f"{error.why}, and block {self.chain.tip.height + 1} needs them",
             )
             return False
         if progressed:
@@ -714,7 +718,10 @@ class Replica:
             self._request_certificate(Height(self.chain.tip.height))
 
     def _request_certificate(self, height: Height) -> None:
-        """Request a certificate at or above `height`, and prompt signatures, from all voters."""
+        """Request a certificate at or above `height` from all voters.
+
+        They then also send this node their new signatures without delay.
+        """
         for voter in sorted(set().union(*self.chain.tip.voters.sets()) - {self._node_id}):
             self._send(voter, CertificateRequest(height))
 

@@ -56,7 +56,7 @@ class Promise(msgspec.Struct, frozen=True):
     """A vote in `term` (index 0), or an acknowledgement in `term` of the log up to `index`.
 
     Attributes:
-        mac: Computed by the node that made the promise (`consensus.ready.Proposals`).
+        mac: Computed by the node that made the promise (`consensus.ready.ProposalHooks`).
     """
 
     term: int
@@ -331,7 +331,7 @@ def is_allowed_when_final(effect: ports.Effect, status: ReplicaStatus) -> bool:
                 ledger_is_valid
                 and isinstance(effect.message, Cosignatures | CertificateAnnouncement)
             )
-        case ports.Settled() | ports.Executed() | ports.Certified() | ports.MembersChanged():
+        case ports.RecordSettled() | ports.Executed() | ports.Certified() | ports.MembersChanged():
             return ledger_is_valid
         case ports.Verify():
             return False

@@ -28,8 +28,8 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from consensus import EntryPoint
-from consensus.ready import Unwritten
+from consensus import LogPosition
+from consensus.ready import PendingWrite
 from contracts.consortium import SETTINGS, genesis_voters
 from contracts.state_machine import Tip, parse_tip, tip_after
 from ledger import store_keys
@@ -79,7 +79,7 @@ from ledger.tree import (
     parse_list_head,
 )
 from ledger.types import Hash, Height, LeafIndex, Natural, TreeSize
-from node.replica.chain import initial_marks
+from node.replica.chain import initial_metadata
 from node.replica.ports import SignatureChecker, StoreReader
 from node.replica.raft import RaftLog
 from node.replica.write_buffer import WriteBuffer
@@ -404,17 +404,17 @@ class StateSync:
         """Check that no row of the current kind is missing."""
         match self._remaining_kinds.pop(0):
             case store_keys.TILE:
-                missing = next(self._tiles, None) is not None
+                is_incomplete = next(self._tiles, None) is not None
             case store_keys.LEAF:
-                missing = not self._has_valid_leaves()
+                is_incomplete = not self._has_valid_leaves()
             case store_keys.STATE_PAGE:
-                missing = self._pages_expected != 0
+                is_incomplete = self._pages_expected != 0
             case store_keys.STATE_VALUE:
-                missing = self._values_expected != 0
+                is_incomplete = self._values_expected != 0
             case _:
                 self._end_list()
-                missing = self._lists_expected != 0
-        if missing:
+                is_incomplete = self._lists_expected != 0
+        if is_incomplete:
             raise Malformed("snapshot rows", "some are missing")
 
     def _add_tile(self, key: bytes) -> None:
@@ -537,13 +537,13 @@ class StateSync:
     def _finish(self) -> None:
         """Write the metadata of a store that starts at this snapshot."""
         tip, buffer = self.tip, self._buffer
-        for key, value in initial_marks(
+        for key, value in initial_metadata(
             self._genesis, tip, voter_change_height=self._voter_change_height
         ).items():
             buffer.put(key, value)
         buffer.put(store_keys.BACKFILL_MARK, tip.to_bytes())
         buffer.delete(store_keys.STATE_SYNC_MARK)
-        _begin_log(buffer, EntryPoint(tip.height, tip.term, self.header.entry_hash))
+        _begin_log(buffer, LogPosition(tip.height, tip.term, self.header.entry_hash))
 
 
 def verify_offer(
@@ -557,8 +557,8 @@ def verify_offer(
     Raises:
         Malformed, ProofMismatch, CertificateRefused: The offer is invalid.
     """
-    first = genesis_voters(genesis.genesis)
-    voter_history = [(0, first)]
+    initial_voters = genesis_voters(genesis.genesis)
+    voter_history = [(0, initial_voters)]
 
     def verify_certificate(certificate: Certificate, sets: Sequence[Sequence[bytes]]) -> None:
         byzantine_voters = genesis.genesis.byzantine_voters
@@ -641,6 +641,7 @@ CLEAR_BATCH_SIZE = 50_000
 """Maximum number of keys that one call of `clear_ledger` deletes."""
 
 _DERIVED_PREFIXES = b"abcdehilnprstv"
+"""The key prefixes (`ledger.store_keys`) that `clear_ledger` deletes, including the Raft log."""
 
 _DERIVED_MARKS = (
     store_keys.TIP_MARK,
@@ -671,7 +672,7 @@ def clear_ledger(
             return True
     for mark in _DERIVED_MARKS:
         buffer.delete(mark)
-    _begin_log(buffer, EntryPoint(0, 0, ledger_id))
+    _begin_log(buffer, LogPosition(0, 0, ledger_id))
     if for_state_sync:
         buffer.put(store_keys.STATE_SYNC_MARK, b"")
     else:
@@ -679,11 +680,11 @@ def clear_ledger(
     return False
 
 
-def _begin_log(buffer: WriteBuffer, start: EntryPoint) -> None:
+def _begin_log(buffer: WriteBuffer, start: LogPosition) -> None:
     """Make the Raft log start after `start`, preserving term and vote."""
     log = RaftLog(buffer, _NoEntries(), ledger_id=start.hash)
     hard_state = msgspec.structs.replace(log.hard_state(), commit=start.index)
-    log.write(Unwritten(hard_state, start, (), last_index=start.index))
+    log.write(PendingWrite(hard_state, start, (), last_index=start.index))
 
 
 class _NoEntries:

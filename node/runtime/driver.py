@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import structlog
 
-from consensus.types import LogBroken
+from consensus.types import LogCorrupt
 from ledger.errors import LedgerError
 from node.errors import InternalError
 from node.replica.errors import NodeError, StoreCorrupt
@@ -21,14 +21,14 @@ log = structlog.get_logger("concordat")
 class ReplicaDriver:
     """Batches all inputs of one event loop iteration into one step of the replica.
 
-    Invariant: the replica is held while a step is scheduled, so all inputs share that step.
+    Invariant: while a step is scheduled, the replica is between `begin_inputs` and `end_inputs`.
 
     Args:
         tick_ms: Duration of a Raft tick.
         run_effects: Executes the replica's effects at the end of each step.
         check_clocks: Called every `CLOCK_CHECK_TICKS` ticks.
-        must_abdicate: Polled at each wake-up. If true, a leader steps down at once.
-        must_hand_over: Polled at each wake-up. If true, a leader transfers leadership.
+        should_step_down: Polled at each wake-up. If true, a leader steps down at once.
+        should_transfer_leadership: Polled at each wake-up. If true, a leader starts a transfer.
 
     Attributes:
         failed: Resolves to the fatal error, if one occurs. Later inputs are dropped.
@@ -43,8 +43,8 @@ class ReplicaDriver:
         tick_ms: int,
         run_effects: Callable[[], None],
         check_clocks: Callable[[], None],
-        must_abdicate: Callable[[], bool],
-        must_hand_over: Callable[[], bool],
+        should_step_down: Callable[[], bool],
+        should_transfer_leadership: Callable[[], bool],
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self.failed: asyncio.Future[NodeError] = self._loop.create_future()
@@ -54,8 +54,8 @@ class ReplicaDriver:
         self._tick_s = tick_ms / 1000
         self._run_effects = run_effects
         self._check_clocks = check_clocks
-        self._must_abdicate = must_abdicate
-        self._must_hand_over = must_hand_over
+        self._should_step_down = should_step_down
+        self._should_transfer_leadership = should_transfer_leadership
         self._ticker = Ticker(self._loop, period_s=self._tick_s, on_timer=self._on_timer)
         self._ticks = 0
 
@@ -85,17 +85,18 @@ class ReplicaDriver:
         """Schedule one step for all inputs of this loop iteration."""
         if not self.step_scheduled:
             self.step_scheduled = True
-            self._replica.hold()
+            self._replica.begin_inputs()
             self._loop.call_soon(self._step)
             if self._ticker.idle:
                 self._feed_ticks()
 
-    def certify_at_once(self) -> None:
+    def certify_eagerly(self) -> None:
         """Make the replica certify each block immediately for a while."""
-        if self._ticker.idle or not self._replica.certifies_eagerly:  # idle ticks arrive late
+        # the replica's timers lag while idle
+        if self._ticker.idle or not self._replica.certifies_eagerly:
             self.feed(self._replica.certify_eagerly)
 
-    async def hand_over(self, *, ticks_max: int) -> None:
+    async def transfer_leadership(self, *, ticks_max: int) -> None:
         """Transfer leadership to another voter, waiting for at most `ticks_max` ticks."""
         if not self._ticker.started or self.failed.done():
             return
@@ -113,7 +114,7 @@ class ReplicaDriver:
         match error:
             case NodeError():
                 cause = error
-            case LogBroken() | LedgerError():
+            case LogCorrupt() | LedgerError():
                 cause = StoreCorrupt(str(error))
             case _:
                 cause = InternalError(f"{type(error).__name__}: {error}")
@@ -126,7 +127,7 @@ class ReplicaDriver:
         if self.stopped or self.failed.done():
             return
         try:
-            self._replica.release()
+            self._replica.end_inputs()
             self._run_effects()
             if self._ticker.idle:
                 self._ticker.schedule(idle_ticks=self._replica.idle_ticks)
@@ -137,14 +138,14 @@ class ReplicaDriver:
 
     def _on_timer(self) -> None:
         """Deliver the elapsed ticks, and step immediately unless a step is already scheduled."""
-        if self._must_abdicate():
+        if self._should_step_down():
             self.feed(self._replica.step_down)
         already_scheduled = self.step_scheduled
         if not already_scheduled:
             self.step_scheduled = True
-            self._replica.hold()
+            self._replica.begin_inputs()
         self._feed_ticks()
-        if self._must_hand_over():
+        if self._should_transfer_leadership():
             self.feed(self._replica.transfer_leadership)
         if not already_scheduled:
             self._ticker.idle = False

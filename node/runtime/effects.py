@@ -16,8 +16,9 @@ from node.system.alarms import Alarms
 class EffectExecutor:
     """Dispatches each effect, and feeds the results of writes and signature checks back.
 
-    The replica emits an effect that depends on a batch only after that batch is reported durable.
-    A failed write is fatal, because the contents of the disk are then unknown (R42).
+    The replica emits an effect that depends on a batch only after that batch is reported durable. A
+    failed write is fatal, because the contents of the disk are then unknown (R42 in
+    docs/internals/pitfalls.md).
     """
 
     def __init__(
@@ -68,9 +69,9 @@ class EffectExecutor:
             if self._driver.step_scheduled or not results:
                 self._deliver(results)
                 return
-            self._replica.hold()
+            self._replica.begin_inputs()
             self._deliver(results)
-            self._replica.release()
+            self._replica.end_inputs()
 
     def _execute(self, effect: ports.Effect) -> None:
         match effect:
@@ -80,7 +81,7 @@ class EffectExecutor:
                 self._writer.stage(effect.batch)
             case ports.Verify():
                 self._signature_pool.enqueue(effect)
-            case ports.Settled():
+            case ports.RecordSettled():
                 self._notifier.notify_settled(effect.record_id, effect.outcome)
             case ports.Executed():
                 self._notifier.notify_executed(effect.last)
@@ -89,7 +90,7 @@ class EffectExecutor:
             case ports.Certified():
                 self._notifier.notify_certified(effect.height)
             case ports.BarrierReady():
-                self._notifier.notify_barrier_ready(effect.token, effect.height)
+                self._notifier.notify_barrier_ready(effect.request_id, effect.height)
             case ports.Alarm():
                 self._alarms.record_event(effect)
             case ports.MembersChanged():

@@ -12,7 +12,7 @@ from node.credentials.identity import (
 )
 from node.errors import StoreBehind
 from node.replica.rollback_guard import ReplicaStatus
-from node.storage.leveldb import LevelStore, check_store
+from node.storage.leveldb import LedgerStore, check_store
 from node.storage.watermark import WatermarkFile
 
 DISABLING_STATUSES = tuple(status.value for status in ReplicaStatus if status.disables_key)
@@ -39,11 +39,11 @@ class KeyGuard:
             return load_identity(self._directory)
         finally:
             marker = read_disabled_marker(self._directory)
-            if marker is not None and marker[0] == ReplicaStatus.RETIRED.value:
+            if marker is not None and marker.status == ReplicaStatus.RETIRED.value:
                 with suppress(OSError):  # the node may have been killed before destroying them
                     destroy_keys(self._directory)
 
-    def check(self, store: LevelStore, watermark: WatermarkFile) -> str | None:
+    def check(self, store: LedgerStore, watermark: WatermarkFile) -> str | None:
         """Disable the keys if the store is behind its watermark.
 
         Returns:

@@ -45,7 +45,7 @@ from node.runtime.peer_monitor import PeerMonitor
 from node.runtime.store_writer import StoreWriter
 from node.runtime.transport import ReplicaTransport
 from node.storage import nonce_filter_file
-from node.storage.leveldb import LevelStore, StateView, open_node_store
+from node.storage.leveldb import LedgerStore, StateView, open_node_store
 from node.storage.watermark import WatermarkFile
 from node.system.alarms import Alarms
 
@@ -95,7 +95,7 @@ class Node:
         in_maintenance: While true, the node transfers leadership to another voter.
     """
 
-    def __init__(self, config: Config, store: LevelStore | None = None) -> None:
+    def __init__(self, config: Config, store: LedgerStore | None = None) -> None:
         """Load the keys, the genesis and the store.
 
         Args:
@@ -142,13 +142,14 @@ class Node:
             tick_ms=config.rpc.tick_ms,
             run_effects=lambda: self._effects.run(),
             check_clocks=self.peer_monitor.check_clocks,
-            must_abdicate=lambda: writer.pending_s > election_s,  # the disk has stalled (R47)
-            must_hand_over=lambda: self.in_maintenance and self.can_transfer_leadership,
+            # A leader whose disk has stalled must step down (R47 in docs/internals/pitfalls.md).
+            should_step_down=lambda: writer.pending_s > election_s,
+            should_transfer_leadership=lambda: self.in_maintenance and self.can_transfer_leadership,
         )
         self.events = Notifier(
             height=self.replica.durable_height,
             certified_height=0 if self.certificate is None else self.certificate.height,
-            on_wait=self._driver.certify_at_once,
+            on_wait=self._driver.certify_eagerly,
         )
         self._transport = ReplicaTransport(
             self.replica, self._driver, self.peer_monitor, list_peers=self._list_peers
@@ -166,13 +167,16 @@ class Node:
     # Start and stop.
 
     async def start(
-        self, handlers: Mapping[str, RpcHandler], *, always: Mapping[str, RpcHandler] | None = None
+        self,
+        handlers: Mapping[str, RpcHandler],
+        *,
+        out_of_service_handlers: Mapping[str, RpcHandler] | None = None,
     ) -> None:
         """Listen on the peer port, connect to the peers and start ticking.
 
         Args:
             handlers: RPC handlers by method, served while the node is in service.
-            always: RPC handlers that are also served when it is out of service.
+            out_of_service_handlers: RPC handlers that are also served when it is out of service.
 
         Raises:
             Unavailable: The peer port is in use.
@@ -193,7 +197,7 @@ class Node:
             now_ms=self.clock.now_ms,
             handlers={
                 **{name: self._while_serving(handler) for name, handler in handlers.items()},
-                **(always or {}),
+                **(out_of_service_handlers or {}),
             },
             limits=PeerLimits(
                 queue_messages_max=self.config.rpc.queue_messages_max,
@@ -220,7 +224,7 @@ class Node:
         """Shut down gracefully: transfer leadership, stop all input, finish the pending write."""
         if self._driver.stopped:
             return
-        await self._driver.hand_over(ticks_max=self.config.rpc.election_ticks + 1)
+        await self._driver.transfer_leadership(ticks_max=self.config.rpc.election_ticks + 1)
         self._driver.stop()
         self.events.stop()
         await self._transport.stop()
@@ -381,8 +385,8 @@ class Node:
 
         Returns None if no leader confirms it in time.
         """
-        token, future = self.events.create_barrier()
-        self._driver.feed(lambda: self.replica.read_barrier(token))
+        request_id, future = self.events.create_barrier()
+        self._driver.feed(lambda: self.replica.read_barrier(request_id))
         try:
             async with asyncio.timeout(timeout_s):
                 return await future
@@ -400,9 +404,9 @@ class Node:
         self._driver.feed(deliver)
         return accepted
 
-    def certify_at_once(self) -> None:
+    def certify_eagerly(self) -> None:
         """Make the node certify each block immediately for a while. Thread-safe."""
-        self.failed.get_loop().call_soon_threadsafe(self._driver.certify_at_once)
+        self.failed.get_loop().call_soon_threadsafe(self._driver.certify_eagerly)
 
     def mark_superseded(self) -> None:
         """Take the node out of service, because a successor ledger has been verified."""
@@ -426,7 +430,7 @@ class Node:
             last_batch_number=self.store.batch_number,
             clock=self.clock,
             signer=self.identity,
-            check=verify,
+            verify_signature=verify,
             random_ticks=random.SystemRandom().randrange,
             settings=replica_settings(self.config),
             key_disabled=None if disabled is None else replica_status(disabled),

@@ -38,8 +38,8 @@ class Notifier:
         self._waiters: dict[bytes, list[_Waiter]] = {}
         self._uncertified: deque[tuple[Accepted, asyncio.Future[Outcome | None]]] = deque()
         self._barriers: dict[int, asyncio.Future[int | None]] = {}
-        self._height_events: dict[bool, asyncio.Event] = {}
-        self._next_barrier = 1
+        self._height_events: dict[bool, asyncio.Event] = {}  # keyed by `certified`
+        self._next_request_id = 1
         self.stopping = False
         self.grant_request_listeners: list[Callable[[int, int], None]] = []
 
@@ -91,26 +91,27 @@ class Notifier:
                 _resolve(waiter.future, outcome)
 
     def create_barrier(self) -> tuple[int, asyncio.Future[int | None]]:
-        """Return a new read barrier's token, and a future of its height (None on failure)."""
-        token = self._next_barrier
-        self._next_barrier += 1
+        """Return a new read barrier's request id, and a future of its height (None on failure)."""
+        request_id = self._next_request_id
+        self._next_request_id += 1
         future: asyncio.Future[int | None] = asyncio.get_running_loop().create_future()
         if self.stopping:
             future.set_result(None)
         else:
-            self._barriers[token] = future
-        return token, future
+            self._barriers[request_id] = future
+        return request_id, future
 
-    def notify_barrier_ready(self, token: int, height: int | None) -> None:
+    def notify_barrier_ready(self, request_id: int, height: int | None) -> None:
         """Resolve a read barrier with its height, or with None if no leader confirmed it."""
-        future = self._barriers.pop(token, None)
+        future = self._barriers.pop(request_id, None)
         if future is not None and not future.done():
             future.set_result(height)
 
     def notify_executed(self, height: int) -> None:
         """Report that the blocks up to `height` are durable on this node."""
         self.height = height
-        if height > self.certified_height and (self._uncertified or True in self._height_events):
+        has_certificate_waiters = self._uncertified or True in self._height_events
+        if height > self.certified_height and has_certificate_waiters:
             self._on_wait()
         self._wake(certified=False)
 

@@ -42,7 +42,7 @@ class CertifiedSnapshot:
                 self.certificate = newest
                 return reader
             self._stack.close()
-            self._node.certify_at_once()
+            self._node.certify_eagerly()
             time.sleep(CERTIFICATION_POLL_INTERVAL_S)
         raise NotCertified("the newest block is not certified")
 

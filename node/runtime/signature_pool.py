@@ -174,8 +174,8 @@ def _estimate_cost(effect: ports.Verify) -> int:
     cost = len(effect.jobs)
     for job in effect.jobs:
         if isinstance(job, ports.AttachmentJob):
-            announced = job.record.header.attached
-            items = 0 if announced is None else min(announced.count, ITEMS_MAX)
+            attachment_ref = job.record.header.attached
+            items = 0 if attachment_ref is None else min(attachment_ref.count, ITEMS_MAX)
             cost += items // ITEMS_PER_SIGNATURE + len(job.attached) // BYTES_PER_SIGNATURE
     return cost
 

@@ -7,7 +7,7 @@ from functools import partial
 from node.replica.ports import Batch
 from node.runtime.metrics import Metrics
 from node.storage.batch_writer import BatchWriter
-from node.storage.leveldb import LevelStore
+from node.storage.leveldb import LedgerStore
 from node.storage.watermark import WatermarkFile
 
 PREPARED_KEYS_MAX = 128
@@ -23,7 +23,7 @@ A larger batch comes from several concurrent records, so the loop has other work
 class StoreWriter:
     """Syncs each batch and then its watermark, and measures how long that takes."""
 
-    def __init__(self, store: LevelStore, watermark: WatermarkFile, metrics: Metrics) -> None:
+    def __init__(self, store: LedgerStore, watermark: WatermarkFile, metrics: Metrics) -> None:
         self._loop = asyncio.get_running_loop()
         self._store = store
         self._watermark = watermark

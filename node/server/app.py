@@ -7,18 +7,18 @@ from starlette.types import ASGIApp
 from node.http.admission import AdmissionMiddleware, ConsoleApp
 from node.http.app import create_api
 from node.http.middleware import RequestMiddleware, TrustedProxyMiddleware
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 
-def make_app(department: Department) -> ASGIApp:
-    """Build the ASGI application of one node: the routes and the console, inside the middleware."""
+def make_app(department: DepartmentContext) -> ASGIApp:
+    """Build the application. The last middleware added here is the first to see a request."""
     make_console = _load_console if department.config.console.enabled else None
     app: ASGIApp = AdmissionMiddleware(create_api(department), department, make_console)
     app = RequestMiddleware(app, department.node)
     return TrustedProxyMiddleware(app, department.node)
 
 
-async def _load_console(department: Department) -> ConsoleApp:
+async def _load_console(department: DepartmentContext) -> ConsoleApp:
     """Import and build the console on first use, so that a node without visitors never loads it."""
 
     def load() -> ConsoleApp:

@@ -14,9 +14,9 @@ from node.config import Config
 from node.credentials.identity import load_genesis, load_identity
 from node.errors import Unavailable
 from node.peers import DialFailure
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
-MAINTENANCE = "maintenance"
+MAINTENANCE_METHOD = "maintenance"
 """RPC method. The request body is `on`, `off`, or empty to poll. It returns a `DrainStatus`."""
 
 POLL_INTERVAL_S = 0.5
@@ -35,8 +35,10 @@ class DrainStatus(msgspec.Struct, frozen=True):
     exchanges: int
 
 
-async def serve(department: Department, sender: bytes, body: bytes) -> AsyncGenerator[bytes, None]:
-    """Handle a `MAINTENANCE` request. Only requests made with the node's own key are served."""
+async def handle_maintenance_request(
+    department: DepartmentContext, sender: bytes, body: bytes
+) -> AsyncGenerator[bytes, None]:
+    """Handle the `MAINTENANCE_METHOD` RPC, but only if it was made with the node's own key."""
     node = department.node
     if sender != node.identity.node_id:
         return
@@ -84,7 +86,7 @@ async def _request(config: Config, body: bytes) -> DrainStatus:
     probe = PeerProbe(identity, load_genesis(config.path(config.node.genesis)))
     own_key = identity.description(rpc_address="").tls_key
     response = await probe.request(
-        config.rpc.listen, own_key, DrainStatus, method=MAINTENANCE, body=body
+        config.rpc.listen, own_key, DrainStatus, method=MAINTENANCE_METHOD, body=body
     )
     if isinstance(response, DialFailure):
         raise Unavailable(

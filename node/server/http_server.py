@@ -1,4 +1,9 @@
-"""Runs the HTTP application under Uvicorn, behind the connection cap."""
+"""Runs the HTTP application under Uvicorn, behind the connection cap.
+
+Uvicorn has no public interface for serving connections that were accepted elsewhere. This module
+therefore relies on undocumented ones: it subclasses `H11Protocol`, passes it `Server.server_state`,
+and overrides `Server.capture_signals`. `pyproject.toml` caps Uvicorn's version for this reason.
+"""
 
 import asyncio
 import contextlib
@@ -13,7 +18,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from node.http.admission import connection_limit
 from node.server.app import make_app
 from node.system.listener import ConnectionSlot, Listener
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 TLS_TIMEOUT_S = 10.0
 """Timeout of a TLS handshake, and of a TLS shutdown."""
@@ -28,7 +33,7 @@ WORKER_THREADS = 2
 """Threads for blocking routes. More would only compete with the event loop for the GIL."""
 
 
-class AppServer:
+class HttpServer:
     """The node's HTTP server.
 
     Uvicorn accepts sockets without limit and fixes its TLS context at startup. So a `Listener`
@@ -42,7 +47,7 @@ class AppServer:
 
     def __init__(
         self,
-        department: Department,
+        department: DepartmentContext,
         bound_socket: socket.socket,
         *,
         tls: Callable[[], ssl.SSLContext | None] = lambda: None,

@@ -11,12 +11,12 @@ import structlog
 from node.config import Config, parse_address
 from node.credentials.tls_certificate import HttpCertificate
 from node.replica.errors import StateSyncDiverged
-from node.server.http_server import AppServer
+from node.server.http_server import HttpServer
 from node.server.reload import hot_reload
 from node.server.wiring import run_node
 from node.system.listener import bind
 from node.system.rlimits import raise_descriptor_limit
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 from node.tasks.state_sync import NO_SOURCE, open_store_unless_stopped, wait_for_snapshot_source
 
 GC_THRESHOLD = 20_000
@@ -29,7 +29,9 @@ With Python 3.11's default, the collector would pause the event loop 28 times as
 log = structlog.get_logger("concordat")
 
 
-async def serve(config: Config, *, ready: Callable[[Department], None] | None = None) -> None:
+async def serve(
+    config: Config, *, ready: Callable[[DepartmentContext], None] | None = None
+) -> None:
     """Run a node and its HTTP server until SIGTERM, SIGINT or a fatal error.
 
     SIGHUP reloads the configuration (see `node.server.reload`).
@@ -58,7 +60,7 @@ async def serve(config: Config, *, ready: Callable[[Department], None] | None = 
 
 async def _serve_once(
     config: Config,
-    ready: Callable[[Department], None] | None,
+    ready: Callable[[DepartmentContext], None] | None,
     snapshot_source: str | None,
     *,
     stop: asyncio.Event,
@@ -67,14 +69,14 @@ async def _serve_once(
     """Run the node until `stop` is set or it has to restart for a state sync.
 
     Args:
-        snapshot_source: Address of the peer to sync the state from before starting, or the sentinel
-            that selects replaying all blocks. None for a normal start.
+        snapshot_source: Address of the peer to sync the state from before starting, or `NO_SOURCE`
+            to replay all blocks. None for a normal start.
 
     Returns:
         The `snapshot_source` for the next run, or None to exit.
     """
     certificate = HttpCertificate(config)
-    listener = bind_http_socket(config.http.listen)
+    http_socket = bind_http_socket(config.http.listen)
     try:
         store = await open_store_unless_stopped(stop, config, snapshot_source)
         if store is None:
@@ -83,11 +85,11 @@ async def _serve_once(
             run_node(config, store) as department,
             hot_reload(department, certificate, sighup),
         ):
-            server = AppServer(department, listener, tls=lambda: certificate.context)
+            server = HttpServer(department, http_socket, tls=lambda: certificate.context)
             serving = asyncio.create_task(server.serve())
             _tune_garbage_collector()
             if ready is not None:
-                listener.listen()  # clients may connect before the server task has started
+                http_socket.listen()  # clients may connect before the server task has started
                 ready(department)
             failed = department.node.failed
             finding_source = asyncio.create_task(
@@ -111,7 +113,7 @@ async def _serve_once(
         return snapshot_source
     finally:
         gc.unfreeze()  # otherwise libraries report frozen objects as leaked at exit
-        listener.close()
+        http_socket.close()
 
 
 def _tune_garbage_collector() -> None:

@@ -15,15 +15,15 @@ import structlog
 
 from node.config import apply_reloadable, load_config, load_hosted_config
 from node.credentials.tls_certificate import FileVersion, HttpCertificate
-from node.credentials.tokens import Tokens
+from node.credentials.tokens import TokenStore
 from node.replica.errors import NodeError
 from node.replica.ports import Alarm
 from node.server.source_monitor import SourceMonitor
-from node.sources.base import Sources
+from node.sources.base import SourceRegistry
 from node.sources.config import load_sources
 from node.system.files import unavailable
 from node.system.periodic import Worker, background_tasks, run_periodically
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 CERTIFICATE_POLL_INTERVAL_S = 10.0
 """Interval between checks of the certificate files for changes."""
@@ -36,7 +36,7 @@ log = structlog.get_logger("concordat")
 
 @asynccontextmanager
 async def hot_reload(
-    department: Department, certificate: HttpCertificate, sighup: asyncio.Event
+    department: DepartmentContext, certificate: HttpCertificate, sighup: asyncio.Event
 ) -> AsyncIterator[None]:
     """Reload the configuration and monitor the sources while the context is active.
 
@@ -56,11 +56,11 @@ async def hot_reload(
 class _Reloader:
     """Performs reloads one at a time, reading files in worker threads."""
 
-    def __init__(self, department: Department, certificate: HttpCertificate) -> None:
+    def __init__(self, department: DepartmentContext, certificate: HttpCertificate) -> None:
         self._department = department
         self._certificate = certificate
-        self._retired_sources: set[Sources] = set()
-        self._last_signature: FileVersion | None = None
+        self._retired_sources: set[SourceRegistry] = set()
+        self._last_file_version: FileVersion | None = None
 
     async def watch_sighup(self, sighup: asyncio.Event) -> None:
         """Reload everything on each SIGHUP, until cancelled."""
@@ -79,26 +79,26 @@ class _Reloader:
 
     async def _check_certificate(self) -> None:
         """Load changed files once they are stable: certificate and key are written separately."""
-        signature = await asyncio.to_thread(self._certificate.detect_change)
-        if signature is not None and signature == self._last_signature:
+        file_version = await asyncio.to_thread(self._certificate.detect_change)
+        if file_version is not None and file_version == self._last_file_version:
             await self._try_reload(self._renew_certificate, CERTIFICATE)
-        self._last_signature = signature
+        self._last_file_version = file_version
 
     async def _reload(self) -> None:
         node = self._department.node
         new_config = await asyncio.to_thread(load_config, node.config.file)
         config, needs_restart = apply_reloadable(node.config, new_config)
         hosted_departments = self._department.hosted_departments
-        names = [hosted.signer.department for hosted in hosted_departments]
+        names = [hosted.name for hosted in hosted_departments]
         configs = [config]
         configs += [
             await asyncio.to_thread(load_hosted_config, node.config, name) for name in names
         ]
-        loaded: list[Sources] = []
+        loaded: list[SourceRegistry] = []
         try:
             for department_config in configs:
                 await asyncio.to_thread(
-                    Tokens(department_config.base / department_config.node.tokens).all
+                    TokenStore(department_config.base / department_config.node.tokens).all
                 )
                 loaded.append(
                     await asyncio.to_thread(
@@ -124,7 +124,7 @@ class _Reloader:
         node.alarms.clear("reload-failed", about=CERTIFICATE)
         log.info("configuration reloaded", needs_restart=needs_restart)
 
-    def _retire(self, sources: Sources) -> None:
+    def _retire(self, sources: SourceRegistry) -> None:
         """Close replaced sources once all queued and running queries have had time to finish."""
 
         def close() -> None:

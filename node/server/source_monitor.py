@@ -16,9 +16,9 @@ from contracts.state import View
 from node.errors import ConfigInvalid
 from node.replica.errors import NodeError
 from node.replica.ports import Alarm
-from node.sources.base import Source, SourceMisbehaved, SourceUnavailable
+from node.sources.base import Source, SourceDataError, SourceUnavailable
 from node.system.periodic import run_periodically
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 POLL_INTERVAL_S = 10.0
 """Interval between polls for sources that are new, changed or due for a retry.
@@ -26,7 +26,7 @@ POLL_INTERVAL_S = 10.0
 The check also scans a large new file before the first request needs it.
 """
 
-BACKOFF_S_MAX = 600.0
+BACKOFF_MAX_S = 600.0
 """Upper limit of the exponential backoff for a failing source. Sampling loads its backend."""
 
 PROBE_INTERVAL_S = 60.0
@@ -72,7 +72,7 @@ def check_source(
     try:
         source.probe()
         mismatches = source.sample(fields, identify_rows=identify_rows) if fields else {}
-    except (SourceUnavailable, SourceMisbehaved) as error:
+    except (SourceUnavailable, SourceDataError) as error:
         return [ConfigInvalid(f"sources.{error}", remedy=_CONNECTION_REMEDY)]
     fields_by_reason: dict[str, list[str]] = {}
     for name, reason in mismatches.items():
@@ -105,7 +105,7 @@ class _CheckResult(NamedTuple):
 class SourceMonitor:
     """Checks a department's sources in the background and raises alarms for those that fail."""
 
-    def __init__(self, department: Department) -> None:
+    def __init__(self, department: DepartmentContext) -> None:
         self._department = department
         self._results: dict[str, _CheckResult] = {}
 
@@ -133,7 +133,7 @@ class SourceMonitor:
         node, qualified_name = self._department.node, self._department.qualified_name(name)
         now_s = asyncio.get_running_loop().time
         in_thread = self._department.sources.run_in_thread
-        fields = published_fields(node.view(), self._department.signer.department, name)
+        fields = published_fields(node.view(), self._department.name, name)
         inputs = (source, await in_thread(source.version), fields)
         last = self._results.get(name)
         if last is not None and last.inputs != inputs:
@@ -147,7 +147,7 @@ class SourceMonitor:
         elif last is None or last.is_healthy:
             interval_s = POLL_INTERVAL_S
         else:
-            interval_s = min(2 * last.interval_s, BACKOFF_S_MAX)
+            interval_s = min(2 * last.interval_s, BACKOFF_MAX_S)
         self._results[name] = _CheckResult(inputs, not errors, interval_s, now_s() + interval_s)
         if errors:
             detail = " ".join(f"{error}. {error.remedy}" for error in errors)

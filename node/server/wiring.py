@@ -10,7 +10,7 @@ from itertools import chain
 from node.config import Config, load_hosted_config
 from node.credentials.identity import load_identity
 from node.credentials.record_signer import RecordSigner
-from node.credentials.tokens import Tokens
+from node.credentials.tokens import TokenStore
 from node.errors import Unavailable
 from node.exchange.auto_approval import AutoApprover
 from node.exchange.bulk import VALID_MS as BULK_VALID_MS
@@ -30,14 +30,14 @@ from node.privacy.portal_grants import PortalGrantManager
 from node.privacy.usage_index import INDEX_ENTRY_METHOD, OPEN_TAGS_METHOD, UsageIndexer
 from node.runtime.node import SUCCESSOR_GENESIS_METHOD, Node
 from node.server import drain
-from node.server.admin_log import AdminLog
+from node.server.audit_log import AuditLog
 from node.sources.config import load_sources
-from node.storage.leveldb import LevelStore
+from node.storage.leveldb import LedgerStore
 from node.system.files import make_private_directory
 from node.system.periodic import Worker, background_tasks
 from node.tasks.announcer import announce
 from node.tasks.block_sync import BLOCKS_METHOD, BlockFetcher
-from node.tasks.department import Department, SharedComponents
+from node.tasks.department import DepartmentContext, SharedComponents
 from node.tasks.health import HEALTH_METHOD, Health
 from node.tasks.state_sync import SnapshotServer
 from node.tasks.successor_ledger import create_genesis_handler, watch_for_successor
@@ -49,7 +49,9 @@ SHUTDOWN_TIMEOUT_S = 30.0
 
 
 @contextlib.asynccontextmanager
-async def run_node(config: Config, store: LevelStore | None = None) -> AsyncIterator[Department]:
+async def run_node(
+    config: Config, store: LedgerStore | None = None
+) -> AsyncIterator[DepartmentContext]:
     """Run a node, including peer connections and data exchange, but without the HTTP server.
 
     Args:
@@ -71,10 +73,10 @@ async def run_node(config: Config, store: LevelStore | None = None) -> AsyncIter
             _department_rpc_handlers(owner)
             | snapshot_server.handlers
             | {BLOCKS_METHOD: block_fetcher.serve},
-            always={
+            out_of_service_handlers={
                 HEALTH_METHOD: owner.health.serve,
                 SUCCESSOR_GENESIS_METHOD: create_genesis_handler(node),
-                drain.MAINTENANCE: partial(drain.serve, owner),
+                drain.MAINTENANCE_METHOD: partial(drain.handle_maintenance_request, owner),
             },
         )
         for department in owner.departments:
@@ -100,7 +102,7 @@ async def run_node(config: Config, store: LevelStore | None = None) -> AsyncIter
 
 
 def _background_workers(
-    owner: Department, block_fetcher: BlockFetcher, snapshot_server: SnapshotServer
+    owner: DepartmentContext, block_fetcher: BlockFetcher, snapshot_server: SnapshotServer
 ) -> list[Worker]:
     """List the background tasks of the node and of each department that it serves."""
     node = owner.node
@@ -111,7 +113,7 @@ def _background_workers(
         owner.health.run,
         snapshot_server.run,
         *(department.approver.run for department in owner.departments),
-        *(AdminLog(department).run for department in owner.departments),
+        *(AuditLog(department).run for department in owner.departments),
         *(department.usage_indexer.run for department in owner.departments),
         *(department.portals.run for department in owner.departments),
         partial(watch_for_successor, node),
@@ -121,7 +123,7 @@ def _background_workers(
     return workers + _notification_workers(owner)
 
 
-def _notification_workers(owner: Department) -> list[Worker]:
+def _notification_workers(owner: DepartmentContext) -> list[Worker]:
     """Return an email notification task for each department that has a mail server configured."""
     departments = [department for department in owner.departments if department.config.mail.server]
     if not departments:
@@ -133,11 +135,11 @@ def _notification_workers(owner: Department) -> list[Worker]:
     return [Notifier(department, grants).run for department in departments]
 
 
-def _department_rpc_handlers(owner: Department) -> dict[str, RpcHandler]:
+def _department_rpc_handlers(owner: DepartmentContext) -> dict[str, RpcHandler]:
     """Return the RPC handlers of the node's own department and of those that it hosts."""
     handlers: dict[str, RpcHandler] = {}
     for department in owner.departments:
-        provider, department_name = department.provider, department.signer.department
+        provider, department_name = department.provider, department.name
         for name, serve in (
             ("exchange", provider.serve),
             ("resume", provider.resume),
@@ -165,7 +167,7 @@ def _check_temp_directory() -> None:
         ) from None
 
 
-def _assemble(node: Node, config: Config) -> Department:
+def _assemble(node: Node, config: Config) -> DepartmentContext:
     shared = SharedComponents(
         node=node,
         health=Health(node),
@@ -180,13 +182,15 @@ def _assemble(node: Node, config: Config) -> Department:
     return owner
 
 
-def _assemble_department(shared: SharedComponents, *, hosted_config: Config | None) -> Department:
+def _assemble_department(
+    shared: SharedComponents, *, hosted_config: Config | None
+) -> DepartmentContext:
     """Build the components of a hosted department, or of the node's own if there is no config."""
     node = shared.node
     config = hosted_config or node.config
     keys = config.path(config.node.keys)
     identity = node.identity if hosted_config is None else load_identity(keys)
-    tokens = Tokens(config.base / config.node.tokens)
+    tokens = TokenStore(config.base / config.node.tokens)
     tokens.all()  # fail early if the file is invalid
     sources = load_sources(config.sources, config.base, file=config.file)
     spool_dir = config.path(config.node.spool)
@@ -224,7 +228,7 @@ def _assemble_department(shared: SharedComponents, *, hosted_config: Config | No
         tag_keys=tag_keys,
         access_log=access_log,
     )
-    return Department(
+    return DepartmentContext(
         shared=shared,
         hosted_config=hosted_config,
         signer=signer,

@@ -56,7 +56,7 @@ class SourceUnavailable(Exception):
     remedy = "Try again later. The provider's operator can find the cause in the node's log."
 
 
-class SourceMisbehaved(Exception):
+class SourceDataError(Exception):
     """The source returned data that does not match its dataset's description.
 
     Attributes:
@@ -80,11 +80,11 @@ class SourceMisbehaved(Exception):
         self.row = row
 
 
-class SourceBroken(SourceMisbehaved):
+class SourceConfigError(SourceDataError):
     """The source fails regardless of which rows match, for example because a column is missing.
 
-    Such a failure reveals nothing about the data, so it is not recorded. When in doubt, raise
-    SourceMisbehaved, which counts against the grant.
+    Such a failure reveals nothing about the data, so it gets no receipt. When in doubt, raise
+    SourceDataError, which counts against the grant.
     """
 
 
@@ -157,12 +157,12 @@ class Source(ABC):
         Raises:
             QueryRefused: The query cannot be evaluated as given.
             SourceUnavailable: The source is down or timed out.
-            SourceMisbehaved: The source does not match the dataset's description.
+            SourceDataError: The source does not match the dataset's description.
         """
 
     @abstractmethod
     def describe(self) -> tuple[Column, ...]:
-        """List the source's columns in order. Raises SourceUnavailable or SourceMisbehaved."""
+        """List the source's columns in order. Raises SourceUnavailable or SourceDataError."""
 
     @abstractmethod
     def probe(self) -> None:
@@ -170,7 +170,7 @@ class Source(ABC):
 
         Raises:
             SourceUnavailable: The source is down or timed out.
-            SourceMisbehaved: The source does not match its configuration.
+            SourceDataError: The source does not match its configuration.
         """
 
     def version(self) -> object:
@@ -230,7 +230,7 @@ class Source(ABC):
                     pass
             except QueryRefused as error:
                 return str(error)
-            except SourceMisbehaved as error:
+            except SourceDataError as error:
                 return f"{error}: {error.row}" if identify_rows and error.row else str(error)
             return None
 
@@ -241,7 +241,7 @@ class Source(ABC):
         return {name: message for name, message in errors.items() if message is not None}
 
 
-class Sources:
+class SourceRegistry:
     """The registry of a node's sources, by dataset name."""
 
     def __init__(self, by_dataset: Mapping[str, Source]) -> None:
@@ -266,9 +266,9 @@ class Sources:
         """Yield each dataset with its source."""
         return iter(sorted(self._by_dataset.items()))
 
-    def replace_all(self, others: "Sources") -> "Sources":
+    def replace_all(self, others: "SourceRegistry") -> "SourceRegistry":
         """Switch to the sources of `others`, and return the previous ones without closing them."""
-        previous = Sources(self._by_dataset)
+        previous = SourceRegistry(self._by_dataset)
         self._by_dataset = dict(others)
         return previous
 
@@ -321,10 +321,7 @@ def fetch_pages(
 ) -> Iterator[Sequence[Sequence[Any]]]:
     """Fetch all rows in pages whose size adapts to the size of the rows.
 
-    The last page may be empty.
-
-    Args:
-        fetch: Returns the requested number of rows, or fewer at the end.
+    `fetch` returns the requested number of rows, or fewer at the end. The last page may be empty.
     """
     page_rows = FIRST_PAGE_ROWS
     while True:
@@ -357,7 +354,7 @@ def convert_and_filter(
         key: Identifies a row for the operator. The fallback is the row's data subject.
 
     Raises:
-        SourceMisbehaved: A value does not match its field's type.
+        SourceDataError: A value does not match its field's type.
         SourceUnavailable: The deadline has passed.
         QueryRefused: A condition depends on an unspecified time zone.
     """
@@ -365,7 +362,7 @@ def convert_and_filter(
     notations = [(field, notation_for(field)) for field in columns]
     indexes = {field.name: index for index, field in enumerate(columns)}
     matchers = [(indexes[name], matches) for name, matches in build_matchers(query)]
-    zoned: dict[int, bool | None] = {
+    is_aware_by_column: dict[int, bool | None] = {
         index: None for index, field in enumerate(columns) if field.type == "timestamp"
     }
     skipped = yielded = 0
@@ -377,14 +374,14 @@ def convert_and_filter(
                 to_value(field, value, notation)
                 for (field, notation), value in zip(notations, values, strict=False)
             ]
-            for index, previous in zoned.items():
-                zoned[index] = _check_time_zone(columns[index], converted[index], previous)
+            for index, previous in is_aware_by_column.items():
+                is_aware_by_column[index] = _check_time_zone(
+                    columns[index], converted[index], previous
+                )
         except CoercionError as error:
             where = position(values) if position else f"row {number + 1} of the result"
             row = key(values) or _describe_by_subject(columns, values) or ""
-            raise SourceMisbehaved(
-                f"{error} ({where})", public_detail=str(error), row=row
-            ) from None
+            raise SourceDataError(f"{error} ({where})", public_detail=str(error), row=row) from None
         if not all(matches(converted[index]) for index, matches in matchers):
             continue
         if skipped < (query.offset or 0):
@@ -436,10 +433,10 @@ def find_column(name: str, available: Sequence[str], *, source: str) -> str:
     """Return the column with this name, or the only one that differs in case or Unicode form.
 
     Raises:
-        SourceBroken: The column is missing or the name is not unique.
+        SourceConfigError: The column is missing or the name is not unique.
     """
     if available.count(name) > 1:
-        raise SourceBroken(f"{source}: {available.count(name)} columns have the name {name}")
+        raise SourceConfigError(f"{source}: {available.count(name)} columns have the name {name}")
     if name in available:
         return name
     similar = [candidate for candidate in available if _fold_name(candidate) == _fold_name(name)]
@@ -462,10 +459,12 @@ def _fold_name(name: str) -> str:
     return unicodedata.normalize("NFC", name).casefold()
 
 
-def not_found_error(source: str, kind: str, name: str, available: Sequence[str]) -> SourceBroken:
+def not_found_error(
+    source: str, kind: str, name: str, available: Sequence[str]
+) -> SourceConfigError:
     """Build the error for a missing table or column, suggesting a similar name."""
     similar = [candidate for candidate in available if _fold_name(candidate) == _fold_name(name)]
     hint = did_you_mean(name, similar or available[:50])
-    return SourceBroken(
+    return SourceConfigError(
         f"{source}: there is no {kind} {name}{hint} (the source's configuration names it)"
     )

@@ -18,6 +18,7 @@ from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cache
 from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Interface
+from operator import eq, ge, gt, le, lt
 from typing import Any
 from uuid import UUID
 
@@ -236,17 +237,11 @@ def _identity(value: Any) -> Any:
     return value
 
 
+_COMPARISONS = {"=": eq, "in": eq, "<": lt, "<=": le, ">": gt, ">=": ge}
+
+
 def _compare(operator: str, left: Any, right: Any) -> bool:
-    match operator:
-        case "<":
-            return bool(left < right)
-        case "<=":
-            return bool(left <= right)
-        case ">":
-            return bool(left > right)
-        case ">=":
-            return bool(left >= right)
-    return bool(left == right)
+    return bool(_COMPARISONS[operator](left, right))
 
 
 def _make_comparable(

@@ -22,7 +22,7 @@ from msgspec import Meta
 
 from node.config import parse_table, parse_value
 from node.errors import ConfigInvalid
-from node.sources.base import Notations, Source, Sources
+from node.sources.base import Notations, Source, SourceRegistry
 from node.sources.files import FileSource
 from node.sources.http import HttpSource
 from node.sources.locale_formats import Notation
@@ -100,7 +100,9 @@ _SCHEMAS: dict[str, type[SourceSettings]] = {
 }
 
 
-def load_sources(tables: Mapping[str, Any], base: Path, *, file: Path | None = None) -> Sources:
+def load_sources(
+    tables: Mapping[str, Any], base: Path, *, file: Path | None = None
+) -> SourceRegistry:
     """Create the sources that a configuration declares.
 
     Args:
@@ -124,7 +126,7 @@ def load_sources(tables: Mapping[str, Any], base: Path, *, file: Path | None = N
         if file is None:
             raise
         raise ConfigInvalid(f"{file}: {error}", remedy=error.remedy) from None
-    return Sources(by_dataset)
+    return SourceRegistry(by_dataset)
 
 
 def _parse_settings(name: str, value: object) -> SourceSettings:

@@ -1,6 +1,7 @@
 """Database-specific SQL support: connections, errors, column types and predicate pushdown."""
 
 import codecs
+import math
 import os
 import sqlite3
 import struct
@@ -25,8 +26,8 @@ from sqlalchemy.sql import expression, operators
 from contracts.catalogue import Condition, FieldType
 from node.sources.base import (
     Column,
-    SourceBroken,
-    SourceMisbehaved,
+    SourceConfigError,
+    SourceDataError,
     SourceUnavailable,
     fetch_pages,
     not_found_error,
@@ -52,7 +53,7 @@ SQLITE_RECYCLE_S = 1
 CONNECT_TIMEOUT_S = 5
 """Timeout for connecting to a database, in seconds."""
 
-_READ_ONLY = (
+_SET_READ_ONLY_SQL = (
     "SELECT set_config('transaction_read_only', 'on', true),"
     " set_config('statement_timeout', %s, true)"
 )
@@ -63,11 +64,11 @@ _NATIVE_TYPES = frozenset(
 )
 """PostgreSQL types with exact Python equivalents. All others are loaded as strings."""
 
-_NOT_FOUND = frozenset(["42P01", "42703", "42501", "3F000"])
+_NOT_FOUND_SQLSTATES = frozenset(["42P01", "42703", "42501", "3F000"])
 _MYSQL_NOT_FOUND = frozenset([1054, 1142, 1143, 1146])
 """Error codes for a table or column that is missing, or that the node may not read."""
 
-_UNAVAILABLE = frozenset(["08", "28", "3D", "40", "53", "55", "57", "58", "XX"])
+_UNAVAILABLE_SQLSTATE_CLASSES = frozenset(["08", "28", "3D", "40", "53", "55", "57", "58", "XX"])
 """SQLSTATE classes that indicate a failure of the database, not of the statement or the data."""
 
 _MYSQL_UNAVAILABLE = frozenset(
@@ -83,7 +84,7 @@ _MYSQL_UNAVAILABLE = frozenset(
 _MYSQL_DATA = frozenset([1264, 1292, 1365, 1366, 1406, 1411, 1690, 1918])
 _MYSQL_TIMEOUT = frozenset([1969, 3024])
 
-_SQLITE_MISBEHAVED = (sqlite3.SQLITE_ERROR, sqlite3.SQLITE_TOOBIG, sqlite3.SQLITE_MISMATCH)
+_SQLITE_INVALID = (sqlite3.SQLITE_ERROR, sqlite3.SQLITE_TOOBIG, sqlite3.SQLITE_MISMATCH)
 
 _SQLITE_UNWRITABLE = (sqlite3.SQLITE_READONLY_DIRECTORY, sqlite3.SQLITE_READONLY_CANTINIT)
 """Errors raised when SQLite cannot create the auxiliary files of a database in WAL mode."""
@@ -164,11 +165,12 @@ def _connect_postgresql(_: object, __: object, arguments: Any, options: Any) -> 
     last succeeded is tried first.
     """
     host = options.get("host", "")
-    is_name = host and "hostaddr" not in options and not set(host) & set("/,")
-    port = int(options.get("port", 5432)) if is_name else 0  # a host list has a port list
+    is_single_host_name = host and "hostaddr" not in options and not set(host) & set("/,")
+    # With a list of hosts, `port` may be a list too.
+    port = int(options.get("port", 5432)) if is_single_host_name else 0
     addresses: list[str] = []
     with suppress(OSError, UnicodeError):  # the driver will raise its own error
-        addresses = _RESOLVER.resolve(host, port) if is_name else []
+        addresses = _RESOLVER.resolve(host, port) if is_single_host_name else []
     if len(addresses) < 2:
         return _timeout_connection_class().connect(*arguments, **options)
     options = {
@@ -328,7 +330,7 @@ def execute(
     driver = connection.driver_connection
     if dialect == "postgresql":
         driver.response_timeout_s = timeout_s + 1.0
-        driver.execute(_READ_ONLY, [str(int(timeout_s * 1000))])
+        driver.execute(_SET_READ_ONLY_SQL, [str(int(timeout_s * 1000))])
         cursor = driver.cursor("rows")
     elif dialect == "mysql":
         cursor = _mysql_cursor(driver, timeout_s)
@@ -358,7 +360,8 @@ def _mysql_cursor(driver: Any, timeout_s: float) -> Any:
     limit = f"max_execution_time = {int(timeout_s * 1000)}"
     if "MariaDB" in driver.get_server_info():
         limit = f"max_statement_time = {timeout_s}"
-    driver._read_timeout = timeout_s + 1.0  # only a fallback for a server that hangs
+    # A fallback for a server that hangs. PyMySQL has no public way to change it per query.
+    driver._read_timeout = timeout_s + 1.0
     with driver.cursor() as cursor:
         cursor.execute(f"SET SESSION {limit}")
     return driver.cursor(SSCursor)
@@ -366,7 +369,7 @@ def _mysql_cursor(driver: Any, timeout_s: float) -> Any:
 
 def _discard_connection(cursor: Any, connection: Any) -> None:
     """Discard the connection, because closing the cursor would read all remaining rows."""
-    cursor._result.unbuffered_active = False
+    cursor._result.unbuffered_active = False  # PyMySQL has no public way to abandon a result
     cursor.connection = None
     connection.invalidate()
 
@@ -375,38 +378,41 @@ def translate_error(name: str, error: Exception) -> Exception:
     """Translate a database error.
 
     Returns:
-        SourceMisbehaved if the steward must fix the configuration or the data, else
+        SourceDataError if the steward must fix the configuration or the data, else
         SourceUnavailable.
     """
     cause = getattr(error, "orig", None) or error
     text = (str(cause).splitlines() or [type(cause).__name__])[0]
-    state = getattr(cause, "sqlstate", None)
+    sqlstate = getattr(cause, "sqlstate", None)
     code = cause.args[0] if cause.args else None
     is_interrupted = getattr(cause, "sqlite_errorcode", 0) == sqlite3.SQLITE_INTERRUPT
-    if state == "57014" or code in _MYSQL_TIMEOUT or is_interrupted:
+    if sqlstate == "57014" or code in _MYSQL_TIMEOUT or is_interrupted:
         return SourceUnavailable(f"{name}: the query timed out; a narrower one may be faster")
     is_data_error = any(each.__name__ == "DataError" for each in type(cause).__mro__)  # PEP 249
-    if is_data_error or (state or "")[:2] == "22" or code in _MYSQL_DATA:  # the message quotes data
-        return SourceMisbehaved(
-            f"{name}: the database reports a data error: {type(cause).__name__}"
-        )
-    if isinstance(error, exc.CompileError) or state in _NOT_FOUND or code in _MYSQL_NOT_FOUND:
-        return SourceBroken(f"{name}: {text}")
+    if is_data_error or (sqlstate or "")[:2] == "22" or code in _MYSQL_DATA:
+        # The database's message is omitted, because it quotes data.
+        return SourceDataError(f"{name}: the database reports a data error: {type(cause).__name__}")
+    if (
+        isinstance(error, exc.CompileError)
+        or sqlstate in _NOT_FOUND_SQLSTATES
+        or code in _MYSQL_NOT_FOUND
+    ):
+        return SourceConfigError(f"{name}: {text}")
     if text.startswith(("no such table", "no such column")):  # SQLite uses one code for these
-        return SourceBroken(f"{name}: {text}")
+        return SourceConfigError(f"{name}: {text}")
     if getattr(cause, "sqlite_errorcode", 0) in _SQLITE_UNWRITABLE:
-        return SourceBroken(
+        return SourceConfigError(
             f"{name}: the database is in WAL mode, and the node cannot write to its directory; "
             "run PRAGMA journal_mode=DELETE in the database, or give the node write access"
         )
     if "decode" in text and "UTF-8" in text:
-        return SourceMisbehaved(f"{name}: a string is not UTF-8")
-    is_misbehaved = (
-        (state is not None and state[:2] not in _UNAVAILABLE)
+        return SourceDataError(f"{name}: a string is not UTF-8")
+    is_invalid = (
+        (sqlstate is not None and sqlstate[:2] not in _UNAVAILABLE_SQLSTATE_CLASSES)
         or (isinstance(code, int) and code >= 1000 and code not in _MYSQL_UNAVAILABLE)
-        or getattr(cause, "sqlite_errorcode", 0) & 0xFF in _SQLITE_MISBEHAVED
+        or getattr(cause, "sqlite_errorcode", 0) & 0xFF in _SQLITE_INVALID
     )
-    return (SourceMisbehaved if is_misbehaved else SourceUnavailable)(f"{name}: {text}")
+    return (SourceDataError if is_invalid else SourceUnavailable)(f"{name}: {text}")
 
 
 # Schema reflection: column names, types, primary key and text encodings.
@@ -417,7 +423,7 @@ ColumnKind = Literal[
 ]  # fmt: skip
 """A database-independent classification of column types.
 
-`round_float32` is a 32-bit float, `naive` and `zoned` are timestamps without and with a time zone,
+`single` is a 32-bit float, `naive` and `zoned` are timestamps without and with a time zone,
 `padded` is char(n), and `long` is a text type that Oracle or SQL Server cannot compare or sort.
 """
 
@@ -521,7 +527,7 @@ def reflect_table(
     """Read a table's schema.
 
     Raises:
-        SourceBroken: The table does not exist.
+        SourceConfigError: The table does not exist.
         SQLAlchemyError: The database reported an error.
     """
     with warnings.catch_warnings(), engine.connect() as connection:
@@ -539,7 +545,7 @@ def reflect_table(
         codec = "utf-8"
         if dialect == "postgresql":
             (encoding,) = connection.exec_driver_sql("SHOW server_encoding").one()
-            codec = _codec(encoding.replace("SQL_ASCII", "utf-8").replace("WIN", "cp"))
+            codec = _lookup_codec(encoding.replace("SQL_ASCII", "utf-8").replace("WIN", "cp"))
     kinds = {column["name"]: classify_type(dialect, column["type"]) for column in reflected}
     columns = tuple(
         Column(
@@ -565,7 +571,7 @@ def _reflect_mysql_table(connection: sqlalchemy.Connection, name: str, schema: s
     ).all()
     if not rows:
         raise exc.NoSuchTableError(name)
-    kinds = {row[0]: MYSQL_KINDS.get(row[1].lower(), "other") for row in rows}
+    kinds = {column: MYSQL_KINDS.get(data_type.lower(), "other") for column, data_type, *_ in rows}
     return Table(
         time.monotonic(),
         tuple(
@@ -574,14 +580,14 @@ def _reflect_mysql_table(connection: sqlalchemy.Connection, name: str, schema: s
         ),
         kinds,
         {
-            column: _codec(charset.replace("latin1", "cp1252"))
+            column: _lookup_codec(charset.replace("latin1", "cp1252"))
             for column, _, _, _, charset in rows
             if charset is not None and not charset.startswith("utf")
         },
     )
 
 
-def _codec(charset: str) -> str:
+def _lookup_codec(charset: str) -> str:
     try:
         return codecs.lookup(charset).name
     except LookupError:
@@ -606,7 +612,7 @@ def correct_values(
 
 def round_float32(number: float | None) -> float | None:
     """Round a widened 32-bit float to the shortest decimal that round-trips."""
-    if number is None or number - number != 0:
+    if number is None or not math.isfinite(number):
         return number
     for digits in range(6, 9):
         short = float(f"{number:.{digits}g}")
@@ -669,8 +675,7 @@ def push_down(
 ) -> Predicate | None:
     """Translate a condition into a predicate, or return None if it cannot be pushed down.
 
-    Args:
-        codec: The encoding of the column's strings.
+    `codec` is the encoding of the column's strings.
     """
     operator = condition.operator
     values = condition.value if operator == "in" else (condition.value,)
@@ -867,7 +872,7 @@ def _binary_collated(dialect: str, column: Any, kind: ColumnKind) -> Any:
 
 
 def _where_clause(
-    dialect: str, column: Any, kind: ColumnKind, spec: str, binds: Sequence[Any]
+    dialect: str, column: Any, kind: ColumnKind, predicate_operator: str, binds: Sequence[Any]
 ) -> Any:
     if not binds:
         return sqlalchemy.false()
@@ -876,9 +881,9 @@ def _where_clause(
         left = _without_index(column)
     elif kind == "padded" and dialect != "postgresql":  # Oracle would compare the padding
         left = sqlalchemy.func.rtrim(column)
-    if spec.startswith("text "):
+    if predicate_operator.startswith("text "):
         left = _binary_collated(dialect, left, kind)
-    operator = spec.removeprefix("text ").removesuffix("+")
+    operator = predicate_operator.removeprefix("text ").removesuffix("+")
     if operator == "between":
         pairs = zip(binds[::2], binds[1::2], strict=True)
         clause = sqlalchemy.or_(*(left.between(low, high) for low, high in pairs))
@@ -886,10 +891,10 @@ def _where_clause(
         clause = left.in_(binds)
     else:
         clause = left.op(operator, is_comparison=True)(binds[0])
-    if spec[-1] == "+":
+    if predicate_operator[-1] == "+":
         clause = sqlalchemy.or_(clause, _has_non_ascii(dialect, column))
     if dialect == "sqlite":
-        is_text = kind == "text" or spec.startswith("text ")
+        is_text = kind == "text" or predicate_operator.startswith("text ")
         clause = sqlalchemy.or_(clause, _has_wrong_type(column, kind, is_text=is_text))
     return clause
 

@@ -36,8 +36,8 @@ from node.sources.base import (
     Notations,
     Row,
     Source,
-    SourceBroken,
-    SourceMisbehaved,
+    SourceConfigError,
+    SourceDataError,
     SourceUnavailable,
     convert_and_filter,
     fetch_pages,
@@ -76,10 +76,10 @@ _UNSUPPORTED_TYPES = {
 _INTEGERS = re.compile(r"U?(TINY|SMALL|BIG|HUGE)?INT(EGER)?")
 _TEMPORAL_TYPES = re.compile(r"DATE|TIMESTAMP.*")
 
-SAFE_TIME_MIN, SAFE_TIME_MAX = datetime(1, 1, 3), datetime(9999, 12, 29)  # noqa: DTZ001 - clock times
+SAFE_TIME_MIN, SAFE_TIME_MAX = datetime(1, 1, 3), datetime(9999, 12, 29)  # noqa: DTZ001 - naive datetimes
 """The range in which a day can be added to or subtracted from a time without overflow."""
 
-_FORMATS = {
+_DATE_FORMATS = {
     "day-first": "['%d.%m.%Y', '%d/%m/%Y', '%d-%m-%Y']",
     "month-first": "['%m/%d/%Y', '%m-%d-%Y']",
 }
@@ -94,7 +94,7 @@ LINE_COUNT_ROWS_MAX = 1_000_000
 INFERENCE_BATCH_COLUMNS = 16
 """Number of columns inferred per statement. DuckDB's planning time is quadratic in it."""
 
-_DATES = "|".join(locale_formats.PATTERNS[each] for each in locale_formats.DATES).replace(
+_DATE_PATTERN = "|".join(locale_formats.PATTERNS[each] for each in locale_formats.DATES).replace(
     "|[0-9]{8}", ""
 )
 """A pattern for dates, excluding plain eight-digit values, which may be identifiers."""
@@ -103,8 +103,8 @@ _TYPE_PATTERNS: tuple[tuple[FieldType, str], ...] = (
     ("boolean", "true|false|True|False|TRUE|FALSE"),
     ("integer", "[+-]?(0|[1-9][0-9]{0,17})"),
     ("decimal", r"[+-]?(0|[1-9][0-9]*|[1-9][0-9]{0,2}([.,][0-9]{3})+)([.,][0-9]+)?"),
-    ("date", _DATES.replace(locale_formats.TIME, "")),
-    ("timestamp", _DATES),
+    ("date", _DATE_PATTERN.replace(locale_formats.TIME, "")),
+    ("timestamp", _DATE_PATTERN),
 )
 
 
@@ -112,6 +112,14 @@ _StringColumn = tuple[int, str]
 """The index of a string column, and the numeric or temporal field type that it is read as."""
 
 _NUMBERS = ("integer", "decimal")
+
+
+class _Clause(NamedTuple):
+    """Part of a WHERE clause. `is_exact` tells whether it accepts only matching rows."""
+
+    sql: str
+    parameters: Sequence[Any]
+    is_exact: bool = False
 
 
 class _Header(NamedTuple):
@@ -135,8 +143,9 @@ class _Table:
     """An open file.
 
     Attributes:
-        source: The SQL expression that follows FROM.
-        values: The parameters of `source`.
+        from_clause: The SQL expression that follows FROM. Its parameters are `path` and, for CSV,
+            `delimiter`. Each row also has a column `number`, which starts at 1.
+        delimiter: Empty for a Parquet file.
         check_unchanged: Raises SourceUnavailable if the file has changed since it was opened.
         reset_timeout: Restarts the timeout with the given number of seconds.
     """
@@ -144,8 +153,9 @@ class _Table:
     connection: duckdb.DuckDBPyConnection
     names: tuple[str, ...]
     types: tuple[str, ...]
-    source: str
-    values: tuple[Any, ...]
+    from_clause: str
+    path: str
+    delimiter: str = ""
     check_unchanged: Callable[[], None] = lambda: None
     reset_timeout: Callable[[float], None] = lambda _: None
 
@@ -157,14 +167,13 @@ class _Table:
         select_values: Sequence[Any] = (),
         values: Sequence[Any] = (),
     ) -> Any:
-        """Run `SELECT {selected} FROM {source} {suffix}` and return its cursor.
+        """Run `SELECT {selected} FROM {from_clause} {suffix}` and return its cursor.
 
-        Args:
-            select_values: The parameters of `selected`.
-            values: The parameters of `suffix`.
+        `select_values` are the parameters of `selected`, and `values` those of `suffix`.
         """
-        statement = f"SELECT {selected} FROM {self.source} {suffix}"  # noqa: S608 - columns are named by index
-        return self.connection.execute(statement, [*select_values, *self.values, *values])
+        statement = f"SELECT {selected} FROM {self.from_clause} {suffix}"  # noqa: S608 - columns are named by index
+        from_values = (self.path, self.delimiter) if self.delimiter else (self.path,)
+        return self.connection.execute(statement, [*select_values, *from_values, *values])
 
 
 class FileSource(Source):
@@ -208,16 +217,15 @@ class FileSource(Source):
         bytes_max: int,
         timeout_s: float,
     ) -> Generator[Row, None, None]:
-        """See `Source.stream`."""
+        """Yield the matching rows in file order."""
         columns = required_fields(fields, query)
         with self._open(timeout_s) as table:
             indexes = {field.name: self._column_index(table, field.name) for field in columns}
             notations = self._get_notations(table, columns, query.published, timeout_s)
             deadline_s = time.monotonic() + timeout_s
             clauses: list[str] = []
-            if (
-                self._file_format == "csv" and not query.conditions
-            ):  # skip blank rows, as conditions do
+            # A condition already excludes blank rows; without one, exclude them here.
+            if self._file_format == "csv" and not query.conditions:
                 cells = ", ".join(f"c{index}" for index in range(len(table.names)))
                 clauses.append(f"coalesce({cells}) IS NOT NULL")
             values: list[Any] = []
@@ -227,10 +235,10 @@ class FileSource(Source):
                 pushed = _push_down(
                     condition, index, table.types[index], notations[condition.field.name]
                 )
-                is_exact = is_exact and pushed is not None and pushed[2]
+                is_exact = is_exact and pushed is not None and pushed.is_exact
                 if pushed is not None:
-                    clauses.append(f"({pushed[0]})")
-                    values += pushed[1]
+                    clauses.append(f"({pushed.sql})")
+                    values += pushed.parameters
             suffix = f"WHERE {' AND '.join(clauses)}" if clauses else ""
             if is_exact:
                 suffix += " LIMIT ? OFFSET ?"
@@ -251,7 +259,7 @@ class FileSource(Source):
             )
 
     def describe(self) -> tuple[Column, ...]:
-        """See `Source.describe`. The types of CSV columns are inferred from their cells."""
+        """List the columns. The types of CSV columns are inferred from their cells."""
         with self._open(DETECTION_TIMEOUT_S) as table:
             if self._file_format == "csv":
                 types: Sequence[FieldType | None] = _infer_types(table)
@@ -263,7 +271,7 @@ class FileSource(Source):
             )
 
     def probe(self) -> None:
-        """See `Source.probe`. Checks that the file has a header and the configured columns."""
+        """Check that the file has a header and the configured columns."""
         with self._open(PROBE_TIMEOUT_S) as table:
             for column in self._columns.values():
                 self._find_column(column, table)
@@ -275,18 +283,20 @@ class FileSource(Source):
     def _describe_position(self, table: _Table, number: int) -> str:
         """Describe a row's location: by line number if it is within `LINE_COUNT_ROWS_MAX` rows."""
         by_row = f"row {number} below the header"
-        path, delimiter = table.values[0], table.values[-1]
+        path, delimiter = table.path, table.delimiter
         if self._file_format == "parquet":
             return f"row {number} of the file"
         if number > LINE_COUNT_ROWS_MAX or len(delimiter) != 1:
             return by_row
-        last = None
+        line_number = None
         # Python's reader rejects long cells that DuckDB accepts, and the file may be gone by now.
         with suppress(csv.Error, OSError), open(path, encoding="utf-8-sig", newline="") as file:
             rows = csv.reader(file, delimiter=delimiter)
-            filled = (rows.line_num for row in rows if row or len(table.names) == 1)
-            last = next(islice(filled, number, None), None)
-        return by_row if last is None else f"line {last + self._skip_lines} of the file"
+            row_end_lines = (rows.line_num for row in rows if row or len(table.names) == 1)
+            line_number = next(islice(row_end_lines, number, None), None)
+        return (
+            by_row if line_number is None else f"line {line_number + self._skip_lines} of the file"
+        )
 
     @cached_property
     def _database(self) -> duckdb.DuckDBPyConnection:
@@ -296,18 +306,18 @@ class FileSource(Source):
         name = self._find_column(self._columns.get(field, field), table)
         index = table.names.index(name)
         if reason := _UNSUPPORTED_TYPES.get(table.types[index]):
-            raise SourceBroken(f"{self.name}: {name} {reason}")
+            raise SourceConfigError(f"{self.name}: {name} {reason}")
         return index
 
     def _find_column(self, column: str, table: _Table) -> str:
         """Call `find_column`, adding a hint to its error if the delimiter may be wrong."""
         try:
             return find_column(column, table.names, source=self.name)
-        except SourceBroken as error:
-            others = set(DELIMITERS) & set("".join(table.names)) - {table.values[-1]}
+        except SourceConfigError as error:
+            others = set(DELIMITERS) & set("".join(table.names)) - {table.delimiter}
             if self._file_format == "parquet" or self._delimiter or not others:
                 raise
-            raise SourceBroken(
+            raise SourceConfigError(
                 f"{error}; if other characters separate the cells, set delimiter = "
                 + " or ".join(f'"{each}"' for each in sorted(others))
             ) from None
@@ -327,7 +337,7 @@ class FileSource(Source):
 
         Raises:
             SourceUnavailable: The scan timed out, or another one is in progress.
-            SourceBroken: A column's notation is ambiguous.
+            SourceConfigError: A column's notation is ambiguous.
         """
         notations = {field.name: self._notations.for_field(field) for field in columns}
         undetected: dict[str, _StringColumn] = {}
@@ -336,16 +346,20 @@ class FileSource(Source):
             if table.types[index] != "VARCHAR":
                 notations[field.name] = None
             elif field.type == "text" and self._file_format == "csv":
-                notations[field.name] = "point"  # see `to_value`
+                # Text is not parsed, but any notation makes `to_value` reject identifiers that
+                # a spreadsheet has rounded.
+                notations[field.name] = "point"
             elif notations[field.name] is None and field.type not in ("text", "boolean"):
                 undetected[field.name] = index, field.type
         if not undetected:
             return notations
-        indexes: dict[bool, set[int]] = {True: set(), False: set()}
+        numeric: set[int] = set()
+        other: set[int] = set()
         for field in published:
-            with suppress(SourceMisbehaved):
-                indexes[field.type in _NUMBERS].add(self._column_index(table, field.name))
-        non_numeric = frozenset(indexes[False] - indexes[True])
+            with suppress(SourceDataError):
+                indexes = numeric if field.type in _NUMBERS else other
+                indexes.add(self._column_index(table, field.name))
+        non_numeric = frozenset(other - numeric)
         if not self._detection_lock.acquire(timeout=timeout_s):
             raise SourceUnavailable(f"{self.name}: the new file is being scanned; try again")
         try:
@@ -357,11 +371,11 @@ class FileSource(Source):
             ) from None
         finally:
             self._detection_lock.release()
-        for name, string_column in undetected.items():
-            notation = detected[string_column]
+        for name, (index, kind) in undetected.items():
+            notation = detected[index, kind]
             if isinstance(notation, locale_formats.AmbiguousNotation):
-                raise SourceBroken(
-                    f"{self.name}: {table.names[string_column[0]]} is ambiguous: {notation}"
+                raise SourceConfigError(
+                    f"{self.name}: {table.names[index]} is ambiguous: {notation}"
                 )
             notations[name] = notation
         table.reset_timeout(timeout_s)
@@ -377,20 +391,19 @@ class FileSource(Source):
         """
         version = self.version(), non_numeric
         table.check_unchanged()  # never cache an old file's results under a new file's version
-        if self._notation_cache[0] != version:
-            self._notation_cache = (version, {})
-        detected = self._notation_cache[1]
+        cached_version, detected = self._notation_cache
+        if cached_version != version:
+            detected = {}
+            self._notation_cache = (version, detected)
         unknown = [each for each in dict.fromkeys(columns) if each not in detected]
         if unknown:
             table.reset_timeout(DETECTION_TIMEOUT_S)
             matching = _match_notations(table, _find_localized_columns(table, unknown), non_numeric)
             for string_column in unknown:
-                notations = (
-                    locale_formats.NUMBERS if string_column[1] in _NUMBERS else locale_formats.DATES
-                )
+                _, kind = string_column
                 try:
                     detected[string_column] = locale_formats.choose_notation(
-                        notations, matching.get(string_column, ())
+                        _candidate_notations(kind), matching.get(string_column, ())
                     )
                 except locale_formats.AmbiguousNotation as error:
                     detected[string_column] = error
@@ -423,15 +436,17 @@ class FileSource(Source):
                 timer = threading.Timer(seconds, connection.interrupt)
                 timer.start()
 
-            failure: type[SourceMisbehaved] = SourceBroken
+            error_type: type[SourceDataError] = SourceConfigError
             try:
-                read = (
+                opened = (
                     _open_csv(connection, path, header)
                     if header
                     else _open_parquet(connection, path)
                 )
-                table = replace(read, check_unchanged=check_unchanged, reset_timeout=reset_timeout)
-                failure = SourceMisbehaved  # from here on, failures may depend on which rows match
+                table = replace(
+                    opened, check_unchanged=check_unchanged, reset_timeout=reset_timeout
+                )
+                error_type = SourceDataError  # from here on, errors may depend on which rows match
                 yield table
             except duckdb.InterruptException:
                 raise SourceUnavailable(f"{self.name}: the query timed out") from None
@@ -440,7 +455,7 @@ class FileSource(Source):
             except (duckdb.Error, UnicodeError) as error:
                 check_unchanged()
                 reason = _explain_error(error, self._skip_lines)
-                raise failure(
+                raise error_type(
                     f"{self.name}: the file is not valid {self._file_format}{reason}"
                 ) from None
             finally:
@@ -450,7 +465,7 @@ class FileSource(Source):
                     database.close()
 
     def version(self) -> object:
-        """See `Source.version`."""
+        """Return the file's modification time, size and inode, or None if it is missing."""
         try:
             status = self._path.stat()
         except OSError:
@@ -492,7 +507,7 @@ class FileSource(Source):
                     shutil.copyfileobj(old, new, 1024 * 1024)
                 yield copy, header
         except UnicodeDecodeError:
-            raise SourceBroken(
+            raise SourceConfigError(
                 f"{self.name}: the file is not {encoding}; specify its encoding, such as encoding "
                 '= "cp1252"'
             ) from None
@@ -506,7 +521,7 @@ class FileSource(Source):
 
         Raises:
             SourceUnavailable: The file cannot be read.
-            SourceBroken: The file is an archive or a workbook.
+            SourceConfigError: The file is an archive or a workbook.
         """
         try:
             with self._path.open("rb") as file:
@@ -515,7 +530,7 @@ class FileSource(Source):
         except OSError as error:
             raise SourceUnavailable(f"{self.name}: {error.strerror}") from None
         if start.startswith((b"PK\3\4", b"\x1f\x8b", b"\xd0\xcf\x11\xe0")):
-            raise SourceBroken(f"{self.name}: an archive or workbook; save it as plain CSV")
+            raise SourceConfigError(f"{self.name}: an archive or workbook; save it as plain CSV")
         if start.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
             return "utf-16"
         return "utf-8" if is_utf8 or start.startswith(codecs.BOM_UTF8) else self._encoding
@@ -529,10 +544,12 @@ class FileSource(Source):
         with self._path.open(encoding=encoding, newline="") as file:
             for _ in range(self._skip_lines):
                 file.readline(LINE_BYTES_MAX)
-            first, lines, read = tee(iter(lambda: file.readline(HEADER_BYTES_MAX), ""), 3)
-            line = next(first, "")
+            lookahead, lines, raw_line_iter = tee(
+                iter(lambda: file.readline(HEADER_BYTES_MAX), ""), 3
+            )
+            line = next(lookahead, "")
             while line.startswith('"') and line.count('"') % 2 and len(line) < HEADER_BYTES_MAX:
-                line += next(first, '"')  # the first cell may have line breaks
+                line += next(lookahead, '"')  # the first cell may have line breaks
             delimiter = self._delimiter or max(
                 DELIMITERS, key=lambda each: (line.count(each), -line.count(f"{each} "))
             )
@@ -545,16 +562,20 @@ class FileSource(Source):
             try:
                 names = next(cells, [])
             except csv.Error as error:
-                raise SourceBroken(f"{self.name}: the header is not valid CSV: {error}") from None
+                raise SourceConfigError(
+                    f"{self.name}: the header is not valid CSV: {error}"
+                ) from None
         if line.lstrip('"').startswith("sep="):
-            raise SourceBroken(f"{self.name}: the first line is not a header: set skip_lines = 1")
+            raise SourceConfigError(
+                f"{self.name}: the first line is not a header: set skip_lines = 1"
+            )
         if not any(names):
-            raise SourceBroken(f"{self.name}: the file has no header")
-        *_, last = raw_lines = tuple(islice(read, cells.line_num))
+            raise SourceConfigError(f"{self.name}: the file has no header")
+        *_, last = raw_lines = tuple(islice(raw_line_iter, cells.line_num))
         if len(raw_lines) > 1 and "".join(raw_lines).count('"') % 2:
-            raise SourceBroken(f"{self.name}: a quotation mark in the header is not closed")
-        between = re.escape(delimiter)
-        quoted = rf'(^|{between}) *"[^"\r\n]*" *(?={between}|[\r\n]|$)'
+            raise SourceConfigError(f"{self.name}: a quotation mark in the header is not closed")
+        escaped_delimiter = re.escape(delimiter)
+        quoted = rf'(^|{escaped_delimiter}) *"[^"\r\n]*" *(?={escaped_delimiter}|[\r\n]|$)'
         return _Header(
             delimiter,
             tuple(name.replace(separator, delimiter).strip() for name in names),
@@ -571,8 +592,9 @@ def _is_utf8(path: Path, declared: str) -> bool:
     Thai characters take three bytes in UTF-8, so if the `declared` encoding is for those scripts,
     at least one three-byte character must occur.
     """
-    is_wide = min("£".encode().decode(declared, "replace")) > "\u07ff"
-    evidence = re.compile("[^\0-\u07ff]" if is_wide else "[^\0-\x7f]")
+    # Such an encoding decodes the two UTF-8 bytes of "£" to characters of its own script.
+    is_cjk_or_thai = min("£".encode().decode(declared, "replace")) > "\u07ff"
+    evidence = re.compile("[^\0-\u07ff]" if is_cjk_or_thai else "[^\0-\x7f]")
     has_evidence = False
     try:
         with path.open(encoding="utf-8", newline="") as file:
@@ -613,7 +635,7 @@ def _open_csv(connection: duckdb.DuckDBPyConnection, path: Path, header: _Header
     )
     source = f"(FROM read_csv(?, {options}) SELECT *, row_number() OVER () AS number)"
     types = ("VARCHAR",) * len(header.names)
-    return _Table(connection, header.names, types, source, (str(path), header.delimiter))
+    return _Table(connection, header.names, types, source, str(path), header.delimiter)
 
 
 def _open_parquet(connection: duckdb.DuckDBPyConnection, path: Path) -> _Table:
@@ -625,14 +647,16 @@ def _open_parquet(connection: duckdb.DuckDBPyConnection, path: Path) -> _Table:
     unsupported = {}
     index = 1
     while index < len(schema):
-        if (schema[index][2] or 0) > DIGITS_MAX:
+        name, _, precision, physical_type = schema[index]
+        if (precision or 0) > DIGITS_MAX:
             unsupported[len(names)] = "WIDE DECIMAL"
-        elif schema[index][3] == "INT96":
+        elif physical_type == "INT96":
             unsupported[len(names)] = "INT96"
-        names.append(schema[index][0])
-        inner = 1
-        while inner:  # skip the children of a nested column
-            inner += (schema[index][1] or 0) - 1
+        names.append(name)
+        nodes_to_skip = 1
+        while nodes_to_skip:  # skip the children of a nested column
+            _, child_count, _, _ = schema[index]
+            nodes_to_skip += (child_count or 0) - 1
             index += 1
     source = "read_parquet(?, file_row_number = true, hive_partitioning = false)"
     if "file_row_number" in map(str.casefold, names):  # the name is taken: use a slower method
@@ -645,7 +669,7 @@ def _open_parquet(connection: duckdb.DuckDBPyConnection, path: Path) -> _Table:
         tuple(names),
         tuple(unsupported.get(index, row[1]) for index, row in enumerate(types[:-1])),
         f"(FROM {source} AS t({columns}, number) SELECT {columns}, number + 1 AS number)",
-        (str(path),),
+        str(path),
     )
 
 
@@ -668,14 +692,11 @@ def _iter_rows(cursor: Any, check_unchanged: Callable[[], None]) -> Iterator[Seq
 
 def _push_down(
     condition: Condition, index: int, declared: str, notation: Notation | None
-) -> tuple[str, Sequence[Any], bool] | None:
+) -> _Clause | None:
     """Translate a condition into a DuckDB clause, or return None if it cannot be pushed down.
 
     The clause also accepts values that DuckDB cannot parse, strings in another notation, which it
     might misread, and, if the column has a notation, numbers that a spreadsheet may have rounded.
-
-    Returns:
-        The clause, its parameters, and whether it accepts only matching rows.
     """
     column = f"c{index}"
     rounded = f" OR contains({column}, 'E+') OR contains({column}, 'e+')" if notation else ""
@@ -684,14 +705,14 @@ def _push_down(
     if condition.field.type == "text" and declared == "VARCHAR":
         non_ascii = f"strlen({column}) <> length({column})"
         if operator not in ("=", "in"):
-            return f"{column} {operator} ? OR {non_ascii}{rounded}", operands, False
+            return _Clause(f"{column} {operator} ? OR {non_ascii}{rounded}", operands)
         variants, is_complete = unicode_variants(operands)
         clause = f"{column} IN ({', '.join('?' * len(variants))}){rounded}"
-        return clause if is_complete else f"{clause} OR {non_ascii}", variants, False
+        return _Clause(clause if is_complete else f"{clause} OR {non_ascii}", variants)
     if condition.field.type in ("integer", "decimal"):
         if condition.field.type == "integer" and _INTEGERS.fullmatch(declared):
             placeholders = f"({', '.join('?' * len(operands))})" if operator == "in" else "?"
-            return f"{column} {operator} {placeholders}", operands, True
+            return _Clause(f"{column} {operator} {placeholders}", operands, is_exact=True)
         bounds: list[tuple[Any, Any]] = [float_bounds(Decimal(value)) for value in operands]
         if declared == "VARCHAR" and notation is not None:
             text = f"trim({column})"
@@ -699,7 +720,7 @@ def _push_down(
                 text = f"replace(replace({text}, '.', ''), ',', '.')"
             parsed = f"TRY_CAST({text} AS DOUBLE)"
             clause, values, _ = _range_clause(parsed, operator, bounds, column, notation)
-            return f"{clause}{rounded}", values, False
+            return _Clause(f"{clause}{rounded}", values)
         if re.match(r"DECIMAL|FLOAT|DOUBLE", declared) or _INTEGERS.fullmatch(declared):
             return _range_clause(column, operator, bounds)
     if condition.field.type in ("date", "timestamp"):
@@ -712,7 +733,7 @@ def _push_down(
                 f"TRY_CAST({column} AS TIMESTAMP)", operator, bounds, column, notation
             )
         if notation is not None:
-            parsed = f"try_strptime({column}, {_FORMATS[notation]})"
+            parsed = f"try_strptime({column}, {_DATE_FORMATS[notation]})"
             return _range_clause(parsed, operator, bounds, column, notation)
     return None
 
@@ -723,7 +744,7 @@ def _range_clause(
     bounds: Sequence[tuple[Any, Any]],
     cell: str | None = None,
     notation: Notation | None = None,
-) -> tuple[str, Sequence[Any], bool]:
+) -> _Clause:
     """Build a clause in which each operand is widened to a (low, high) range.
 
     Args:
@@ -744,7 +765,11 @@ def _range_clause(
     if notation is not None:
         clause += f" OR NOT regexp_full_match({cell}, ?)"
         values = [*values, locale_formats.PATTERNS[notation]]
-    return clause, values, False
+    return _Clause(clause, values)
+
+
+def _candidate_notations(field_type: str) -> tuple[Notation, ...]:
+    return locale_formats.NUMBERS if field_type in _NUMBERS else locale_formats.DATES
 
 
 def _find_localized_columns(
@@ -777,37 +802,32 @@ def _match_notations(
     """
     if not columns:
         return {}
-    has_points = (
-        table.values[-1] == ","
+    point_is_decimal_separator = (
+        table.delimiter == ","
         and any(kind == "decimal" for _, kind in columns)
         and not _has_decimal_comma(table, non_numeric)
     )
-    kinds = []
+    aggregates = []
     patterns = []
     for index, kind in columns:
         is_number = kind in _NUMBERS
-        notations = locale_formats.NUMBERS if is_number else locale_formats.DATES
+        notations = _candidate_notations(kind)
         clauses = dict.fromkeys(notations, f"regexp_full_match(c{index}, ?)")
-        if kind == "decimal" and has_points:
+        if kind == "decimal" and point_is_decimal_separator:
             clauses["comma"] += f" AND contains(c{index}, ',')"
         matches = ", ".join(clauses.values())
-        has_sign = f"contains(c{index}, '.') OR contains(c{index}, ',')"
-        is_evidence = has_sign if is_number else f"c{index} IS NOT NULL"
-        kinds.append(f"list(DISTINCT [{matches}]) FILTER ({is_evidence})")
+        has_separator = f"contains(c{index}, '.') OR contains(c{index}, ',')"
+        is_evidence = has_separator if is_number else f"c{index} IS NOT NULL"
+        aggregates.append(f"list(DISTINCT [{matches}]) FILTER ({is_evidence})")
         patterns += [f"{_BLANK}({locale_formats.PATTERNS[each]}){_BLANK}" for each in notations]
-    row = table.select(", ".join(kinds), select_values=patterns).fetchone()
+    row = table.select(", ".join(aggregates), select_values=patterns).fetchone()
     return {
-        column: [
-            tuple(
-                compress(
-                    locale_formats.NUMBERS if column[1] in _NUMBERS else locale_formats.DATES,
-                    matches,
-                )
-            )
+        (index, kind): [
+            tuple(compress(_candidate_notations(kind), matches))
             for matches in combinations or ()
             if any(matches)
         ]
-        for column, combinations in zip(columns, row, strict=True)
+        for (index, kind), combinations in zip(columns, row, strict=True)
     }
 
 
@@ -826,7 +846,7 @@ def _has_decimal_comma(table: _Table, non_numeric: Collection[int]) -> bool:
 
 def _infer_types(table: _Table) -> list[FieldType]:
     """Infer for each CSV column the first type that all its sampled non-blank cells match."""
-    sample = replace(table, source=f"(FROM {table.source} LIMIT {INFERENCE_ROWS})")
+    sample = replace(table, from_clause=f"(FROM {table.from_clause} LIMIT {INFERENCE_ROWS})")
     types: list[FieldType] = []
     for first in range(0, len(table.names), INFERENCE_BATCH_COLUMNS):
         indexes = range(first, min(first + INFERENCE_BATCH_COLUMNS, len(table.names)))
@@ -872,14 +892,14 @@ def _explain_error(error: Exception, skipped: int) -> str:
     """
     text = str(error)
     line = re.search(r"CSV Error on Line: ([0-9]+)", text)
-    index = f", at line {int(line[1]) + skipped}" if line else ""
-    for pattern, reason in _REASONS.items():
+    location = f", at line {int(line[1]) + skipped}" if line else ""
+    for pattern, reason in _ERROR_REASONS.items():
         if match := re.search(pattern, text):
-            return f"{index}: {match.expand(reason)}"
-    return index
+            return f"{location}: {match.expand(reason)}"
+    return location
 
 
-_REASONS = {
+_ERROR_REASONS = {
     "not utf-8 encoded": 'it is not UTF-8; specify its encoding, such as encoding = "cp1252"',
     r"Original Line: \s*\x1a\s": "it has a DOS end-of-file marker (the character 1A); remove it",
     r"Line: 2\n(?:.*\n)+?Expected Number of Columns: ([0-9]+) Found: ([0-9]+)": (

@@ -35,8 +35,8 @@ from node.sources.base import (
     Notations,
     Row,
     Source,
-    SourceBroken,
-    SourceMisbehaved,
+    SourceConfigError,
+    SourceDataError,
     SourceUnavailable,
     convert_and_filter,
     find_column,
@@ -117,7 +117,7 @@ _NOBODY = frozenset([400, 404, 410, 422])
 """Statuses by which an interface may say that nobody matches."""
 
 
-class _NoRows(SourceMisbehaved):
+class _NoRows(SourceDataError):
     """An answer without an array of rows. fault: its kind. may_mean_nobody: whether an interface
     may say so that no row matches."""
 
@@ -127,7 +127,7 @@ class _NoRows(SourceMisbehaved):
         self.may_mean_nobody = may_mean_nobody
 
 
-class _TooLong(SourceMisbehaved):
+class _TooLong(SourceDataError):
     """An answer that was broken off. body: its beginning."""
 
     def __init__(self, text: str, body: bytearray) -> None:
@@ -271,7 +271,7 @@ class HttpSource(Source):
                 list(self._first(1))
         except _NoRows as error:
             return {} if error.fault in _UNTAKEN else faults
-        except SourceMisbehaved:
+        except SourceDataError:
             pass
         return faults
 
@@ -304,7 +304,7 @@ class HttpSource(Source):
         """Return values of a field for `NotationDetector`."""
         found: list[object] = []
         names = [self._columns.get(field.name, field.name)]
-        with suppress(SourceUnavailable, SourceMisbehaved):
+        with suppress(SourceUnavailable, SourceDataError):
             for values in self._cut(self._first(SAMPLE_ROWS), names):
                 found += values
         return found
@@ -343,7 +343,7 @@ class HttpSource(Source):
         """Yield the named values of each row. A name may be a path into objects of the row.
 
         Many upstreams omit empty values. So a name that a row lacks is an empty value if other rows
-        have it, or if the configuration says that most lack it. Raises SourceMisbehaved.
+        have it, or if the configuration says that most lack it. Raises SourceDataError.
         """
         rare = {name for name in names if self._columns.get(name) == name}
         others: set[str] = set()
@@ -360,11 +360,11 @@ class HttpSource(Source):
                 yield [values.get(self._found(name, known)) for name in names]
 
     def _end_early(self, name: str, values: dict[str, Any]) -> None:
-        """Add an empty value if the path to it ends at one. Raises SourceMisbehaved if it ends at
+        """Add an empty value if the path to it ends at one. Raises SourceDataError if it ends at
         another value or an array."""
         for above in _above(name):
             if above in values and str(values[above]) not in _NOTHING:
-                raise SourceMisbehaved(
+                raise SourceDataError(
                     f"{self.name}: there is no one value at {name}, because {above} is no object; "
                     "correct columns, or let the interface send that value elsewhere"
                 )
@@ -376,26 +376,26 @@ class HttpSource(Source):
         found: set[str] = set()
         for rows in (DESCRIBED_ROWS, SAMPLE_ROWS):
             if not wanted <= found:
-                with suppress(SourceMisbehaved):
+                with suppress(SourceDataError):
                     for row in self._first(rows):
                         found.update(path for path, _, _ in iter_leaves(row, depth=ROW_DEPTH))
         return found
 
     def _found(self, name: str, known: Sequence[str]) -> str:
-        """Return the name in the answer. Raises SourceMisbehaved if no row has it."""
+        """Return the name in the answer. Raises SourceDataError if no row has it."""
         try:
             return find_column(name, known, source=self.name)
-        except SourceMisbehaved as error:
+        except SourceDataError as error:
             if self._columns.get(name) == name:
                 return name
-            raise SourceMisbehaved(
+            raise SourceDataError(
                 f'{error}; if most rows lack it, add "{name}" = "{name}" to columns'
             ) from None
 
     def _entries(
         self, parameters: list[tuple[str, str]], rows_asked: int, budget: _Budget
     ) -> Iterator[dict[str, Any]]:
-        """Yield the rows of all pages. Raises SourceMisbehaved if some may be missing."""
+        """Yield the rows of all pages. Raises SourceDataError if some may be missing."""
         try:
             first, parameters = self._taken(parameters, budget)
             others = [each for each in parameters if each[0] in ("fields", "limit")]
@@ -406,15 +406,15 @@ class HttpSource(Source):
             self._check_end(last, count, parameters, rows_asked, budget)
         except _NoRows as error:
             if self._is_broken(error, budget):
-                raise SourceBroken(str(error)) from None
+                raise SourceConfigError(str(error)) from None
             raise
         except httpx2.InvalidURL as error:
-            raise SourceMisbehaved(
+            raise SourceDataError(
                 f"{self.name}: the query or the next page has no valid address: {error}",
                 public_detail="the source cannot be asked so; a shorter query may help",
             ) from None
         except IncompleteResponse as error:
-            raise SourceMisbehaved(
+            raise SourceDataError(
                 f"{self.name}: the answer may not be complete: {error}",
                 public_detail="the source may not have sent all rows; a narrower query may help",
             ) from None
@@ -431,7 +431,7 @@ class HttpSource(Source):
             self._get(self._address([("limit", "1")]), budget)
         except _NoRows as again:
             return again.fault == error.fault
-        except (SourceMisbehaved, SourceUnavailable):
+        except (SourceDataError, SourceUnavailable):
             return False
         return False
 
@@ -442,7 +442,7 @@ class HttpSource(Source):
 
         If it refuses them, it is asked without `fields`, and then without conditions; then so with
         a lower `limit`, and without one. Refused conditions are not remembered: it may have refused
-        only their values. Raises SourceMisbehaved.
+        only their values. Raises SourceDataError.
         """
         address = self._address(parameters)
         try:
@@ -456,7 +456,7 @@ class HttpSource(Source):
                 address = self._address(fewer, most)
                 if address not in asked:
                     asked.add(address)
-                    with suppress(SourceMisbehaved):
+                    with suppress(SourceDataError):
                         page = self._get(address, budget)
                         self._habits.takes_fields &= fewer != others or most != before
                         if most != before:  # more rows than that no longer come at once
@@ -495,7 +495,7 @@ class HttpSource(Source):
             asked.add(str(address))
             for entry in page.rows:
                 if not isinstance(entry, dict):
-                    raise SourceMisbehaved(f"{self.name}: row {count + 1} is no object")
+                    raise SourceDataError(f"{self.name}: row {count + 1} is no object")
                 count += 1
                 yield entry
             following = self._next(page, count)
@@ -633,7 +633,7 @@ class HttpSource(Source):
         """
         try:
             return self._get(address, replace(budget, size_bytes=budget.page_bytes)).rows
-        except SourceMisbehaved:  # it may refuse a page that is not there
+        except SourceDataError:  # it may refuse a page that is not there
             return []
 
     def _ends_each_page(self, address: httpx2.URL, budget: _Budget) -> bool:
@@ -649,7 +649,7 @@ class HttpSource(Source):
                     is_last = len(one.rows) == 1 and self._next(one, 1) is None
                     habits.ends_each = is_last and self._says_end(one, 1)
                 except (
-                    SourceMisbehaved,
+                    SourceDataError,
                     IncompleteResponse,
                 ):  # Partial: it says that others follow
                     habits.ends_each = False
@@ -682,7 +682,7 @@ class HttpSource(Source):
                 self._get(more, replace(budget))  # these rows are no part of the answer
             except _TooLong as error:
                 self._note(_begun(error.body, self._paging.rows, count + 1))
-            except (SourceMisbehaved, SourceUnavailable):  # it may want a condition
+            except (SourceDataError, SourceUnavailable):  # it may want a condition
                 pass
         return self._habits.rows_at_once > count
 
@@ -692,7 +692,7 @@ class HttpSource(Source):
         self._habits.rows_at_once = max(self._habits.rows_at_once, rows)
 
     def _rows(self, content: Any, headers: Mapping[str, str]) -> list[Any]:
-        """Return the rows of a page. Raises SourceMisbehaved.
+        """Return the rows of a page. Raises SourceDataError.
 
         Some upstreams send null instead of an empty array, or only a total of 0.
         """
@@ -740,7 +740,7 @@ class HttpSource(Source):
         )
 
     def _get(self, address: httpx2.URL, budget: _Budget) -> _Page:
-        """Read one page, with exact numbers. Raises SourceUnavailable, SourceMisbehaved."""
+        """Read one page, with exact numbers. Raises SourceUnavailable, SourceDataError."""
         body = bytearray()
         self._client.set_deadline(budget.deadline_s)
         try:

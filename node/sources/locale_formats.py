@@ -1,5 +1,8 @@
 """Locale-specific number and date formats: `1,234.5` or `1.234,5`, day first or month first.
 
+Such a format is called a notation. Number notations are named after their decimal separator
+(`point`, `comma`), and date notations after their first component.
+
 The notation comes from the source's configuration. For a file, it can also be detected, if exactly
 one notation matches all cells of a column. Other strings are parsed in the plain format (`1234.5`,
 `2024-01-31`) and rejected if they are ambiguous. Strings in databases and JSON are usually
@@ -78,21 +81,21 @@ class NotationDetector:
         """
         if field.type != "decimal":
             return False
-        if _is_local(cell):
+        if _is_localized(cell):
             self._localized_fields.add(field.name)
         if field.name in self._localized_fields:
             return False
         if time.monotonic() < self._plain_until_s.get(field.name, 0.0):
             return True
         values = self._sample_column(field)
-        if any(map(_is_local, values)):
+        if any(map(_is_localized, values)):
             self._localized_fields.add(field.name)
         elif values:
             self._plain_until_s[field.name] = time.monotonic() + DETECTION_TTL_S
         return bool(values) and field.name not in self._localized_fields
 
 
-def _is_local(value: object) -> bool:
+def _is_localized(value: object) -> bool:
     """Return whether a value is a string with a comma or with several points."""
     return isinstance(value, str) and ("," in value or value.count(".") > 1)
 
@@ -132,10 +135,8 @@ def check_unambiguous(
 ) -> None:
     """Raise AmbiguousNotation if a number or date string has two possible meanings.
 
-    For example, `1.234` may be more than a thousand, and `01/02/2024` may be in January.
-
-    Args:
-        detector: Resolves ambiguous decimals, if available.
+    For example, `1.234` may be more than a thousand, and `01/02/2024` may be in January. A
+    `detector` can resolve ambiguous decimals.
     """
     if field.type in ("integer", "decimal"):
         alternatives = NUMBERS if "," in cell else ("comma",) if "." in cell else ()
@@ -146,7 +147,7 @@ def check_unambiguous(
     if not any(_COMPILED[notation].fullmatch(cell) for notation in alternatives):
         return
     if detector is None or not detector.is_plain(field, cell):
-        choose_notation(notations, [notations])
+        raise AmbiguousNotation(f"{_HINTS[notations]} in the source's configuration")
 
 
 def to_plain(notation: Notation, cell: str) -> str:
@@ -165,8 +166,8 @@ def to_plain(notation: Notation, cell: str) -> str:
         return UNREADABLE if cell else cell
     if notation in NUMBERS:
         cell = _SEPARATORS.sub("", cell)
-        thousands, sign = (",", ".") if notation == "point" else (".", ",")
-        return cell.replace(thousands, "").replace(sign, ".")
+        thousands, decimal_separator = (",", ".") if notation == "point" else (".", ",")
+        return cell.replace(thousands, "").replace(decimal_separator, ".")
     if cell.isdigit():
         return cell
     first, second, third = match[1], match[2], match[3]

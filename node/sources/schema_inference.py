@@ -53,7 +53,7 @@ def infer_draft(source: Source, dataset: str, columns: Mapping[str, str]) -> Dat
 
     Raises:
         SourceUnavailable: The source is down or timed out.
-        SourceMisbehaved: The source does not match its configuration.
+        SourceDataError: The source does not match its configuration.
     """
     identity_first = sorted(columns.items(), key=lambda pair: pair[0] != pair[1])
     configured = {column: field for field, column in identity_first}

@@ -32,7 +32,7 @@ from node.sources.base import (
     Notations,
     Row,
     Source,
-    SourceMisbehaved,
+    SourceDataError,
     SourceUnavailable,
     convert_and_filter,
     describe_row,
@@ -121,7 +121,7 @@ class SqlSource(Source):
         bytes_max: int,
         timeout_s: float,
     ) -> Generator[Row, None, None]:
-        """See `Source.stream`."""
+        """Yield the matching rows, sorted unless the query has a limit and no offset."""
         deadline_s = time.monotonic() + timeout_s
         table = self._get_table()
         available = list(table.kinds)
@@ -140,9 +140,9 @@ class SqlSource(Source):
             predicates.append(dialects.push_down(self._dialect, condition, column, kind, codec))
         pushed = [predicate for predicate in predicates if predicate is not None]
         values = dialects.bind_values(pushed)
-        key = tuple(column.name for column in table.columns if column.is_key)
+        primary_key = tuple(column.name for column in table.columns if column.is_key)
         is_unordered = query.limit is not None and query.offset is None
-        order = None if is_unordered else key if set(key) <= set(names) else ()
+        order = None if is_unordered else primary_key if set(primary_key) <= set(names) else ()
         is_exact = all(predicate is not None and predicate.is_exact for predicate in predicates)
         if is_exact:
             values["row_limit"] = min(query.limit or rows_max + 1, rows_max + 1)
@@ -160,15 +160,17 @@ class SqlSource(Source):
                 notation_for=lambda field: (
                     self._notations.for_field(field) or self._notation_detector
                 ),
-                key=lambda row: _describe_by_key(row, names, key, read, deadline_s=deadline_s),
+                key=lambda row: _describe_by_key(
+                    row, names, primary_key, read, deadline_s=deadline_s
+                ),
             )
 
     def describe(self) -> tuple[Column, ...]:
-        """See `Source.describe`."""
+        """List the columns, bypassing the schema cache."""
         return self._get_table(refresh=True).columns
 
     def probe(self) -> None:
-        """See `Source.probe`. Checks that the table exists and has the configured columns."""
+        """Check that the table exists and has the configured columns."""
         available = [column.name for column in self.describe()]
         names = [find_column(name, available, source=self.name) for name in self._columns.values()]
         table = self._table_clause(names)
@@ -184,7 +186,7 @@ class SqlSource(Source):
 
     def _sample_column(self, field: SourceField) -> Sequence[object]:
         """Return a sample of the field's values for `NotationDetector`."""
-        with suppress(SourceUnavailable, SourceMisbehaved):
+        with suppress(SourceUnavailable, SourceDataError):
             table = self._get_table()
             name = self._columns.get(field.name, field.name)
             column = find_column(name, list(table.kinds), source=self.name)
@@ -245,7 +247,7 @@ class SqlSource(Source):
         """Return the cached statement for queries of this shape. See `dialects.build_select`."""
         shape = (
             names,
-            tuple((t.column, t.operator, len(t.values)) for t in predicates),
+            tuple((each.column, each.operator, len(each.values)) for each in predicates),
             order,
             is_limited,
         )
@@ -294,14 +296,14 @@ class SqlSource(Source):
 
     @contextmanager
     def _translate_errors(self) -> Iterator[None]:
-        """Convert the database's errors to SourceUnavailable and SourceMisbehaved."""
+        """Convert the database's errors to SourceUnavailable and SourceDataError."""
         try:
             yield
         except (exc.SQLAlchemyError, self._driver_error) as error:
             self._table = None
             raise dialects.translate_error(self.name, error) from None
         except UnicodeError:
-            raise SourceMisbehaved(
+            raise SourceDataError(
                 f"{self.name}: a string is not in the database's encoding"
             ) from None
 
@@ -326,7 +328,7 @@ def _describe_by_key(
     now_s = time.monotonic()
     until_s = max(deadline_s, now_s + KEY_LOOKUP_S)
     with (
-        suppress(SourceUnavailable, SourceMisbehaved),
+        suppress(SourceUnavailable, SourceDataError),
         read((*names, *key), until_s - now_s) as rows,
     ):
         for row in takewhile(lambda _: time.monotonic() < until_s, rows):

@@ -1,1 +1,1 @@
-"""Durable storage of the node."""
+"""Durable storage of the node. Start with `leveldb`, the ledger store."""

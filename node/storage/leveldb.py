@@ -153,7 +153,7 @@ class _ReadTracker:
         return not self._in_progress
 
 
-class LevelStore:
+class LedgerStore:
     """A node's ledger store. Reads are thread-safe. Writes must not overlap."""
 
     def __init__(self, path: Path) -> None:
@@ -185,7 +185,7 @@ class LevelStore:
         """Write a batch atomically and sync it.
 
         Raises:
-            Unavailable: The write failed. The node must then stop (R42).
+            Unavailable: The write failed. The node must stop (R42 in docs/internals/pitfalls.md).
         """
         self.prepare(batch)()
 
@@ -314,7 +314,7 @@ def _scan(
                 pair = next(iterator, None)
             finally:
                 reads.end()
-            if pair is None or pair[0] < start:
+            if pair is None or pair[0] < start:  # a reverse scan has passed `start`
                 return
             yield pair
     except leveldb.Error as error:
@@ -368,7 +368,7 @@ def tree_node_reader(reader: StoreReader, size: TreeSize, roots: TileRoots) -> N
     return node_reader(size, leaf=partial(read_leaf, reader.get), tile=tile, roots=roots)
 
 
-def open_node_store(data: Path, *, keys: Path) -> LevelStore:
+def open_node_store(data: Path, *, keys: Path) -> LedgerStore:
     """Open a node's store, or create it on the first start.
 
     Raises:
@@ -376,7 +376,7 @@ def open_node_store(data: Path, *, keys: Path) -> LevelStore:
         NodeError: As for `open_database`.
     """
     check_store_exists(data, keys=keys)
-    return LevelStore(data)
+    return LedgerStore(data)
 
 
 def check_store_exists(data: Path, *, keys: Path) -> None:
@@ -390,20 +390,21 @@ def check_store_exists(data: Path, *, keys: Path) -> None:
             )
 
 
-def check_store(mark: Watermark, store: LevelStore) -> None:
+def check_store(watermark: Watermark, store: LedgerStore) -> None:
     """Check a store against its watermark.
 
     Raises:
         StoreMissing: The store is empty, but the watermark is not.
         StoreBehind: The store is older than the watermark.
     """
-    if store.batch_number == 0 < mark.batch_number:
+    if store.batch_number == 0 < watermark.batch_number:
         raise StoreMissing(
-            f"{store.path} is empty, but this node has written {mark.batch_number} batches there"
+            f"{store.path} is empty, but this node has written {watermark.batch_number} batches "
+            "there"
         )
     signed = store.get(store_keys.SIGNED_MARK)
     check_not_behind(
-        mark,
+        watermark,
         batch_number=store.batch_number,
         term=read_hard_state(store.get(store_keys.HARD_STATE_MARK)).term,
         signed_height=0 if signed is None else store_keys.read_number(signed),

@@ -1,9 +1,9 @@
-"""Saves the nonce filter on shutdown, in a file next to the store.
+"""Saves the Bloom filter of used nonces on shutdown, in a file next to the store.
 
-Without it, starting a node with a long ledger takes minutes to read every nonce
-(`node.replica.chain`). The format is:
+Without the file, a node with a long ledger takes minutes after startup to read every nonce into the
+filter (`node.replica.nonce_filter`). The format is:
 
-    file = CRC-32 of the rest (4 bytes) ‖ FORMAT ‖ SHA-256 of the store's `tip` mark ‖ filter
+    file = CRC-32 of the rest (4 bytes) ‖ FORMAT ‖ SHA-256 of the store's encoded tip ‖ filter
 
 A filter that misses a nonce would allow a replay, so the file is valid only if the store still ends
 with the same block. Otherwise, for example after a crash, the node rebuilds the filter. It also
@@ -21,23 +21,23 @@ import structlog
 from contracts.state_machine import parse_tip
 from ledger import store_keys
 from node.replica.nonce_filter import NonceFilter
-from node.storage.leveldb import LevelStore
+from node.storage.leveldb import LedgerStore
 
 FORMAT = b"concordat-nonces/1 %d " % sys.hash_info.modulus
-"""The format identifier. Change it when the filter in `node.replica.chain` changes.
+"""The format identifier. Change it when `node.replica.nonce_filter` changes.
 
-It includes the interpreter's hash modulus.
+It includes the interpreter's hash modulus, because the filter picks its bits with `hash()`.
 """
 
 LEAVES_MIN = 100_000
-"""Minimum ledger size for saving the filter. A smaller one is rebuilt in a second or two."""
+"""Minimum ledger size for saving the filter. Below it, rebuilding takes a second or two."""
 
 _CHECKSUM_BYTES = 4
 
 log = structlog.get_logger("concordat")
 
 
-def save(store: LevelStore, nonces: NonceFilter) -> None:
+def save(store: LedgerStore, nonces: NonceFilter) -> None:
     """Save the filter on shutdown if the ledger is large enough. No store write may follow.
 
     The file is not synced, because a torn file fails its checksum and is ignored.
@@ -56,7 +56,7 @@ def save(store: LevelStore, nonces: NonceFilter) -> None:
             path.unlink()  # on a full disk, the next start needs the space more
 
 
-def load(store: LevelStore) -> bytearray | None:
+def load(store: LedgerStore) -> bytearray | None:
     """Return the saved filter if it matches the store, otherwise None.
 
     During backfill this deletes the file, which would appear valid again afterwards.
@@ -81,5 +81,5 @@ def _header(tip: bytes) -> bytes:
     return FORMAT + sha256(tip).digest()
 
 
-def _path(store: LevelStore) -> Path:
+def _path(store: LedgerStore) -> Path:
     return store.path.with_name(f"{store.path.name}.nonces")

@@ -3,14 +3,14 @@
 Every write is synced before it is acknowledged, and before the next one starts. At most one record
 can therefore be incomplete: the last one in the newest log or in the manifest. LevelDB either
 reports that as corruption or skips it silently. This module distinguishes it from damage to
-acknowledged data (R43):
+acknowledged data (R43 and A7 in docs/internals/pitfalls.md):
 
 * An incomplete record in the newest file, with no record after it, is a torn write.
 * Any other checksum mismatch is corruption. Nothing is modified, and the node stops.
 
 A corrupt record that happens to be the last is indistinguishable from a torn one. Truncating it
 rolls the store back by one write, which the watermark and the peers detect
-(`node.storage.watermark`, A7).
+(`node.storage.watermark`).
 """
 
 import fcntl
@@ -90,7 +90,8 @@ def _repair_database(directory: Path) -> list[Truncation]:
 def _check_intact(path: Path) -> None:
     corruption = _find_corruption(path.read_bytes())
     if corruption is not None:
-        raise StoreCorrupt(f"{path}: at {corruption[0]}: {corruption[1].description}")
+        offset, damage = corruption
+        raise StoreCorrupt(f"{path}: at {offset}: {damage.description}")
 
 
 def _repair_file(path: Path) -> Truncation | None:

@@ -1,8 +1,8 @@
 """The watermark file, which detects a store that was rolled back or lost.
 
-The watermark is the progress that this node must never fall behind. It is stored next to the keys
-and excluded from backups. The file has two slots that are written alternately, so a torn write
-leaves the other one intact:
+The watermark holds the node's last batch number, term, vote and signed height. It is stored next
+to the keys and excluded from backups. The file has two slots that are written alternately, so a
+torn write leaves the other one intact:
 
     slot = SHA-256 of the rest (32) ‖ batch number ‖ term ‖ signed height (8 bytes each)
            ‖ 1 and the vote (32), or 33 zero bytes
@@ -54,16 +54,16 @@ class WatermarkFile:
         """Return the newest intact watermark, or an all-zero one if there is none."""
         content = os.pread(self._file, 2 * _SLOT_BYTES, 0)
         slots = [content[:_SLOT_BYTES], content[_SLOT_BYTES:]]
-        marks = [mark for mark in map(_parse_slot, slots) if mark is not None]
-        return max(marks, key=lambda mark: mark.batch_number, default=_EMPTY)
+        watermarks = [watermark for watermark in map(_parse_slot, slots) if watermark is not None]
+        return max(watermarks, key=lambda watermark: watermark.batch_number, default=_EMPTY)
 
-    def write(self, mark: Watermark) -> None:
+    def write(self, watermark: Watermark) -> None:
         """Overwrite the older slot. Raises `Unavailable` on an I/O error."""
-        vote = bytes(33) if mark.vote is None else b"\x01" + mark.vote
-        body = _NUMBERS.pack(mark.batch_number, mark.term, mark.signed_height) + vote
+        vote = bytes(33) if watermark.vote is None else b"\x01" + watermark.vote
+        body = _NUMBERS.pack(watermark.batch_number, watermark.term, watermark.signed_height) + vote
         slot = sha256(body).digest() + body
         try:
-            os.pwrite(self._file, slot, (mark.batch_number % 2) * _SLOT_BYTES)
+            os.pwrite(self._file, slot, (watermark.batch_number % 2) * _SLOT_BYTES)
         except OSError as error:
             raise unavailable(error, self._path) from None
 
@@ -72,13 +72,19 @@ class WatermarkFile:
         os.close(self._file)
 
 
-def check_not_behind(mark: Watermark, *, batch_number: int, term: int, signed_height: int) -> None:
+def check_not_behind(
+    watermark: Watermark, *, batch_number: int, term: int, signed_height: int
+) -> None:
     """Raise `StoreBehind` unless the store's progress is at least that of the watermark."""
-    if batch_number < mark.batch_number or term < mark.term or signed_height < mark.signed_height:
+    if (
+        batch_number < watermark.batch_number
+        or term < watermark.term
+        or signed_height < watermark.signed_height
+    ):
         raise StoreBehind(
             f"the store ends with batch {batch_number}, term {term}, checkpoint {signed_height}; "
-            f"this node had reached batch {mark.batch_number}, term {mark.term}, "
-            f"checkpoint {mark.signed_height}"
+            f"this node had reached batch {watermark.batch_number}, term {watermark.term}, "
+            f"checkpoint {watermark.signed_height}"
         )
 
 

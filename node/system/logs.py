@@ -42,13 +42,13 @@ class LogRateLimiter:
 
     def admit(self, peer: bytes, *, now_s: float) -> int | None:
         """Count a line. Return None to suppress it, or else the number suppressed before it."""
-        window_start_s, lines = self._windows.get(peer, (now_s, 0))
+        window_start_s, line_count = self._windows.get(peer, (now_s, 0))
         suppressed = 0
         if now_s - window_start_s >= 60:
-            suppressed = max(0, lines - LINES_PER_MINUTE_MAX)
-            window_start_s, lines = now_s, 0
-        self._windows[peer] = window_start_s, lines + 1
-        return suppressed if lines < LINES_PER_MINUTE_MAX else None
+            suppressed = max(0, line_count - LINES_PER_MINUTE_MAX)
+            window_start_s, line_count = now_s, 0
+        self._windows[peer] = window_start_s, line_count + 1
+        return suppressed if line_count < LINES_PER_MINUTE_MAX else None
 
 
 class NonBlockingStream(io.RawIOBase):

@@ -48,7 +48,8 @@ async def background_tasks(workers: Sequence[Worker]) -> AsyncIterator[None]:
     A worker that raises an exception is logged and restarted after `RETRY_S`. It affects neither
     the other workers nor the body of the context.
     """
-    # The group has its own task. Otherwise it would wrap the body's errors in an ExceptionGroup.
+    # The TaskGroup runs in a separate task, or it would wrap the body's errors in an
+    # ExceptionGroup.
     supervisor = asyncio.create_task(_supervise(workers))
     try:
         await asyncio.sleep(0)  # schedules the workers ahead of anything that the body starts

@@ -1,4 +1,9 @@
-"""Runs blocking functions in a thread, with safe cancellation."""
+"""Runs blocking functions in a thread, with safe cancellation.
+
+Use `in_thread` if the function uses something, such as a store, that may be closed once the caller
+is cancelled. `asyncio.to_thread` shares its thread pool, but lets the function run on after a
+cancellation. anyio's `run_sync` uses a separate pool: the one that runs synchronous HTTP routes.
+"""
 
 import asyncio
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Containers for a node's components, passed to the HTTP routes, the console and admin commands."""
+"""The components that HTTP routes, the console and admin commands work with."""
 
 import asyncio
 from dataclasses import dataclass, field
@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from audit.reports.anomalies import Alert
 from node.config import Config
 from node.credentials.record_signer import RecordSigner
-from node.credentials.tokens import Tokens
+from node.credentials.tokens import TokenStore
 from node.exchange.auto_approval import AutoApprover
 from node.exchange.bulk import BulkImporter
 from node.exchange.bulk_journal import BulkJournal
@@ -19,7 +19,7 @@ from node.privacy.inquiries import InquiryService
 from node.privacy.portal_grants import PortalGrantManager
 from node.privacy.usage_index import UsageIndexer
 from node.runtime.node import Node
-from node.sources.base import Sources
+from node.sources.base import SourceRegistry
 from node.tasks.health import Health
 from node.tasks.usage_stats import ThrottledCache, UsageStats
 from node.tasks.witness_client import WitnessClient
@@ -44,7 +44,7 @@ class SharedComponents:
 
 
 @dataclass(slots=True, kw_only=True)
-class Department:
+class DepartmentContext:
     """The components that serve one department, assembled in `node.server.wiring`.
 
     Attributes:
@@ -59,8 +59,8 @@ class Department:
     shared: SharedComponents
     hosted_config: Config | None
     signer: RecordSigner
-    tokens: Tokens
-    sources: Sources
+    tokens: TokenStore
+    sources: SourceRegistry
     vault: Vault
     provider: Provider
     consumer: Consumer
@@ -73,8 +73,13 @@ class Department:
     access_log: AccessLogService
     portals: PortalGrantManager
     inquiries: InquiryService
-    hosted_departments: tuple["Department", ...] = ()
+    hosted_departments: tuple["DepartmentContext", ...] = ()
     pending_sign_ins: set[tuple[str, str]] = field(default_factory=set)
+
+    @property
+    def name(self) -> str:
+        """The department's short name, such as `housing-bureau`."""
+        return self.signer.department
 
     @property
     def node(self) -> Node:
@@ -97,7 +102,7 @@ class Department:
         return self.shared.usage_stats
 
     @property
-    def departments(self) -> tuple["Department", ...]:
+    def departments(self) -> tuple["DepartmentContext", ...]:
         """This department, followed by those that it hosts."""
         return (self, *self.hosted_departments)
 
@@ -121,9 +126,9 @@ class Department:
 
     def qualified_name(self, name: str) -> str:
         """Qualify a token or source name with a hosted department's name, to keep it unique."""
-        return f"{self.signer.department}/{name}" if self.is_hosted else name
+        return f"{self.name}/{name}" if self.is_hosted else name
 
-    async def sources_after_reload(self) -> Sources:
+    async def sources_after_reload(self) -> SourceRegistry:
         """Wait for any reload in progress and return the sources, including the latest edits."""
         async with self.shared.reload_lock:
             return self.sources

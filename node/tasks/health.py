@@ -332,7 +332,7 @@ class Health:
                 "Check that they are running. The `peers` check of `concordat-node doctor` has "
                 "details."
             )
-            if connected == 0 < node.events.height:
+            if connected == 0 and node.events.height > 0:
                 remedy = LocalizedText(
                     "%(first)s %(then)s", first=remedy, then=_ALL_REPLACED_REMEDY
                 )
@@ -371,11 +371,8 @@ class Health:
             byzantine_voters = node.genesis.genesis.byzantine_voters
             needed = signatures_needed(len(voters), byzantine_voters=byzantine_voters)
             unreachable = [voter for voter in voters if voter not in reached]
-            if (
-                len(voters) - len(unreachable)
-                < needed
-                != signatures_needed(len(voters), byzantine_voters=0)
-            ):
+            majority = signatures_needed(len(voters), byzantine_voters=0)
+            if needed != majority and len(voters) - len(unreachable) < needed:
                 text = LocalizedText(
                     "%(needed)s of %(all)s voters must sign; unreachable: %(names)s",
                     needed=needed,

@@ -29,7 +29,7 @@ from ledger.errors import LedgerError
 from node.config import Config
 from node.credentials.identity import load_genesis, load_identity, read_disabled_marker
 from node.credentials.tls_certificate import create_tls_context, tls_files
-from node.credentials.tokens import Token, Tokens
+from node.credentials.tokens import Token, TokenStore
 from node.errors import ConfigInvalid, IdentityInvalid, LocalizedText, join_localized
 from node.exchange.vault import check_vault_exists
 from node.peers import DialFailure
@@ -162,13 +162,14 @@ def certificate_expiry_ms(config: Config) -> int | None:
     files = tls_files(config)
     if not files:
         return None
-    create_tls_context(files[0], files[1])
+    certificate_file, key_file = files
+    create_tls_context(certificate_file, key_file)  # raises if the pair is unusable
     try:
-        chain = x509.load_pem_x509_certificates(files[0].read_bytes())
+        chain = x509.load_pem_x509_certificates(certificate_file.read_bytes())
         return min(int(certificate.not_valid_after_utc.timestamp() * 1000) for certificate in chain)
     except ValueError:
         raise ConfigInvalid(
-            f"cannot read the expiry date of {files[0]}",
+            f"cannot read the expiry date of {certificate_file}",
             remedy="Convert each of its certificates with `openssl x509`, so that it begins with "
             "BEGIN CERTIFICATE.",
         ) from None
@@ -193,12 +194,12 @@ def _check_certificate(config: Config, now_ms: int) -> HealthCheck:
     return HealthCheck("certificate", "ok", text)
 
 
-def _expiry(token: Token) -> int:
+def _expiry_ms(token: Token) -> int:
     return token.expires_at_ms
 
 
 def _check_tokens(config: Config, now_ms: int) -> HealthCheck:
-    tokens = sorted(Tokens(config.base / config.node.tokens).all(), key=_expiry)
+    tokens = sorted(TokenStore(config.base / config.node.tokens).all(), key=_expiry_ms)
     expired = [token for token in tokens if token.expires_at_ms <= now_ms]
     expiring = [token for token in tokens if token.expires_at_ms <= now_ms + EXPIRES_SOON_MS]
     if expiring:
@@ -393,9 +394,11 @@ def list_disks(config: Config) -> list[Disk]:
 def sample_free_space(config: Config, *, now_ms: int) -> None:
     """Record a free space sample if one is due. Raises `Unavailable`."""
     samples = _load_samples(config)
-    if samples and 0 <= now_ms - samples[-1][0] < SAMPLE_INTERVAL_MS:
-        return
-    samples = [sample for sample in samples if sample[0] < now_ms]
+    if samples:
+        last_sample_ms, _ = samples[-1]
+        if 0 <= now_ms - last_sample_ms < SAMPLE_INTERVAL_MS:
+            return
+    samples = [(time_ms, free_bytes) for time_ms, free_bytes in samples if time_ms < now_ms]
     samples.append((now_ms, {disk.name: disk.free_bytes for disk in list_disks(config)}))
     path = config.path(config.node.spool) / FREE_SPACE_FILE
     write_atomically(path, json.dumps(samples[-SAMPLES_MAX:]).encode(), mode=0o600)
@@ -505,7 +508,7 @@ def read_local_stats(config: Config) -> LocalStats:
     with suppress(NodeError, OSError, ValueError):
         certificate_ms = certificate_expiry_ms(config)
     with suppress(NodeError):
-        tokens = sorted(Tokens(config.base / config.node.tokens).all(), key=_expiry)
+        tokens = sorted(TokenStore(config.base / config.node.tokens).all(), key=_expiry_ms)
     with suppress(OSError):
         disks = list_disks(config)
     expiries = {token.name: token.expires_at_ms for token in tokens[:TOKENS_MAX]}

@@ -12,7 +12,7 @@ from node.peers import DialFailure, PeerLimits, PeerUnavailable, RpcError
 from node.peers.dialer import Dialer, Resolver, explain_dial_error
 from node.peers.frames import Hello
 from node.peers.handshake import SOFTWARE
-from node.peers.one_shot import call_address
+from node.peers.single_request import call_address
 
 RESPONSE_TIMEOUT_S = 5.0
 """Timeout for connecting to a node, and for its response, in seconds."""

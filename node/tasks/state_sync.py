@@ -27,8 +27,8 @@ from node.peers import PeerLimits, PeerUnavailable, RpcError
 from node.peers.dialer import Resolver
 from node.peers.frames import Hello
 from node.peers.handshake import SOFTWARE
-from node.peers.one_shot import call_address
 from node.peers.rpc import RpcHandler, SingleRequestGuard
+from node.peers.single_request import call_address
 from node.replica.state_sync import (
     OFFER,
     ROWS,
@@ -42,7 +42,7 @@ from node.replica.state_sync import (
 )
 from node.replica.write_buffer import WriteBuffer
 from node.runtime.node import Node
-from node.storage.leveldb import LevelStore, Snapshot, open_node_store
+from node.storage.leveldb import LedgerStore, Snapshot, open_node_store
 from node.system.periodic import run_periodically
 from node.system.rate_limit import RateLimiter
 from node.system.threads import in_thread
@@ -227,9 +227,9 @@ async def wait_for_snapshot_source(node: Node, *, tried: bool) -> str:
         await asyncio.sleep(SNAPSHOT_IDLE_TIMEOUT_S)
 
 
-def _is_far_behind(node: Node, blocks: int) -> bool:
-    """Return True if a node that is this many blocks behind should use state sync."""
-    return blocks >= max(BLOCKS_MIN, 9 * node.replica.chain.tip.height)
+def _is_far_behind(node: Node, blocks_behind: int) -> bool:
+    """Return True if this node lacks at least nine tenths of the ledger, so state sync pays off."""
+    return blocks_behind >= max(BLOCKS_MIN, 9 * node.replica.chain.tip.height)
 
 
 async def find_offer(node: Node) -> str | None:
@@ -263,7 +263,7 @@ async def find_offer(node: Node) -> str | None:
 
 async def open_store_unless_stopped(
     stop: asyncio.Event, config: Config, source_address: str | None
-) -> LevelStore | None:
+) -> LedgerStore | None:
     """Open the store like `open_store`, or return None if `stop` is set first."""
     opening = asyncio.create_task(open_store(config, source_address))
     stopping = asyncio.create_task(stop.wait())
@@ -276,7 +276,7 @@ async def open_store_unless_stopped(
     return None
 
 
-async def open_store(config: Config, source_address: str | None) -> LevelStore:
+async def open_store(config: Config, source_address: str | None) -> LedgerStore:
     """Open a node's store, and run state sync if there is a source or the last one was interrupted.
 
     Args:
@@ -300,7 +300,7 @@ async def open_store(config: Config, source_address: str | None) -> LevelStore:
 class _SnapshotClient:
     """Copies a member's snapshot into the store of a joining node."""
 
-    def __init__(self, config: Config, store: LevelStore) -> None:
+    def __init__(self, config: Config, store: LedgerStore) -> None:
         self._config = config
         self._identity = load_identity(config.path(config.node.keys))
         self._genesis = load_genesis(config.path(config.node.genesis))
@@ -410,10 +410,14 @@ async def _fetch_pipelined(
     fetch: Callable[[bytes], Coroutine[Any, Any, tuple[Row, ...]]],
     apply: Callable[[tuple[Row, ...]], None],
 ) -> None:
-    """Fetch and apply pages of rows up to an empty one, prefetching while `apply` runs."""
+    """Fetch and apply pages of rows up to an empty one, prefetching while `apply` runs.
+
+    `fetch` takes the key of the last row received.
+    """
     rows = await fetch(b"")
     while rows:
-        prefetch = asyncio.create_task(fetch(rows[-1][0]))
+        last_key, _ = rows[-1]
+        prefetch = asyncio.create_task(fetch(last_key))
         try:
             await in_thread(apply, rows)
             rows = await prefetch

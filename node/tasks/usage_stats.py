@@ -52,7 +52,7 @@ from audit.reports.usage_stats import (
     Purpose,
     ServiceUsage,
     Usage,
-    UsageAt,
+    UsageBucket,
     UsageChange,
     UsageCounter,
     day_of,
@@ -78,7 +78,7 @@ from ledger.types import LeafIndex
 from node.errors import StatsNotReady, Unavailable
 from node.replica.ports import StoreReader
 from node.runtime.node import Node
-from node.storage.leveldb import LevelStore, StateView
+from node.storage.leveldb import LedgerStore, StateView
 from node.system.files import remedy_for_message
 from node.system.threads import in_thread
 
@@ -312,17 +312,21 @@ class UsageStatsReader:
             after: The later period.
         """
         earlier, later = (
-            {use.grant: use.counts for use in self.summary(*each)} for each in (before, after)
+            {usage.grant: usage.counts for usage in self.summary(*period)}
+            for period in (before, after)
         )
         is_truncated = ROWS_MAX in (len(earlier), len(later))
         changes = [
-            UsageChange(line, earlier.get(line, NO_USAGE), later.get(line, NO_USAGE))
-            for line in (
+            UsageChange(grant, earlier.get(grant, NO_USAGE), later.get(grant, NO_USAGE))
+            for grant in (
                 earlier.keys() & later.keys() if is_truncated else earlier.keys() | later.keys()
             )
         ]
         changes.sort(
-            key=lambda each: (-abs(each.after.exchanges - each.before.exchanges), each.grant)
+            key=lambda change: (
+                -abs(change.after.exchanges - change.before.exchanges),
+                change.grant,
+            )
         )
         return tuple(changes)
 
@@ -333,17 +337,17 @@ class UsageStatsReader:
         *,
         provider: str | None = None,
         consumer: str | None = None,
-    ) -> tuple[UsageAt, ...]:
+    ) -> tuple[UsageBucket, ...]:
         """Return the counts per minute or per day in order, omitting those without activity."""
         filters = {"provider": provider, "consumer": consumer}
         with self._read_transaction() as db:
             parameters = filters | _period_parameters(db, since_ms, until_ms)
             (offset_ms,) = db.execute("SELECT utc_offset_ms FROM progress").fetchone()
             rows = db.execute(_SELECT_TIMESERIES, parameters).fetchall()
-        length_ms, before_ms = (
+        length_ms, shift_ms = (
             (MINUTE_MS, 0) if parameters["span"] == MINUTES else (DAY_MS, offset_ms)
         )
-        return tuple(UsageAt(at * length_ms - before_ms, Usage(*counts)) for at, *counts in rows)
+        return tuple(UsageBucket(at * length_ms - shift_ms, Usage(*counts)) for at, *counts in rows)
 
     def grants(self, since_ms: int, until_ms: int) -> tuple[ServiceUsage, ...]:
         """Return the grants that were valid or used in a period, with their usage.
@@ -404,19 +408,21 @@ class UsageStatsReader:
             hours: dict[int, dict[int, Usage]] = {}
             for line, at, *counts in db.execute(_SELECT_HOURLY_USAGE, (first, last, lines)):
                 hours.setdefault(line, {})[at] = Usage(*counts)
-            past: dict[int, dict[int, int]] = {line: {} for line in hours}
-            for ago in range(WEEK_HOURS, (BASELINE_WEEKS + 1) * WEEK_HOURS, WEEK_HOURS):
-                period = (first - ago - 1, last - ago + 1, lines)
+            past_exchanges: dict[int, dict[int, int]] = {line: {} for line in hours}
+            for hours_ago in range(WEEK_HOURS, (BASELINE_WEEKS + 1) * WEEK_HOURS, WEEK_HOURS):
+                period = (first - hours_ago - 1, last - hours_ago + 1, lines)
                 for line, at, exchanges in db.execute(_SELECT_HOURLY_EXCHANGES, period):
-                    past[line][at] = exchanges
+                    past_exchanges[line][at] = exchanges
             rows = db.execute(_SELECT_BASELINE, (day - 7 * BASELINE_WEEKS, day, lines))
-            before = {line: Usage(*counts) for line, *counts in rows}
+            baselines = {line: Usage(*counts) for line, *counts in rows}
             candidates = []
-            for line, used in hours.items():
+            for line, usage_by_hour in hours.items():
                 *names, first_ms = db.execute(_SELECT_LINE, (line,)).fetchone()
-                baseline = before.get(line, NO_USAGE)
+                baseline = baselines.get(line, NO_USAGE)
                 candidates.append(
-                    GrantActivity(GrantNames(*names), used, past[line], baseline, first_ms)
+                    GrantActivity(
+                        GrantNames(*names), usage_by_hour, past_exchanges[line], baseline, first_ms
+                    )
                 )
         return tuple(candidates)
 
@@ -438,7 +444,7 @@ class ThrottledCache(Generic[Result]):
 
     def __init__(self) -> None:
         self._lock = Lock()
-        self._cached: tuple[Result] | None = None
+        self._cached: tuple[Result] | None = None  # in a tuple, because a result may be None
         self._fresh_until_s = 0.0
 
     def get(self, compute: Callable[[], Result]) -> Result:
@@ -559,7 +565,7 @@ class UsageStatsWriter:
         """Close the database."""
         self._db.close()
 
-    def count(self, store: LevelStore, certified_height: int) -> tuple[int, bool]:
+    def count(self, store: LedgerStore, certified_height: int) -> tuple[int, bool]:
         """Count one step's worth of blocks, up to a certified height, in one transaction.
 
         Counting pauses at leaves that the store does not have yet.
@@ -602,14 +608,14 @@ class UsageStatsWriter:
         """Add counts to the tables, and delete those that are past their retention."""
         totals: dict[tuple[int, int, int], Usage] = {}
         codes: dict[tuple[int, int, int, str], int] = {}
-        for (minute, line), usage in counted.usage.items():
+        for (minute, grant), usage in counted.usage.items():
             for span, at in self._buckets(minute, newest_minute):
-                key = (span, at, self._get_line_id(line))
+                key = (span, at, self._get_line_id(grant))
                 totals[key] = totals.get(key, NO_USAGE).plus(usage)
-        for (minute, line, reported), number in counted.codes.items():
-            code = self._bounded_code(line.provider, reported)
+        for (minute, grant, reported), number in counted.codes.items():
+            code = self._bounded_code(grant.provider, reported)
             for span, at in self._buckets(minute, newest_minute):
-                code_key = (span, at, self._get_line_id(line), code)
+                code_key = (span, at, self._get_line_id(grant), code)
                 codes[code_key] = codes.get(code_key, 0) + number
         self._db.executemany(
             _ADD_COUNTS,
@@ -625,17 +631,17 @@ class UsageStatsWriter:
             "INSERT INTO purposes VALUES (?, ?, ?, ?, ?, ?, ?) "
             "ON CONFLICT DO UPDATE SET last_ms = excluded.last_ms",
             [
-                (self._get_line_id(line), *reported, *times)
-                for (line, *reported), times in counted.purposes.items()
+                (self._get_line_id(grant), *reported, *times)
+                for (grant, *reported), times in counted.purposes.items()
             ],
         )
         oldest = {
             MINUTES: newest_minute - MINUTELY_RETENTION_MINUTES,
             HOURS: self._hour(newest_minute - HOURLY_RETENTION_MINUTES),
         }
-        for before in oldest.items():
-            self._db.execute("DELETE FROM counts WHERE span = ? AND at < ?", before)
-            self._db.execute("DELETE FROM codes WHERE span = ? AND at < ?", before)
+        for span, at in oldest.items():
+            self._db.execute("DELETE FROM counts WHERE span = ? AND at < ?", (span, at))
+            self._db.execute("DELETE FROM codes WHERE span = ? AND at < ?", (span, at))
 
     def _buckets(self, minute: int, newest_minute: int) -> list[tuple[int, int]]:
         """Return the `(span, at)` buckets that contain a minute and are still retained."""
@@ -657,21 +663,21 @@ class UsageStatsWriter:
         seen.add(code)
         return code
 
-    def _get_line_id(self, line: GrantNames) -> int:
+    def _get_line_id(self, grant: GrantNames) -> int:
         """Return a grant's id in the `lines` table, inserting a row if needed."""
-        number = self._line_ids.get(line)
-        if number is None:
+        line_id = self._line_ids.get(grant)
+        if line_id is None:
             self._db.execute(
                 "INSERT INTO lines (grant_id, consumer, provider, dataset) VALUES (?, ?, ?, ?) "
                 "ON CONFLICT DO NOTHING",
-                line,
+                grant,
             )
-            (number,) = self._db.execute(
+            (line_id,) = self._db.execute(
                 "SELECT line FROM lines WHERE grant_id = ? AND provider = ?",
-                (line.grant_id, line.provider),
+                (grant.grant_id, grant.provider),
             ).fetchone()
-            self._line_ids[line] = number
-        return number
+            self._line_ids[grant] = line_id
+        return line_id
 
 
 def remove_database(path: Path) -> None:
@@ -715,8 +721,8 @@ def _is_corruption(error: sqlite3.DatabaseError) -> bool:
     return error.sqlite_errorcode & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
-def _most_used_first(use: GrantUsage) -> tuple[int, int, GrantNames]:
-    return -use.counts.exchanges, -use.counts.denied - use.counts.failed, use.grant
+def _most_used_first(usage: GrantUsage) -> tuple[int, int, GrantNames]:
+    return -usage.counts.exchanges, -usage.counts.denied - usage.counts.failed, usage.grant
 
 
 def _grant_row(view: StateView, grant_id: bytes) -> tuple[str | int, ...] | None:
@@ -726,27 +732,28 @@ def _grant_row(view: StateView, grant_id: bytes) -> tuple[str | int, ...] | None
         return None
     request = grant.request
     return (
-        *(
-            grant_id.hex(),
-            grant.consumer,
-            request.provider,
-            f"{request.provider}/{request.dataset}",
-        ),
-        *(request.description or request.purpose, grant.status),
-        *(request.valid_from_ms, request.valid_until_ms),
-        *(grant.requested.time_ms, grant.decided.time_ms),
+        grant_id.hex(),
+        grant.consumer,
+        request.provider,
+        f"{request.provider}/{request.dataset}",
+        request.description or request.purpose,
+        grant.status,
+        request.valid_from_ms,
+        request.valid_until_ms,
+        grant.requested.time_ms,
+        grant.decided.time_ms,
     )
 
 
 def _fields_at_version(view: StateView, grant: Grant, version: int) -> tuple[str, ...]:
     """Return the fields of an earlier version of a grant, by replaying its records."""
-    earlier, list_key = GrantTracker(), hash_key(grant_events_list(grant.grant_id))
+    tracker, list_key = GrantTracker(), hash_key(grant_events_list(grant.grant_id))
     for number in range(grant.events.count):
         item = view.reader.get(list_item_key(list_key, number=number))
         location = None if item is None else find_record(view.reader.get, item[:32])
         if location is not None:
-            earlier.apply(parse_leaf(read_leaf(view.reader.get, location.leaf_index)))
-    grant_version = earlier.get_version(grant.grant_id, version)
+            tracker.apply(parse_leaf(read_leaf(view.reader.get, location.leaf_index)))
+    grant_version = tracker.get_version(grant.grant_id, version)
     return () if grant_version is None else grant_version.fields
 
 
@@ -762,14 +769,14 @@ def _create_lookups(
     """Return the functions with which a `UsageCounter` looks up grants, record times and fields."""
     view = StateView(reader)
 
-    def line_of(grant_id: bytes) -> GrantNames | None:
-        line = grant_cache.get(grant_id)
-        if line is None and (grant := get_grant(view, grant_id)) is not None:
+    def names_of(grant_id: bytes) -> GrantNames | None:
+        names = grant_cache.get(grant_id)
+        if names is None and (grant := get_grant(view, grant_id)) is not None:
             request = grant.request
             dataset = f"{request.provider}/{request.dataset}"
-            line = GrantNames(grant_id.hex(), grant.consumer, request.provider, dataset)
-            grant_cache[grant_id] = line
-        return line
+            names = GrantNames(grant_id.hex(), grant.consumer, request.provider, dataset)
+            grant_cache[grant_id] = names
+        return names
 
     def time_of(record_id: bytes) -> int | None:
         location = find_record(reader.get, record_id)
@@ -786,7 +793,7 @@ def _create_lookups(
             fields_cache[grant_id, version] = fields
         return fields
 
-    return line_of, time_of, fields_of
+    return names_of, time_of, fields_of
 
 
 _COUNTED_KINDS = tuple(map(str.encode, COUNTED_KINDS))
@@ -794,7 +801,7 @@ _COUNTED_KINDS = tuple(map(str.encode, COUNTED_KINDS))
 
 
 def _count_blocks(
-    reader: StoreReader, counter: UsageCounter, first: int, last: int
+    reader: StoreReader, counter: UsageCounter, first_leaf: int, last_leaf: int
 ) -> BlockHeader | None:
     """Count the blocks from leaf `first` up to the header at leaf `last`, or to the step limit.
 
@@ -802,8 +809,8 @@ def _count_blocks(
     """
     last_header = None
     records: list[Record] = []
-    leaves = reader.scan(leaf_key(LeafIndex(first)), leaf_key(LeafIndex(last + 1)))
-    for index, (key, data) in enumerate(leaves, start=first):
+    leaves = reader.scan(leaf_key(LeafIndex(first_leaf)), leaf_key(LeafIndex(last_leaf + 1)))
+    for index, (key, data) in enumerate(leaves, start=first_leaf):
         if read_number(key[1:]) != index:
             break
         leaf = reread_leaf(data)
@@ -816,7 +823,7 @@ def _count_blocks(
         for record in records:
             counter.count_record(leaf, record)
         records, last_header = [], leaf
-        if index - first >= STEP_LEAVES:
+        if index - first_leaf >= STEP_LEAVES:
             break
     return last_header
 

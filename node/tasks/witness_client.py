@@ -48,12 +48,12 @@ def published_note(node: Node, certificate: Certificate) -> Note:
     note = certificate.to_note()
     name = origin(node.ledger_id)
     identity = node.identity
-    line = NoteSignature(
+    signature = NoteSignature(
         name,
         key_id(name, ED25519_TYPE, identity.publication_key),
         identity.sign_publication(note.text),
     )
-    return Note(note.text, (line, *note.signatures))
+    return Note(note.text, (signature, *note.signatures))
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,9 +75,9 @@ class WitnessClient:
     def __init__(self, node: Node, witnesses: Mapping[str, Sequence[VerifierKey]]) -> None:
         self._node = node
         self._witnesses = dict(witnesses)
-        self._sizes = dict.fromkeys(self._witnesses, 0)
+        self._witness_tree_sizes = dict.fromkeys(self._witnesses, 0)
         self._newest: _CosignedNote | None = None
-        self._last_size = 0
+        self._fully_cosigned_size = 0
         self._published_size = 0
 
     def get_checkpoint_note(self, certificate: Certificate) -> Note:
@@ -109,7 +109,7 @@ class WitnessClient:
 
     async def _submit_new_certificate(self, http: httpx2.AsyncClient) -> None:
         certificate = self._node.certificate
-        if certificate is not None and certificate.tree_size > self._last_size:
+        if certificate is not None and certificate.tree_size > self._fully_cosigned_size:
             await self._run_round(http, certificate)
 
     async def _run_round(self, http: httpx2.AsyncClient, certificate: Certificate) -> None:
@@ -119,11 +119,11 @@ class WitnessClient:
             self._request_cosignatures(http, url, note, certificate) for url in self._witnesses
         )
         responses = await asyncio.gather(*requests)
-        lines = tuple(line for response in responses for line in response)
+        cosignatures = tuple(cosignature for response in responses for cosignature in response)
         if all(responses):
-            self._last_size = certificate.tree_size
-        if lines:
-            cosigned = Note(note.text, (*note.signatures, *lines))
+            self._fully_cosigned_size = certificate.tree_size
+        if cosignatures:
+            cosigned = Note(note.text, (*note.signatures, *cosignatures))
             self._newest = _CosignedNote(cosigned, certificate.tree_size, self._node.clock.now_ms())
 
     async def _request_cosignatures(
@@ -132,7 +132,7 @@ class WitnessClient:
         """Return a witness's valid cosignatures, or an empty tuple on failure."""
         try:
             for _ in range(ATTEMPTS_MAX):
-                old_size = self._sizes[url]
+                old_size = self._witness_tree_sizes[url]
                 if old_size > certificate.tree_size:
                     return ()
                 request = self._build_request(note, certificate, old_size)
@@ -141,11 +141,11 @@ class WitnessClient:
                 async with asyncio.timeout(self._node.config.witness.timeout_ms / 1_000):
                     status, body = await self._post(http, url, request)
                 if status == 200:
-                    self._sizes[url] = certificate.tree_size
+                    self._witness_tree_sizes[url] = certificate.tree_size
                     return _verify_cosignatures(body, note, self._witnesses[url])
                 if status != 409:
                     raise Malformed("witness response", f"status {status}")
-                self._sizes[url] = _parse_tree_size(body)
+                self._witness_tree_sizes[url] = _parse_tree_size(body)
         except (httpx2.HTTPError, TimeoutError, Malformed) as error:
             log.warning("a witness did not cosign", witness=url, error=str(error) or repr(error))
         return ()
@@ -181,9 +181,9 @@ def _verify_cosignatures(
 ) -> tuple[NoteSignature, ...]:
     """Return the cosignatures that verify under one of the keys, or raise `Malformed`."""
     valid = tuple(
-        line
-        for line in parse_cosignatures(body)
-        if any(is_valid_cosignature(line, note.text, key) for key in keys)
+        cosignature
+        for cosignature in parse_cosignatures(body)
+        if any(is_valid_cosignature(cosignature, note.text, key) for key in keys)
     )
     if not valid:
         raise Malformed("witness response", "no cosignature by a key configured for this witness")

@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import httpx2
-from demo.cluster import build_command, free_ports
+from demo.cluster import free_ports
 from faults.load import wait_for
+from support.runbook_commands import page_command
 
 PURPOSE = "dpv:ResearchAndDevelopment"
 STEWARD = "cct_dev-service-desk-steward"
@@ -31,9 +32,12 @@ def run_dev_consortium(directory: Path) -> Iterator[DevConsortium]:
     """Run a development consortium in `directory` for the duration of the block."""
     log, address = directory / "log", f"127.0.0.1:{free_ports(6)[0]}"
     with log.open("wb") as file:
-        command = build_command(
-            "concordat-node", "dev", str(directory / "dev"), "--http-listen", address
+        command = page_command(
+            "concordat-node dev",
+            {"/tmp/play": directory / "dev"},
+            guide="building-an-application.md",
         )
+        command += ["--http-listen", address]
         process = subprocess.Popen(command, stdout=file, stderr=file)
 
     def search_log(pattern: str) -> str:

@@ -16,8 +16,8 @@ from typing import Any
 from concordat_client import proofs, trust
 from concordat_client.errors import InvalidProof as ClientRefuses
 
-from audit.proofs.check import VerifiedProof, check_proof
 from audit.proofs.format import InvalidProof
+from audit.proofs.verify import VerifiedProof, check_proof
 from ledger.genesis import GenesisFile
 
 

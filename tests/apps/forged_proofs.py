@@ -87,7 +87,9 @@ class ForgedBlock:
     def state(self, key: bytes) -> files.StatePart:
         """Return a membership or non-membership proof for `key`."""
         proof = self._tree.prove(key)
-        other = proof.other and files.OtherKey(proof.other.key_hash, proof.other.value_hash)
+        other = proof.other and files.NeighbourLeafPart(
+            proof.other.key_hash, proof.other.value_hash
+        )
         return files.StatePart(self._state.get(key), b"".join(proof.siblings), other)
 
     def proof(self, statement: files.Statement) -> bytes:

@@ -14,8 +14,8 @@ from concordat_client.receipts import find_receipt, parse_inclusion_proof, verif
 from hypothesis import given
 from hypothesis import strategies as st
 
-from audit.proofs.check import check_proof as audit_proof
 from audit.proofs.format import InvalidProof as AuditRefuses
+from audit.proofs.verify import check_proof as audit_proof
 from ledger.genesis import parse_genesis_file
 from ledger.signatures import verify
 

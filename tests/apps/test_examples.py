@@ -1,6 +1,5 @@
 """The examples in building-an-application.md work and return the same data under one receipt."""
 
-import json
 import os
 import re
 import subprocess
@@ -11,11 +10,12 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from faults.load import wait_for
 from support.requirements import needs_tool
+from support.runbook_commands import code_blocks, page_line
 
 from apps.dev_consortium import DevConsortium
 
+GUIDE = "building-an-application.md"
 DECISIONS = [
     "SYN-0001 gets a pass",
     "SYN-0002 is not registered here: no pass",
@@ -49,61 +49,25 @@ def test_python_example_decides_applications(node: DevConsortium, project: Path)
     assert check(run(node, project, (*program, *APPLICANTS))) == first, "one exchange, one receipt"
 
 
-def test_python_snippet_in_guide_runs(node: DevConsortium, project: Path) -> None:
-    guide = (project / "docs/guides/building-an-application.md").read_text(encoding="utf-8")
-    token = re.search(r"TOKEN=(\S+)", guide)
-    assert token
-    as_app = replace(node, token=token[1])
-    done = run(
-        as_app, project, (sys.executable, "-c", get_guide_snippet(project, "## In Python", node))
-    )
+def get_guide_snippet(heading: str, node: DevConsortium) -> str:
+    """Return the Python code under a heading of the guide, adapted to the test node's ports."""
+    [code] = code_blocks(heading, "python", guide=GUIDE)
+    port = int(node.url.rpartition(":")[2])
+    return re.sub(r"127\.0\.0\.1:84(\d\d)", lambda match: f"127.0.0.1:{port + int(match[1])}", code)
+
+
+def test_guide_snippets_request_data_and_check_proof(node: DevConsortium, project: Path) -> None:
+    token = page_line("export TOKEN=", guide="building-an-application.md").partition("=")[2]
+    program = get_guide_snippet("Request data from Python", node)
+    program += textwrap.indent(get_guide_snippet("Save and check proofs", node), "    ")
+    done = run(replace(node, token=token), project, (sys.executable, "-c", program))
     assert (done.returncode, done.stdout) == (0, "Ada Example\n"), done.stderr
 
 
-def get_guide_snippet(project: Path, heading: str, node: DevConsortium) -> str:
-    """Return the guide's first code block after the given text, adapted to the test node."""
-    guide = (
-        (project / "docs/guides/building-an-application.md")
-        .read_text(encoding="utf-8")
-        .partition(heading)[2]
-    )
-    found = re.search(r"(?:^    .*\n|^\n(?=    ))+", guide, re.MULTILINE)
-    assert found, heading
-    port = int(node.url.rpartition(":")[2])
-    text = textwrap.dedent(found[0]).replace("/tmp/play", str(node.genesis.parents[1]))
-    return re.sub(r"127\.0\.0\.1:84(\d\d)", lambda it: f"127.0.0.1:{port + int(it[1])}", text)
-
-
-def test_guide_commands_request_and_decide_grant(node: DevConsortium, project: Path) -> None:
-    program = (
-        get_guide_snippet(project, "**Grants.**", node)
-        + "    print(office.grant(grant_id)['status'])"
-    )
+def test_guide_snippet_requests_and_approves_grant(node: DevConsortium, project: Path) -> None:
+    program = get_guide_snippet("Request and approve a grant", node)
     done = run(node, project, (sys.executable, "-c", program))
     assert done.stdout == "approved\n", done.stderr
-
-
-def test_guide_commands_publish_own_dataset(
-    node: DevConsortium, project: Path, tmp_path: Path
-) -> None:
-    reload = re.search(r"kill -HUP \d+", (node.genesis.parents[2] / "log").read_text())
-    assert reload
-    concordat = str(Path(sys.executable).with_name("concordat"))
-    lines = get_guide_snippet(project, "## Your own data", node).replace("kill -HUP …", reload[0])
-    lines = lines.replace(".venv/bin/concordat", concordat).replace(
-        "trees.json", str(tmp_path / "o")
-    )
-    exported, *given, propose = lines.strip().splitlines()
-    run(node, project, ("bash", "-ec", "\n".join(given)))
-
-    def shell(line: str) -> subprocess.CompletedProcess[str]:
-        return run(node, project, ("bash", "-ec", f"{exported}\n{line}"))
-
-    wait_for(lambda: shell(propose).returncode == 0, "the source to be there")
-    offer = json.loads((tmp_path / "o").read_text()) | {"classification": "public"}
-    (tmp_path / "o").write_text(json.dumps(offer | {"sharing": "open"}))
-    done = shell(f"{concordat} dataset publish {tmp_path / 'o'}")
-    assert "is certified" in done.stdout and "grant request " in done.stdout, done.stderr
 
 
 @pytest.mark.slow

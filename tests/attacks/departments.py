@@ -108,7 +108,7 @@ def approve_own_request(world: World) -> set[str]:
 def acknowledge_unsent_exchange(world: World) -> set[str]:
     """Acknowledges more exchanges than have receipts."""
     item = encode(forms.Acknowledgement(*[bytes(32)] * 4))
-    body = forms.Acknowledgements((forms.Line(world.used, 1, items_root((item,))),))
+    body = forms.Acknowledgements((forms.SummaryLine(world.used, 1, items_root((item,))),))
     force_block(world, world.record("housing", "exchange.acknowledgements", body, items=(item,)))
     return finding_codes(world.branch)
 
@@ -153,7 +153,7 @@ def understate_rows(world: World) -> set[str]:
 def void_completed_exchange(world: World) -> set[str]:
     """Voids a completed exchange to stay below a limit."""
     item = encode(forms.Void((1).to_bytes(32, "big"), bytes(32), 0, "not sent"))
-    line = forms.Line(world.used, 1, items_root((item,)))
+    line = forms.SummaryLine(world.used, 1, items_root((item,)))
     world.branch.block(
         world.record("health", "exchange.voids", forms.Voids((line,)), items=(item,))
     )

@@ -21,9 +21,9 @@ from audit.evidence.equivocation import find_equivocations
 from audit.evidence.format import build_evidence_file, check_evidence
 from audit.evidence.statements import certificate_statements, genesis_signatories
 from audit.proofs.build import Prover
-from audit.proofs.check import check_tlog_proof
 from audit.proofs.format import parse_proof
 from audit.proofs.trust import TrustRoot
+from audit.proofs.verify import check_tlog_proof
 from contracts.grants import parse_grant
 from contracts.membership import ChangeVoters
 from ledger import store_keys

@@ -14,7 +14,7 @@ from audit.evidence.equivocation import find_equivocations
 from audit.evidence.format import build_evidence_file, check_evidence
 from audit.evidence.statements import Statements, genesis_signatories
 from audit.proofs.build import Prover
-from audit.proofs.check import check_proof
+from audit.proofs.verify import check_proof
 from audit.reports.reconciliation import reconcile
 from audit.verify.verifier import Verifier
 from contracts import exchanges as forms
@@ -104,7 +104,7 @@ def acknowledge(world: World, receipt_record: bytes, numbers: range, **changes: 
             "response": bytes(32),
         }
         items.append(encode(forms.Acknowledgement(**(fields | changes))))
-    line = forms.Line(world.used, len(items), items_root(items))
+    line = forms.SummaryLine(world.used, len(items), items_root(items))
     world.branch.block(
         world.record(
             "housing",

@@ -25,10 +25,10 @@ from contracts.exchanges import (
     Acknowledgements,
     Denial,
     Denials,
-    Line,
     Receipt,
     ReceiptLine,
     Receipts,
+    SummaryLine,
 )
 from contracts.grants import GrantApprove, GrantRequest
 from contracts.limits import Limits
@@ -251,7 +251,7 @@ class ActivityGenerator:
         provider, consumer = FAILING
         grant_id, _ = self._grants[FAILING]
         item = Denial(os.urandom(32), slugify(consumer), os.urandom(32), "source-unavailable", 7)
-        line = Line(grant_id, 1, items_root([encode(item)]))
+        line = SummaryLine(grant_id, 1, items_root([encode(item)]))
         return self._authors.record(
             slugify(provider), "exchange.denials", Denials((line,)), (encode(item),), now_ms=now_ms
         )
@@ -271,7 +271,7 @@ def _build_acknowledgements(
     for grant_id, each in pending:
         by_grant.setdefault(grant_id, []).append(encode(each))
     lines = (
-        Line(grant_id, len(encoded), items_root(encoded))
+        SummaryLine(grant_id, len(encoded), items_root(encoded))
         for grant_id, encoded in sorted(by_grant.items())
     )
     items = (each for _, encoded in sorted(by_grant.items()) for each in encoded)

@@ -24,10 +24,10 @@ from audit.verify.key_names import KEY_KINDS
 from contracts.exchanges import (
     Acknowledgement,
     Acknowledgements,
-    Line,
     Receipt,
     ReceiptLine,
     Receipts,
+    SummaryLine,
 )
 from contracts.grants import GrantApprove
 from ledger.attachments import items_root
@@ -51,7 +51,7 @@ def put_exchange(grant_id: bytes, put: Put, terms: tuple[int, str, str] = GRANT_
     line = ReceiptLine(grant_id, *terms, 1, 10, 10_000, items_root([receipt]))
     record_id = put("exchange.receipts", Receipts((line,)), receipt)
     received = encode(Acknowledgement(exchange_id, record_id, request, response))
-    line = Line(grant_id, 1, items_root([received]))
+    line = SummaryLine(grant_id, 1, items_root([received]))
     put("exchange.acknowledgements", Acknowledgements((line,)), received)
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from ledger.signatures import Signer, verify
 from node.replica.ports import Batch, Watermark
-from node.storage.leveldb import LevelStore
+from node.storage.leveldb import LedgerStore
 
 _TICKS = os.sysconf("SC_CLK_TCK")
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
@@ -64,7 +64,7 @@ def measure_primitives(directory: Path) -> Primitives:
     signer = Signer(bytes(32))
     message = bytes(350)
     signature = signer.sign(message)
-    store = LevelStore(directory)
+    store = LedgerStore(directory)
     numbers = iter(range(1, 1_000))
 
     def write() -> None:

@@ -20,8 +20,8 @@ from pathlib import Path
 from audit.sources.leveldb_files import delete_unreferenced_tables
 from bench.cluster import BenchCluster, RecordSigner
 from bench.records import build_grant_request
-from consensus import EntryPoint, HardState
-from consensus.ready import Unwritten
+from consensus import HardState, LogPosition
+from consensus.ready import PendingWrite
 from contracts.state_machine import Candidate
 from ledger import store_keys
 from ledger.blocks import Entry
@@ -36,7 +36,7 @@ from node.replica.raft import RaftLog
 from node.replica.settings import ReplicaSettings
 from node.replica.write_buffer import WriteBuffer
 from node.storage import nonce_filter_file
-from node.storage.leveldb import LevelStore
+from node.storage.leveldb import LedgerStore
 
 SETTINGS = ReplicaSettings()
 
@@ -77,7 +77,7 @@ def extend(folders: Sequence[Path], blocks: Iterable[Block]) -> None:
     `folders` are the node directories, which must include a quorum of voters.
     """
     first, *others = folders
-    with closing(LevelStore(first / "data")) as store:
+    with closing(LedgerStore(first / "data")) as store:
         _extend(store, folders, blocks)
     for folder in others:
         _copy_store(first / "data", folder / "data")
@@ -87,7 +87,7 @@ def extend(folders: Sequence[Path], blocks: Iterable[Block]) -> None:
         (folder / "keys" / "watermark").unlink(missing_ok=True)
 
 
-def _extend(store: LevelStore, folders: Sequence[Path], blocks: Iterable[Block]) -> None:
+def _extend(store: LedgerStore, folders: Sequence[Path], blocks: Iterable[Block]) -> None:
     buffer = WriteBuffer(store, last_batch_number=store.batch_number)
     nonces = NonceFilter(store, size_bytes=SETTINGS.nonce_filter_bytes)
     genesis = load_genesis(folders[0] / "genesis.json")
@@ -122,14 +122,14 @@ def _entry_hash(height: int) -> bytes:
     return sha256(b"grown %d" % height).digest()
 
 
-def _write(store: LevelStore, buffer: WriteBuffer) -> None:
+def _write(store: LedgerStore, buffer: WriteBuffer) -> None:
     batch = buffer.take_batch(term=0, vote=None, signed_height=0)
     store.write(batch)
     buffer.on_persisted(batch.number)
 
 
 def _certify_tip(
-    chain: Chain, store: LevelStore, buffer: WriteBuffer, folders: Sequence[Path]
+    chain: Chain, store: LedgerStore, buffer: WriteBuffer, folders: Sequence[Path]
 ) -> None:
     """Certify the ledger's tip with every node's key and start the Raft log after it."""
     checkpoint = chain.checkpoint()
@@ -142,9 +142,9 @@ def _certify_tip(
     buffer.put(store_keys.certificate_key(height), certificate.to_bytes())
     buffer.put(store_keys.SIGNED_MARK, height.to_bytes(8, "big"))
     log = RaftLog(buffer, store, ledger_id=checkpoint.ledger_id)
-    start = EntryPoint(height, chain.tip.term, _entry_hash(height))
+    start = LogPosition(height, chain.tip.term, _entry_hash(height))
     hard_state = HardState(log.hard_state().term, None, height)
-    log.write(Unwritten(hard_state, start, (), last_index=height))
+    log.write(PendingWrite(hard_state, start, (), last_index=height))
 
 
 def _cosignature(keys: Path, checkpoint: Checkpoint) -> Cosignature:

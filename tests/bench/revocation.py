@@ -32,7 +32,7 @@ from node.config import load_config
 from node.exchange.consumer import DataRequest
 from node.exchange.errors import ExchangeRefused
 from node.server.wiring import run_node
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 PROVIDER, APPROVER, CONSUMER = NAMES[:3]
 ROWS, ROW_BYTES = 3_000, 8_192
@@ -67,7 +67,7 @@ def prepare(cluster: Cluster) -> None:
 class ArrivalRecorder:
     """Wraps the consumer's RPC calls and records each chunk's arrival time in `arrivals`."""
 
-    def __init__(self, department: Department) -> None:
+    def __init__(self, department: DepartmentContext) -> None:
         network = department.node.network
         assert network is not None
         self._call = network.call
@@ -80,7 +80,7 @@ class ArrivalRecorder:
             yield chunk
 
 
-async def create_grant(cluster: Cluster, department: Department, number: int) -> bytes:
+async def create_grant(cluster: Cluster, department: DepartmentContext, number: int) -> bytes:
     """Create a grant with both approvals and wait until the consumer's node sees it."""
     now_ms = department.node.clock.now_ms()
     body = GrantRequest(
@@ -104,7 +104,7 @@ async def create_grant(cluster: Cluster, department: Department, number: int) ->
     return grant_id
 
 
-async def wait_for_status(department: Department, grant_id: bytes, status: str) -> float:
+async def wait_for_status(department: DepartmentContext, grant_id: bytes, status: str) -> float:
     """Wait until the consumer sees `status` certified, and return the monotonic time."""
     async for _ in department.node.events.heights(-1, certified=True):
         grant = get_grant(department.node.view(), grant_id)
@@ -117,7 +117,7 @@ async def wait_for_status(department: Department, grant_id: bytes, status: str) 
 
 async def run_round(
     cluster: Cluster,
-    department: Department,
+    department: DepartmentContext,
     recorder: ArrivalRecorder,
     number: int,
     pause_s_max: float,

@@ -182,7 +182,7 @@ class RecordMix:
         self, author: str, kind: str, body_type: type, grant_id: bytes, item: object
     ) -> Record:
         items = (encode(item),)
-        body = body_type((exchanges.Line(grant_id, 1, items_root(items)),))
+        body = body_type((exchanges.SummaryLine(grant_id, 1, items_root(items)),))
         return self._consortium.record(
             author, f"exchange.{kind}", body, items=items, created_ms=START_MS + 9_000
         )

@@ -23,7 +23,7 @@ from heapq import heappop, heappush
 from scenarios import words
 
 from consensus import NodeId
-from consensus.types import LogBroken
+from consensus.types import LogCorrupt
 from exhaustive import states as s
 from exhaustive.bounds import NODES, Bounds
 from exhaustive.interning import Interner
@@ -163,7 +163,7 @@ class Exploration:
         """Yield the successors, adding the trace to any failure of an invariant or of the core."""
         try:
             yield from self.successors(state)
-        except (AssertionError, LogBroken) as broken:
+        except (AssertionError, LogCorrupt) as broken:
             raise InvariantViolation(f"{broken}\n{self.trace(state)}") from broken
 
     def trace(self, state: int) -> str:

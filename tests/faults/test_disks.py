@@ -74,7 +74,7 @@ def test_full_disk_stops_node_with_clear_error_and_cluster_continues(
 
 @pytest.mark.timeout(300)
 def test_failed_fsync_stops_node_and_is_not_retried(cluster: Cluster) -> None:
-    """Covers R42: a node continues after a failed write."""
+    """R42. A node continues after a failed write."""
     needs_tool("strace")
     victim = cluster["tourism"]
     tracer = start_traced(

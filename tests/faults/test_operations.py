@@ -1,4 +1,4 @@
-"""Follows operating-a-node.md on fresh machines booted by systemd.
+"""Follows the operator guides on fresh machines booted by systemd.
 
 Housing and tourism install the Debian package, and health installs from source. Every command is
 extracted from the guide and run verbatim.
@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.runbook_commands import commands_in, page_line, page_text
+from support.runbook_commands import page_line, page_section
 
 from faults.load import wait_for
 from faults.machines import Machine, Site, temporary_site
@@ -49,12 +49,13 @@ def test_operator_guide_works_end_to_end(site: Site) -> None:
     install_from_source(health)
     papers = bootstrap(housing, health, tourism)
 
-    start, stop, log = commands_in(page_text("[concordat.service]"))
+    start, log, stop = page_section("Start and stop the service")
     for each in site.machines.values():
         each.run(start)
     for each in site.machines.values():
         each.ready()
         assert "node started" in each.run(f"{log} --no-pager")
+        each.run(page_line("systemctl reload"))
     for each in site.machines.values():
         each.run(stop)
         each.reboot()
@@ -183,13 +184,13 @@ def replace_machine(site: Site, package: str, paper: str) -> None:
     copy_file(package, tourism, new)
     new.run("cd /root/concordat && " + page_line("sudo apt-get install"))
     copy_file("/mnt/backups/housing.backup", old, new)
-    [restore] = commands_in(page_text("| machine, or its disk |"))
+    [restore] = page_section("Lost machine or disk")
     new.run(f"cd /mnt/backups && {restore}", typed=f"{paper}\n")
     new.run("systemctl start concordat")
     copy_file(f"{STATE}/housing.enrolment.json", new, health)
     for each in (health, tourism):
         each.run(f"cd {STATE} && concordat-node token add mayor --role delegate > /root/token")
-    [propose] = commands_in(page_text("*Admission*"))
+    [propose] = page_section("Admit the replacement node")
     health.run(f"cd {STATE} && CONCORDAT_TOKEN=@/root/token {propose}")
     status = "CONCORDAT_TOKEN=@token concordat consortium status --json"
     wait_for(lambda: "replace-node" in tourism.run(status), "the proposal to come to tourism")

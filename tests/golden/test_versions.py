@@ -15,7 +15,7 @@ from support.releases import VERSIONS, unpack_golden
 from vectors.proof_files import proof_to_json
 
 from audit.evidence.format import check_evidence
-from audit.proofs.check import check_proof
+from audit.proofs.verify import check_proof
 from cli.main import main as concordat
 from ledger.genesis import parse_genesis_file
 from node.admin.commands import main as concordat_node

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 from support import id_tokens
 
-from audit.proofs.check import check_proof
+from audit.proofs.verify import check_proof
 from audit.usage_index import VerifiableAccessLog
 from contracts.catalogue import ACCESS_LOG_DATASET
 from contracts.governance import Ballot, Propose, get_proposal

@@ -22,7 +22,7 @@ from node.exchange.consumer import DataRequest
 from node.replica.ports import Accepted, Rejected
 from node.runtime.node import Node, OutcomeUnknown
 from node.server.wiring import run_node
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 POLICY = """
 @id("a-few-rows")
@@ -33,7 +33,7 @@ forbid(principal, action, resource) when { context.onward };
 """
 
 
-async def wait_for_decision(department: Department, grant_id: bytes) -> Grant:
+async def wait_for_decision(department: DepartmentContext, grant_id: bytes) -> Grant:
     """Wait until the grant has no pending decision, and return it."""
     async for _ in department.node.events.heights(-1, certified=True):
         known = get_grant(department.node.view(), grant_id)
@@ -42,7 +42,9 @@ async def wait_for_decision(department: Department, grant_id: bytes) -> Grant:
     raise AssertionError("the node stopped")
 
 
-def run(folder: Path, scenario: Callable[[Department, Department, bytes], Awaitable[None]]) -> None:
+def run(
+    folder: Path, scenario: Callable[[DepartmentContext, DepartmentContext, bytes], Awaitable[None]]
+) -> None:
     port = free_ports(3)[0]
     names = ("registry", "service-desk")
 
@@ -59,7 +61,7 @@ def run(folder: Path, scenario: Callable[[Department, Department, bytes], Awaita
     event_loop.run(play())
 
 
-async def request_more(consumer: Department, first: bytes) -> list[bytes]:
+async def request_more(consumer: DepartmentContext, first: bytes) -> list[bytes]:
     """Renew a grant and request it again. Returns the requests that need a steward's decision."""
     known = get_grant(consumer.node.view(), first)
     assert known is not None
@@ -90,7 +92,9 @@ def test_policy_decides_request_after_full_mempool_and_passes_audit(
 ) -> None:
     monkeypatch.setattr(auto_approval, "RETRY_S", 0.0)
 
-    async def scenario(provider: Department, consumer: Department, plain: bytes) -> None:
+    async def scenario(
+        provider: DepartmentContext, consumer: DepartmentContext, plain: bytes
+    ) -> None:
         refused = reject_once(provider.node, b"grant.permit", monkeypatch)
         known = get_grant(provider.node.view(), plain)
         assert known is not None
@@ -143,7 +147,9 @@ def test_policy_decides_request_after_full_mempool_and_passes_audit(
 def test_policy_replaced_during_decision_is_superseded_by_new_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scenario(provider: Department, consumer: Department, plain: bytes) -> None:
+    async def scenario(
+        provider: DepartmentContext, consumer: DepartmentContext, plain: bytes
+    ) -> None:
         async def publish(text: str) -> None:
             body = PolicyPublish("residents")
             await _submit(provider, "policy.publish", body, None, document=text.encode())

@@ -19,13 +19,13 @@ from node.replica.messages import BlocksRequest
 from node.replica.rollback_guard import ReplicaStatus
 from node.server.wiring import run_node
 from node.tasks import block_sync
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 UNREACHABLE_ADDRESS = "127.0.0.1:9"
 """An address that nothing listens on."""
 
 
-async def write_records(department: Department, count: int) -> int:
+async def write_records(department: DepartmentContext, count: int) -> int:
     """Write `count` certified records, and return the height of the last one."""
     height = 0
     for number in range(count):
@@ -58,7 +58,7 @@ async def _fetch(folder: Path) -> None:
         assert await _send_invalid_requests(first, second) == {"busy", "malformed-request"}
 
 
-async def _send_invalid_requests(server: Department, caller: Department) -> set[str]:
+async def _send_invalid_requests(server: DepartmentContext, caller: DepartmentContext) -> set[str]:
     codes = set()
     assert caller.node.network is not None
     for body in (block_sync.encode(BlocksRequest(10**6, 10**6)), b"\xc1", b"\x91\x69"):

@@ -31,7 +31,7 @@ from node.replica import ports
 from node.runtime.node import OutcomeUnknown
 from node.server.app import make_app
 from node.server.wiring import run_node
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 COUNT = 2 * BATCH_ITEMS_MAX + 7
 SMALL_BATCH = 100
@@ -45,7 +45,9 @@ def fake_digest(*parts: object) -> str:
 class BulkPair:
     """A provider node and a consumer node, their HTTP clients, and a grant between them."""
 
-    def __init__(self, provider: Department, consumer: Department, grant_id: str) -> None:
+    def __init__(
+        self, provider: DepartmentContext, consumer: DepartmentContext, grant_id: str
+    ) -> None:
         self.provider, self.consumer, self.grant_id = provider, consumer, grant_id
         self.clients = {
             "receipts": self._client(provider),
@@ -54,7 +56,7 @@ class BulkPair:
 
     @staticmethod
     def _client(
-        department: Department, *datasets: str, name: str = "sidecar"
+        department: DepartmentContext, *datasets: str, name: str = "sidecar"
     ) -> httpx2.AsyncClient:
         department.tokens.revoke(name)
         secret = department.tokens.add(

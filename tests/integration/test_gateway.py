@@ -52,7 +52,7 @@ from node.peers.rpc import ResponsePart, RpcError, RpcServer
 from node.replica.ports import Rejected
 from node.runtime.node import OutcomeUnknown
 from node.server.wiring import run_node
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 PURPOSE = "dpv:ResearchAndDevelopment"
 ROWS = 9_000
@@ -62,7 +62,11 @@ class Pair:
     """A provider node, a consumer node, and a grant between them."""
 
     def __init__(
-        self, provider: Department, consumer: Department, grant_id: bytes, *others: Department
+        self,
+        provider: DepartmentContext,
+        consumer: DepartmentContext,
+        grant_id: bytes,
+        *others: DepartmentContext,
     ) -> None:
         self.provider = provider
         self.consumer = consumer
@@ -433,7 +437,7 @@ def test_reused_exchange_id_cannot_overwrite_openings(tmp_path: Path) -> None:
         (await pair.exchange({"id_number": "SYN-0001"})).close()
         [receipt] = pair.receipts()
         kept = pair.provider.vault.get(receipt.exchange_id)
-        pair.provider.provider._authorizer._seen.clear()
+        pair.provider.provider._authorizer._seen_ids.clear()
         assert kept is not None
         request = encode(
             msgspec.structs.replace(pair.build_request(), exchange_id=receipt.exchange_id)

@@ -20,7 +20,7 @@ from support.proposals import pass_proposal
 from support.runbook_commands import page_command
 
 from cli.output import CommandError
-from node.credentials.tokens import Tokens
+from node.credentials.tokens import TokenStore
 
 pytestmark = pytest.mark.slow
 
@@ -98,7 +98,7 @@ def enrol_hosted_department(cluster: Cluster, name: str) -> Department:
     output = run([*page_command("concordat-node host", replacements), *config])
     assert f"--host {HOST}" in output and "[hosted_departments]" in output
     made = Department(name, folder, host.http_port, host.rpc_port)
-    tokens = Tokens(folder / "tokens.json")
+    tokens = TokenStore(folder / "tokens.json")
     until_ms = time.time_ns() // 1_000_000 + DAY_MS
     for role in ROLES:
         made.tokens[role] = tokens.add(name=f"demo-{role}", role=role, expires_at_ms=until_ms)

@@ -39,12 +39,14 @@ from node.privacy.inquiries import TOPIC
 from node.replica.ports import Accepted
 from node.server.wiring import run_node
 from node.tasks import mail as mailing
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 TO = "stewards@registry.example"
 
 
-def configure_email(department: Department, server: MailServer, language: str = "en") -> Department:
+def configure_email(
+    department: DepartmentContext, server: MailServer, language: str = "en"
+) -> DepartmentContext:
     """Configure a node to send email through this server."""
     config = department.node.config
     mail = MailSection(
@@ -237,7 +239,7 @@ def test_node_sends_email_in_background_and_reports_failure(
 
 
 async def write_record(
-    department: Department, kind: str, body: Format, document: bytes | None = None
+    department: DepartmentContext, kind: str, body: Format, document: bytes | None = None
 ) -> None:
     """Write a record and wait until every node has it."""
     draft = UnsignedRecord(kind=kind, body=body, actor="ann", document=document)
@@ -246,7 +248,7 @@ async def write_record(
     assert isinstance(outcome, Accepted), outcome
 
 
-async def wait_for_catch_up(department: Department, other: Department) -> None:
+async def wait_for_catch_up(department: DepartmentContext, other: DepartmentContext) -> None:
     while department.node.events.certified_height < other.node.events.certified_height:
         await asyncio.sleep(0.01)
 
@@ -260,7 +262,7 @@ def test_one_node_per_department_sends_email_until_failover(
     )
     bootstrap_cluster(cluster, voters=1, second_nodes={"reserve": "housing"})
 
-    async def ask(health: Department) -> None:
+    async def ask(health: DepartmentContext) -> None:
         now_ms = health.node.clock.now_ms()
         wanted = GrantRequest(
             *("housing", "flats", ("flat",), "dpv:ServiceProvision", "a map"),

@@ -29,14 +29,16 @@ from node.exchange.errors import ExchangeRefused
 from node.peers.rpc import RpcError, method_name_at
 from node.privacy import portal_grants
 from node.privacy.access_log import DETAILS_METHOD, DETAILS_RESPONSE, AccessDetailsRequest
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 pytestmark = pytest.mark.slow
 
 __all__ = ["disable_polling"]
 
 
-async def query_provider(asking: Department, access: Grant, sign_in: str, *people: str) -> str:
+async def query_provider(
+    asking: DepartmentContext, access: Grant, sign_in: str, *people: str
+) -> str:
     """Query the provider, bypassing the local node's checks, and return the refusal code."""
     query = {"where": {"person": {"in": list(people)}}}
     wanted = DataRequest(
@@ -148,7 +150,7 @@ def test_portal_grant_that_hides_lookups_is_not_auto_approved(tmp_path: Path) ->
 
 
 async def query_consumer(
-    asking: Department, asked: Department, wanted: AccessDetailsRequest
+    asking: DepartmentContext, asked: DepartmentContext, wanted: AccessDetailsRequest
 ) -> bytes:
     """Query a consumer's node directly."""
     network, node_id = asking.node.network, asked.node.identity.node_id

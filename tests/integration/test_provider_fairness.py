@@ -22,7 +22,7 @@ from node.exchange.errors import ExchangeRefused
 from node.exchange.response_builder import SHORT_QUERY_SUBJECTS_MAX
 from node.exchange.source_pool import THREADS_MAX
 from node.server.wiring import run_node
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 LONG_LIST = {
     "id_number": {"in": [f"SYN-{number:04}" for number in range(SHORT_QUERY_SUBJECTS_MAX + 1)]}
@@ -35,7 +35,10 @@ NAMES = ("registry", "service-desk", "tax-office")
 @pytest.mark.slow
 def test_consumer_that_never_reads_leaves_slots_for_others(tmp_path: Path) -> None:
     async def scenario(
-        provider: Department, greedy: Department, honest: Department, plain: bytes
+        provider: DepartmentContext,
+        greedy: DepartmentContext,
+        honest: DepartmentContext,
+        plain: bytes,
     ) -> None:
         known = get_grant(provider.node.view(), plain)
         assert known is not None and greedy.node.network is not None
@@ -88,7 +91,7 @@ def test_consumer_that_never_reads_leaves_slots_for_others(tmp_path: Path) -> No
 
 
 @contextmanager
-def stall_long_queries(provider: Department) -> Iterator[None]:
+def stall_long_queries(provider: DepartmentContext) -> Iterator[None]:
     """Stall queries with long lists of subjects before they start at the provider."""
     preparer, go_on = provider.provider._builder, threading.Event()
     pack = preparer._run_job

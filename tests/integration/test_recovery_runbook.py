@@ -1,11 +1,10 @@
-"""Runs the recovery commands in each row of the table of losses in operating-a-node.md.
+"""Runs the recovery procedures in docs/guides/recovery.md.
 
-Each test is named after its row. With `-rP`, it prints the time from the first command until the
-node accepts writes again.
+Each test is named after its section. With `-rP`, it prints the time from the first command until
+the node accepts writes again.
 """
 
 import os
-import re
 import shlex
 import shutil
 import sqlite3
@@ -20,7 +19,7 @@ import pytest
 from demo.cluster import Cluster, build_command
 from faults.load import has_converged, offer, verify, wait_for
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key
-from support.runbook_commands import commands_in, page_text, passages
+from support.runbook_commands import page_section
 
 from cli.output import CommandError
 
@@ -31,11 +30,11 @@ PURPOSE = "dpv:RequestedServiceProvision"
 
 
 @contextmanager
-def timed_recovery(row: str) -> Iterator[str]:
-    """Yield a table row, and print how long the recovery took."""
+def timed_recovery(commands: list[str]) -> Iterator[list[str]]:
+    """Yield a procedure's commands, and print how long the recovery took."""
     started_s = time.monotonic()
-    yield row
-    print(f"{row.split('|')[1].strip()}: recovered after {time.monotonic() - started_s:.1f} s")
+    yield commands
+    print(f"recovered after {time.monotonic() - started_s:.1f} s")
 
 
 class City:
@@ -47,12 +46,10 @@ class City:
         self.housing, self.health = self.cluster["housing"], self.cluster["health"]
         self.backup = folder / "housing.backup"
 
-    def run(self, text: str) -> str:
-        """Run the commands in `text` in housing's directory, with health's node as the API
-        endpoint.
-        """
+    def run(self, commands: list[str]) -> str:
+        """Run commands in housing's directory, with health's node as the API endpoint."""
         output = ""
-        for command in commands_in(text):
+        for command in commands:
             command_line = command.replace("housing.backup", str(self.backup))
             name, *arguments = shlex.split(command_line)
             done = subprocess.run(
@@ -73,7 +70,7 @@ class City:
     def admit_new_node(self) -> None:
         """Start housing's new node, propose its admission as documented, and cast one ballot."""
         self.housing.start()
-        self.run(page_text("*Admission*"))
+        self.run(page_section("Admit the replacement node"))
         delegate = self.cluster["tourism"].client("delegate")
         [proposal] = self.health.client("delegate").get("/v1/proposals", status="open")["items"]
         path = f"/v1/proposals/{proposal['proposal_id']}"
@@ -144,8 +141,8 @@ def city(tmp_path_factory: pytest.TempPathFactory) -> Iterator[City]:
         city.cluster.add_source("health", source)
         city.cluster.start()
         run_exchange(city)
-        city.run("`concordat-node backup housing.backup`")  # while the node is running
-        city.run("`concordat-node backup --verify housing.backup`")
+        city.run(["concordat-node backup housing.backup"])  # while the node is running
+        city.run(["concordat-node backup --verify housing.backup"])
         yield city
         wait_for(lambda: has_converged(city.cluster), "all nodes to agree")
         for department in city.cluster.departments.values():
@@ -156,19 +153,11 @@ def city(tmp_path_factory: pytest.TempPathFactory) -> Iterator[City]:
         city.cluster.close()
 
 
-def test_every_table_row_has_test() -> None:
-    lines = [line for line, _ in passages()]
-    rows = lines[lines.index("| lost | what to do |") + 2 :]
-    tests = {name.removeprefix("test_lost_").replace("_", " ") for name in globals()}
-    lost = [re.sub(r"[`,]", "", row.split(" | ")[0][2:]) for row in rows[: rows.index("")]]
-    assert [each for each in lost if each not in tests] == []
-
-
-def test_lost_folder_data_alone(city: City) -> None:
+def test_lost_data_directory(city: City) -> None:
     city.housing.stop()
     shutil.rmtree(city.housing.folder / "data")
     assert "replace-identity --force" in city.start_and_fail()
-    with timed_recovery(page_text("| folder `data` alone |")) as commands:
+    with timed_recovery(page_section("Lost data directory")) as commands:
         city.run(commands)
         city.admit_new_node()
 
@@ -177,7 +166,7 @@ def test_lost_keys(city: City) -> None:
     city.housing.stop()
     shutil.rmtree(city.housing.folder / "keys")
     assert "replace-identity --force" in city.start_and_fail()
-    with timed_recovery(page_text("| keys |")) as commands:
+    with timed_recovery(page_section("Lost keys")) as commands:
         city.run(commands)
         city.admit_new_node()
 
@@ -186,7 +175,7 @@ def test_lost_vault(city: City) -> None:
     city.housing.stop()
     shutil.rmtree(city.housing.folder / "spool" / "vault")
     assert "restore-vault" in city.start_and_fail()
-    with timed_recovery(page_text("| vault |")) as commands:
+    with timed_recovery(page_section("Lost vault")) as commands:
         city.run(commands)
         city.housing.start()
         city.assert_recovered()
@@ -198,7 +187,7 @@ def test_lost_tokens(city: City) -> None:
     path.unlink()
     with pytest.raises(CommandError, match="token"):
         city.housing.client("app").get("/v1/datasets")
-    with timed_recovery(page_text("| tokens |")) as commands:
+    with timed_recovery(page_section("Lost tokens")) as commands:
         token = city.run(commands).strip()
         headers = {"Authorization": f"Bearer {token}"}
         url = f"{city.housing.url}/v1/datasets"
@@ -207,19 +196,19 @@ def test_lost_tokens(city: City) -> None:
     path.chmod(0o600)
 
 
-def test_lost_machine_or_its_disk(city: City) -> None:
+def test_lost_machine_or_disk(city: City) -> None:
     """The new machine has only the backup and the recovery key on paper."""
     city.housing.stop()
     old, new = city.housing.folder, city.housing.folder.with_name("new-machine")
     shutil.rmtree(old)
     old.mkdir()
-    with timed_recovery(page_text("| machine, or its disk |")) as commands:
-        city.run(commands.replace("/var/lib/concordat", str(new)))
+    with timed_recovery(page_section("Lost machine or disk")) as commands:
+        city.run([command.replace("/var/lib/concordat", str(new)) for command in commands])
         city.housing.folder = new
         city.admit_new_node()
 
 
-def test_lost_stolen_record_keys(city: City) -> None:
+def test_stolen_record_keys(city: City) -> None:
     """The key was stolen, and the other departments have revoked it."""
     housing = city.housing
     members = city.health.client("operator").get("/v1/consortium")["departments"]
@@ -235,26 +224,25 @@ def test_lost_stolen_record_keys(city: City) -> None:
         housing.client("steward").post("/v1/datasets", offer("refused"))
     checks = housing.client("operator").get("/v1/status")["checks"]
     assert "record-key new --recover" in next(c["remedy"] for c in checks if c["name"] == "ledger")
-    with timed_recovery(page_text("| stolen record keys |")) as commands:
-        before, stop, after = commands.partition("stop the node")
-        city.run(before)
+    with timed_recovery(page_section("Stolen record keys")) as commands:
+        generate, submit, switch = commands
+        city.run([generate, submit])
         wait_for(lambda: has_converged(city.cluster), "housing to have its new key")
-        assert stop
         housing.stop()
-        city.run(after)
+        city.run([switch])
         housing.start()
         city.assert_recovered()
 
 
-def test_lost_recovery_key_or_it_is_stolen(city: City) -> None:
+def test_lost_or_stolen_recovery_key(city: City) -> None:
     city.housing.stop()
-    with timed_recovery(page_text("| recovery key, or it is stolen |")) as commands:
+    with timed_recovery(page_section("Lost or stolen recovery key")) as commands:
         shown = city.run(commands)
         assert "AGE-SECRET-KEY-1" in shown and "node.backup_recipient" in shown
         city.admit_new_node()
 
 
-def test_lost_majority(city: City) -> None:
+def test_lost_quorum(city: City) -> None:
     """The voters' disks are intact, so restarting them is enough."""
     tourism = city.cluster["tourism"]
     for each in (city.health, tourism):
@@ -263,7 +251,7 @@ def test_lost_majority(city: City) -> None:
         city.housing.client("steward").post("/v1/datasets", offer("alone"))
     with pytest.raises(CommandError, match="access-not-logged: No data is shown"):
         city.housing.client("auditor").get("/v1/exchanges", case="A-17", reason="a complaint")
-    with timed_recovery(page_text("| majority |")):
+    with timed_recovery(page_section("Lost quorum")):
         for each in (city.health, tourism):
             each.start()
         for each in (city.health, tourism):

@@ -44,7 +44,7 @@ from node.exchange.response_builder import NO_SUBJECTS
 from node.http.routes.exchanges import create_exchange, search_exchanges
 from node.http.schemas.sharing import DryRunResult, ExchangeRequestBody
 from node.server.wiring import run_node
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 PURPOSE = "dpv:ResearchAndDevelopment"
 ONE = {"id_number": "SYN-0001"}
@@ -108,7 +108,9 @@ DATA_DEPENDENT_CODES = ("subjects-exhausted",)
 class Harness:
     """A provider node and a consumer node, with helpers to create grants between them."""
 
-    def __init__(self, provider: Department, consumer: Department, sample_grant_id: bytes) -> None:
+    def __init__(
+        self, provider: DepartmentContext, consumer: DepartmentContext, sample_grant_id: bytes
+    ) -> None:
         self.provider = provider
         self.consumer = consumer
         grant = get_grant(provider.node.view(), sample_grant_id)
@@ -117,7 +119,7 @@ class Harness:
         self.sample_grant_id = sample_grant_id
         self.sequence = 0
 
-    async def write(self, department: Department, kind: str, body: Format) -> bytes:
+    async def write(self, department: DepartmentContext, kind: str, body: Format) -> bytes:
         self.sequence += 1
         return await _submit(department, kind, body, f"{kind}-{self.sequence}")
 

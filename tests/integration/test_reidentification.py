@@ -46,9 +46,9 @@ from node.http.routes import my_data
 from node.peers.rpc import RpcError
 from node.privacy.usage_index import UsageIndexer
 from node.server.source_monitor import check_source, published_fields
-from node.storage.leveldb import LevelStore
+from node.storage.leveldb import LedgerStore
 from node.system.threads import in_thread
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 pytestmark = pytest.mark.slow
 
@@ -71,7 +71,7 @@ def nested_values(value: object) -> Iterator[bytes]:
             yield from nested_values(each)
 
 
-def public_values(store: LevelStore) -> set[bytes]:
+def public_values(store: LedgerStore) -> set[bytes]:
     """Collect every id, key, digest and string on a member's ledger."""
     found: set[bytes] = set()
     for key, value in store.scan(b"", b"\xff" * 8):
@@ -154,14 +154,16 @@ def test_member_with_all_identifiers_cannot_reidentify_anyone(
     )
 
 
-def tags_opened_to(department: Department, receipts: list[Receipt]) -> list[OpenedTags | None]:
+def tags_opened_to(
+    department: DepartmentContext, receipts: list[Receipt]
+) -> list[OpenedTags | None]:
     """Return the tags that a provider opens to a department recounting its index. Blocking."""
     return department.usage_indexer._collect_openings(
         "registry", department.node.ledger_id, receipts
     )
 
 
-def tags_known_to(department: Department, grant_id: bytes) -> set[bytes]:
+def tags_known_to(department: DepartmentContext, grant_id: bytes) -> set[bytes]:
     """Return the tags that a consumer can link to the people it queried."""
     key, found = get_subject_tag_key(department.node.view(), grant_id, 1), set()
     for _, entry in department.vault.exchanges():
@@ -237,7 +239,9 @@ def test_lookup_reveals_neither_subject_of_anonymous_row_nor_result_size(
         asked: list[bytes] = []
         honest = my_data._fetch_consumer_details
 
-        async def told(department: Department, sign_in: str, consumer: str, wanted: Any) -> Any:
+        async def told(
+            department: DepartmentContext, sign_in: str, consumer: str, wanted: Any
+        ) -> Any:
             asked.extend(wanted)
             return await honest(department, sign_in, consumer, wanted)
 

@@ -14,7 +14,7 @@ from integration.test_submit_retries import DRAFT, single_node
 from node.credentials.record_signer import UnsignedRecord
 from node.errors import InternalError
 from node.system.logs import LINES_PER_MINUTE_MAX
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 
 def offer(name: str) -> UnsignedRecord:
@@ -22,7 +22,7 @@ def offer(name: str) -> UnsignedRecord:
 
 
 async def _assert_node_fails(
-    folder: Path, trigger: Callable[[Department], Awaitable[object]]
+    folder: Path, trigger: Callable[[DepartmentContext], Awaitable[object]]
 ) -> None:
     async with single_node(folder) as department:
         await trigger(department)
@@ -36,10 +36,10 @@ def test_unexpected_error_stops_node(tmp_path: Path, monkeypatch: pytest.MonkeyP
     def out_of_memory(*_: object, **__: object) -> None:
         raise MemoryError("none left")
 
-    async def tick(department: Department) -> None:
+    async def tick(department: DepartmentContext) -> None:
         monkeypatch.setattr(department.node.replica, "tick", out_of_memory)
 
-    async def submit(department: Department) -> None:
+    async def submit(department: DepartmentContext) -> None:
         monkeypatch.setattr(department.node.replica, "submit", out_of_memory)
         with pytest.raises(MemoryError):
             record = department.signer.build(offer("homes"))

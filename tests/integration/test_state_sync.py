@@ -13,34 +13,34 @@ from integration.test_submit_retries import create_configs
 from ledger.records import parse_leaf
 from ledger.store_keys import find_header, read_leaf
 from node.config import Config, load_config
-from node.credentials.tokens import Tokens
+from node.credentials.tokens import TokenStore
 from node.roles import Role
-from node.server.http_server import AppServer
+from node.server.http_server import HttpServer
 from node.server.main import bind_http_socket
 from node.server.wiring import run_node
 from node.tasks import state_sync
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 DAY_MS = 86_400_000
 
 
-async def _wait_for_backfill(department: Department) -> None:
+async def _wait_for_backfill(department: DepartmentContext) -> None:
     async with asyncio.timeout(20):
         await department.node.wait_for_backfill()
 
 
 async def _http_get(
-    config: Config, department: Department, *paths: str, role: Role = "auditor"
+    config: Config, department: DepartmentContext, *paths: str, role: Role = "auditor"
 ) -> list[httpx2.Response]:
     """Send a GET request for each path to the node's HTTP API."""
-    tokens = Tokens(config.base / config.node.tokens)
+    tokens = TokenStore(config.base / config.node.tokens)
     secret = tokens.add(
         name=f"reader {department.node.clock.now_ms()}",
         role=role,
         expires_at_ms=department.node.clock.now_ms() + DAY_MS,
     )
     with bind_http_socket(config.http.listen) as listener:
-        server = AppServer(department, listener)
+        server = HttpServer(department, listener)
         serving = asyncio.create_task(server.serve())
         headers = {"Authorization": f"Bearer {secret}"}
         async with httpx2.AsyncClient(headers=headers, trust_env=False) as client:
@@ -92,7 +92,7 @@ def test_node_serves_from_snapshot_and_reports_missing_blocks(
         """Suppress the node's own records, which could follow the test's last record."""
 
     monkeypatch.setattr("node.server.wiring.announce", write_nothing)
-    monkeypatch.setattr("node.server.wiring.AdminLog.run", write_nothing)
+    monkeypatch.setattr("node.server.wiring.AuditLog.run", write_nothing)
     event_loop.run(_join(tmp_path))
 
 

@@ -26,14 +26,14 @@ from node.exchange import subject_tags
 from node.exchange.vault import ConsumerEntry, ProviderEntry, SubjectTag, TagKey
 from node.peers.rpc import RpcError
 from node.server.wiring import run_node
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 pytestmark = pytest.mark.slow
 
 ADA, EVE = "SYN-0001", "SYN-0002"
 
 
-def grant_seen_by(department: Department, grant_id: bytes) -> Grant:
+def grant_seen_by(department: DepartmentContext, grant_id: bytes) -> Grant:
     """Return the grant as this node sees it."""
     known = get_grant(department.node.view(), grant_id)
     assert known is not None
@@ -137,7 +137,7 @@ def test_lost_key_publicly_starts_new_epoch(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-async def request_grant(services: Sequence[Department]) -> bytes:
+async def request_grant(services: Sequence[DepartmentContext]) -> bytes:
     """Request a dataset of the first department as the second, and return the grant id."""
     registry, desk = services
     described = Description("Residents", "", (Field("id_number", "text", "who"),), "id_number")

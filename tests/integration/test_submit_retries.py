@@ -24,7 +24,7 @@ from node.http.submit import WriteOptions, write
 from node.replica import ports
 from node.runtime.node import OutcomeUnknown
 from node.server.wiring import run_node
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 pytestmark = pytest.mark.slow
 
@@ -64,7 +64,7 @@ def create_configs(folder: Path, *departments: str) -> list[Path]:
 
 
 @asynccontextmanager
-async def single_node(folder: Path) -> AsyncIterator[Department]:
+async def single_node(folder: Path) -> AsyncIterator[DepartmentContext]:
     (configuration,) = create_configs(folder, "housing")
     async with run_node(load_config(configuration)) as department:
         while await department.node.read_barrier(timeout_s=20) is None:
@@ -72,7 +72,7 @@ async def single_node(folder: Path) -> AsyncIterator[Department]:
         yield department
 
 
-def signer_before_restart(department: Department) -> RecordSigner:
+def signer_before_restart(department: DepartmentContext) -> RecordSigner:
     node = department.node
     return RecordSigner(
         ledger_id=node.ledger_id,
@@ -83,7 +83,7 @@ def signer_before_restart(department: Department) -> RecordSigner:
     )
 
 
-async def retry(department: Department, key: str) -> WriteResult:
+async def retry(department: DepartmentContext, key: str) -> WriteResult:
     options = WriteOptions(wait="certified", dry_run=False, key=key)
     written = await write(
         department, STEWARD, options, kind=DRAFT.kind, body=DRAFT.body, document=DRAFT.document

@@ -12,7 +12,7 @@ from demo.cluster import Cluster
 from support import event_loop
 from support.in_process_cluster import bootstrap_cluster
 
-from audit.proofs.check import check_proof
+from audit.proofs.verify import check_proof
 from audit.usage_index import (
     OpenedTags,
     get_index_entry,
@@ -33,7 +33,7 @@ from node.peers.rpc import PeerUnavailable, ResponsePart, RpcError
 from node.privacy import usage_index
 from node.privacy.usage_index import UsageIndexer
 from node.server.wiring import run_node
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 ADA, EVE = "SYN-0001", "SYN-0002"
 EVERY_SECOND = (Setting("index-interval-ms", 1_000),)
@@ -45,7 +45,7 @@ def disable_polling(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 3_600.0)
 
 
-def get_index(department: Department) -> IndexState | None:
+def get_index(department: DepartmentContext) -> IndexState | None:
     """Return the provider's latest index as this node sees it."""
     return get_latest_index(department.node.view(), "registry")
 

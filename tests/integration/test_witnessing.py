@@ -20,7 +20,7 @@ from node.errors import ConfigInvalid
 from node.http.routes.tlog import get_log_checkpoint
 from node.http.submit import WriteOptions, write
 from node.server.wiring import run_node
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 pytestmark = pytest.mark.slow
 
@@ -33,7 +33,9 @@ def log_key(configuration: Path) -> str:
     return key
 
 
-async def cosigned_note(department: Department, witness: FakeWitness, *, beyond: int) -> bytes:
+async def cosigned_note(
+    department: DepartmentContext, witness: FakeWitness, *, beyond: int
+) -> bytes:
     """Wait until `/checkpoint` serves a cosigned tree of more than `beyond` leaves."""
     async with asyncio.timeout(60):
         while True:

@@ -37,17 +37,17 @@ from support.raft_cluster import forget_leader, set_election_timeout
 
 from consensus import (
     Configuration,
-    EntryPoint,
-    Logged,
+    HashedEntry,
+    LogPosition,
     NodeId,
     OutgoingMessage,
+    PendingWrite,
     ProposalRefused,
     Raft,
     Role,
     Settings,
     Tick,
     TransferRefused,
-    Unwritten,
 )
 from consensus.memory import MemoryStorage, UnsignedProposals
 
@@ -71,13 +71,13 @@ class Member:
         self.storage = MemoryStorage()
         self.slow = False
         self.auto_leave = True
-        self.durable: tuple[list[Logged], Configuration] = ([], configuration)
+        self.durable: tuple[list[HashedEntry], Configuration] = ([], configuration)
         self.start()
 
     def start(self) -> None:
         """Start or restart from the durable state."""
         self.state, configuration = list(self.durable[0]), self.durable[1]
-        self.writing: tuple[Unwritten, tuple[list[Logged], Configuration]] | None = None
+        self.writing: tuple[PendingWrite, tuple[list[HashedEntry], Configuration]] | None = None
         self.raft = Raft(
             node_id=self.name,
             settings=self.settings,
@@ -123,7 +123,7 @@ class Member:
             raft.propose(LEAVE, changes_configuration=True)
         return list(ready.messages), output
 
-    def _execute(self, logged: Logged) -> list[str]:
+    def _execute(self, logged: HashedEntry) -> list[str]:
         data = logged.entry.data
         self.state.append(logged)
         self.raft.applied_to(logged.entry.index)
@@ -138,7 +138,7 @@ class Member:
 
     def _install(self, source: "Member") -> None:
         last = source.state[-1]
-        point = EntryPoint(last.entry.index, last.entry.term, last.hash)
+        point = LogPosition(last.entry.index, last.entry.term, last.hash)
         if self.raft.install(point, source.raft.configuration):
             self.state = list(source.state)
 
@@ -165,7 +165,7 @@ def apply_change(before: Configuration, data: bytes) -> Configuration:
     )
 
 
-def format_position(logged: Logged) -> str:
+def format_position(logged: HashedEntry) -> str:
     return f"{logged.entry.term}/{logged.entry.index}"
 
 

@@ -14,9 +14,9 @@ from typing import Any
 
 from consensus import (
     Configuration,
-    EntryPoint,
+    HashedEntry,
     LogEntry,
-    Logged,
+    LogPosition,
     NodeId,
     ProposalRefused,
     Raft,
@@ -25,14 +25,14 @@ from consensus import (
     SnapshotRequest,
 )
 from consensus.memory import MemoryStorage
-from consensus.ready import EntryVerdict, Evidence, OutgoingMessage, ReadState, Unwritten
+from consensus.ready import EntryVerdict, Evidence, OutgoingMessage, PendingWrite, ReadState
 
 
 @dataclass(frozen=True, slots=True)
 class Write:
     """An in-flight write, with the applied index and configuration from when it started."""
 
-    unwritten: Unwritten
+    unwritten: PendingWrite
     applied: int
     configuration: Configuration
 
@@ -64,7 +64,7 @@ def chained_hash(entry: LogEntry, previous_hash: Any) -> Any:
 
 @dataclass(slots=True)
 class PlainProposals:
-    """The `Proposals` port without cryptography.
+    """The `ProposalHooks` port without cryptography.
 
     A signature is the signer's name and the preceding history.
 
@@ -110,7 +110,7 @@ class Output:
     """Everything that resulted from one input to a node."""
 
     messages: list[OutgoingMessage] = field(default_factory=list)
-    executed: list[Logged] = field(default_factory=list)
+    executed: list[HashedEntry] = field(default_factory=list)
     reads: list[ReadState] = field(default_factory=list)
     evidence: list[Evidence] = field(default_factory=list)
     snapshot: SnapshotRequest | None = None
@@ -201,10 +201,10 @@ class Driver:
             point = other.disk.start
         else:
             logged = other.raft.entry(index)
-            point = EntryPoint(index, logged.entry.term, logged.hash)
+            point = LogPosition(index, logged.entry.term, logged.hash)
         return self.raft.install(point, other.raft.configuration)
 
-    def _execute(self, logged: Logged) -> None:
+    def _execute(self, logged: HashedEntry) -> None:
         self.raft.applied_to(logged.entry.index)
         before = self.raft.configuration
         after = apply_change(before, logged.entry.data)

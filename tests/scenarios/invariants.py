@@ -6,7 +6,7 @@ safety, monotonic commit indexes and terms, and durability of acknowledged entri
 
 from collections.abc import Iterable
 
-from consensus import Logged, NodeId, Role
+from consensus import HashedEntry, NodeId, Role
 from consensus.messages import VoteReply, VoteRequest
 from scenarios.driver import Driver, Output
 
@@ -46,7 +46,7 @@ class Invariants:
         if self.votes.setdefault((term, voter), candidate) != candidate:
             raise InvariantViolation(f"{voter.decode()} votes twice in term {term}")
 
-    def _record_applied(self, driver: Driver, entries: Iterable[Logged]) -> None:
+    def _record_applied(self, driver: Driver, entries: Iterable[HashedEntry]) -> None:
         for logged in entries:
             index = logged.entry.index
             expected = self.executed.get(driver.node_id, 0) + 1

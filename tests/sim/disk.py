@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 
 import msgspec
 
-from consensus import HardState, Logged
+from consensus import HardState, HashedEntry
 from ledger import store_keys
 from node.errors import Unavailable
 from node.replica import ports
@@ -19,7 +19,7 @@ from node.replica.errors import StoreCorrupt
 
 EMPTY_WATERMARK = ports.Watermark(batch_number=0, term=0, vote=None, signed_height=0)
 
-_LOGGED = msgspec.msgpack.Decoder(Logged)
+_LOGGED = msgspec.msgpack.Decoder(HashedEntry)
 _HARD_STATE = msgspec.msgpack.Decoder(HardState)
 
 

@@ -57,7 +57,7 @@ class Process:
 
 
 def open_process(world: "World", address: bytes, disk: Disk) -> Process:
-    """Open a replica on its disk, as `node.runtime` does. Raises NodeError or LogBroken."""
+    """Open a replica on its disk, as `node.runtime` does. Raises NodeError or LogCorrupt."""
     node = address[:32]
 
     class _Clock:
@@ -80,7 +80,7 @@ def open_process(world: "World", address: bytes, disk: Disk) -> Process:
             real=world.options.real_keys,
             on_sign=None if node in world.byzantine else on_sign,
         ),
-        check=world.check,
+        verify_signature=world.check,
         random_ticks=world.rng.timeout_ticks,
         settings=replace(
             world.settings,

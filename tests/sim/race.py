@@ -155,7 +155,7 @@ class RaceWorld(World):
     def _run_effect(self, index: bytes, process: Any, effect: Any) -> None:
         super()._run_effect(index, process, effect)
         match effect:
-            case ports.Settled() if index == self.gateway:
+            case ports.RecordSettled() if index == self.gateway:
                 self._on_settled(process.incarnation, effect.record_id, effect.outcome)
             case ports.Certified():
                 self._on_certified(index, process)

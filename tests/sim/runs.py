@@ -15,7 +15,7 @@ from pathlib import Path
 
 import msgspec
 
-from consensus import Logged, Role
+from consensus import HashedEntry, Role
 from ledger.blocks import parse_entry
 from ledger.codec import encode
 from ledger.store_keys import entry_key
@@ -43,7 +43,7 @@ CONVERGENCE_TIMEOUTS = 20
 BYZANTINE_GOVERNANCE_SPEEDUP = 8
 """Factor that speeds up governance in Byzantine runs, which are short."""
 
-_LOGGED = msgspec.msgpack.Decoder(Logged)
+_LOGGED = msgspec.msgpack.Decoder(HashedEntry)
 
 TIME_MS_MAX = 10_000_000
 EARLY_MS_MAX = 4_000

@@ -163,7 +163,7 @@ def rest(message: CertifiedBlocks) -> tuple[bytes, tuple[bytes, ...], tuple[byte
 
 
 def test_tampered_blocks_are_rejected_and_fetched_from_another_peer() -> None:
-    """Pitfall R41: a node installs state without verifying its certificate."""
+    """R41. A node installs a state without verifying its certificate."""
     world, away = cluster_with_lagging_node(3, Options(nodes=3))
     leader_id = leader(world)
     assert leader_id is not None

@@ -19,7 +19,7 @@ RUNS = sorted({(bug.mode, bug.profile, bug.scenario, KNOWN[bug.name]["seed"]) fo
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", CAUGHT, ids=lambda bug: bug.name)
 def test_seeded_bug_is_caught(bug: Bug) -> None:
-    """Covers R44 (a file is lost because its directory was not synced), among others."""
+    """R44. A file is lost because its directory was not synced."""
     seeds = (KNOWN[bug.name]["seed"], *range(SEEDS_MAX))
     caught = first_catch(bug, seeds, profile=bug.profile)
     assert caught is not None, bug.name

@@ -21,7 +21,7 @@ STEPS = 1_000
 
 @pytest.mark.parametrize("first", range(0, 10, BATCH_SIZE))
 def test_fork_is_attributed_only_to_byzantine_nodes(first: int) -> None:
-    """Pitfall A4: the auditor finds a fork but cannot attribute it."""
+    """A4. An auditor finds a fork but cannot attribute it to any node."""
     stats = run_range(range(first, first + BATCH_SIZE), mode="byzantine", steps=STEPS)
     assert stats.failures == []
     assert stats.counts["byzantine-accused"] >= stats.counts["certified-fork"]

@@ -213,7 +213,7 @@ def test_original_sole_voter_cannot_halt_later_voters() -> None:
 
 
 def test_replaced_node_stops_after_its_removal_is_certified() -> None:
-    """Pitfall A11: a node stops, or the joint configuration ends, before certification."""
+    """A11. A node stops, or joint consensus ends, before the voter change is certified."""
     world = start_cluster(2)
     old = world.consortium.checkpoint_signer("health").public_key
     new = world.join("health", 1)

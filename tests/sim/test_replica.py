@@ -12,7 +12,7 @@ BATCH_SIZE = 8
 
 @pytest.mark.parametrize("first", range(0, 16, BATCH_SIZE))
 def test_invariants_hold_under_crash_faults(first: int) -> None:
-    """Covers pitfall A3: the auditor accuses an honest node that has crashed."""
+    """A3. An auditor accuses an honest node that has crashed."""
     stats = run_range(range(first, first + BATCH_SIZE), mode="crash")
     assert stats.failures == []
     assert stats.steps >= BATCH_SIZE * STEPS

@@ -157,7 +157,7 @@ def test_restarted_peers_still_detect_rollback(
 
 
 def test_wiped_disk_with_old_key_is_detected_before_node_participates() -> None:
-    """Pitfall R36: a node that has lost its store participates under its old identity."""
+    """R36. A node that has lost its store participates under its old identity."""
     world = start_cluster()
     victim = follower(world)
     restart_with_disk(world, victim, Disk())

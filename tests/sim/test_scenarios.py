@@ -38,7 +38,7 @@ def settled(world: World) -> bool:
 
 
 def test_node_restored_from_backup_never_participates_again() -> None:
-    """Pitfall A7: a node participates after its store was rolled back."""
+    """A7. A node participates although its store was rolled back."""
     world, clients = cluster(1, 3)
     victim = next(node for node in world.nodes if node != leader(world))
     first = clients.write(victim)
@@ -83,7 +83,7 @@ def test_lone_node_acknowledges_nothing_until_peers_return() -> None:
 
 
 def test_record_submitted_to_three_nodes_is_appended_once() -> None:
-    """Pitfall R52: a resubmitted record is lost or accepted twice."""
+    """R52. A resubmitted record is lost, or accepted twice."""
     world, _ = cluster(4, 3)
     department = world.department_of[world.nodes[0]]
     record_id, raw = build_record(3, 3, department, 1, real=False)

@@ -18,7 +18,7 @@ from support.factories import START_MS, Consortium, node_description
 
 from consensus import Role
 from consensus.messages import NewTerm
-from consensus.types import LogBroken
+from consensus.types import LogCorrupt
 from ledger import store_keys
 from ledger.errors import LedgerError
 from ledger.records import parse_record
@@ -228,7 +228,7 @@ class World:
                 self.invariants.on_start(address, replica)
             if replica.status.is_final and disk.damaged:
                 raise StoreBehind("the key is disabled")
-        except (NodeError, LogBroken, LedgerError) as error:
+        except (NodeError, LogCorrupt, LedgerError) as error:
             self._terminate(address, error)
             return
         self.processes[address] = process
@@ -348,7 +348,7 @@ class World:
         process = self.processes[address]
         if self.options.batching_ms >= 0 and not process.iteration_due:
             process.iteration_due = True
-            process.replica.hold()
+            process.replica.begin_inputs()
             self.schedule(
                 self.rng.between(0, self.options.batching_ms),
                 self._run_iteration,
@@ -361,13 +361,13 @@ class World:
                 self._check_step(address, process)
             else:
                 self.run_effects(address)
-        except (NodeError, LogBroken, LedgerError) as error:
+        except (NodeError, LogCorrupt, LedgerError) as error:
             self._terminate(address, error)
             return None
         return response
 
     def _run_iteration(self, address: bytes, incarnation: int) -> None:
-        """Process all inputs batched since `Replica.hold` in one iteration."""
+        """Process all inputs batched since `Replica.begin_inputs` in one iteration."""
         process = self.alive(address, incarnation)
         if process is None:
             return
@@ -377,9 +377,9 @@ class World:
         process.iteration_due = False
         self.counts["batched-inputs"] += 1
         try:
-            process.replica.release()
+            process.replica.end_inputs()
             self.run_effects(address)
-        except (NodeError, LogBroken, LedgerError) as error:
+        except (NodeError, LogCorrupt, LedgerError) as error:
             self._terminate(address, error)
 
     def _tick(self, address: bytes, incarnation: int) -> None:
@@ -453,7 +453,7 @@ class World:
                 self._run_effect(address, process, effect)
         if process.replica.has_more and not process.iteration_due:
             process.iteration_due = True
-            process.replica.hold()
+            process.replica.begin_inputs()
             self.schedule(0, self._run_iteration, address, process.incarnation)
 
     def _check_step(self, address: bytes, process: Process) -> None:
@@ -485,7 +485,7 @@ class World:
                 )
             case ports.Executed() if address[:32] not in self.byzantine:
                 assert effect.last <= self.disks[address].tip_height, "executed but not durable"
-            case ports.Settled() if address[:32] not in self.byzantine:
+            case ports.RecordSettled() if address[:32] not in self.byzantine:
                 if isinstance(effect.outcome, ports.Accepted):
                     known = self.disks[address].values.get(store_keys.record_key(effect.record_id))
                     assert known is not None, "acknowledged but not durable"
@@ -495,19 +495,19 @@ class World:
                 self.certified[address] = effect.height
                 self.invariants.on_certified(process.replica, address)
             case ports.BarrierReady() if address[:32] not in self.byzantine:
-                self.barriers.append((effect.token, effect.height))
+                self.barriers.append((effect.request_id, effect.height))
                 assert (effect.height or 0) <= self.disks[address].tip_height, (
                     "read beyond the durable height"
                 )
-                if effect.token in process.readers:
-                    process.readers.remove(effect.token)
-                    self.history.end_read(effect.token, effect.height)
+                if effect.request_id in process.readers:
+                    process.readers.remove(effect.request_id)
+                    self.history.end_read(effect.request_id, effect.height)
                     if (
                         effect.height is None
                         and self.options.retry_reads
                         and not self.faults_stopped
                     ):
-                        self.schedule(2 * TICK_MS, self._submit_read, address, effect.token)
+                        self.schedule(2 * TICK_MS, self._submit_read, address, effect.request_id)
             case ports.Alarm() if address[:32] not in self.byzantine:
                 self.alarms.append((address, effect))
             case ports.MembersChanged():

@@ -9,14 +9,16 @@ import httpx2
 
 from node.roles import Role
 from node.server.app import make_app
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 ConsoleClient: TypeAlias = Callable[..., Awaitable[httpx2.Response]]
 """Posts the keyword arguments as a form to a path, or sends a GET if there are none."""
 
 
 @asynccontextmanager
-async def console_session(department: Department, role: Role) -> AsyncIterator[ConsoleClient]:
+async def console_session(
+    department: DepartmentContext, role: Role
+) -> AsyncIterator[ConsoleClient]:
     """Sign in with this role, and yield a client that adds the CSRF token to forms."""
     secret = department.tokens.add(name="ann", role=role, expires_at_ms=2**50)
     async with httpx2.AsyncClient(

@@ -21,7 +21,7 @@ from node.admin.init import init_node
 from node.admin.recovery_key import RecoveryKey
 from node.config import Config, load_config
 from node.credentials.identity import load_identity
-from node.credentials.tokens import Tokens
+from node.credentials.tokens import TokenStore
 
 DAY_MS = 86_400_000
 ROLES = ("app", "steward", "auditor", "operator", "delegate")
@@ -94,7 +94,7 @@ def bootstrap_cluster(
             copy(first_node.folder / "tokens.json", department.folder)
             department.tokens |= first_node.tokens
             continue
-        tokens = Tokens(department.folder / "tokens.json")
+        tokens = TokenStore(department.folder / "tokens.json")
         for role in ROLES:
             department.tokens[role] = tokens.add(
                 name=f"demo-{role}", role=role, expires_at_ms=now_ms + token_days * DAY_MS

@@ -15,7 +15,7 @@ from ledger.vrf import VrfKey
 from node.replica.replica import Replica, ports
 from node.replica.settings import ReplicaSettings
 from node.runtime.signature_pool import check_all
-from node.storage.leveldb import LevelStore
+from node.storage.leveldb import LedgerStore
 from support.factories import START_MS, Consortium
 
 
@@ -63,7 +63,7 @@ class LedgerBuilder:
         self._open()
 
     def _open(self) -> None:
-        self.store = LevelStore(self.folder)
+        self.store = LedgerStore(self.folder)
         self.replica = Replica(
             genesis=self.consortium.genesis_file,
             node_id=self.consortium.node_ids[self._department_index],
@@ -71,7 +71,7 @@ class LedgerBuilder:
             last_batch_number=self.store.batch_number,
             clock=self.clock,
             signer=_Keys(self.consortium, self.consortium.departments[self._department_index]),
-            check=verify,
+            verify_signature=verify,
             random_ticks=lambda _: 0,
             settings=self.settings,
         )
@@ -121,7 +121,7 @@ class LedgerBuilder:
                     case ports.Verify():
                         results = check_all(effect.jobs)
                         self.replica.on_verified(effect, results)
-                    case ports.Settled():
+                    case ports.RecordSettled():
                         self.outcomes[effect.record_id] = effect.outcome
                     case _:
                         pass

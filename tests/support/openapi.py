@@ -5,9 +5,9 @@ from typing import cast
 
 from node.http.app import create_api
 from node.http.openapi import build_openapi
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
-APP = create_api(cast("Department", SimpleNamespace()))
+APP = create_api(cast("DepartmentContext", SimpleNamespace()))
 """The application. Listing its routes does not require a running node."""
 
 OPENAPI_DOCUMENT = build_openapi(APP)

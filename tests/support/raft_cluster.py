@@ -12,11 +12,11 @@ from typing import Any
 
 from consensus import (
     Configuration,
-    EntryPoint,
     EntryVerdict,
     HardState,
+    HashedEntry,
     LogEntry,
-    Logged,
+    LogPosition,
     ProposalRefused,
     Raft,
     Role,
@@ -36,7 +36,7 @@ ONE = Configuration((A,))
 ITERATIONS_MAX = 500
 """Iterations after which a node or cluster that is still busy is considered livelocked."""
 
-START = EntryPoint(0, 0, NO_HASH)
+START = LogPosition(0, 0, NO_HASH)
 
 
 def forget_leader(raft: Raft) -> None:
@@ -113,10 +113,13 @@ def pre_vote_granted(voter: bytes, term: int) -> m.PreVoteReply:
 
 
 def make_log(
-    *terms: int, data: str = "", start: EntryPoint = START, by: Callable[[int], bytes] | None = None
-) -> list[Logged]:
+    *terms: int,
+    data: str = "",
+    start: LogPosition = START,
+    by: Callable[[int], bytes] | None = None,
+) -> list[HashedEntry]:
     """Build a log with entries of these terms. `by` maps a term to its leader (default A)."""
-    entries: list[Logged] = []
+    entries: list[HashedEntry] = []
     previous = start.hash
     for index, term in enumerate(terms, start.index + 1):
         leader = A if by is None else by(term)
@@ -125,18 +128,23 @@ def make_log(
         signature = proposals.sign(term=term, index=index, previous_hash=previous, data=content)
         entry = LogEntry(term, index, content, leader, signature)
         previous = proposals.entry_hash(entry, previous)
-        entries.append(Logged(entry, previous))
+        entries.append(HashedEntry(entry, previous))
     return entries
 
 
-def entry_point(log: Sequence[Logged], index: int) -> EntryPoint:
-    """Return the `EntryPoint` at `index` of a log that starts at index 1."""
+def entry_point(log: Sequence[HashedEntry], index: int) -> LogPosition:
+    """Return the `LogPosition` at `index` of a log that starts at index 1."""
     logged = log[index - 1]
-    return EntryPoint(index, logged.entry.term, logged.hash)
+    return LogPosition(index, logged.entry.term, logged.hash)
 
 
 def make_append(
-    log: Sequence[Logged], *, term: int, previous: int, last: int | None = None, commit: int = 0
+    log: Sequence[HashedEntry],
+    *,
+    term: int,
+    previous: int,
+    last: int | None = None,
+    commit: int = 0,
 ) -> m.Append:
     """Build a leader's `Append` with the entries after `previous`, up to and including `last`."""
     entries = tuple(logged.entry for logged in log[previous:last])
@@ -148,7 +156,7 @@ def make_append(
 class StateMachine:
     """The applied entries, and the configuration after each of them."""
 
-    entries: list[Logged] = field(default_factory=list)
+    entries: list[HashedEntry] = field(default_factory=list)
     configurations: list[Configuration] = field(default_factory=list)
 
 
@@ -168,8 +176,8 @@ class Node:
         configuration: Configuration = THREE,
         *,
         settings: Settings | None = None,
-        log: Sequence[Logged] = (),
-        start: EntryPoint = START,
+        log: Sequence[HashedEntry] = (),
+        start: LogPosition = START,
         term: int = 0,
         vote: bytes | None = None,
         commit: int = 0,
@@ -270,7 +278,7 @@ class Node:
             busy = True
         return busy
 
-    def execute(self, logged: Logged) -> None:
+    def execute(self, logged: HashedEntry) -> None:
         assert logged.entry.index == self.applied + 1, "executed in order, once"
         step = self.steps.get(logged.entry.data)
         self.state.entries.append(logged)
@@ -357,7 +365,7 @@ class Node:
         Returns False if the core declines.
         """
         count = index - other.first
-        snapshot_point = EntryPoint(index, *_term_and_hash(other.state.entries[count - 1]))
+        snapshot_point = LogPosition(index, *_term_and_hash(other.state.entries[count - 1]))
         configuration = other.state.configurations[count - 1]
         if not self.raft.install(snapshot_point, configuration):
             return False
@@ -366,7 +374,7 @@ class Node:
         return True
 
 
-def _term_and_hash(logged: Logged) -> tuple[int, bytes]:
+def _term_and_hash(logged: HashedEntry) -> tuple[int, bytes]:
     return logged.entry.term, logged.hash
 
 

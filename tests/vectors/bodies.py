@@ -21,7 +21,7 @@ from contracts.grants import (
 )
 from contracts.inquiries import InquiryOpen, InquiryReply
 from contracts.limits import Hours, Limits, Rate
-from contracts.policies import Citation, GrantForbid, GrantPermit, PolicyPublish
+from contracts.policies import GrantForbid, GrantPermit, PolicyPublish, PolicyReference
 from contracts.shared_documents import DocumentPublish
 from contracts.subjects import SubjectsKey
 from contracts.usage_index import IndexEntry, SubjectsIndex, SubjectsRecount, encode_access_item
@@ -89,12 +89,12 @@ BODIES: tuple[tuple[str, str, Any], ...] = (
     (
         "grant permit",
         "An approval by policy.",
-        GrantPermit(_ID, 1, Citation(_OTHER, "cedarpy/4.12.2", ("small",))),
+        GrantPermit(_ID, 1, PolicyReference(_OTHER, "cedarpy/4.12.2", ("small",))),
     ),
     (
         "grant forbid",
         "A refusal by policy.",
-        GrantForbid(_ID, 1, Citation(_OTHER, "cedarpy/4.12.2", ("never",)), "never"),
+        GrantForbid(_ID, 1, PolicyReference(_OTHER, "cedarpy/4.12.2", ("never",)), "never"),
     ),
     ("emergency start", "A declared emergency.", EmergencyStart(_REQUEST, "a flood")),
     ("emergency confirm", "The confirmation of an emergency.", EmergencyConfirm(_ID)),

@@ -16,7 +16,7 @@ from audit.evidence.equivocation import find_equivocations
 from audit.evidence.format import build_evidence_file, check_evidence
 from audit.evidence.statements import genesis_signatories
 from audit.proofs.build import Prover
-from audit.proofs.check import VerifiedProof, check_proof
+from audit.proofs.verify import VerifiedProof, check_proof
 from audit.usage_index import (
     OpenedTags,
     find_omitted_access,

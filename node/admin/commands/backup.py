@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from audit.sources.paths import ExistingFile
+from audit.click_types import ExistingFile
 from node.admin.commands.options import config_option, handle_errors
 from node.admin.commands.prompts import (
     print_admission_steps,

@@ -41,15 +41,14 @@ def check(config_path: Path, as_json: bool) -> None:
 
 
 def _report_and_exit(config_path: Path, *, as_json: bool, live: bool) -> None:
-    """Print the checks, and exit with 1 if any failed."""
     from node.admin.doctor import format_report, run_checks
     from node.tasks.health_checks import is_healthy
 
     checks = run_checks(config_path, live=live)
     healthy = is_healthy(checks)
     if as_json:
-        value = {"healthy": healthy, "checks": [asdict(check) for check in checks]}
-        click.echo(json.dumps(value, indent=2, ensure_ascii=False))
+        report = {"healthy": healthy, "checks": [asdict(check) for check in checks]}
+        click.echo(json.dumps(report, indent=2, ensure_ascii=False))
     else:
         width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 0
         click.echo(format_report(checks, width=width))

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from audit.sources.paths import ExistingFile
+from audit.click_types import ExistingFile
 from contracts.consortium import genesis_state
 from ledger.genesis import parse_enrolment_file
 from ledger.signatures import Signer

@@ -120,22 +120,24 @@ def record_key_use(config_path: Path, hosted_department: str | None) -> None:
         config if hosted_department is None else load_hosted_config(config, hosted_department)
     )
     is_valid = partial(_is_valid_record_key, config, key_config.node.department)
-    old, new = activate_record_key(key_config.path(key_config.node.keys), is_accepted=is_valid)
-    click.echo(f"active after restart:   {new}")
-    if is_valid(bytes.fromhex(old)):  # a recovery may have revoked it already
-        click.echo(f"then revoke:            {old}")
+    old_key, new_key = activate_record_key(
+        key_config.path(key_config.node.keys), is_accepted=is_valid
+    )
+    click.echo(f"active after restart:   {new_key}")
+    if is_valid(bytes.fromhex(old_key)):  # a recovery may have revoked it already
+        click.echo(f"then revoke:            {old_key}")
 
 
 def _is_valid_record_key(config: Config, department: str, key: bytes) -> bool:
     """Return whether `key` is a valid record key of `department` in this node's store."""
     from contracts.consortium import department_of_key
-    from node.storage.leveldb import LevelStore, StateView
+    from node.storage.leveldb import LedgerStore, StateView
 
     data = config.path(config.node.data)
     if not (data / "CURRENT").exists():
         return False
     try:
-        store = LevelStore(data)
+        store = LedgerStore(data)
     except StoreInUse as error:
         raise StoreInUse(
             str(error), remedy="Stop the node first, and restart it afterwards."

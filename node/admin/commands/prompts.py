@@ -17,6 +17,7 @@ def read_recovery_key() -> RecoveryKey:
 
 
 def print_recovery_key(recovery: RecoveryKey, *, is_first: bool) -> None:
+    """Print a new recovery key. Unless it is the department's first, warn to keep the old one."""
     click.echo(f"recovery key: {recovery.format_for_paper()}")
     click.echo("             Write it down and keep it in a safe: it is shown only once")
     if not is_first:
@@ -25,6 +26,7 @@ def print_recovery_key(recovery: RecoveryKey, *, is_first: bool) -> None:
 
 
 def print_admission_steps(proposal: str, path: Path) -> None:
+    """Print how another member proposes to admit the enrolment file at `path`."""
     click.echo(f"next:        send {path.name} to another member, whose delegate proposes it:")
     click.echo(f"             concordat consortium propose {proposal} --reason …")
     if proposal.startswith("replace-node") and "--votes" not in proposal:
@@ -32,8 +34,9 @@ def print_admission_steps(proposal: str, path: Path) -> None:
         click.echo("             node is a voter")
 
 
-def print_revocation_steps(enrolment: EnrolmentFile) -> None:
-    (new,) = enrolment.enrolment.department.record_keys
+def print_revocation_steps(file: EnrolmentFile) -> None:
+    """Print how to revoke the old record key once the new node is admitted."""
+    (new,) = file.enrolment.department.record_keys
     click.echo("then:        start this node. Once it is admitted, your delegate revokes the old")
-    click.echo("             record key: `concordat consortium status` lists both, and")
-    click.echo(f"             {new.key.hex()[:16]} is new, so keep it")
+    click.echo("             record key: `concordat consortium status` lists both keys.")
+    click.echo(f"             Keep {new.key.hex()[:16]}, which is the new one")

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import click
 
-from audit.sources.paths import ExistingFile
+from audit.click_types import ExistingFile
 from ledger.genesis import GenesisFile
 from node.admin.commands.options import config_option, handle_errors
 from node.admin.commands.prompts import (
@@ -36,7 +36,7 @@ def replace_identity(
 
     Stop the node first. The command moves the old keys and store aside, creates new keys, an empty
     store and an enrolment, and prints the proposal that another member has to submit. The vault's
-    secret is kept. See docs/guides/governance.md for the full procedure.
+    secret is kept. See docs/guides/recovery.md for the full procedure.
     """
     from node.admin import replace_identity
 

@@ -80,19 +80,19 @@ def maintenance(state: str, config_path: Path, timeout: int) -> None:
         click.echo("maintenance is off: this node serves applications again, and may become leader")
         return
 
-    remaining = ""
+    pending_work = ""
 
     def print_progress(status: DrainStatus) -> None:
-        nonlocal remaining
-        remaining = (
+        nonlocal pending_work
+        pending_work = (
             f"{status.exchanges} exchanges are in progress"
             + ", and it is the leader" * status.is_leader
         )
-        click.echo(f"waiting: {remaining}")
+        click.echo(f"waiting: {pending_work}")
 
     if not asyncio.run(enter_maintenance(config, timeout_s=timeout, on_progress=print_progress)):
         message = (
-            f"this node is not drained yet: {remaining}. Wait, or cancel with `maintenance off`"
+            f"this node is not drained yet: {pending_work}. Wait, or cancel with `maintenance off`"
         )
         click.echo(message, err=True)
         sys.exit(1)
@@ -117,5 +117,5 @@ def dev(directory: Path | None, http_listen: str) -> None:
     from node.admin.dev import run_dev
 
     logs.configure(level="warning")
-    with contextlib.suppress(asyncio.CancelledError):  # SIGTERM, SIGINT
+    with contextlib.suppress(asyncio.CancelledError):  # SIGTERM and SIGINT cancel the main task
         uvloop.run(run_dev(directory, http_listen=http_listen))

@@ -9,7 +9,7 @@ import click
 
 from node.admin.commands.options import config_option, handle_errors
 from node.config import load_config
-from node.credentials.tokens import Tokens
+from node.credentials.tokens import TokenStore
 from node.errors import ConfigInvalid
 from node.roles import ROLES
 
@@ -52,7 +52,7 @@ def token_add(
     """
     config = load_config(config_path)
     expires_at_ms = time.time_ns() // 1_000_000 + days * DAY_MS
-    tokens = Tokens(config.path(config.node.tokens))
+    tokens = TokenStore(config.path(config.node.tokens))
     click.echo(tokens.add(name=name, role=role, expires_at_ms=expires_at_ms, datasets=datasets))
 
 
@@ -63,7 +63,7 @@ def token_add(
 def token_list(config_path: Path, as_json: bool) -> None:
     """List the tokens. Their secrets are not stored and cannot be shown."""
     config = load_config(config_path)
-    for entry in Tokens(config.path(config.node.tokens)).all():
+    for entry in TokenStore(config.path(config.node.tokens)).all():
         expires = time.strftime("%Y-%m-%d %H:%M", time.gmtime(entry.expires_at_ms / 1000))
         row = {
             "name": entry.name,
@@ -85,7 +85,7 @@ def token_list(config_path: Path, as_json: bool) -> None:
 def token_revoke(config_path: Path, name: str) -> None:
     """Revoke the token NAME. A running node rejects it immediately."""
     config = load_config(config_path)
-    if not Tokens(config.path(config.node.tokens)).revoke(name):
+    if not TokenStore(config.path(config.node.tokens)).revoke(name):
         raise ConfigInvalid(
             f"there is no token named {name}",
             remedy="List the tokens with `concordat-node token list`.",

@@ -37,9 +37,9 @@ async function check() {
     const unopened = document.getElementById("unopened");
     unopened.hidden = !result.unopened;
     unopened.textContent = unopened.textContent.replace("{unopened}", result.unopened);
-    const isCounted = result.offices.every((item) => item.confirmed.length);
-    document.getElementById("counted")?.toggleAttribute("hidden", !isCounted);
-    document.getElementById("uncounted")?.toggleAttribute("hidden", isCounted);
+    const isConfirmed = result.offices.every((provider) => provider.confirmed.length);
+    document.getElementById("counted")?.toggleAttribute("hidden", !isConfirmed);
+    document.getElementById("uncounted")?.toggleAttribute("hidden", isConfirmed);
     document.getElementById("seal").replaceChildren(ring(result.voters));
     return showState(result.is_whole ? "valid" : "partial");
   } catch (error) {

@@ -53,21 +53,22 @@ async function checkAccessLog(...files) {
 /** Returns the names of the messages that describe a result, and their placeholder values. */
 function summarize({ kind, facts, time_ms: time, ...result }) {
   if (kind === "uses") {
-    const silent = result.offices.filter((office) => !office.is_whole || office.differing.length);
-    const count = result.offices.reduce((sum, office) => sum + office.uses, 0);
-    const { unopened, more, is_complete: isComplete } = result;
-    const ends = result.offices.filter((office) => office.is_whole).map((office) => office.until_ms);
-    const until = ends.length && formatDateTime(Math.min(...ends));
-    const names = list(silent.map((office) => title(office.department)));
+    // An access log. `verifyAccessLog` documents the fields of the result.
+    const { offices: providers, unopened, more, is_complete: isComplete } = result;
+    const incomplete = providers.filter((provider) => !provider.is_whole || provider.differing.length);
+    const count = providers.reduce((sum, provider) => sum + provider.uses, 0);
+    const indexEnds = providers.filter((provider) => provider.is_whole).map((provider) => provider.until_ms);
+    const until = indexEnds.length && formatDateTime(Math.min(...indexEnds));
+    const names = list(incomplete.map((provider) => title(provider.department)));
     const values = { person: result.identifiers[0], count, unopened, silent: names, until };
-    const uncounted = result.offices.some((office) => !office.confirmed.length);
+    const isUnconfirmed = providers.some((provider) => !provider.confirmed.length);
     const applies = {
       complete: isComplete,
       ends: until && !isComplete,
-      silent: silent.length,
+      silent: incomplete.length,
       unopened,
       more,
-      uncounted: result.is_whole && uncounted,
+      uncounted: result.is_whole && isUnconfirmed,
     };
     const parts = Object.keys(applies).filter((name) => applies[name]);
     return [["uses", ...parts.map((name) => `uses-${name}`)], values];

@@ -68,7 +68,7 @@ def _show_catalogue(ctx: PageContext) -> PageResponse:
 
 def _unpublished_datasets(ctx: PageContext) -> list[str]:
     """Return the datasets that the department has a source for but has not published."""
-    own_department, view = ctx.department.signer.department, ctx.department.node.view()
+    own_department, view = ctx.department.name, ctx.department.node.view()
     return [
         name
         for name in ctx.department.sources.datasets
@@ -82,7 +82,7 @@ def _matches(dataset: Dataset, search_terms: list[str]) -> bool:
         return True
     fields = " ".join(name for name, _ in dataset.fields)
     text = f"{dataset.title} {dataset.publisher} {dataset.offer.name} {fields}".casefold()
-    return all(name in text for name in search_terms)
+    return all(term in text for term in search_terms)
 
 
 async def _handle_dataset(ctx: PageContext) -> PageResponse:
@@ -112,8 +112,8 @@ async def _submit_request(ctx: PageContext) -> str:
     field_errors |= ctx.length_errors(description=TEXT_MAX, reference=TEXT_MAX)
     if "field" not in form:
         field_errors["field"] = ctx._(N_("Select at least one field."))
-    rows = str(form.get("rows", "")).strip() or "0"
-    if not re.fullmatch("[0-9]{1,15}", rows) or 0 < int(rows) < ROWS_MIN:
+    rows_max = str(form.get("rows", "")).strip() or "0"
+    if not re.fullmatch("[0-9]{1,15}", rows_max) or 0 < int(rows_max) < ROWS_MIN:
         field_errors["rows"] = ctx._(N_("Enter a whole number, %(least)s or more."), least=ROWS_MIN)
     until_ms = parse_end_date(ctx, field_errors)
     if field_errors:
@@ -129,7 +129,7 @@ async def _submit_request(ctx: PageContext) -> str:
                 "legal_basis": str(form.get("basis", "")),
                 "legal_reference": str(form.get("reference", "")).strip(),
                 "valid_until_ms": until_ms,
-                "limits": {"rows_max": int(rows), "subjects_named": "named" in form},
+                "limits": {"rows_max": int(rows_max), "subjects_named": "named" in form},
             }
         )
     except ValidationError as error:
@@ -159,7 +159,7 @@ def _render_dataset(ctx: PageContext, problem: Problem | None) -> PageResponse:
             if check_grant_usable(view, grant, time_ms=now_ms) is None
         ]
         terms = get_current_terms(view)
-    own_department = ctx.department.signer.department
+    own_department = ctx.department.name
     context: dict[str, Any] = {
         "dataset": dataset,
         "description": description,

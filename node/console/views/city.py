@@ -31,10 +31,13 @@ LIVE_MINUTES = 5
 WEEK_MS = 7 * DAY_MS
 
 LISTED_MAX = 3
-"""Most flows listed in a summary. The table has all of them."""
+"""Maximum number of flows listed in a summary. The table has all of them."""
 
 ROWS_MAX = 150
-"""Most rows in the per-flow table. With many departments, the table has one row per provider."""
+"""Maximum number of rows in the per-flow table.
+
+With many departments, the table has one row per provider.
+"""
 
 DAY_SHORTCUTS = {N_("Yesterday"): 1, N_("A week ago"): 7}
 """Shortcuts to past days: the number of days ago, by label."""

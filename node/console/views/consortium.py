@@ -23,7 +23,7 @@ from node.http.submit import WriteOptions
 from node.storage.leveldb import StateView
 
 CLOSED_MAX = 10
-"""Most closed proposals shown, newest first."""
+"""Maximum number of closed proposals shown, newest first."""
 
 ACTIONS = {
     "admit-department": N_("Admit %(what)s"),
@@ -119,9 +119,9 @@ class DepartmentTitles:
             case {"cancel": True, "number": number}:
                 return translator(N_("Cancel the upgrade to rules version %(what)s"), what=number)
             case {"name": name, "value": value}:
-                what = translator(SETTINGS[name].meaning) if name in SETTINGS else name
+                setting = translator(SETTINGS[name].meaning) if name in SETTINGS else name
                 return translator(
-                    sentence, what=what, value=format_setting(translator, name, value)
+                    sentence, what=setting, value=format_setting(translator, name, value)
                 )
             case {"kind": kind, "publisher": publisher}:
                 return translator(

@@ -17,10 +17,10 @@ from node.console.views.service_levels import PERIODS, get_usage_stats, parse_pe
 from node.http.pagination import iter_offered_datasets, open_snapshot
 
 DATASETS_MAX = 1_000
-"""Most datasets loaded for the page."""
+"""Maximum number of datasets loaded for the page."""
 
 SHOWN_MAX, REFUSED_MAX = 100, 20
-"""Most rows in the two lists."""
+"""Maximum number of rows in the two lists."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,19 +27,19 @@ from node.http.problems import Problem
 from node.http.routes.exchanges import get_exchange, list_exchanges
 from node.http.schemas.sharing import ExchangeSummary
 from node.replica.ports import StoreReader
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 SHOWN_MAX = 20
-"""Most exchanges of a case on one page."""
+"""Maximum number of exchanges of a case on one page."""
 
 SCAN_LEAVES_MAX = 20_000
-"""Most leaves scanned per page for the acknowledgements or voids that follow the receipts.
+"""Maximum number of leaves scanned per page for acknowledgements and voids.
 
-These usually follow within seconds.
+These usually follow their receipts within seconds.
 """
 
 SCAN_BYTES_MAX = 16 * 1024 * 1024
-"""Most attachment bytes scanned per page for acknowledgements and voids."""
+"""Maximum number of attachment bytes scanned per page for acknowledgements and voids."""
 
 OUTCOME_KINDS = ("exchange.acknowledgements", "exchange.voids")
 """Kinds of the records that complete an exchange."""
@@ -111,7 +111,7 @@ async def _look_up(
 
 
 def _build_timeline(
-    department: Department, summary: ExchangeSummary, timeline_count: int
+    department: DepartmentContext, summary: ExchangeSummary, timeline_count: int
 ) -> ExchangeTimeline:
     """Build an exchange's timeline from the ledger. Blocks.
 
@@ -128,17 +128,17 @@ def _build_timeline(
             return ExchangeTimeline(summary, title)
         receipt_ms = parse_leaf(read_leaf(reader.get, location.leaf_index)).header.created_ms
         certified_ms = _block_time_ms(reader, location.height)
-        parties = (department.signer.department, summary.dataset.partition("/")[0])
+        parties = (department.name, summary.dataset.partition("/")[0])
         exchange_id = bytes.fromhex(summary.exchange_id)
         is_search_complete = True
-        for leaf_index, data in _scan_outcome_records(
+        for leaf_index, attachment in _scan_outcome_records(
             reader, location.leaf_index, parties, timeline_count
         ):
-            item = None if data is None else _find_outcome(data, exchange_id)
-            is_search_complete = is_search_complete and data is not None
-            if item is not None:
+            outcome = None if attachment is None else _find_outcome(attachment, exchange_id)
+            is_search_complete = is_search_complete and attachment is not None
+            if outcome is not None:
                 end_ms = _block_time_ms(reader, height_of_leaf(reader, leaf_index))
-                void_reason = item.reason if isinstance(item, Void) else ""
+                void_reason = outcome.reason if isinstance(outcome, Void) else ""
                 return ExchangeTimeline(
                     summary, title, receipt_ms, certified_ms, end_ms, void_reason
                 )
@@ -152,36 +152,36 @@ def _scan_outcome_records(
 ) -> Iterator[tuple[int, bytes | None]]:
     """Yield the leaf index and attachment of each later record that may complete an exchange.
 
-    The attachment is None if this node does not have it. A final None means that a limit ended the
-    scan.
+    The attachment is None if this node does not have it. If a limit ends the scan early, one more
+    item with None is yielded.
 
     Args:
         parties: The departments that can complete the exchange.
     """
     remaining_bytes = SCAN_BYTES_MAX // timeline_count
-    first, last = leaf_index + 1, leaf_index + 1 + SCAN_LEAVES_MAX // timeline_count
-    for key, leaf in reader.scan(leaf_key(LeafIndex(first)), leaf_key(LeafIndex(last))):
+    start, end = leaf_index + 1, leaf_index + 1 + SCAN_LEAVES_MAX // timeline_count
+    for key, leaf in reader.scan(leaf_key(LeafIndex(start)), leaf_key(LeafIndex(end))):
         if not any(kind.encode() in leaf for kind in OUTCOME_KINDS):  # avoids parsing most leaves
             continue
         header = parse_leaf(leaf).header
         if header.kind in OUTCOME_KINDS and header.department in parties:
             index = LeafIndex(read_number(key[1:]))
-            data = reader.get(attached_key(index))
-            yield index, data
-            remaining_bytes -= len(data or b"")
+            attachment = reader.get(attached_key(index))
+            yield index, attachment
+            remaining_bytes -= len(attachment or b"")
             if remaining_bytes < 0:
                 break
     else:
-        if reader.get(leaf_key(LeafIndex(last))) is None:
+        if reader.get(leaf_key(LeafIndex(end))) is None:
             return
-    yield last, None
+    yield end, None
 
 
-def _find_outcome(attached: bytes, exchange_id: bytes) -> Acknowledgement | Void | None:
+def _find_outcome(attachment: bytes, exchange_id: bytes) -> Acknowledgement | Void | None:
     """Return an exchange's acknowledgement or void, if the attachment contains it."""
-    if exchange_id not in attached:  # avoids parsing most attachments
+    if exchange_id not in attachment:  # avoids parsing most attachments
         return None
-    for data in parse_items(attached):
+    for data in parse_items(attachment):
         if data[EXCHANGE_ID] == exchange_id:
             item = parse_item(data)
             if isinstance(item, Acknowledgement | Void):

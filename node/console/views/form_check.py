@@ -9,13 +9,13 @@ from contracts.consortium import get_member
 from ledger.store_keys import read_document
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.http.pagination import iter_offered_datasets, open_snapshot
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 FIELDS_MAX = 100
-"""Most form fields checked per request."""
+"""Maximum number of form fields checked per request."""
 
 MATCHES_MAX = 3
-"""Most matches shown per form field."""
+"""Maximum number of matches shown per form field."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,15 +83,15 @@ def _show_form_check(ctx: PageContext) -> PageResponse:
     )
 
 
-def _published_fields(department: Department) -> Iterator[DatasetField]:
+def _published_fields(department: DepartmentContext) -> Iterator[DatasetField]:
     """Yield every field of every dataset on offer. Blocks."""
     with open_snapshot(department) as view:
         for dataset in iter_offered_datasets(view):
-            owner = get_member(view, dataset.publisher)
+            member = get_member(view, dataset.publisher)
             description = parse_description(read_document(view.reader.get, dataset.document))
             for field in description.fields:
                 yield DatasetField(
-                    publisher=dataset.publisher if owner is None else owner.title,
+                    publisher=dataset.publisher if member is None else member.title,
                     dataset=f"{dataset.publisher}/{dataset.offer.name}",
                     title=dataset.title,
                     field=field.name,

@@ -35,6 +35,7 @@ def recent_history(view: StateView, grant: Grant, count: int) -> list[HistoryEnt
     list_key = hash_key(grant_events_list(grant.grant_id))
     entries = []
     for number in range(grant.events.count - 1, max(-1, grant.events.count - 1 - count), -1):
+        # A list item starts with the 32-byte id of its record.
         item = view.reader.get(store_keys.list_item_key(list_key, number=number))
         location = None if item is None else find_record(view.reader.get, item[:32])
         if item is None or location is None:

@@ -52,7 +52,7 @@ from node.http.problems import Problem
 from node.http.routes.grants import approve_grant
 from node.http.submit import WriteOptions, write
 from node.storage.leveldb import StateView
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 SYSTEM_ACTORS = (POLICY_ENGINE, GATEWAY)
 """Actor names that denote a node's automated components instead of users."""
@@ -61,7 +61,7 @@ COMMENT_MAX = 500
 """Maximum length of a reason, question or answer, in characters."""
 
 HISTORY_MAX = 20
-"""Most history entries shown."""
+"""Maximum number of history entries shown."""
 
 SAMPLED_EXCHANGES_MAX = 200
 """Number of an earlier grant's latest exchanges that are scanned for unused fields."""
@@ -71,7 +71,7 @@ EARLIER_GRANTS_MAX = 5
 
 
 FIELD_ROWS_MAX = 60
-"""Most dataset fields shown, except that granted and requested fields are always shown.
+"""Maximum number of dataset fields shown. Granted and requested fields are always shown.
 
 Each requested field needs its checkbox, because an approval excludes unchecked fields.
 """
@@ -124,8 +124,9 @@ def _has_changed(ctx: PageContext, grant_id: bytes) -> bool:
 async def _submit_decision(ctx: PageContext, grant_id: bytes) -> None:
     """Write a decision to the ledger, with optimistic concurrency control.
 
-    The form contains the version and the number of actions that the user saw. If there are more by
-    now, nothing is written and the page shows what changed. A revocation is written regardless.
+    The form contains the version and the number of actions that the user saw. If the grant has had
+    further actions since, nothing is written and the page shows what changed. A revocation is
+    written regardless.
 
     Raises:
         Problem: The form is invalid or outdated, or the write failed.
@@ -135,9 +136,9 @@ async def _submit_decision(ctx: PageContext, grant_id: bytes) -> None:
     if grant is None:
         raise Problem("not-found", f"there is no grant {grant_id.hex()}")
     options = WriteOptions(wait="certified", dry_run=False, key=form.get("idempotency_key") or None)
-    previous = options.key and ctx.department.signer.find_first_attempt(ctx.token.name, options.key)
+    is_retry = options.key and ctx.department.signer.find_first_attempt(ctx.token.name, options.key)
     decision = form.get("decision", "")
-    if not previous and decision != "revoke" and form.get("seen") != str(grant.events.count):
+    if not is_retry and decision != "revoke" and form.get("seen") != str(grant.events.count):
         raise Problem("edit-conflict", "")
     version_match = re.fullmatch("[0-9]{1,9}", form.get("version", ""))
     version = int(version_match[0]) if version_match else 1
@@ -157,6 +158,7 @@ async def _submit_decision(ctx: PageContext, grant_id: bytes) -> None:
         amendment = _build_renewal(ctx, grant)
 
         def build_body(previous: GrantAmend | None) -> GrantAmend:
+            """Reuse the first attempt's start time, so that a retry builds the same record."""
             if previous is None:
                 return amendment
             from_ms = previous.request.valid_from_ms
@@ -209,7 +211,7 @@ def _build_record(
 def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) -> PageResponse:
     """Render the grant's current state. `problem` is why a submitted decision failed."""
     department = ctx.department
-    own_department = department.signer.department
+    own_department = department.name
     now_ms = department.node.ledger_clock.now_ms()
     with open_snapshot(department) as view:
         grant = get_grant(view, grant_id)
@@ -326,24 +328,11 @@ def _field_rows(view: StateView, grant: Grant, active_grants: Sequence[Grant]) -
     return sorted(rows, key=lambda row: not (row.readable_now or row.readable_after))
 
 
-def _prior_usage(department: Department, view: StateView, grant: Grant) -> PriorUsage | None:
+def _prior_usage(department: DepartmentContext, view: StateView, grant: Grant) -> PriorUsage | None:
     """Return the usage of the consumer's latest used grant on the same dataset, if any."""
-    candidates = [grant] if grant.exchanges else []
-    list_key = hash_key(
-        consumer_grants_list(grant.consumer, grant.request.provider, grant.request.dataset)
-    )
-    prefix = store_keys.LIST_ITEM + list_key
-    for number, (_, grant_id) in enumerate(
-        view.reader.scan(prefix, prefix + b"\xff" * 8, reverse=True)
-    ):
-        if candidates or number == EARLIER_GRANTS_MAX + 1:
-            break
-        earlier = get_grant(view, grant_id)
-        if earlier is not None and earlier.exchanges:
-            candidates.append(earlier)
-    if not candidates:
+    used = grant if grant.exchanges else _latest_used_grant(view, grant)
+    if used is None:
         return None
-    used = candidates[0]
     requested, sample_size = _requested_fields(department, view, used)
     unused_fields = (
         tuple(name for name in used.request.fields if name not in requested) if sample_size else ()
@@ -351,8 +340,21 @@ def _prior_usage(department: Department, view: StateView, grant: Grant) -> Prior
     return PriorUsage(used, unused_fields, sample_size)
 
 
+def _latest_used_grant(view: StateView, grant: Grant) -> Grant | None:
+    list_key = hash_key(
+        consumer_grants_list(grant.consumer, grant.request.provider, grant.request.dataset)
+    )
+    prefix = store_keys.LIST_ITEM + list_key
+    newest_first = view.reader.scan(prefix, prefix + b"\xff" * 8, reverse=True)
+    for _, grant_id in islice(newest_first, EARLIER_GRANTS_MAX + 1):  # + 1 for this grant
+        earlier = get_grant(view, grant_id)
+        if earlier is not None and earlier.exchanges:
+            return earlier
+    return None
+
+
 def _requested_fields(
-    department: Department, view: StateView, grant: Grant
+    department: DepartmentContext, view: StateView, grant: Grant
 ) -> tuple[set[str], int]:
     """Return the fields requested in a grant's latest exchanges, and the number of exchanges.
 
@@ -361,8 +363,8 @@ def _requested_fields(
     requested: set[str] = set()
     sample_size = 0
     prefix = store_keys.LIST_ITEM + hash_key(receipts_list(grant.grant_id))
-    lines = view.reader.scan(prefix, prefix + b"\xff" * 8, reverse=True)
-    items = chain.from_iterable(_receipt_items(view, line) for _, line in lines)
+    newest_first = view.reader.scan(prefix, prefix + b"\xff" * 8, reverse=True)
+    items = chain.from_iterable(_receipt_items(view, list_entry) for _, list_entry in newest_first)
     for item in islice(items, SAMPLED_EXCHANGES_MAX):
         entry = department.vault.get(parse_item(item).exchange_id)
         if entry is not None and entry.grant_id == grant.grant_id:
@@ -371,11 +373,14 @@ def _requested_fields(
     return requested, sample_size
 
 
-def _receipt_items(view: StateView, line: bytes) -> Sequence[bytes]:
-    """Return the items of the record in a receipt list entry, if this node has its attachment."""
-    location = find_record(view.reader.get, line[:32])
-    attached = location and view.reader.get(store_keys.attached_key(location.leaf_index))
-    return parse_items(attached) if attached else ()
+def _receipt_items(view: StateView, list_entry: bytes) -> Sequence[bytes]:
+    """Return the items of the record that a receipt list entry refers to.
+
+    The result is empty if this node does not have the record's attachment.
+    """
+    location = find_record(view.reader.get, list_entry[:32])
+    attachment = location and view.reader.get(store_keys.attached_key(location.leaf_index))
+    return parse_items(attachment) if attachment else ()
 
 
 PAGES = (WebPage("/console/requests/{grant_id}", _handle_request, roles=("steward",)),)

@@ -13,7 +13,7 @@ from node.privacy.inquiries import REPLY_DEADLINE_MS, TOPIC
 from node.storage.leveldb import StateView
 
 SHOWN_MAX = 50
-"""Most rows in each list."""
+"""Maximum number of rows in each list."""
 
 EXPIRING_MS = 30 * DAY_MS
 """A grant is listed as expiring this long before its end."""
@@ -30,7 +30,7 @@ class InboxItem(NamedTuple):
 
 def _show_inbox(ctx: PageContext) -> PageResponse:
     """List what awaits this department, what it awaits from others, and what expires soon."""
-    own_department = ctx.department.signer.department
+    own_department = ctx.department.name
     now_ms = ctx.department.node.ledger_clock.now_ms()
     incoming: list[tuple[Grant, NextAction]] = []
     outgoing: list[tuple[Grant, NextAction]] = []
@@ -81,7 +81,8 @@ def _show_inbox(ctx: PageContext) -> PageResponse:
 
 def _by_deadline(item: tuple[Grant, NextAction]) -> tuple[int, bytes]:
     """Return the sort key. Questions have no deadline but block others, so they come first."""
-    return item[1].due_ms or 0, item[0].grant_id
+    grant, awaited = item
+    return awaited.due_ms or 0, grant.grant_id
 
 
 def _build_item(view: StateView, grant: Grant, awaited: NextAction) -> InboxItem:

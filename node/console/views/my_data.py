@@ -49,17 +49,22 @@ from node.privacy.inquiries import (
     InquiryThread,
     SubjectInquiry,
 )
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 HOME = "/my-data"
 SESSION_COOKIE = "concordat-my-data"
 
 MAX_AGE_S = 60
-"""Maximum age of the authentication at the issuer, so that most of the sign-in's validity remains.
+"""Maximum age of the authentication at the issuer.
+
+A sign-in expires a fixed time after the authentication, so an older one would leave little time.
 """
 
 CLIENTS_MAX = 100
-"""Most cached OpenID Connect clients. The ledger lists only a few issuers at a time."""
+"""Maximum number of cached OpenID Connect clients.
+
+The ledger lists only a few issuers at a time.
+"""
 
 SESSIONS_MAX = 5_000
 SESSIONS_BYTES_MAX = 256 * 1024 * 1024
@@ -183,7 +188,7 @@ def _cookie_header(ctx: PageContext, value: str, max_age_s: int) -> tuple[str, s
 # Sign-in
 
 
-def _registrations(department: Department) -> list[ClientRegistration]:
+def _registrations(department: DepartmentContext) -> list[ClientRegistration]:
     """Return this portal's registration at each issuer that the ledger lists for it."""
     config = department.node.config
     secret = config.console.my_data_secret_file
@@ -199,7 +204,7 @@ def _registrations(department: Department) -> list[ClientRegistration]:
         )
         for issuer in get_issuers(department.node.view())
         for portal in issuer.portals
-        if portal.department == department.signer.department and config.console.public_url
+        if portal.department == department.name and config.console.public_url
     ]
 
 
@@ -253,7 +258,7 @@ async def _oidc_callback(ctx: PageContext) -> PageResponse:
 
 
 async def _fetch_access_log(
-    department: Department, sessions: SubjectSessions, session: SubjectSession
+    department: DepartmentContext, sessions: SubjectSessions, session: SubjectSession
 ) -> None:
     """Fetch the access log and the replies to inquiries from the departments. Raises Problem."""
     clock = department.node.clock
@@ -350,7 +355,7 @@ def _render_access_log(ctx: PageContext, session: SubjectSession) -> PageRespons
             by_consumer.setdefault(row.access.consumer, []).append(row)
     indexes = [item.index for item in access_log.providers if item.index is not None]
     own_views = [item for item in access_log.entries if item.kind == "lookup"]
-    views_by_day: dict[str, int] = {}  # a view appears in every provider's log, so take the maximum
+    views_by_day: dict[str, int] = {}  # every provider logs a view, so take the maximum
     for item in own_views:
         day = ctx.translator.format_date(item.time_ms)
         views_by_day[day] = max(views_by_day.get(day, 0), item.count)
@@ -390,7 +395,9 @@ def _render_access_log(ctx: PageContext, session: SubjectSession) -> PageRespons
     )
 
 
-def _describe_fields(department: Department, accesses: Sequence[AccessLogEntry]) -> list[AccessRow]:
+def _describe_fields(
+    department: DepartmentContext, accesses: Sequence[AccessLogEntry]
+) -> list[AccessRow]:
     """Replace field names with their descriptions from the dataset. Blocks.
 
     The consumer already knew the subject's identifier, so it is listed only if nothing else was
@@ -406,9 +413,11 @@ def _describe_fields(department: Department, accesses: Sequence[AccessLogEntry])
     for number, access in enumerate(accesses):
         description, requested = descriptions[access.provider, access.dataset], access.fields or []
         meanings = {entry.name: entry.meaning or entry.name for entry in description.fields}
-        others = [name for name in requested if name != description.subject_field]
+        non_identifying = [name for name in requested if name != description.subject_field]
         rows.append(
-            AccessRow(number, access, [meanings.get(name, name) for name in others or requested])
+            AccessRow(
+                number, access, [meanings.get(name, name) for name in non_identifying or requested]
+            )
         )
     return rows
 
@@ -522,13 +531,13 @@ async def _submit_inquiry(
         ) from None
     body = InquiryOpen(access.consumer, TOPIC, None, 0, reference)
     options = WriteOptions(wait="certified", dry_run=False, key=idempotency_key or None)
-    portal = _portal_token(department.node.clock.now_ms())
-    await write(department, portal, options, kind="inquiry.open", body=body)
+    portal_token = _portal_token(department.node.clock.now_ms())
+    await write(department, portal_token, options, kind="inquiry.open", body=body)
     await _fetch_replies(department, session, [access.consumer])
 
 
 async def _fetch_replies(
-    department: Department, session: SubjectSession, recipients: Sequence[str]
+    department: DepartmentContext, session: SubjectSession, recipients: Sequence[str]
 ) -> None:
     """Fetch the data subject's inquiries and their replies from some departments."""
     replies = await asyncio.gather(
@@ -540,14 +549,14 @@ async def _fetch_replies(
     session.inquiries.update(zip(recipients, replies, strict=True))
 
 
-def _inquiry_recipients(department: Department, inquiries: InquiryCache) -> list[str]:
+def _inquiry_recipients(department: DepartmentContext, inquiries: InquiryCache) -> list[str]:
     """Return all departments that have received any inquiry through this portal. Blocks.
 
     Querying only those in the subject's access log would reveal to a department that the subject is
     among rows that it received without identifiers.
     """
     with open_snapshot(department) as view:
-        return inquiries.recipients(view, department.signer.department)
+        return inquiries.recipients(view, department.name)
 
 
 PAGES = (

@@ -33,10 +33,10 @@ from node.privacy.inquiries import REPLY_DEADLINE_MS, TEXT_LENGTH_MAX, TOPIC, St
 from node.storage.leveldb import StateView
 
 SHOWN_MAX = 50
-"""Most rows in each list of inquiries."""
+"""Maximum number of rows in each list of inquiries."""
 
 GROUPS_MAX, OTHERS_MAX = 20, 10
-"""Most departments with alerts on the page, and most secondary alerts for each."""
+"""Maximum number of departments with alerts on the page, and of secondary alerts for each."""
 
 LATE_MS = 7 * DAY_MS
 """An inquiry without a reply is highlighted as late after this time."""
@@ -110,13 +110,13 @@ def _write_options(key: str | None) -> WriteOptions:
 def _render_oversight(ctx: PageContext, problem: Problem | None) -> PageResponse:
     with open_snapshot(ctx.department) as view:
         inquiries = ctx.inquiries.between_departments(view)
-        own_department = ctx.department.signer.department
-        days = get_working_days(view)
+        own_department = ctx.department.name
+        working_days = get_working_days(view)
         groups = group_alerts(
             filter_open_alerts(
                 find_alerts(ctx.department, view), inquiries, own_department=own_department
             ),
-            days,
+            working_days,
         )
         unanswered = [item for item in inquiries if item.reply is None]
         answered = [item for item in inquiries if item.reply is not None]
@@ -124,7 +124,8 @@ def _render_oversight(ctx: PageContext, problem: Problem | None) -> PageResponse
             "oversight.html",
             status=200 if problem is None else 409,
             groups=[
-                _build_group_row(ctx, view, item, days.offset_ms) for item in _select_groups(groups)
+                _build_group_row(ctx, view, item, working_days.offset_ms)
+                for item in _select_groups(groups)
             ],
             unanswered=[_build_inquiry_row(view, item) for item in _select_inquiries(unanswered)],
             answered=[_build_inquiry_row(view, item) for item in _select_inquiries(answered)],
@@ -174,14 +175,14 @@ def _build_group_row(
 
 
 def _build_alert_row(ctx: PageContext, view: StateView, alert: Alert, offset_ms: int) -> AlertRow:
-    line = alert.grant
-    if ctx.token.role == "steward" and line.grant_id:
-        url = f"/console/requests/{line.grant_id}"
-    elif line.provider == ctx.department.signer.department and line.grant_id:
+    grant = alert.grant
+    if ctx.token.role == "steward" and grant.grant_id:
+        url = f"/console/requests/{grant.grant_id}"
+    elif grant.provider == ctx.department.name and grant.grant_id:
         url = "/console/access-log?days=7"
     else:
         url = f"/console/city?day={iso_day(alert.since_ms + offset_ms)}"
-    title = dataset_title(view, line.dataset) if line.dataset else ""
+    title = dataset_title(view, grant.dataset) if grant.dataset else ""
     return AlertRow(alert, title, url)
 
 
@@ -231,7 +232,7 @@ def _find_subject_inquiry(ctx: PageContext, inquiry_id: str) -> InquiryState | N
     """Return an inquiry if it is from a data subject to this department, or else None."""
     with open_snapshot(ctx.department) as view:
         inquiry = get_inquiry(view, bytes.fromhex(inquiry_id))
-    is_to_us = inquiry is not None and inquiry.body.department == ctx.department.signer.department
+    is_to_us = inquiry is not None and inquiry.body.department == ctx.department.name
     return inquiry if is_to_us and inquiry is not None and inquiry.body.topic == TOPIC else None
 
 

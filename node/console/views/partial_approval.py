@@ -216,15 +216,17 @@ def _parse_hours(
     if not any(texts):
         return None
     matches = [re.fullmatch("([01][0-9]|2[0-3]):([0-5][0-9])(?::00)?", text) for text in texts]
-    begin, end = (int(match[1]) * 60 + int(match[2]) if match else -1 for match in matches)
-    if min(begin, end) < 0 or begin == end:
+    from_minute, until_minute = (
+        int(match[1]) * 60 + int(match[2]) if match else -1 for match in matches
+    )
+    if min(from_minute, until_minute) < 0 or from_minute == until_minute:
         field_errors["hours"] = translator(
             N_("Enter two different times, such as 08:00 and 17:30.")
         )
         return None
     requested_hours, allowed_hours = requested.limits.hours, allowed.limits.hours
     offset = translator.utc_offset() if allowed_hours is None else allowed_hours.utc_offset
-    hours = Hours(begin, end or MINUTES_PER_DAY, offset)
+    hours = Hours(from_minute, until_minute or MINUTES_PER_DAY, offset)
     if requested_hours is not None and requested_hours.intersect(hours) != hours:
         field_errors["hours"] = translator(
             N_("Enter hours within those requested: %(most)s."),

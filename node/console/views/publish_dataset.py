@@ -47,15 +47,16 @@ async def _handle_publish(ctx: PageContext) -> PageResponse:
         except Problem as error:
             problem = error
         else:
-            own_department = ctx.department.signer.department
             if not warnings:
-                return ctx.redirect(f"/console/catalogue/{own_department}/{name}")
+                return ctx.redirect(f"/console/catalogue/{ctx.department.name}/{name}")
     draft = await _load_draft(ctx, name)
-    form = ctx.form
+    submitted_form = ctx.form
     if ctx.submitted and (problem is None or problem.kind == "edit-conflict"):
         ctx.form = FormData()  # make the form show the published values
     context = _build_context(ctx, name, draft) | {"idempotency_key": ctx.idempotency_key(problem)}
-    context["unsent"] = _unsent_text(form, context) if problem is not None and not ctx.form else ""
+    context["unsent"] = (
+        _unsent_text(submitted_form, context) if problem is not None and not ctx.form else ""
+    )
     status = 200 if problem is None else 422
     return ctx.render(
         "publish_dataset.html", status=status, problem=problem, warnings=warnings, **context
@@ -67,12 +68,13 @@ async def _load_draft(ctx: PageContext, name: str) -> DatasetDraft:
     try:
         return await draft_dataset(ctx.department, ctx.token, name)
     except Problem:
-        types = [item for item in ctx.form.multi_items() if item[0].startswith("type.")]
-        if not types:
-            raise
         fields = [
-            {"name": key.removeprefix("type."), "type": field_type} for key, field_type in types
+            {"name": key.removeprefix("type."), "type": field_type}
+            for key, field_type in ctx.form.multi_items()
+            if key.startswith("type.")
         ]
+        if not fields:
+            raise
         return DatasetDraft(offer={"fields": fields}, columns={}, skipped_columns=[])
 
 
@@ -101,7 +103,7 @@ async def _submit_dataset(ctx: PageContext, name: str) -> list[str]:
         Problem: The form is invalid or outdated, or the write failed.
     """
     department, token = ctx.department, ctx.token
-    dataset = get_dataset(department.node.view(), department.signer.department, name)
+    dataset = get_dataset(department.node.view(), department.name, name)
     version, key = (str(ctx.form.get(field, "")) for field in ("version", "idempotency_key"))
     is_retry = key and department.signer.find_first_attempt(token.name, key) is not None
     if not is_retry and version != str(dataset.version if dataset else 0):
@@ -174,7 +176,7 @@ def _immutable_terms(dataset: Dataset | None) -> dict[str, Any]:
 
 def _build_context(ctx: PageContext, name: str, draft: DatasetDraft) -> dict[str, Any]:
     """Return the template context. Input overrides published values, which override the draft."""
-    view, own_department = ctx.department.node.view(), ctx.department.signer.department
+    view, own_department = ctx.department.node.view(), ctx.department.name
     dataset = get_dataset(view, own_department, name)
     initial: dict[str, Any] = dict(draft.offer) | {"approvers": (), "authoritative": False}
     published: dict[str, Any] = {}
@@ -205,7 +207,9 @@ def _build_context(ctx: PageContext, name: str, draft: DatasetDraft) -> dict[str
         }
     approvers = dataset.offer.co_approvers if dataset else ()
     members = {item: get_member(view, item) for item in approvers}
-    remaining = {item for item, entry in members.items() if entry and entry.status != "retired"}
+    current_approvers = {
+        item for item, entry in members.items() if entry and entry.status != "retired"
+    }
     types = {field["name"]: field["type"] for field in draft.offer["fields"]}
     # Published fields are listed even if the source is unavailable.
     types |= {field.name: field.type for field in published.values()}
@@ -227,7 +231,9 @@ def _build_context(ctx: PageContext, name: str, draft: DatasetDraft) -> dict[str
         "classifications": CLASSIFICATIONS,
         "decide_days": {item: get_setting(view, f"decide-days-{item}") for item in SHARING_CLASSES},
         "accept_days": {item: get_setting(view, f"accept-days-{item}") for item in SHARING_CLASSES},
-        "other_departments": sorted({*get_active_departments(view), *remaining} - {own_department}),
+        "other_departments": sorted(
+            {*get_active_departments(view), *current_approvers} - {own_department}
+        ),
     }
 
 

@@ -13,11 +13,10 @@ LANDING_PAGES = {
 
 
 def _redirect_to_landing_page(ctx: PageContext) -> PageResponse:
-    """Redirect to the role's landing page."""
     if ctx.token.role in LANDING_PAGES:
         return ctx.redirect(LANDING_PAGES[ctx.token.role])
-    for page in ctx.menu:
-        return ctx.redirect(page.path)
+    if ctx.menu:
+        return ctx.redirect(ctx.menu[0].path)
     raise Problem("not-found", LocalizedText("no page is available for your role"))
 
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from audit.reports.usage_stats import ServiceUsage, Usage, UsageAt
+from audit.reports.usage_stats import ServiceUsage, Usage, UsageBucket
 from contracts.calendars import DAY_MS, get_working_days
 from contracts.consortium import parse_member
 from ledger import store_keys
@@ -22,7 +22,7 @@ PERIODS = {7: N_("7 days"), 30: N_("30 days"), 365: N_("12 months")}
 """Labels of the selectable periods, by length in days. Each ends today."""
 
 SERVICES_MAX, DEPARTMENTS_MAX = 100, 200
-"""Most rows in the two tables."""
+"""Maximum number of rows in the two tables."""
 
 _DEPARTMENTS = store_keys.STATE_VALUE + b"department/"
 
@@ -96,7 +96,7 @@ def usage_by_service(usages: Iterable[ServiceUsage]) -> list[ServiceRow]:
     return rows
 
 
-def sum_usage(usages: Iterable[ServiceUsage | UsageAt]) -> Usage:
+def sum_usage(usages: Iterable[ServiceUsage | UsageBucket]) -> Usage:
     """Sum the usage of several grants or time intervals."""
     total = Usage()
     for usage in usages:

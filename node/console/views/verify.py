@@ -21,7 +21,7 @@ from node.http.pagination import open_snapshot
 from node.http.problems import Problem
 from node.http.routes.tlog import require_certificate
 from node.runtime.prover import create_prover
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 STATIC_DIR = Path(__file__).parent.parent / "static"
 
@@ -178,15 +178,19 @@ def _csp_hash(text: str) -> str:
     return f"sha256-{base64.b64encode(sha256(text.encode()).digest()).decode()}"
 
 
-def _vocabulary_terms(department: Department) -> list[str]:
+def _vocabulary_terms(department: DepartmentContext) -> list[str]:
     """Return the current purposes and legal bases."""
     with open_snapshot(department) as view:
         vocabulary = get_current_terms(view)
     return [*vocabulary.purposes, *vocabulary.legal_bases]
 
 
-def _department_titles(department: Department) -> dict[str, str]:
-    """Return department titles by name, and by node label for nodes admitted after genesis."""
+def _department_titles(department: DepartmentContext) -> dict[str, str]:
+    """Return department titles by name.
+
+    `verify.js` labels a node whose department it does not know as "node <id>…", so the nodes
+    admitted after genesis are also listed under that label.
+    """
     founding = department.node.genesis.genesis.departments
     titles = {item.department: item.title for item in founding}
     founding_nodes = {item.node_id for entry in founding for item in entry.nodes}
@@ -204,7 +208,7 @@ def _department_titles(department: Department) -> dict[str, str]:
     return titles
 
 
-def _build_voter_chain(department: Department) -> bytes:
+def _build_voter_chain(department: DepartmentContext) -> bytes:
     """Build the voter chain up to the latest certificate. Raises Problem."""
     certificate = require_certificate(department)
     try:

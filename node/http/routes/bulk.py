@@ -9,6 +9,7 @@ the commitments with its own blindings.
 import asyncio
 import re
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from functools import partial
 from itertools import chain, pairwise
 from operator import attrgetter
 from struct import Struct
@@ -35,11 +36,11 @@ from node.exchange.bulk import (
 )
 from node.exchange.response_builder import NO_SUBJECTS
 from node.http.authorization import App, DepartmentDep
-from node.http.media import BYTES_TYPE, consumes
+from node.http.openapi_bodies import BYTES_TYPE, consumes
 from node.http.problems import Problem
 from node.http.routes.exchanges import check_scope
 from node.http.routing import StrictRoute
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 router = APIRouter(prefix="/bulk", tags=["exchanges"], route_class=StrictRoute)
 
@@ -125,11 +126,7 @@ async def import_receipts(department: DepartmentDep, token: App, request: Reques
     If the stream is interrupted, send it again: immediately to this node, or after two minutes to
     another node of the department.
     """
-    decode = _decoder(request, ReceiptEntry)
-
-    def parse(position: int, frames: Sequence[bytes]) -> list[StreamEntry | RefusedStreamEntry]:
-        return _parse_frames(position, frames, decode, _build_receipts)
-
+    parse = partial(_parse_frames, decode=_decoder(request, ReceiptEntry), build=_build_receipts)
     return await _ingest(department, department.bulk_receipts, request, parse, token)
 
 
@@ -138,21 +135,17 @@ async def import_acknowledgements(
     department: DepartmentDep, token: App, request: Request
 ) -> BulkResult:
     """Record this consumer's acknowledgements of exchanges that have a receipt on the ledger."""
-    decode = _decoder(request, BulkEntry)
-
-    def build(
-        position: int, entries: Sequence[BulkEntry]
-    ) -> list[StreamEntry | RefusedStreamEntry]:
-        return _build_acknowledgements(department, position, entries)
-
-    def parse(position: int, frames: Sequence[bytes]) -> list[StreamEntry | RefusedStreamEntry]:
-        return _parse_frames(position, frames, decode, build)
-
+    build = partial(_build_acknowledgements, department)
+    parse = partial(_parse_frames, decode=_decoder(request, BulkEntry), build=build)
     return await _ingest(department, department.bulk_acknowledgements, request, parse, token)
 
 
 async def _ingest(
-    department: Department, bulk: BulkImporter, request: Request, parse: _Parse, token: Token
+    department: DepartmentContext,
+    importer: BulkImporter,
+    request: Request,
+    parse: _Parse,
+    token: Token,
 ) -> BulkResult:
     split = _split_lines if _media_type(request) == NDJSON else _split_msgpack
 
@@ -168,7 +161,7 @@ async def _ingest(
                 parsed = await asyncio.to_thread(parse, position, batch)
                 yield _enforce_scope(department, token, parsed)
                 position += len(batch)
-                codes = [each.code for each in parsed if type(each) is RefusedStreamEntry]
+                codes = [entry.code for entry in parsed if type(entry) is RefusedStreamEntry]
                 malformed += codes.count("malformed-entry")
                 if malformed > MALFORMED_MAX:
                     yield [RefusedStreamEntry(position, "malformed-entry", _TOO_MANY)]
@@ -179,7 +172,7 @@ async def _ingest(
 
     batches = entries()
     first_batch = await anext(batches, None)  # an idle stream must not lock out others
-    if bulk.is_busy(token.name):
+    if importer.is_busy(token.name):
         raise Problem(
             "busy", "this application already has a stream in progress", retry_after_ms=5_000
         )
@@ -191,7 +184,7 @@ async def _ingest(
             yield batch
 
     try:
-        outcome: ImportResult = await bulk.import_stream(all_batches(), actor=token.name)
+        outcome: ImportResult = await importer.import_stream(all_batches(), actor=token.name)
     except ImportInterrupted as error:
         raise Problem("unknown-outcome", str(error), retry_after_ms=1_000) from None
     return BulkResult(
@@ -200,8 +193,8 @@ async def _ingest(
         duplicates=outcome.known,
         refused=outcome.refused,
         refusals=[
-            RefusedEntry(position=each.position, code=each.code, detail=each.detail)
-            for each in outcome.listed_refusals
+            RefusedEntry(position=entry.position, code=entry.code, detail=entry.detail)
+            for entry in outcome.listed_refusals
         ],
     )
 
@@ -210,7 +203,7 @@ async def _ingest(
 
 
 def _enforce_scope(
-    department: Department, token: Token, entries: list[StreamEntry | RefusedStreamEntry]
+    department: DepartmentContext, token: Token, entries: list[StreamEntry | RefusedStreamEntry]
 ) -> list[StreamEntry | RefusedStreamEntry]:
     """Replace entries whose grant is outside the token's scope with refusals, preserving order."""
     if not token.datasets:
@@ -289,11 +282,11 @@ def _parse_frames(
     except (ValueError, RecursionError) as error:
         if len(frames) == 1:
             return [RefusedStreamEntry(position, "malformed-entry", str(error)[:300])]
-    singly = [
+    per_frame = [
         _parse_frames(position + offset, [frame], decode, build)
         for offset, frame in enumerate(frames)
     ]
-    return [entry for entries in singly for entry in entries]
+    return [entry for entries in per_frame for entry in entries]
 
 
 _COMMON_FIELDS = ("exchange_id", "grant_id", "request", "response")
@@ -321,28 +314,31 @@ def _build_receipts(
 
 
 def _build_acknowledgements(
-    department: Department, position: int, entries: Sequence[BulkEntry]
+    department: DepartmentContext, position: int, entries: Sequence[BulkEntry]
 ) -> list[StreamEntry | RefusedStreamEntry]:
     """Build acknowledgements. Blocks.
 
     The node only indexes receipts for grants whose consumer is its own department.
     """
-    view, consumer = department.node.view(), department.signer.department
+    view, consumer = department.node.view(), department.name
     digests = list(_digests(entries, *_COMMON_FIELDS))
-    grants = {grant_id: get_grant(view, grant_id) for grant_id in {each[1] for each in digests}}
+    grant_ids = {grant_id for _, grant_id, _, _ in digests}
+    grants = {grant_id: get_grant(view, grant_id) for grant_id in grant_ids}
     results: list[StreamEntry | RefusedStreamEntry] = []
     for exchange_id, grant_id, request, response in digests:
-        number, grant_state = position + len(results), grants[grant_id]
+        entry_position, grant_state = position + len(results), grants[grant_id]
         if grant_state is not None and grant_state.consumer != consumer:
             detail = f"the consumer of this grant is {grant_state.consumer}"
-            results.append(RefusedStreamEntry(number, "not-the-consumer", detail))
+            results.append(RefusedStreamEntry(entry_position, "not-the-consumer", detail))
             continue
         receipt_record = department.bulk_acknowledgements.find_receipt_record(grant_id, exchange_id)
         if receipt_record is None:
-            results.append(RefusedStreamEntry(number, "no-receipt", "the exchange has no receipt"))
+            results.append(
+                RefusedStreamEntry(entry_position, "no-receipt", "the exchange has no receipt")
+            )
         else:
             item = Acknowledgement(exchange_id, receipt_record, request, response)
-            results.append(StreamEntry(number, grant_id, item, encode(item)))
+            results.append(StreamEntry(entry_position, grant_id, item, encode(item)))
     return results
 
 

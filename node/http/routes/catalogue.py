@@ -36,9 +36,9 @@ from node.http.schemas.sharing import (
 )
 from node.http.serializers import dataset_view, to_jsonable
 from node.http.submit import Options, WriteOptions, write
-from node.sources.base import SourceMisbehaved, SourceUnavailable
+from node.sources.base import SourceDataError, SourceUnavailable
 from node.sources.schema_inference import infer_draft
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 router = APIRouter(tags=["catalogue"], route_class=StrictRoute)
 
@@ -89,7 +89,7 @@ async def publish_vocabulary(
 
 
 async def _publish_document(
-    department: Department,
+    department: DepartmentContext,
     token: Token,
     options: WriteOptions,
     kind: DocumentKind,
@@ -174,7 +174,7 @@ async def draft_dataset(department: DepartmentDep, _: Steward, name: NamePath) -
     columns = next(table.get("columns", {}) for table in tables if table["dataset"] == name)
     try:
         draft = await sources.run_in_thread(infer_draft, source, name, columns)
-    except (SourceUnavailable, SourceMisbehaved) as error:
+    except (SourceUnavailable, SourceDataError) as error:
         raise Problem("source-failed", str(error)) from None
     return DatasetDraft(offer=draft.offer, columns=draft.columns, skipped_columns=draft.left_out)
 
@@ -222,7 +222,7 @@ async def withdraw_dataset(
     return await write(department, token, options, kind="dataset.withdraw", body=body)
 
 
-async def _source_warnings(department: Department, offer: DatasetBody) -> list[str]:
+async def _source_warnings(department: DepartmentContext, offer: DatasetBody) -> list[str]:
     """Sample the source, and return a warning for each field that it cannot supply as described.
 
     Returns nothing if this node has no source for the dataset, or if the source is down (an alarm
@@ -241,7 +241,11 @@ async def _source_warnings(department: Department, offer: DatasetBody) -> list[s
 
 
 async def _write_dataset(
-    department: Department, token: Token, options: WriteOptions, kind: str, offer: DatasetBody
+    department: DepartmentContext,
+    token: Token,
+    options: WriteOptions,
+    kind: str,
+    offer: DatasetBody,
 ) -> PublishResult | PublishDryRunResult:
     description = catalogue.Description(
         title=offer.title,

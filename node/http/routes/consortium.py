@@ -62,29 +62,29 @@ def get_consortium(department: DepartmentDep, _: Reader) -> models.Consortium:
                 title=parsed.title,
                 status=parsed.status,
                 nodes=[_node_view(view, node_id, role(node_id)) for node_id in parsed.nodes],
-                record_keys=[each.hex() for each in parsed.record_keys],
+                record_keys=[record_key.hex() for record_key in parsed.record_keys],
                 recovery_key=_hex(parsed.recovery_key),
                 host=_host_view(parsed.host),
             )
 
         departments = [
             member(key, value)
-            for key, value in view.reader.scan(_DEPARTMENTS, _DEPARTMENTS[:-1] + b"0")
+            for key, value in view.reader.scan(_DEPARTMENTS, store_keys.prefix_end(_DEPARTMENTS))
         ]
         return models.Consortium(
             ledger_id=local_node.ledger_id.hex(),
             title=local_node.genesis.genesis.title,
             fingerprint=local_node.genesis.fingerprint,
             departments=departments,
-            voters=[each.hex() for each in voters.voters],
-            incoming=[each.hex() for each in voters.incoming],
-            target_voters=[each.hex() for each in target],
+            voters=[node_id.hex() for node_id in voters.voters],
+            incoming=[node_id.hex() for node_id in voters.incoming],
+            target_voters=[node_id.hex() for node_id in target],
             settings={
                 name: get_setting(view, name)
                 for name in settings_for_rules(get_setting(view, "rules"))
             },
             next_rules=_next_rules(view),
-            issuers=[models.IssuerJson(**issuer_to_json(each)) for each in get_issuers(view)],
+            issuers=[models.IssuerJson(**issuer_to_json(issuer)) for issuer in get_issuers(view)],
         )
 
 
@@ -235,11 +235,11 @@ def _host_view(host: Host | None) -> models.HostView | None:
 
 
 def _next_rules(view: StateView) -> models.NextRulesView | None:
-    decided = get_next_rules(view)
-    if decided is None:
+    upgrade = get_next_rules(view)
+    if upgrade is None:
         return None
-    earliest_ms = decided.decided_ms + get_setting(view, "rules-notice-ms")
-    return models.NextRulesView(number=decided.number, earliest_ms=earliest_ms)
+    earliest_ms = upgrade.decided_ms + get_setting(view, "rules-notice-ms")
+    return models.NextRulesView(number=upgrade.number, earliest_ms=earliest_ms)
 
 
 def proposal_view(
@@ -248,7 +248,7 @@ def proposal_view(
     """Convert a proposal to its response schema, with its status at `time_ms`."""
     votes = tally(view, value)
     expired = value.status == "open" and time_ms >= value.expires_ms
-    in_force = get_active_departments(view)
+    active_departments = get_active_departments(view)
     return models.ProposalView(
         proposal_id=value.proposal_id.hex(),
         proposer=value.proposer,
@@ -262,7 +262,7 @@ def proposal_view(
             models.BallotView(
                 department=ballot.department,
                 approves=ballot.approves,
-                counts=ballot.department in in_force,
+                counts=ballot.department in active_departments,
             )
             for ballot in value.ballots
         ],
@@ -294,10 +294,10 @@ def _field_to_json(value: Any) -> Any:
             "title": applicant.title,
             "fingerprint": file.fingerprint,
             "nodes": [
-                {"node_id": each.node_id.hex(), "rpc_address": each.rpc_address}
-                for each in applicant.nodes
+                {"node_id": node.node_id.hex(), "rpc_address": node.rpc_address}
+                for node in applicant.nodes
             ],
-            "record_keys": [each.key.hex() for each in applicant.record_keys],
+            "record_keys": [record_key.key.hex() for record_key in applicant.record_keys],
             "recovery_key": _hex(applicant.recovery_key),
         }
     if isinstance(value, Issuer):
@@ -305,5 +305,5 @@ def _field_to_json(value: Any) -> Any:
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, tuple):
-        return [_field_to_json(each) for each in value]
+        return [_field_to_json(item) for item in value]
     return msgspec.to_builtins(value)

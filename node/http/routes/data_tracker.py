@@ -87,15 +87,17 @@ async def find_usage(
         totalUsages=len(access_log.entries),
         usages=[
             DataTrackerUsage(
-                logtime=datetime.fromtimestamp(each.time_ms / 1_000, UTC),
-                action=each.description or each.purpose,
-                receiverCode=each.consumer,
-                receiverName=each.consumer_title,
-                receiverSystem=each.consumer_title,
+                logtime=datetime.fromtimestamp(entry.time_ms / 1_000, UTC),
+                action=entry.description or entry.purpose,
+                receiverCode=entry.consumer,
+                receiverName=entry.consumer_title,
+                receiverSystem=entry.consumer_title,
             )
-            for each in islice(access_log.entries, offset, offset + limit)
+            for entry in islice(access_log.entries, offset, offset + limit)
         ],
-        missing=[each.department for each in access_log.providers if each.missing is not None],
+        missing=[
+            provider.department for provider in access_log.providers if provider.missing is not None
+        ],
     )
 
 

@@ -18,10 +18,10 @@ from contracts.consortium import get_member
 from ledger.blocks import parse_block_header
 from ledger.store_keys import find_header, read_document, read_leaf
 from node.http.authorization import DepartmentDep
-from node.http.media import produces
+from node.http.openapi_bodies import produces
 from node.http.pagination import iter_offered_datasets, open_snapshot
 from node.http.problems import Problem
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 router = APIRouter(tags=["catalogue"])
 
@@ -49,7 +49,9 @@ class DcatCache:
         self._entries: dict[tuple[str, bool], tuple[float, bytes]] = {}
         self._lock = asyncio.Lock()
 
-    async def get(self, department: Department, rdf_format: str, *, include_private: bool) -> bytes:
+    async def get(
+        self, department: DepartmentContext, rdf_format: str, *, include_private: bool
+    ) -> bytes:
         """Return the catalogue, at most `CACHE_TTL_S` old, with `BASE_PLACEHOLDER` as its base URL.
 
         All clients share the returned bytes.
@@ -109,7 +111,7 @@ async def get_dcat_catalogue(
     )
 
 
-def _serialize(department: Department, rdf_format: str, include_private: bool) -> bytes:
+def _serialize(department: DepartmentContext, rdf_format: str, include_private: bool) -> bytes:
     """Build and serialize the catalogue. Blocks."""
     from node.http.dcat import CatalogueEntry, build_graph
 

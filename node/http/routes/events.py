@@ -24,14 +24,14 @@ from ledger.records import RecordLeaf, parse_leaf
 from ledger.types import LeafIndex
 from node.credentials.tokens import Token
 from node.http.authorization import DepartmentDep, Reader
-from node.http.media import UNBUFFERED, produces
+from node.http.openapi_bodies import UNBUFFERED, produces
 from node.http.parameters import KindQuery
 from node.http.problems import Problem, blocks_missing
 from node.http.routing import StrictRoute
 from node.http.serializers import record_view
 from node.replica.ports import StoreReader
 from node.runtime.node import Node
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 router = APIRouter(tags=["events"], route_class=StrictRoute)
 
@@ -68,7 +68,7 @@ class EventBatch:
 class EventFeed:
     """Reads the certified ledger for all of a node's event streams."""
 
-    def __init__(self, department: Department) -> None:
+    def __init__(self, department: DepartmentContext) -> None:
         self._department = department
         self._limiter = anyio.CapacityLimiter(1)
         self._cache: LRUCache[tuple[Position, str | None], asyncio.Task[EventBatch]] = LRUCache(
@@ -127,7 +127,11 @@ async def stream_events(
 
 
 async def _stream(
-    department: Department, token: Token, feed: EventFeed, position: Position, kind: str | None
+    department: DepartmentContext,
+    token: Token,
+    feed: EventFeed,
+    position: Position,
+    kind: str | None,
 ) -> AsyncIterator[str]:
     """Yield events and heartbeats until the token becomes invalid or the node shuts down."""
     node = department.node
@@ -159,13 +163,13 @@ async def _wait_for_block(node: Node, height: int) -> bool:
 
 
 def read_batch(
-    reader: StoreReader, position: Position, certified: int, kind: str | None
+    reader: StoreReader, position: Position, certified_height: int, kind: str | None
 ) -> EventBatch:
     """Read the next batch of certified records, optionally filtered by kind. Blocks."""
     height, offset = position.height, position.index
     first = _end_of_block(reader, height - 1)
     start = store_keys.leaf_key(LeafIndex(min(first + offset, _end_of_block(reader, height) - 1)))
-    stop = store_keys.leaf_key(LeafIndex(_end_of_block(reader, certified)))
+    stop = store_keys.leaf_key(LeafIndex(_end_of_block(reader, certified_height)))
     encoded: list[str] = []
     size = 0
     for scanned, (key, leaf) in enumerate(reader.scan(start, stop)):
@@ -181,7 +185,7 @@ def read_batch(
             data = json.dumps(view.model_dump(), ensure_ascii=False)
             encoded.append(f"id: {height}/{offset - 1}\nevent: record\ndata: {data}\n\n")
             size += len(data)
-    return EventBatch("".join(encoded), Position(certified + 1, 0))
+    return EventBatch("".join(encoded), Position(certified_height + 1, 0))
 
 
 def _end_of_block(reader: StoreReader, height: int) -> int:

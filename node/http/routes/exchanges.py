@@ -2,10 +2,11 @@
 
 import asyncio
 import json
+from functools import partial
 from typing import Annotated
 
+from anyio.to_thread import run_sync
 from fastapi import APIRouter, Header, Path, Query
-from starlette.concurrency import run_in_threadpool
 
 from contracts.catalogue import QueryRefused, get_dataset
 from contracts.exchanges import ExchangeRequest, check_exchange_request
@@ -19,7 +20,7 @@ from node.exchange.error_codes import FAILURES
 from node.exchange.errors import ExchangeRefused
 from node.exchange.idempotency import IdempotencyConflict
 from node.exchange.response_builder import check_subjects_named, parse_request_query
-from node.exchange.spool import Discarded
+from node.exchange.spool import ResultDiscarded
 from node.exchange.vault import ConsumerEntry, StoredFailure
 from node.http.authorization import App, AppOrAuditor, Auditor, DepartmentDep, resolve_id
 from node.http.pagination import PAGE_ROWS_MAX, LimitQuery, open_snapshot
@@ -36,7 +37,7 @@ from node.http.schemas.sharing import (
 )
 from node.http.submit import DryRunQuery, ReasonQuery, log_data_access
 from node.storage.leveldb import StateView
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 router = APIRouter(prefix="/exchanges", tags=["exchanges"], route_class=StrictRoute)
 
@@ -118,7 +119,7 @@ async def create_exchange(
     return page
 
 
-def _check_token(department: Department, token: Token, received: DataResponse) -> None:
+def _check_token(department: DepartmentContext, token: Token, received: DataResponse) -> None:
     """Discard the rows and raise Problem if the token became invalid during the request."""
     if not department.tokens.is_still_valid(token, department.node.clock.now_ms()):
         department.consumer.drop(received.exchange_id)
@@ -152,8 +153,8 @@ async def list_exchanges(
         raise Problem("invalid-request", "specify a case, an actor or both")
     limit = min(limit, department.node.config.http.page_max)
     after = bytes.fromhex(cursor or "")
-    page = await run_in_threadpool(
-        search_exchanges, department, token, case, actor, after=after, limit=limit
+    page = await run_sync(
+        partial(search_exchanges, department, token, case, actor, after=after, limit=limit)
     )
     secret = (case, actor, [_sensitive_values(item) for item in page.items])
     await log_data_access(department, token, reason, act="exchanges-shown", secret=secret)
@@ -161,7 +162,7 @@ async def list_exchanges(
 
 
 def search_exchanges(
-    department: Department,
+    department: DepartmentContext,
     token: Token,
     case: str | None,
     actor: str | None,
@@ -252,7 +253,7 @@ async def get_exchange(
     An application sees only its own exchanges. Access to another token's exchange is first logged
     in a certified audit record.
     """
-    summary, is_own = await run_in_threadpool(_load_exchange, department, token, exchange_id)
+    summary, is_own = await run_sync(_load_exchange, department, token, exchange_id)
     if not is_own:
         about, secret = bytes.fromhex(exchange_id), _sensitive_values(summary)
         await log_data_access(
@@ -267,7 +268,7 @@ def _sensitive_values(summary: ExchangeSummary) -> tuple[object, ...]:
 
 
 def _load_exchange(
-    department: Department, token: Token, exchange_id: str
+    department: DepartmentContext, token: Token, exchange_id: str
 ) -> tuple[ExchangeSummary, bool]:
     """Return an exchange, and whether this token requested it. Raises Problem if not visible."""
     entry = department.vault.get(bytes.fromhex(exchange_id))
@@ -307,7 +308,7 @@ async def get_exchange_rows(
         raise _problem(error) from None
     try:
         page = await _get_page(received, start)
-    except Discarded:
+    except ResultDiscarded:
         raise Problem("not-found", f"the rows of {exchange_id} are no longer stored") from None
     _check_token(department, token, received)
     if page.next is None:  # the application may retry if this page is lost
@@ -315,7 +316,9 @@ async def get_exchange_rows(
     return page
 
 
-async def _first_page(department: Department, received: DataResponse, app: str) -> ExchangeResult:
+async def _first_page(
+    department: DepartmentContext, received: DataResponse, app: str
+) -> ExchangeResult:
     """Return the first page of a result, and retain the result if it has more pages.
 
     Single-page results are not retained, so that they cannot evict another application's rows.
@@ -332,7 +335,10 @@ async def _first_page(department: Department, received: DataResponse, app: str) 
 
 
 async def _get_page(received: DataResponse, start: int) -> ExchangeResult:
-    """Return the page that begins at chunk `start`. Raises Discarded if the result was evicted."""
+    """Return the page that begins at chunk `start`.
+
+    Raises ResultDiscarded if the result was evicted.
+    """
     if received.result.is_small:
         return _read_page(received, start)
     return await asyncio.to_thread(_read_page, received, start)
@@ -364,7 +370,7 @@ def _problem(error: ExchangeRefused) -> Problem:
     return Problem("exchange-failed", error.detail, code=error.code)
 
 
-def _dry_run(department: Department, payload: ExchangeRequestBody) -> DryRunResult:
+def _dry_run(department: DepartmentContext, payload: ExchangeRequestBody) -> DryRunResult:
     """Predict the provider's decision from the query and this node's copy of the ledger.
 
     Raises:
@@ -379,7 +385,7 @@ def _dry_run(department: Department, payload: ExchangeRequestBody) -> DryRunResu
         ledger_id=department.node.ledger_id,
         grant_id=grant_state.grant_id,
         exchange_id=bytes(32),
-        consumer=department.signer.department,
+        consumer=department.name,
         actor=bytes(32),
         grant_version=grant_state.version,
         purpose=payload.purpose,

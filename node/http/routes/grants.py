@@ -36,7 +36,7 @@ from node.http.schemas.sharing import (
 )
 from node.http.serializers import grant_view, record_view
 from node.http.submit import Options, write
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 router = APIRouter(prefix="/grants", tags=["grants"], route_class=StrictRoute)
 
@@ -89,7 +89,7 @@ def list_grants(
     """List grants, with optional filters."""
     now_ms = department.node.ledger_clock.now_ms()
     if awaiting == "me":
-        awaiting = department.signer.department
+        awaiting = department.name
     with open_snapshot(department) as view:
         check_departments(view, consumer, provider, awaiting)
 
@@ -149,7 +149,7 @@ def list_grant_history(
 
 
 def _record_page(
-    department: Department, grant_id: str, list_key: bytes, cursor: str | None, limit: int
+    department: DepartmentContext, grant_id: str, list_key: bytes, cursor: str | None, limit: int
 ) -> RecordPage:
     """Return a page of records from one of the grant's lists."""
     with open_snapshot(department) as view:
@@ -317,7 +317,7 @@ _add_decision_route("withdraw", "Relinquish a grant, as the consumer.")
 
 
 def build_grant_request(
-    department: Department,
+    department: DepartmentContext,
     payload: GrantRequestBody,
     first_attempt: contract.GrantRequest | None,
 ) -> contract.GrantRequest:
@@ -407,7 +407,7 @@ def check_term(code: str, term: str, vocabulary: Sequence[str]) -> None:
 
 
 def _pending_version(
-    department: Department,
+    department: DepartmentContext,
     grant_id: str,
     first_attempt: contract.GrantAccept | contract.GrantApprove | contract.GrantReply | None,
 ) -> int:

@@ -13,12 +13,12 @@ from consensus.leader import PeerProgress
 from contracts import consortium
 from ledger.types import NodeId
 from node.http.authorization import DepartmentDep, Operator, Reader
-from node.http.media import produces
 from node.http.metrics import render_metrics
+from node.http.openapi_bodies import produces
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import NodeStatus, Readiness
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 from node.tasks.health_checks import is_healthy
 
 router = APIRouter(tags=["operations"], route_class=StrictRoute)
@@ -60,7 +60,7 @@ async def get_status(department: DepartmentDep, _: Reader) -> NodeStatus:
     raft = node.replica.raft
     connected = node.network.connected if node.network is not None else frozenset()
     return NodeStatus(
-        department=department.signer.department,
+        department=department.name,
         node_id=node.identity.node_id.hex(),
         ledger_id=node.ledger_id.hex(),
         fingerprint=node.genesis.fingerprint,
@@ -107,14 +107,14 @@ def _match_index(progress: PeerProgress | None) -> int | None:
     return None if progress is None else progress.match
 
 
-def _not_ready_reason(department: Department) -> str | None:
+def _not_ready_reason(department: DepartmentContext) -> str | None:
     """Return why applications should use another node, with the remedy, or None if it is ready."""
     if department.node.in_maintenance:
         return "this node is in maintenance mode. End it with `concordat-node maintenance off`"
-    obstacle = department.health.not_ready_reason()
-    return None if obstacle is None else f"{obstacle.text}. {obstacle.remedy}"
+    reason = department.health.not_ready_reason()
+    return None if reason is None else f"{reason.text}. {reason.remedy}"
 
 
-def _department_of_node(department: Department, node_id: NodeId) -> str:
+def _department_of_node(department: DepartmentContext, node_id: NodeId) -> str:
     state = consortium.get_node(department.node.executed_view(), node_id)
     return "" if state is None else state.department

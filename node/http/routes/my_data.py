@@ -7,7 +7,7 @@ from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 from anyio.to_thread import run_sync
 from fastapi import APIRouter
@@ -62,7 +62,7 @@ from node.privacy.inquiries import call_department
 from node.privacy.portal_grants import latest_portal_grant
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 from node.storage.leveldb import StateView
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 router = APIRouter(prefix="/my-data", tags=["people"], route_class=StrictRoute)
 
@@ -82,7 +82,7 @@ RESPONSE_BYTES_MAX = ACCESS_LOG_BYTES_MAX * 3 // 2
 """Maximum size of one department's response. It is Base64-encoded, which adds a third."""
 
 ACCESSES_READ_MAX = 5_000
-"""Maximum accesses read for one response, before folded ones are merged."""
+"""Maximum accesses read for one response, before those of `folded` grants are merged by day."""
 
 
 @router.post("/access-log")
@@ -112,23 +112,23 @@ async def get_access_log(
         person=PersonView(
             identifiers=list(person.identifiers), represented_until_ms=person.represents_until_ms
         ),
-        providers=[each.to_view(department) for each in results],
+        providers=[result.to_view(department) for result in results],
         entries=log.entries,
         has_more=log.has_more,
         proof=proof,
     )
 
 
-def authenticate_person(department: Department, sign_in: str) -> VerifiedSubject:
+def authenticate_person(department: DepartmentContext, sign_in: str) -> VerifiedSubject:
     """Verify an ID token for this department's portal. Raises Problem if it is not accepted."""
-    now_ms, portal = department.node.clock.now_ms(), department.signer.department
+    now_ms, portal = department.node.clock.now_ms(), department.name
     try:
         return verify_id_token(department.node.view(), sign_in, portal=portal, now_ms=now_ms)
     except SignInRefused as error:
         raise Problem("sign-in-refused", error.detail, code=error.code) from None
 
 
-def _check_rate_limit(department: Department, person: VerifiedSubject) -> None:
+def _check_rate_limit(department: DepartmentContext, person: VerifiedSubject) -> None:
     """Count a lookup against the person's rate limit. Raises Problem if the limit is exceeded."""
     wait_ms = department.access_log.portal_rate_limiter.acquire(
         person.principal, department.node.clock.now_ms()
@@ -138,14 +138,13 @@ def _check_rate_limit(department: Department, person: VerifiedSubject) -> None:
         raise Problem("lookup-rate-limited", detail, retry_after_ms=wait_ms)
 
 
-def _list_providers(department: Department) -> list[str]:
+def _list_providers(department: DepartmentContext) -> list[str]:
     """Return all departments that publish, or once published, personal data. Blocks."""
     prefix = store_keys.state_key(b"dataset/")
     with open_snapshot(department) as view:
-        datasets = map(
-            parse_dataset, (value for _, value in view.reader.scan(prefix, prefix[:-1] + b"0"))
-        )
-        names = {each.publisher for each in datasets if each.subject_field is not None}
+        rows = view.reader.scan(prefix, store_keys.prefix_end(prefix))
+        datasets = (parse_dataset(value) for _, value in rows)
+        names = {dataset.publisher for dataset in datasets if dataset.subject_field is not None}
     return sorted(names)
 
 
@@ -162,7 +161,7 @@ class _ProviderResult:
     response: VerifiableAccessLog | None = None
     missing: MissingView | None = None
 
-    def to_view(self, department: Department) -> ProviderView:
+    def to_view(self, department: DepartmentContext) -> ProviderView:
         state, response = department.node.view(), self.response
         index_state = (
             None if response is None else get_index(state, self.provider, response.until_ms)
@@ -180,17 +179,18 @@ class _ProviderResult:
                 people=[
                     SubjectListView(
                         identifier=identifier,
-                        grant_id=each.proven.grant_id.hex(),
-                        epoch=each.proven.epoch,
-                        tag_proof=_base64(each.proven.tag_proof),
+                        grant_id=grant_log.proven.grant_id.hex(),
+                        epoch=grant_log.proven.epoch,
+                        tag_proof=_base64(grant_log.proven.tag_proof),
                         **_encode_list_proof(
-                            each.proven.access_list.accesses, each.proven.access_list.proof
+                            grant_log.proven.access_list.accesses,
+                            grant_log.proven.access_list.proof,
                         ),
                     )
                     for identifier, per_grant in zip(
                         response.identifiers, response.accesses, strict=True
                     )
-                    for each in per_grant
+                    for grant_log in per_grant
                 ],
             )
         return ProviderView(
@@ -221,10 +221,14 @@ def _title(view: StateView, name: str) -> str:
 
 
 async def _query_provider(
-    department: Department, token: Token, sign_in: str, person: VerifiedSubject, provider: str
+    department: DepartmentContext,
+    token: Token,
+    sign_in: str,
+    person: VerifiedSubject,
+    provider: str,
 ) -> _ProviderResult:
     """Query one department, through an exchange under the portal's grant."""
-    view, portal = department.node.view(), department.signer.department
+    view, portal = department.node.view(), department.name
     newest = get_latest_index(view, provider)
     # By now, an index must cover all accesses before this time.
     due_ms = (
@@ -233,22 +237,22 @@ async def _query_provider(
         - INDEX_GRACE_MS
     )
     if newest is None:
-        if due_ms > 0 and await run_sync(department.usage_indexer.has_uses, provider, due_ms):
+        if due_ms > 0 and await run_sync(department.usage_indexer.has_accesses, provider, due_ms):
             return _ProviderResult(
                 provider, missing=_index_late(f"{provider} has not published a usage index")
             )
         return _ProviderResult(provider)
-    access = latest_portal_grant(department.node, portal, provider)
+    portal_grant = latest_portal_grant(department.node, portal, provider)
     membership = get_member(view, provider)
     if membership is not None and membership.status == "retired":
         return _failed_result(provider, "department-retired", f"{provider} has left the consortium")
-    if access is None:
+    if portal_grant is None:
         return _failed_result(
             provider, "grant-not-active", f"{provider} has not granted access to {portal} yet"
         )
     request = DataRequest(
-        grant_id=access.grant_id,
-        purpose=access.request.purpose,
+        grant_id=portal_grant.grant_id,
+        purpose=portal_grant.request.purpose,
         case="",
         query={"where": {"person": {"in": sorted(person.identifiers)}}},
         fields=None,
@@ -256,7 +260,9 @@ async def _query_provider(
         sign_in=sign_in,
     )
     try:
-        refusal = check_grant_valid(view, access, time_ms=department.node.ledger_clock.now_ms())
+        refusal = check_grant_valid(
+            view, portal_grant, time_ms=department.node.ledger_clock.now_ms()
+        )
         if refusal is not None:
             raise ExchangeRefused(refusal.code, refusal.detail)
         async with asyncio.timeout(PROVIDER_TIMEOUT_S):
@@ -305,7 +311,7 @@ def _join_response(received: DataResponse) -> str:
 
 
 def _verify_response(
-    department: Department, provider: str, person: VerifiedSubject, text: str
+    department: DepartmentContext, provider: str, person: VerifiedSubject, text: str
 ) -> VerifiableAccessLog:
     """Decode a department's response, and verify against the ledger that it is complete.
 
@@ -319,14 +325,17 @@ def _verify_response(
         late_ms = newest.index.until_ms - response.until_ms
         if late_ms > get_setting(view, "index-interval-ms") + INDEX_GRACE_MS:
             raise ValueError(f"the response uses an index that is {late_ms // 1_000} s out of date")
-    lost = response.check(person.identifiers, get_index(view, provider, response.until_ms))
+    omitted_epochs = response.check(
+        person.identifiers, get_index(view, provider, response.until_ms)
+    )
     for item in response.covered.accesses:
-        grant_state = get_grant(view, item[:32])
+        grant_id, epoch, tag_key = item[:32], read_number(item[32:40]), item[40:]
+        grant_state = get_grant(view, grant_id)
         if grant_state is None or grant_state.request.provider != provider:
-            raise ValueError(f"grant {item[:32].hex()} is not for data of {provider}")
-        if get_subject_tag_key(view, item[:32], read_number(item[32:40])) != item[40:]:
-            raise ValueError(f"grant {item[:32].hex()} has a different tag key")
-    for grant_id, epoch in lost:
+            raise ValueError(f"grant {grant_id.hex()} is not for data of {provider}")
+        if get_subject_tag_key(view, grant_id, epoch) != tag_key:
+            raise ValueError(f"grant {grant_id.hex()} has a different tag key")
+    for grant_id, epoch in omitted_epochs:
         if get_subject_tag_key(view, grant_id, epoch + 1) is None:
             raise ValueError(f"the response omits grant {grant_id.hex()}")
     return response
@@ -345,20 +354,20 @@ class _Entries:
 
 
 def _build_entries(
-    department: Department, results: Sequence[_ProviderResult], request: AccessLogRequest
+    department: DepartmentContext, results: Sequence[_ProviderResult], request: AccessLogRequest
 ) -> _Entries:
     """Build the entries for the requested period, newest first. Blocks."""
     log = _Entries()
     days: dict[tuple[object, ...], AccessLogEntry] = {}
     with open_snapshot(department) as view:
         lists = [
-            _iter_accesses(view, each, request.until_ms)
+            _iter_accesses(view, grant_log, request.until_ms)
             for result in results
             if result.response is not None
             for per_grant in result.response.accesses
-            for each in per_grant
+            for grant_log in per_grant
         ]
-        newest = heapq.merge(*lists, key=lambda each: -each[1].time_ms)
+        newest = heapq.merge(*lists, key=lambda item: -item.recorded.time_ms)
         for number, (grant_state, access, record_id, fields, named) in enumerate(newest):
             if access.time_ms < request.since_ms:
                 break
@@ -384,7 +393,14 @@ def _build_entries(
     return log
 
 
-_Access = tuple[Grant, RecordedAccess, bytes, Sequence[str], bool]
+class _Access(NamedTuple):
+    """One access to the person's data. `named` is true if its query identified the person."""
+
+    grant: Grant
+    recorded: RecordedAccess
+    record_id: bytes
+    fields: Sequence[str]
+    named: bool
 
 
 def _iter_accesses(
@@ -402,13 +418,13 @@ def _iter_accesses(
             return 0
 
     end = len(items) if until_ms is None else bisect_left(items, until_ms, key=time_ms)
-    columns = (each[:end] for each in (items, grant_log.fields, grant_log.named))
+    columns = (column[:end] for column in (items, grant_log.fields, grant_log.named))
     for item, fields, named in zip(*map(reversed, columns), strict=True):
         try:
             access = read_access(view.reader.get, grant_state.grant_id, item)
         except LedgerError:
-            continue  # invented by the provider; the person's browser will detect the omission
-        yield grant_state, access, item[:32], fields, named
+            continue  # the provider listed a nonexistent access; the person's browser detects this
+        yield _Access(grant_state, access, item[:32], fields, named)
 
 
 def _build_entry(
@@ -450,7 +466,7 @@ def _build_entry(
 
 
 async def _add_consumer_details(
-    department: Department, sign_in: str, entries: Sequence[AccessLogEntry]
+    department: DepartmentContext, sign_in: str, entries: Sequence[AccessLogEntry]
 ) -> None:
     """Add the details that only the consumers know: case, actor type and outcome.
 
@@ -460,12 +476,12 @@ async def _add_consumer_details(
             anonymously.
     """
     by_consumer: dict[str, dict[bytes, AccessLogEntry]] = {}
-    for each in entries:
-        exchange_id = each.receipts[0].exchange_id
-        if each.kind == "exchange" and each.count == 1 and exchange_id is not None:
-            by_exchange = by_consumer.setdefault(each.consumer, {})
+    for entry in entries:
+        exchange_id = entry.receipts[0].exchange_id
+        if entry.kind == "exchange" and entry.count == 1 and exchange_id is not None:
+            by_exchange = by_consumer.setdefault(entry.consumer, {})
             if len(by_exchange) < DETAILS_EXCHANGES_MAX:
-                by_exchange[bytes.fromhex(exchange_id)] = each
+                by_exchange[bytes.fromhex(exchange_id)] = entry
     responses = await asyncio.gather(
         *(
             _fetch_consumer_details(department, sign_in, name, list(by_exchange))
@@ -475,31 +491,33 @@ async def _add_consumer_details(
     for details_by_id, requested in zip(responses, by_consumer.values(), strict=True):
         for detail_id, details in details_by_id.items():
             entry = requested[detail_id]
-            entry.case, entry.by = (
-                details.case,
-                "official" if details.by_official else "application",
-            )
+            entry.case = details.case
+            entry.by = "official" if details.by_official else "application"
             entry.outcome = "failed" if details.failed else "received"
 
 
 async def _fetch_consumer_details(
-    department: Department, sign_in: str, consumer: str, exchange_ids: Sequence[bytes]
+    department: DepartmentContext, sign_in: str, consumer: str, exchange_ids: Sequence[bytes]
 ) -> dict[bytes, AccessDetails]:
     """Request details of exchanges from a consumer. Returns those that any of its nodes knows."""
-    body = encode(AccessDetailsRequest(department.signer.department, sign_in, tuple(exchange_ids)))
+    body = encode(AccessDetailsRequest(department.name, sign_in, tuple(exchange_ids)))
     details: dict[bytes, AccessDetails] = {}
     with suppress(RpcError):  # the entries then lack the consumer's details
         for response in await call_department(department.node, consumer, DETAILS_METHOD, body):
             with suppress(LedgerError):
                 pairs = zip(exchange_ids, DETAILS_RESPONSE.decode(response), strict=False)
-                details |= {exchange_id: each for exchange_id, each in pairs if each is not None}
+                details |= {exchange_id: item for exchange_id, item in pairs if item is not None}
     return details
 
 
-async def _prove_indexes(department: Department, results: Sequence[_ProviderResult]) -> str | None:
+async def _prove_indexes(
+    department: DepartmentContext, results: Sequence[_ProviderResult]
+) -> str | None:
     """Build a proof of the index roots. Returns None if that is not possible in time."""
     until_ms = {
-        each.provider: each.response.until_ms for each in results if each.response is not None
+        result.provider: result.response.until_ms
+        for result in results
+        if result.response is not None
     }
     certified = CertifiedSnapshot(department.node)
 

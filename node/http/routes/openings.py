@@ -12,13 +12,13 @@ from contracts.grants import get_grant
 from node.credentials.tokens import Token
 from node.exchange.openings import export_openings
 from node.http.authorization import Auditor, DepartmentDep, resolve_id
-from node.http.media import UNBUFFERED, produces
+from node.http.openapi_bodies import UNBUFFERED, produces
 from node.http.pagination import open_snapshot
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import ShortId
 from node.http.submit import ReasonQuery, log_data_access
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 router = APIRouter(tags=["audit"], route_class=StrictRoute)
 
@@ -32,9 +32,7 @@ FLUSH_INTERVAL_S = 0.02
 async def stream_openings(
     department: DepartmentDep,
     token: Auditor,
-    grant_id: Annotated[
-        ShortId | None, Query(description="only receipts under this get_grant")
-    ] = None,
+    grant_id: Annotated[ShortId | None, Query(description="only receipts under this grant")] = None,
     queries: Annotated[
         bool, Query(description="include the queries, which contain personal identifiers")
     ] = False,
@@ -59,7 +57,7 @@ async def stream_openings(
 
 
 async def _stream_while_authorized(
-    department: Department, token: Token, chunks: Iterator[bytes]
+    department: DepartmentContext, token: Token, chunks: Iterator[bytes]
 ) -> AsyncIterator[bytes]:
     """Yield the chunks while the token is valid.
 
@@ -74,7 +72,7 @@ async def _stream_while_authorized(
 
 
 def _iter_chunks(
-    department: Department, grant_id: bytes | None, *, queries: bool
+    department: DepartmentContext, grant_id: bytes | None, *, queries: bool
 ) -> Iterator[bytes]:
     """Yield response chunks, including empty ones, so that other requests can use the thread."""
     with open_snapshot(department) as view:

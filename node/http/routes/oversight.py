@@ -30,16 +30,16 @@ from node.http.schemas.sharing import (
     Decision,
     DryRunResult,
     Hex32,
-    Model,
     Name,
     Reason,
+    RequestModel,
     ShortId,
     WriteResult,
 )
 from node.http.submit import Options, write
 from node.privacy.inquiries import TOPIC, extract_commitment
 from node.storage.leveldb import StateView
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 router = APIRouter(tags=["audit"], route_class=StrictRoute)
 
@@ -77,7 +77,7 @@ class AlertView(BaseModel):
     fields: list[str]
 
 
-class InquiryBody(Model):
+class InquiryBody(RequestModel):
     """An inquiry to a department.
 
     Attributes:
@@ -136,7 +136,7 @@ def list_alerts(department: DepartmentDep, _: Auditor) -> list[AlertView]:
     """List the anomalies of the last seven days, newest first."""
     with open_snapshot(department) as view:
         anomalies = find_alerts(department, view)
-    return [_alert_view(each) for each in anomalies]
+    return [_alert_view(alert) for alert in anomalies]
 
 
 @router.get("/inquiries", dependencies=[Consistent])
@@ -198,7 +198,7 @@ async def reply_to_inquiry(
     return await write(department, token, options, kind="inquiry.reply", body=body)
 
 
-def find_alerts(department: Department, view: StateView) -> list[Alert]:
+def find_alerts(department: DepartmentContext, view: StateView) -> list[Alert]:
     """Return the recent alerts, newest first. Blocks.
 
     In a large city this takes seconds, so the result is cached and recomputed periodically.
@@ -209,13 +209,13 @@ def find_alerts(department: Department, view: StateView) -> list[Alert]:
     return department.shared.alerts.get(lambda: _compute_alerts(department, view))
 
 
-def _compute_alerts(department: Department, view: StateView) -> list[Alert]:
+def _compute_alerts(department: DepartmentContext, view: StateView) -> list[Alert]:
     """Compute the alerts.
 
     New fields can only be detected for this department's own data, because the ledger does not
     record which fields were requested.
     """
-    own_name = department.signer.department
+    own_name = department.name
     if department.usage_stats is None:
         raise StatsNotReady("usage statistics are disabled on this node")
     now_ms = department.node.ledger_clock.now_ms()
@@ -224,17 +224,24 @@ def _compute_alerts(department: Department, view: StateView) -> list[Alert]:
     fields_by_grant: dict[str, tuple[NewField, ...]] = {}
     anomalies: list[Alert] = []
     for day in range(today, today - ALERT_DAYS, -1):
-        watched = department.usage_stats.alert_candidates(
+        candidates = department.usage_stats.alert_candidates(
             day, off_hours=list_off_hours(day, days), own_department=own_name
         )
-        for names in (each.grant for each in watched if each.grant.grant_id not in fields_by_grant):
+        for names in (
+            activity.grant
+            for activity in candidates
+            if activity.grant.grant_id not in fields_by_grant
+        ):
             is_own = names.provider == own_name and names.grant_id
             since_ms = now_ms - ALERT_DAYS * DAY_MS
             fields_by_grant[names.grant_id] = (
                 _new_fields(department, view, names, since_ms) if is_own else ()
             )
-        seen = (replace(each, fields=fields_by_grant[each.grant.grant_id]) for each in watched)
-        anomalies += detect_alerts(seen, day, now_ms=now_ms, days=days)
+        activities = (
+            replace(activity, fields=fields_by_grant[activity.grant.grant_id])
+            for activity in candidates
+        )
+        anomalies += detect_alerts(activities, day, now_ms=now_ms, days=days)
     return anomalies
 
 
@@ -245,7 +252,7 @@ def _get_listed_inquiry(view: StateView, inquiry_id: bytes) -> InquiryState:
 
 
 def _new_fields(
-    department: Department, view: StateView, names: GrantNames, since_ms: int
+    department: DepartmentContext, view: StateView, names: GrantNames, since_ms: int
 ) -> tuple[NewField, ...]:
     """Return a grant's requested fields, if any of them was first requested since `since_ms`."""
     grant_id = bytes.fromhex(names.grant_id)

@@ -20,7 +20,7 @@ from node.http.authorization import DepartmentDep, Reader, Steward
 from node.http.pagination import Consistent, open_snapshot
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
-from node.http.schemas.sharing import Decision, DryRunResult, Hex32, Model, Name, WriteResult
+from node.http.schemas.sharing import Decision, DryRunResult, Hex32, Name, RequestModel, WriteResult
 from node.http.submit import Options, write
 from node.replica.ports import StoreReader
 
@@ -32,7 +32,7 @@ SIMULATED_MAX = 1_000
 """How many of the latest grant requests a simulation covers."""
 
 
-class PolicyBody(Model):
+class PolicyBody(RequestModel):
     """A policy in the Cedar language."""
 
     policy: str = Field(min_length=1, max_length=POLICY_BYTES_MAX)
@@ -86,7 +86,7 @@ def simulate_policy(
 ) -> list[PolicySimulationResult]:
     """Simulate a policy on the latest 1,000 requests for the dataset, without writing anything."""
     _validate(payload)
-    publisher = department.signer.department
+    publisher = department.name
     with open_snapshot(department) as view:
         offered = get_dataset(view, publisher, name)
         if offered is None:

@@ -14,7 +14,7 @@ from fastapi import APIRouter, Query, Request, Response
 
 from audit.proofs.build import Prover, Unprovable
 from node.http.authorization import AnyRole, DepartmentDep, GrantPath, Reader, RecordPath
-from node.http.media import BYTES_TYPE, produces
+from node.http.openapi_bodies import BYTES_TYPE, produces
 from node.http.pagination import open_snapshot
 from node.http.problems import Problem
 from node.http.routes.tlog import require_certificate
@@ -22,7 +22,7 @@ from node.http.routing import StrictRoute
 from node.http.schemas.sharing import Hex32
 from node.runtime.node import Node
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 router = APIRouter(tags=["proofs"], route_class=StrictRoute)
 
@@ -103,14 +103,14 @@ async def _proof_response(request: Request, build: Callable[[], bytes]) -> Respo
     return Response(data, media_type=BYTES_TYPE)
 
 
-def _prove_from_tree(department: Department, build: ProofBuilder) -> bytes:
+def _prove_from_tree(department: DepartmentContext, build: ProofBuilder) -> bytes:
     """Build a proof that needs only leaves, against the latest certificate. Blocks."""
     certificate = require_certificate(department)
     with open_snapshot(department) as view:
         return build(create_prover(department.node, view.reader, certificate))
 
 
-def _prove_from_state(department: Department, build: ProofBuilder) -> bytes:
+def _prove_from_state(department: DepartmentContext, build: ProofBuilder) -> bytes:
     """Build a state proof. Blocks. Raises NotCertified unless the latest block is certified."""
     state = CertifiedSnapshot(department.node)
     with state as reader:

@@ -10,14 +10,14 @@ from ledger.errors import Malformed
 from ledger.records import Record, parse_record
 from node.credentials.tokens import principal_key
 from node.http.authorization import App, DepartmentDep
-from node.http.media import BYTES_TYPE, consumes
+from node.http.openapi_bodies import BYTES_TYPE, consumes
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import Hex32
 from node.http.submit import GRANT_STOPPING_KINDS, WaitQuery
 from node.replica import ports
 from node.runtime.node import OutcomeUnknown
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 router = APIRouter(tags=["ledger"], route_class=StrictRoute)
 
@@ -68,7 +68,7 @@ async def submit_batch(
     """
     submitted = _parse_batch(department, await request.body())
     timeout_s = department.node.config.http.wait_timeout_ms / 1000
-    sender = principal_key(department.signer.department, token.name)
+    sender = principal_key(department.name, token.name)
     outcomes = await department.node.submit_all(
         submitted, wait=wait, timeout_s=timeout_s, sender=sender
     )
@@ -76,7 +76,7 @@ async def submit_batch(
     return Response(msgspec.json.encode(result), media_type="application/json")
 
 
-def _parse_batch(department: Department, body: bytes) -> list[Record]:
+def _parse_batch(department: DepartmentContext, body: bytes) -> list[Record]:
     try:
         raws = _RECORDS.decode(body)
     except msgspec.MsgspecError as error:
@@ -93,8 +93,8 @@ def _parse_batch(department: Department, body: bytes) -> list[Record]:
             raise Problem(
                 "refused", f"record {position}: {error}", code="malformed-record"
             ) from None
-        if record.header.department != department.signer.department:
-            reason = f"this node only accepts records of {department.signer.department}"
+        if record.header.department != department.name:
+            reason = f"this node only accepts records of {department.name}"
             raise Problem("wrong-role", f"record {position}: {reason}")
         if record.header.kind in GRANT_STOPPING_KINDS:
             detail = f"record {position}: {record.header.kind} must be submitted individually"

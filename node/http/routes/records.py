@@ -11,7 +11,7 @@ from ledger.records import RecordLeaf, parse_leaf
 from ledger.store_keys import find_header, find_record, read_leaf
 from ledger.types import LeafIndex
 from node.http.authorization import App, Auditor, DepartmentDep, Reader, RecordPath
-from node.http.media import BYTES_TYPE, consumes, produces
+from node.http.openapi_bodies import BYTES_TYPE, consumes, produces
 from node.http.pagination import (
     Consistent,
     CursorQuery,
@@ -160,6 +160,10 @@ def get_raw_entries(
             if size > PAGE_BYTES_MAX:
                 break
         if start == 0:
-            pairs += list(view.reader.scan(store_keys.CERTIFICATE, b"d"))
+            pairs += list(
+                view.reader.scan(
+                    store_keys.CERTIFICATE, store_keys.prefix_end(store_keys.CERTIFICATE)
+                )
+            )
     headers = {"Concordat-Next": str(index)}
     return Response(encode(pairs), media_type=BYTES_TYPE, headers=headers)

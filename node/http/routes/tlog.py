@@ -27,13 +27,13 @@ from ledger.tree import (
 )
 from ledger.types import TreeSize
 from node.http.authorization import Auditor, DepartmentDep, Reader, RecordPath
-from node.http.media import BYTES_TYPE, produces
+from node.http.openapi_bodies import BYTES_TYPE, produces
 from node.http.pagination import check_leaf_backfilled, open_snapshot
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import ConsistencyView, InclusionView
 from node.storage.leveldb import tree_node_reader
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 router = APIRouter(tags=["transparency"], route_class=StrictRoute)
 tlog_router = APIRouter(tags=["transparency"])
@@ -89,7 +89,7 @@ def get_hash_tile(
     return Response(b"".join(hashes), media_type=BYTES_TYPE, headers=_IMMUTABLE)
 
 
-def _parse_tile_path(department: Department, level: int, path: str) -> tuple[int, int]:
+def _parse_tile_path(department: DepartmentContext, level: int, path: str) -> tuple[int, int]:
     """Return the index of a tile's first hash or leaf, and the tile's width.
 
     Raises:
@@ -149,7 +149,7 @@ def get_statements(
         for prefix in (store_keys.ENTRY, store_keys.OWN_SIGNATURE, store_keys.EVIDENCE):
             first = max(prefix, start + b"\x00" if start else prefix)
             previous = view.reader.get(start) if start[:1] == store_keys.ENTRY == prefix else None
-            for key, stored in view.reader.scan(first, bytes([prefix[0] + 1])):
+            for key, stored in view.reader.scan(first, store_keys.prefix_end(prefix)):
                 value: bytes | None = stored
                 if prefix == store_keys.ENTRY:
                     value = encode_served_proposal(stored, previous, department.node.ledger_id)
@@ -184,7 +184,7 @@ def get_inclusion_proof(
     return InclusionView(leaf_index=location.leaf_index, tree_size=size, hashes=hashes)
 
 
-def require_certificate(department: Department) -> Certificate:
+def require_certificate(department: DepartmentContext) -> Certificate:
     """Return the latest certificate. Raises Problem if there is none yet."""
     certificate = department.node.certificate
     if certificate is None:

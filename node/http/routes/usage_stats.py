@@ -6,14 +6,14 @@ from fastapi import APIRouter, Query
 from pydantic import BaseModel
 
 from audit.reports.queries import ALL_TIME
-from audit.reports.usage_stats import GrantUsage, Usage, UsageAt
+from audit.reports.usage_stats import GrantUsage, Usage, UsageBucket
 from node.errors import StatsNotReady
 from node.http.authorization import DepartmentDep, Reader
 from node.http.parameters import check_departments
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import Name
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 from node.tasks.usage_stats import UsageStats
 
 router = APIRouter(prefix="/usage", tags=["audit"], route_class=StrictRoute)
@@ -137,12 +137,14 @@ def get_usage_timeseries(
     """
     stats = _get_stats(department, from_ms, to_ms, provider, consumer)
     return [
-        _interval_view(each)
-        for each in stats.timeseries(from_ms, to_ms, provider=provider, consumer=consumer)
+        _interval_view(interval)
+        for interval in stats.timeseries(from_ms, to_ms, provider=provider, consumer=consumer)
     ]
 
 
-def _get_stats(department: Department, from_ms: int, to_ms: int, *names: str | None) -> UsageStats:
+def _get_stats(
+    department: DepartmentContext, from_ms: int, to_ms: int, *names: str | None
+) -> UsageStats:
     """Validate the query parameters, and return the node's usage statistics."""
     if from_ms > to_ms:
         raise Problem("invalid-request", "from_ms is after to_ms")
@@ -154,8 +156,8 @@ def _get_stats(department: Department, from_ms: int, to_ms: int, *names: str | N
 
 def _grant_usage_view(usage: GrantUsage) -> GrantUsageView:
     purposes = [
-        PurposeView(version=each.version, purpose=each.purpose, legal_basis=each.legal_basis)
-        for each in usage.purposes
+        PurposeView(version=item.version, purpose=item.purpose, legal_basis=item.legal_basis)
+        for item in usage.purposes
     ]
     names = usage.grant._asdict()
     return GrantUsageView(
@@ -163,7 +165,7 @@ def _grant_usage_view(usage: GrantUsage) -> GrantUsageView:
     )
 
 
-def _interval_view(interval: UsageAt) -> UsageInterval:
+def _interval_view(interval: UsageBucket) -> UsageInterval:
     return UsageInterval(start_ms=interval.start_ms, counts=_counts_view(interval.counts))
 
 

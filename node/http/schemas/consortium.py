@@ -6,12 +6,12 @@ from pydantic import BaseModel, Field
 
 from contracts.issuers import PORTALS_MAX
 from ledger.genesis import GENESIS_FILE_BYTES_MAX
-from node.http.schemas.sharing import Hex32, Hex64, Model, Name, Reason
+from node.http.schemas.sharing import Hex32, Hex64, Name, Reason, RequestModel
 
 FileText = Annotated[str, Field(max_length=GENESIS_FILE_BYTES_MAX)]
 
 
-class EnrolmentJson(Model):
+class EnrolmentJson(RequestModel):
     """The content of an enrolment file created by `concordat-node init`."""
 
     concordat: Literal["enrolment/1"]
@@ -20,49 +20,49 @@ class EnrolmentJson(Model):
     signatures: list[FileText] = Field(max_length=64)
 
 
-class AdmitDepartmentJson(Model):
+class AdmitDepartmentJson(RequestModel):
     """Admits a new department, with the nodes and keys in its enrolment."""
 
     action: Literal["admit-department"]
     enrolment: EnrolmentJson
 
 
-class SuspendDepartmentJson(Model):
+class SuspendDepartmentJson(RequestModel):
     """Suspends a department, which may then no longer vote, request, release or receive data."""
 
     action: Literal["suspend-department"]
     department: Name
 
 
-class ResumeDepartmentJson(Model):
+class ResumeDepartmentJson(RequestModel):
     """Lifts a department's suspension."""
 
     action: Literal["resume-department"]
     department: Name
 
 
-class RetireDepartmentJson(Model):
+class RetireDepartmentJson(RequestModel):
     """Permanently removes a department and its nodes."""
 
     action: Literal["retire-department"]
     department: Name
 
 
-class AdmitNodeJson(Model):
+class AdmitNodeJson(RequestModel):
     """Admits an additional node of a member, as a learner."""
 
     action: Literal["admit-node"]
     enrolment: EnrolmentJson
 
 
-class RetireNodeJson(Model):
+class RetireNodeJson(RequestModel):
     """Permanently removes a node."""
 
     action: Literal["retire-node"]
     node_id: Hex32
 
 
-class ReplaceNodeJson(Model):
+class ReplaceNodeJson(RequestModel):
     """Replaces a node with another of the same department. `votes` makes the new node a voter."""
 
     action: Literal["replace-node"]
@@ -71,7 +71,7 @@ class ReplaceNodeJson(Model):
     votes: bool = False
 
 
-class ChangeVotersJson(Model):
+class ChangeVotersJson(RequestModel):
     """Changes the set of voters.
 
     Attributes:
@@ -84,14 +84,14 @@ class ChangeVotersJson(Model):
     leaving: list[Hex32] = Field(default_factory=list, max_length=64)
 
 
-class RevokeKeyJson(Model):
+class RevokeKeyJson(RequestModel):
     """Revokes a record key of any department."""
 
     action: Literal["revoke-key"]
     key: Hex32
 
 
-class ChangeSettingJson(Model):
+class ChangeSettingJson(RequestModel):
     """Changes a consortium setting."""
 
     action: Literal["change-setting"]
@@ -99,7 +99,7 @@ class ChangeSettingJson(Model):
     value: int = Field(ge=0, lt=2**63)
 
 
-class AdoptDocumentJson(Model):
+class AdoptDocumentJson(RequestModel):
     """Adopts the latest document of this kind that a department has published."""
 
     action: Literal["adopt-document"]
@@ -108,7 +108,7 @@ class AdoptDocumentJson(Model):
     document: Hex32
 
 
-class UpgradeRulesJson(Model):
+class UpgradeRulesJson(RequestModel):
     """Upgrades the ledger to the next rules version.
 
     Attributes:
@@ -121,20 +121,20 @@ class UpgradeRulesJson(Model):
     cancel: bool = False
 
 
-class PortalJson(Model):
+class PortalJson(RequestModel):
     """A department's portal. `client_id` is its OpenID Connect client ID at the issuer."""
 
     department: Name
     client_id: str = Field(min_length=1, max_length=200)
 
 
-class JwkSetJson(Model):
+class JwkSetJson(RequestModel):
     """A JSON Web Key Set (RFC 7517), as served at the issuer's `jwks_uri`."""
 
     keys: list[dict[str, Any]] = Field(min_length=1, max_length=64)
 
 
-class IssuerJson(Model):
+class IssuerJson(RequestModel):
     """An issuer of ID tokens.
 
     Attributes:
@@ -152,14 +152,14 @@ class IssuerJson(Model):
     portals: list[PortalJson] = Field(min_length=1, max_length=PORTALS_MAX)
 
 
-class AddIssuerJson(Model):
+class AddIssuerJson(RequestModel):
     """Adds an issuer of ID tokens, or replaces the one with the same URL."""
 
     action: Literal["add-issuer"]
     issuer: IssuerJson
 
 
-class RemoveIssuerJson(Model):
+class RemoveIssuerJson(RequestModel):
     """Removes an issuer of ID tokens."""
 
     action: Literal["remove-issuer"]
@@ -185,20 +185,20 @@ ActionJson = Annotated[
 ]
 
 
-class ProposalBody(Model):
+class ProposalBody(RequestModel):
     """A new proposal and its reason. It also counts as this department's approval."""
 
     action: ActionJson
     reason: Reason
 
 
-class VoteBody(Model):
+class VoteBody(RequestModel):
     """This department's ballot on a proposal."""
 
     approves: bool
 
 
-class RecordKeyBody(Model):
+class RecordKeyBody(RequestModel):
     """A record key of this department. `signature` is made with that key, in hexadecimal."""
 
     key: Hex32

@@ -5,13 +5,13 @@ from typing import Literal
 from pydantic import BaseModel, Field
 
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
-from node.http.schemas.sharing import Model
+from node.http.schemas.sharing import RequestModel
 
 ENTRIES_MAX = 1_000
 """Maximum entries in one response."""
 
 
-class AccessLogRequest(Model):
+class AccessLogRequest(RequestModel):
     """A request for a person's access log.
 
     Attributes:

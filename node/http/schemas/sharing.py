@@ -50,7 +50,7 @@ UNKNOWN_MAX = 5
 """Maximum unknown fields of an object that are reported individually, since each costs time."""
 
 
-class Model(BaseModel):
+class RequestModel(BaseModel):
     """The base class of request schemas. Rejects unknown fields.
 
     Every string needs a length limit or a pattern. Only then does pydantic reject lone surrogates,
@@ -70,7 +70,7 @@ class Model(BaseModel):
         return value
 
 
-class DatasetField(Model):
+class DatasetField(RequestModel):
     """One field of a dataset."""
 
     name: FieldName
@@ -78,7 +78,7 @@ class DatasetField(Model):
     meaning: str = Field(max_length=2000)
 
 
-class DatasetBody(Model):
+class DatasetBody(RequestModel):
     """A dataset to publish or change."""
 
     name: Name
@@ -108,7 +108,7 @@ class DatasetDraft(BaseModel):
     skipped_columns: list[str]
 
 
-class CalendarBody(Model):
+class CalendarBody(RequestModel):
     """A calendar to publish.
 
     `weekend` has ISO weekdays, dates are YYYY-MM-DD, and lists are sorted.
@@ -121,7 +121,7 @@ class CalendarBody(Model):
     working_days: list[Day] = Field(default_factory=list, max_length=2_000)
 
 
-class TermBody(Model):
+class TermBody(RequestModel):
     """A vocabulary term. `broader` is its parent term in the same list."""
 
     name: TermName
@@ -129,7 +129,7 @@ class TermBody(Model):
     meaning: str = Field("", max_length=500)
 
 
-class VocabularyBody(Model):
+class VocabularyBody(RequestModel):
     """A vocabulary to publish. Terms are sorted by name."""
 
     title: str = Field(min_length=1, max_length=200)
@@ -137,14 +137,14 @@ class VocabularyBody(Model):
     legal_bases: list[TermBody] = Field(min_length=1, max_length=64)
 
 
-class GrantRate(Model):
+class GrantRate(RequestModel):
     """A rate limit: the maximum exchanges per time window."""
 
     exchanges: int = Field(ge=1, le=10_000_000)
     window_ms: int = Field(ge=1_000, le=31 * 86_400_000)
 
 
-class GrantHours(Model):
+class GrantHours(RequestModel):
     """The local hours during which exchanges are allowed. They may span midnight."""
 
     from_minute: int = Field(ge=0, lt=1_440)
@@ -152,7 +152,7 @@ class GrantHours(Model):
     utc_offset: UtcOffset
 
 
-class GrantLimits(Model):
+class GrantLimits(RequestModel):
     """The limits of one version of a grant. 0 or null means unlimited.
 
     Receipts round rows and bytes up, so a limit below the rounded size of one exchange is rejected.
@@ -176,7 +176,7 @@ class GrantLimits(Model):
         return self
 
 
-class GrantRequestBody(Model):
+class GrantRequestBody(RequestModel):
     """A request for a grant, or for a new version of one.
 
     Attributes:
@@ -213,7 +213,7 @@ class GrantRequestBody(Model):
         return self
 
 
-class PartialApprovalBody(Model):
+class PartialApprovalBody(RequestModel):
     """A partial approval of a pending version.
 
     Omitted values stay as requested, including those within `limits`.
@@ -236,27 +236,27 @@ class EmergencyBody(GrantRequestBody):
     situation: Reason
 
 
-class EmergencyVerdict(Model):
+class EmergencyVerdict(RequestModel):
     """The result of an emergency's review."""
 
     verdict: Literal["justified", "unjustified"]
     findings: Reason
 
 
-class Decision(Model):
+class Decision(RequestModel):
     """The reason for a decision, or the text of a question or reply."""
 
     reason: Reason
 
 
-class DeferralBody(Model):
+class DeferralBody(RequestModel):
     """A new end for a grant's deferral. `until_ms` must be in the future."""
 
     until_ms: int = Field(ge=0, lt=2**63)
     reason: Reason
 
 
-class ExchangeRequestBody(Model):
+class ExchangeRequestBody(RequestModel):
     """A request for data under a grant.
 
     Attributes:

@@ -125,7 +125,7 @@ CLIENTS = (
         "a node forwards reads without limit",
         "limit",
         (
-            "consensus.reads:Reads.forward",
+            "consensus.reads:PendingReads.forward",
             "leader is None or len(self._forwarded) >= self._settings.reads_max",
             "leader is None",
         ),

@@ -22,8 +22,8 @@ from vectors.proof_files import proof_to_json
 
 from audit.evidence.format import VerifiedEvidence
 from audit.proofs.build import Prover, Unprovable
-from audit.proofs.check import VerifiedProof, check_proof
 from audit.proofs.format import InvalidProof, Proof, parse_proof
+from audit.proofs.verify import VerifiedProof, check_proof
 from audit.sources import leveldb
 from cli.audit.prove import KINDS as COMMANDS_KINDS
 from cli.audit.prove import check_file

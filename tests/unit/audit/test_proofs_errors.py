@@ -15,7 +15,6 @@ from support.leveldb_ledger import grant_request, receipts
 from vectors.proof_files import EXCHANGE, golden_branch, proof_to_json
 
 from audit.proofs.build import Prover
-from audit.proofs.check import check_proof, check_tlog_proof
 from audit.proofs.format import (
     PROOF_BYTES_MAX,
     InvalidProof,
@@ -28,6 +27,7 @@ from audit.proofs.format import (
     parse_proof,
 )
 from audit.proofs.trust import TrustRoot
+from audit.proofs.verify import check_proof, check_tlog_proof
 from contracts.grants import GrantApprove
 from contracts.refusals import format_time
 from contracts.state import consumer_grants_list, dataset_key, department_key, grant_key

@@ -14,8 +14,8 @@ from support.forged_ledgers import Branch, write_store
 from support.leveldb_ledger import TAG_KEY, dataset, grant_request, receipts
 
 from audit.proofs.build import Prover, Unprovable
-from audit.proofs.check import check_proof
 from audit.proofs.format import InvalidProof, Proof, RecordPart, TimelineStatement, parse_proof
+from audit.proofs.verify import check_proof
 from cli.main import main
 from contracts import exchanges as forms
 from contracts.grants import GrantApprove, GrantDecision
@@ -49,7 +49,7 @@ def exchange_record(
 ) -> Record:
     """Return an exchange record other than receipts, under one grant."""
     data = tuple(map(encode, items))
-    line = forms.Line(grant_id, len(data), items_root(data))
+    line = forms.SummaryLine(grant_id, len(data), items_root(data))
     return consortium.record(
         by, f"exchange.{kind}", body((line,)), created_ms=START_MS + 9_000, items=data
     )

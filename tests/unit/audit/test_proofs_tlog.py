@@ -11,9 +11,9 @@ from support.forged_ledgers import Branch, write_store
 from support.leveldb_ledger import dataset
 
 from audit.proofs.build import Prover
-from audit.proofs.check import check_tlog_proof
 from audit.proofs.format import InvalidProof
 from audit.proofs.trust import TrustRoot
+from audit.proofs.verify import check_tlog_proof
 from cli.main import main
 from ledger.checkpoints import Certificate, Cosignature, cosignature_message
 from ledger.errors import Malformed

@@ -15,9 +15,9 @@ from audit.evidence.equivocation import find_equivocations
 from audit.evidence.format import build_evidence_file, check_evidence
 from audit.evidence.statements import genesis_signatories
 from audit.proofs.build import Prover
-from audit.proofs.check import VerifiedProof, check_proof
 from audit.proofs.format import InvalidProof, VoterChain, decode_canonical_json
 from audit.proofs.trust import CHAIN_BYTES_MAX, TrustRoot
+from audit.proofs.verify import VerifiedProof, check_proof
 from audit.verify.verifier import Verifier
 from contracts.consortium import get_node
 from contracts.governance import Ballot, Propose

@@ -13,8 +13,8 @@ from support.leveldb_ledger import GRANT_TERMS, TAG_KEY, LedgerBuilder, dataset,
 
 from audit import usage_index
 from audit.proofs.build import Prover, Unprovable
-from audit.proofs.check import check_proof
 from audit.proofs.format import IndexesStatement, InvalidProof, parse_proof
+from audit.proofs.verify import check_proof
 from audit.usage_index import (
     GrantAccesses,
     OmittedAccess,

@@ -15,12 +15,12 @@ from support.raft_cluster import (
     messages_of,
 )
 
-from consensus import EntryPoint, EntryVerdict, Unwritten
+from consensus import EntryVerdict, LogPosition, PendingWrite
 from consensus import messages as m
 from consensus.log import Log, Outbox
 from consensus.memory import MemoryStorage
 from consensus.ready import OutgoingMessage, SoftState
-from consensus.types import NO_HASH, HardState, LogBroken, Role
+from consensus.types import NO_HASH, HardState, LogCorrupt, Role
 
 FIVE_ENTRIES = make_log(1, 1, 2, 4, 4)
 
@@ -47,10 +47,10 @@ def test_lost_or_misplaced_stored_entry_terminates_node() -> None:
     storage = log._storage
     assert isinstance(storage, MemoryStorage)
     storage.entries[1] = storage.entries[2]
-    with pytest.raises(LogBroken, match="entry 1 is not in the store"):
+    with pytest.raises(LogCorrupt, match="entry 1 is not in the store"):
         log.get(1)
     del storage.entries[2]
-    with pytest.raises(LogBroken, match="entry 2 is not in the store"):
+    with pytest.raises(LogCorrupt, match="entry 2 is not in the store"):
         log.get(2)
 
 
@@ -78,7 +78,7 @@ def test_conflict_hint_never_precedes_compacted_index() -> None:
 
 def test_only_committed_entries_are_compacted() -> None:
     log = log_of(1, 1, 1, commit=2)
-    with pytest.raises(AssertionError, match="^only what is committed is compacted$"):
+    with pytest.raises(AssertionError, match="^cannot compact uncommitted entries$"):
         log.compact(3)
 
 
@@ -92,19 +92,19 @@ def test_logs_are_compared_by_last_term_then_length() -> None:
 
 def test_log_rejects_invalid_operations() -> None:
     log = log_of(1, 1, 1, commit=2)
-    with pytest.raises(AssertionError, match="^entries are appended without gaps$"):
+    with pytest.raises(AssertionError, match="^appended entries must be contiguous$"):
         log.append(make_log(1, 1, 1, 1, 1)[4:])
     for first in (2, 4):
-        with pytest.raises(AssertionError, match="^a committed entry is never removed$"):
+        with pytest.raises(AssertionError, match="^can truncate only uncommitted entries$"):
             log.truncate(first)
-    with pytest.raises(AssertionError, match="^only entries in the log can be committed$"):
+    with pytest.raises(AssertionError, match="^cannot commit beyond the last entry$"):
         log.commit_to(4)
     with pytest.raises(AssertionError, match="^no batch is in flight$"):
         log.written()
-    with pytest.raises(AssertionError, match="^what is committed is never replaced$"):
-        log.restart(EntryPoint(2, 1, NO_HASH))
+    with pytest.raises(AssertionError, match="^cannot replace committed entries$"):
+        log.restart(LogPosition(2, 1, NO_HASH))
     log.take_unwritten()
-    with pytest.raises(AssertionError, match="^one batch is in flight at a time$"):
+    with pytest.raises(AssertionError, match="^a batch is already in flight$"):
         log.take_unwritten()
 
 
@@ -194,7 +194,7 @@ def test_compaction_frees_memory_but_keeps_unstored_entries() -> None:
 def test_reset_log_discards_its_entries() -> None:
     log = Log(MemoryStorage(), commit=0, cached_bytes_max=10**6)
     log.append(make_log(1, 1, 1))
-    start = EntryPoint(7, 3, bytes(32))
+    start = LogPosition(7, 3, bytes(32))
     log.restart(start)
     assert (log.last, log.commit, log.stable, log.last_term) == (7, 7, 0, 3)
     assert (log._memory, log._cache_bytes, log.has_unwritten) == ({}, 0, True)
@@ -217,7 +217,7 @@ def test_messages_are_released_when_their_write_is_durable() -> None:
     one, two = HardState(1, A, 0), HardState(2, None, 0)
     outbox.send_durably(B, hello, one)
     assert outbox.take() == ()
-    assert outbox.take_unwritten(one) == Unwritten(one, None, (), 0)
+    assert outbox.take_unwritten(one) == PendingWrite(one, None, (), 0)
     assert outbox.take_unwritten(two) is None
     outbox.send_durably(C, hello, one)
     outbox.send_durably(A, hello, two)
@@ -229,7 +229,7 @@ def test_messages_are_released_when_their_write_is_durable() -> None:
     outbox.written()
     assert outbox.take() == (OutgoingMessage(A, hello),)
     assert outbox.take_unwritten(two) is None
-    with pytest.raises(AssertionError, match="^nothing is being written$"):
+    with pytest.raises(AssertionError, match="^no write is in flight$"):
         outbox.written()
 
 
@@ -238,7 +238,7 @@ def test_entries_only_write_keeps_durable_hard_state() -> None:
     hard = HardState(3, A, 0)
     outbox = Outbox(log, hard)
     log.append(make_log(1))
-    assert outbox.take_unwritten(hard) == Unwritten(None, None, tuple(make_log(1)), 1)
+    assert outbox.take_unwritten(hard) == PendingWrite(None, None, tuple(make_log(1)), 1)
     outbox.send_durably(B, m.HeartbeatReply(4, 0), HardState(4, None, 0))
     outbox.written()
     assert (outbox.durable, outbox.take()) == (hard, ())
@@ -251,7 +251,7 @@ def test_commit_index_is_written_without_delaying_messages() -> None:
     outbox.send_durably(B, m.HeartbeatReply(1, 0), now)
     assert len(outbox.take()) == 1
     unwritten = outbox.take_unwritten(now)
-    assert unwritten == Unwritten(now, None, (), 1)
+    assert unwritten == PendingWrite(now, None, (), 1)
 
 
 def test_peer_versions_are_recorded_and_default_to_newest() -> None:
@@ -286,18 +286,18 @@ def test_entries_are_returned_once_in_order_and_on_demand() -> None:
     assert fresh.raft.ready().committed == ()
     assert fresh.raft.applied_index == 0
     for index in (3, 4):
-        with pytest.raises(AssertionError, match="^executed what was not handed out$"):
+        with pytest.raises(AssertionError, match="^applied index out of range$"):
             fresh.raft.applied_to(index)
     fresh.raft.applied_to(2)
     fresh.raft.applied_to(2)
-    with pytest.raises(AssertionError, match="^executed what was not handed out$"):
+    with pytest.raises(AssertionError, match="^applied index out of range$"):
         fresh.raft.applied_to(1)
 
 
 def test_only_one_write_is_in_flight() -> None:
     node = Node(A, ONE)
     node.raft.campaign()
-    assert node.raft.take_unwritten() == Unwritten(node.hard_state(1, A), None, (), 0)
+    assert node.raft.take_unwritten() == PendingWrite(node.hard_state(1, A), None, (), 0)
     assert node.raft.take_unwritten() is None
     node.raft.persisted()
     node.raft.propose(b"x")
@@ -311,7 +311,9 @@ def test_commit_index_and_entries_share_one_write() -> None:
     node.disk_works = False
     log = make_log(1, 1)
     node.receive(A, make_append(log, term=1, previous=0, commit=1))
-    assert node.raft.take_unwritten() == Unwritten(node.hard_state(1, None, 1), None, tuple(log), 2)
+    assert node.raft.take_unwritten() == PendingWrite(
+        node.hard_state(1, None, 1), None, tuple(log), 2
+    )
 
 
 def test_signature_covers_term_index_previous_hash_and_data() -> None:

@@ -5,7 +5,7 @@ from support.raft_cluster import FIVE, A, B, C, Cluster, Node, make_append, make
 
 from consensus import ProposalRefused, Role
 from consensus import messages as m
-from consensus.types import LogBroken
+from consensus.types import LogCorrupt
 
 
 def test_r42_messages_are_held_until_their_write_is_durable() -> None:
@@ -53,7 +53,7 @@ def test_r46_misdirected_read_terminates_node() -> None:
     """R46. A node trusts an entry that its disk read from the wrong location."""
     node = Node(A, log=make_log(1, 1, 1), term=1, commit=1)
     node.disk.entries[3] = node.disk.entries[2]
-    with pytest.raises(LogBroken, match="^entry 3 is not in the store$"):
+    with pytest.raises(LogCorrupt, match="^entry 3 is not in the store$"):
         node.raft.campaign()
 
 

@@ -19,14 +19,14 @@ from support.raft_cluster import (
     messages_of,
 )
 
-from consensus import Configuration, LogEntry, Logged, ProgressState, Role
+from consensus import Configuration, HashedEntry, LogEntry, ProgressState, Role
 from consensus import messages as m
 from consensus.ready import Equivocation, ReplacementRefused
 from consensus.types import NO_HASH
 
 
 def proposed(
-    log: list[Logged], index: int, data: bytes, *, term: int = 1, by: bytes = A
+    log: list[HashedEntry], index: int, data: bytes, *, term: int = 1, by: bytes = A
 ) -> LogEntry:
     """Return a conflicting entry for an index of this log, signed by `by`."""
     previous = log[index - 2].hash if index > 1 else bytes(32)

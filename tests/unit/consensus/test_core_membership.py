@@ -100,7 +100,7 @@ def test_configuration_changes_one_step_at_a_time() -> None:
 
 def test_invalid_configuration_transition_is_driver_error() -> None:
     node = Node(A)
-    with pytest.raises(AssertionError, match=r"^one change at a time \(R30\)$"):
+    with pytest.raises(AssertionError, match=r"^overlapping voter changes \(R30\)$"):
         node.raft.adopt(WITHOUT_A)
 
 

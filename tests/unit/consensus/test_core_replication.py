@@ -18,7 +18,7 @@ from support.raft_cluster import (
     messages_of,
 )
 
-from consensus import EntryPoint, LogEntry, ProgressState, Role, SnapshotRequest
+from consensus import LogEntry, LogPosition, ProgressState, Role, SnapshotRequest
 from consensus import messages as m
 from consensus.follower import AppendOutcome, AppendStatus, receive_append
 from consensus.log import Log
@@ -384,7 +384,7 @@ def test_future_dated_entry_is_rejected_even_if_leader_claims_commit() -> None:
     claimed = m.Append(1, 0, 0, (years.entry,), 1)
     assert node.receive(A, claimed) == [(A, m.AppendRefused(1, 0, 0, 0, True))]
     assert (node.raft.last_index, node.raft.commit_index) == (0, 0)
-    assert node.snapshot_request == SnapshotRequest(A, EntryPoint(1, 1, years.hash))
+    assert node.snapshot_request == SnapshotRequest(A, LogPosition(1, 1, years.hash))
 
 
 def test_leader_steps_down_when_quorum_rejects_its_clock() -> None:

@@ -18,18 +18,18 @@ from support.raft_cluster import (
 
 from consensus import (
     Configuration,
-    EntryPoint,
-    Logged,
+    HashedEntry,
+    LogPosition,
+    PendingWrite,
     ProgressState,
     Raft,
     Role,
     Settings,
     SnapshotRequest,
-    Unwritten,
 )
 from consensus import messages as m
 from consensus.memory import MemoryStorage, UnsignedProposals
-from consensus.types import NO_HASH, HardState, LogBroken
+from consensus.types import NO_HASH, HardState, LogCorrupt
 
 TEN = make_log(*[1] * 10)
 JOINT = Configuration((A, B, C), (B, C, D))
@@ -59,7 +59,7 @@ def test_compaction_moves_log_start_with_next_write() -> None:
     node.raft.compact(6)
     assert (node.raft.compacted_index, node.raft.last_index) == (6, 10)
     unwritten = node.raft.take_unwritten()
-    assert unwritten == Unwritten(None, entry_point(TEN, 6), (), 10)
+    assert unwritten == PendingWrite(None, entry_point(TEN, 6), (), 10)
     node.disk.write(unwritten)
     node.raft.persisted()
     assert sorted(node.disk.entries) == [7, 8, 9, 10]
@@ -81,7 +81,7 @@ def test_repeated_or_backward_compaction_has_no_effect() -> None:
 
 def test_only_applied_entries_are_compacted() -> None:
     node = Node(A, log=TEN, term=1, commit=9, applied=5)
-    with pytest.raises(AssertionError, match="^only what is executed is compacted$"):
+    with pytest.raises(AssertionError, match="^cannot compact unapplied entries$"):
         node.raft.compact(6)
     node.raft.compact(5)
     assert node.raft.compacted_index == 5
@@ -105,7 +105,7 @@ def test_only_entries_after_compaction_point_are_read_again() -> None:
     node.receive(A, make_append(TEN, term=1, previous=0, commit=10))
     node.raft.compact(4)
     node.settle()
-    with pytest.raises(LogBroken, match="^entry 4 is not in the store$"):
+    with pytest.raises(LogCorrupt, match="^entry 4 is not in the store$"):
         node.raft.entry(4)
     assert node.raft.entry(5) == TEN[4]
 
@@ -125,7 +125,7 @@ def started(*, commit: int, applied: int) -> Raft:
 
 
 def test_start_fails_if_applied_index_precedes_log_start() -> None:
-    with pytest.raises(LogBroken, match="^entries after 5 are to be executed, and are compacted$"):
+    with pytest.raises(LogCorrupt, match="^unapplied entries after 5 were compacted$"):
         started(commit=7, applied=5)
     raft = started(commit=7, applied=6)
     assert (raft.applied_index, raft.commit_index, raft.stable_index) == (6, 7, 10)
@@ -133,7 +133,7 @@ def test_start_fails_if_applied_index_precedes_log_start() -> None:
 
 def test_start_fails_if_commit_index_is_outside_stored_log() -> None:
     for commit in (5, 11):
-        with pytest.raises(LogBroken, match=f"^commit index {commit} is outside the stored log$"):
+        with pytest.raises(LogCorrupt, match=f"^commit index {commit} is outside the stored log$"):
             started(commit=commit, applied=5)
     assert started(commit=10, applied=6).commit_index == 10
     assert started(commit=6, applied=8).commit_index == 8
@@ -284,7 +284,7 @@ def test_snapshot_replaces_shorter_log() -> None:
     assert node.load(source(), 8)
     assert node.settle() == []
     assert node.start_write()
-    assert node.pending_write[0] == Unwritten(
+    assert node.pending_write[0] == PendingWrite(
         node.hard_state(2, None, 8), entry_point(TEN, 8), (), 8
     )
     node.finish_write()
@@ -410,7 +410,7 @@ def test_snapshot_at_commit_index_does_not_depose_leader() -> None:
     assert (node.raft.role, node.raft.applied_index) == (Role.LEADER, 11)
 
 
-def node_log(node: Node) -> list[Logged]:
+def node_log(node: Node) -> list[HashedEntry]:
     return [node.raft.entry(index) for index in range(1, node.raft.last_index + 1)]
 
 
@@ -426,8 +426,8 @@ def test_delivered_entries_are_not_redelivered_after_snapshot() -> None:
 
 def test_snapshot_contradicting_committed_entry_raises() -> None:
     node = Node(B, log=TEN, term=1, commit=9, applied=2)
-    with pytest.raises(AssertionError, match="^two committed entries for one index$"):
-        node.raft.install(EntryPoint(6, 1, NO_HASH), THREE)
+    with pytest.raises(AssertionError, match="^conflicts with a committed entry$"):
+        node.raft.install(LogPosition(6, 1, NO_HASH), THREE)
 
 
 def test_r39_snapshot_does_not_change_term_or_vote() -> None:

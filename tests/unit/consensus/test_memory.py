@@ -4,7 +4,7 @@ from hashlib import sha256
 
 from support.raft_cluster import A, make_append, make_log
 
-from consensus import EntryPoint, EntryVerdict, HardState, LogEntry, Unwritten
+from consensus import EntryVerdict, HardState, LogEntry, LogPosition, PendingWrite
 from consensus import messages as m
 from consensus.memory import MemoryStorage, UnsignedProposals
 from consensus.types import NO_HASH
@@ -13,25 +13,25 @@ from consensus.types import NO_HASH
 def test_new_storage_is_empty() -> None:
     storage = MemoryStorage()
     assert storage.hard_state() == HardState(0, None, 0)
-    assert storage.compacted() == EntryPoint(0, 0, NO_HASH)
+    assert storage.compacted() == LogPosition(0, 0, NO_HASH)
     assert storage.last_index() == 0 and storage.entry(1) is None
 
 
 def test_write_appends_replaces_and_truncates_at_both_ends() -> None:
     storage = MemoryStorage()
     log = make_log(1, 1, 2, 2)
-    storage.write(Unwritten(HardState(2, A, 1), None, tuple(log), 4))
+    storage.write(PendingWrite(HardState(2, A, 1), None, tuple(log), 4))
     assert [storage.entry(index) for index in range(6)] == [None, *log, None]
     assert storage.hard_state() == HardState(2, A, 1) and storage.last_index() == 4
     other = make_log(1, 1, 3, data="other")
-    storage.write(Unwritten(None, None, (other[2],), 3))
+    storage.write(PendingWrite(None, None, (other[2],), 3))
     assert storage.entry(3) == other[2] and storage.entry(4) is None
     assert storage.hard_state() == HardState(2, A, 1)
-    start = EntryPoint(2, 1, log[1].hash)
-    storage.write(Unwritten(None, start, (), 3))
+    start = LogPosition(2, 1, log[1].hash)
+    storage.write(PendingWrite(None, start, (), 3))
     assert storage.compacted() == start and storage.last_index() == 3
     assert [storage.entry(index) for index in range(1, 4)] == [None, None, other[2]]
-    storage.write(Unwritten(None, None, (), 3))
+    storage.write(PendingWrite(None, None, (), 3))
     assert storage.compacted() == start
 
 

@@ -8,10 +8,10 @@ from contracts.grants import GrantAmend, GrantDefer
 from contracts.inquiries import InquiryOpen
 from contracts.membership import AdoptDocument
 from contracts.policies import (
-    Citation,
     GrantForbid,
     GrantPermit,
     PolicyPublish,
+    PolicyReference,
 )
 from contracts.shared_documents import DocumentPublish
 from contracts.usage_index import SubjectsIndex, SubjectsRecount
@@ -67,7 +67,7 @@ def policy_decision(
     kind: str = "grant.permit",
 ) -> Record:
     """Build an automatic grant decision that cites POLICY."""
-    citation = Citation(sha256(POLICY).digest(), "cedarpy/4.12", policies)
+    citation = PolicyReference(sha256(POLICY).digest(), "cedarpy/4.12", policies)
     body: GrantPermit | GrantForbid = GrantPermit(grant_id, 1, citation)
     if kind == "grant.forbid":
         body = GrantForbid(grant_id, 1, citation, "forbidden by policy")

@@ -25,10 +25,10 @@ from contracts.exchanges import (
     Denial,
     Denials,
     Item,
-    Line,
     Receipt,
     ReceiptLine,
     Receipts,
+    SummaryLine,
     Void,
     Voids,
 )
@@ -320,10 +320,12 @@ def items_of(batches: Batches) -> tuple[bytes, ...]:
     return tuple(encode(item) for grant_id in sorted(batches) for item in batches[grant_id])
 
 
-def lines_of(batches: Batches) -> tuple[Line, ...]:
+def lines_of(batches: Batches) -> tuple[SummaryLine, ...]:
     """Build one line per grant."""
     return tuple(
-        Line(grant_id, len(batches[grant_id]), items_root(items_of({grant_id: batches[grant_id]})))
+        SummaryLine(
+            grant_id, len(batches[grant_id]), items_root(items_of({grant_id: batches[grant_id]}))
+        )
         for grant_id in sorted(batches)
     )
 

@@ -27,7 +27,7 @@ from contracts.state import Context
 from contracts.state_machine import get_contract
 from ledger import records
 from ledger.codec import Decoder, encode
-from ledger.errors import LaterVersion
+from ledger.errors import NewerFormatVersion
 from ledger.genesis import Setting
 from ledger.records import Record, RecordHeader, RecordLeaf, record_bytes
 from ledger.statements import record_statement
@@ -245,7 +245,7 @@ def test_genesis_with_newer_rules_requires_software_update() -> None:
     genesis = CITY.genesis_file.genesis
     for names in (("rules",), ("colour", "rules")):
         later = msgspec.structs.replace(genesis, settings=tuple(Setting(each, 2) for each in names))
-        with pytest.raises(LaterVersion, match="its rules 2"):
+        with pytest.raises(NewerFormatVersion, match="its rules 2"):
             check_genesis(later)
 
 

@@ -218,7 +218,7 @@ class Workload:
         if verdict == "steward":
             return
         document = in_force.document if self.rng.random() < 0.85 else bytes(32)
-        citation = policies.Citation(document, ENGINE, found.policies or ("rule-9",))
+        citation = policies.PolicyReference(document, ENGINE, found.policies or ("rule-9",))
         body: Any = policies.GrantPermit(grant_id, grant.pending.version, citation)
         if verdict == "forbid":
             reason = "forbidden by policy"

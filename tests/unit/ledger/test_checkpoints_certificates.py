@@ -106,7 +106,7 @@ def refusal_reason(
 
 
 def test_every_forged_certificate_is_refused() -> None:
-    """A5. Attempt to pass a certificate without enough valid signatures of current voters."""
+    """A5. A certificate is accepted without enough valid signatures of the right voters."""
     good = certificate(*VOTERS[:3])
     assert "2 of 5" in refusal_reason(certificate(*VOTERS[:2]), [VOTERS])
     assert "1 of 6" in refusal_reason(good, [VOTERS[:3], VOTERS[2:] + (bytes([9] * 32),) * 3])

@@ -19,7 +19,7 @@ from ledger.codec import (
     required_rules_version,
     text_error,
 )
-from ledger.errors import LaterVersion, Malformed
+from ledger.errors import Malformed, NewerFormatVersion
 
 
 class Inner(Format, frozen=True):
@@ -363,10 +363,10 @@ def test_newer_version_number_requires_software_update() -> None:
     for numbered in (alone, either):
         for array in ([7, 3], [7, 3, "a", "more"]):
             with pytest.raises(
-                LaterVersion, match="^thing: this version does not know its version 3$"
+                NewerFormatVersion, match="^thing: this version does not know its version 3$"
             ):
                 numbered.decode(msgpack.packb(array))
         for other in ([7, 0, "a"], [7, 1, 1], [7, "3", "a"], [7], 7, [8, 3, 3]):
             with pytest.raises(Malformed) as caught:
                 numbered.decode(msgpack.packb(other))
-            assert not isinstance(caught.value, LaterVersion)
+            assert not isinstance(caught.value, NewerFormatVersion)

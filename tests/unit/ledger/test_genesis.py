@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from support.factories import Consortium
 
 from ledger.codec import encode
-from ledger.errors import BadSignature, LaterVersion, Malformed
+from ledger.errors import BadSignature, Malformed, NewerFormatVersion
 from ledger.genesis import (
     GENESIS_FILE_BYTES_MAX,
     JOINING_BYTES_MAX,
@@ -248,7 +248,7 @@ def test_arbitrary_bytes_parse_as_genesis_file_or_are_malformed(data: bytes) -> 
 def test_newer_genesis_version_requires_software_update(at: int, named: str) -> None:
     fields = msgspec.msgpack.decode(Consortium().genesis_file.genesis_bytes)
     fields[at] = 2
-    with pytest.raises(LaterVersion, match=f"does not know its {named}$") as caught:
+    with pytest.raises(NewerFormatVersion, match=f"does not know its {named}$") as caught:
         parse_genesis(msgspec.msgpack.encode(fields))
     assert caught.value.remedy == "Install a newer version of Concordat."
 

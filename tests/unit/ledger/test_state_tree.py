@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from ledger.errors import Malformed, ProofMismatch
 from ledger.state_tree import (
-    OtherLeaf,
+    NeighbourLeaf,
     StateProof,
     StateTree,
     check_absence,
@@ -129,7 +129,7 @@ def test_absence_cannot_be_forged_with_own_or_unrelated_leaf() -> None:
     content = {b"%d" % number: b"" for number in range(50)}
     root = stored.update(content)
     proof = stored.tree().prove(b"7")
-    own = OtherLeaf(sha256(b"7").digest(), sha256(b"").digest())
+    own = NeighbourLeaf(sha256(b"7").digest(), sha256(b"").digest())
     with pytest.raises(ProofMismatch, match="path"):
         check_absence(root, b"7", StateProof(proof.siblings, own))
     elsewhere = stored.tree().prove(b"8")
@@ -137,7 +137,9 @@ def test_absence_cannot_be_forged_with_own_or_unrelated_leaf() -> None:
         check_absence(
             root,
             b"7",
-            StateProof(elsewhere.siblings, OtherLeaf(sha256(b"8").digest(), sha256(b"").digest())),
+            StateProof(
+                elsewhere.siblings, NeighbourLeaf(sha256(b"8").digest(), sha256(b"").digest())
+            ),
         )
     with pytest.raises(ProofMismatch, match="absence"):
         check_presence(root, b"7", b"", StateProof(proof.siblings, own))

@@ -7,7 +7,7 @@ import pytest
 from ledger.errors import Malformed, ProofMismatch
 from ledger.state_tree import (
     EMPTY,
-    OtherLeaf,
+    NeighbourLeaf,
     StateProof,
     branch_commitment,
     check_absence,
@@ -55,7 +55,7 @@ def test_each_key_of_branch_is_proved_by_its_sibling() -> None:
         assert (
             refusal(check_presence, ROOT, key, value, StateProof((sibling,), None)) == ROOT_MISMATCH
         )
-    shown = StateProof((RIGHT_LEAF,), OtherLeaf(digest(LEFT), digest(b"left")))
+    shown = StateProof((RIGHT_LEAF,), NeighbourLeaf(digest(LEFT), digest(b"left")))
     assert refusal(check_presence, ROOT, LEFT, b"left", shown) == (
         "state proof: it proves an absence"
     )
@@ -63,14 +63,14 @@ def test_each_key_of_branch_is_proved_by_its_sibling() -> None:
 
 def test_absence_is_proved_by_other_leaf_on_path() -> None:
     missing = key_with("00")
-    other = OtherLeaf(digest(LEFT), digest(b"left"))
+    other = NeighbourLeaf(digest(LEFT), digest(b"left"))
     check_absence(ROOT, missing, StateProof((RIGHT_LEAF,), other))
     elsewhere = "state proof: its other key is not on this key's path"
     assert refusal(check_absence, ROOT, key_with("11"), StateProof((RIGHT_LEAF,), other)) == (
         elsewhere
     )
     assert refusal(check_absence, ROOT, LEFT, StateProof((RIGHT_LEAF,), other)) == elsewhere
-    false = OtherLeaf(digest(LEFT), digest(b"wrong"))
+    false = NeighbourLeaf(digest(LEFT), digest(b"wrong"))
     assert refusal(check_absence, ROOT, missing, StateProof((RIGHT_LEAF,), false)) == ROOT_MISMATCH
 
 
@@ -100,15 +100,15 @@ def test_other_leaf_must_share_all_path_bits() -> None:
         parts = (own ^ (1 << (256 - depth))).to_bytes(32, "big")
         siblings = (bytes(32),) * depth
         assert refusal(
-            check_absence, ROOT, LEFT, StateProof(siblings, OtherLeaf(shares, ROOT))
+            check_absence, ROOT, LEFT, StateProof(siblings, NeighbourLeaf(shares, ROOT))
         ) == (ROOT_MISMATCH)
         assert "path" in refusal(
-            check_absence, ROOT, LEFT, StateProof(siblings, OtherLeaf(parts, ROOT))
+            check_absence, ROOT, LEFT, StateProof(siblings, NeighbourLeaf(parts, ROOT))
         )
 
 
 def test_proof_round_trips_up_to_maximum_depth() -> None:
-    deepest = StateProof((bytes(32),) * 256, OtherLeaf(bytes(32), bytes(32)))
+    deepest = StateProof((bytes(32),) * 256, NeighbourLeaf(bytes(32), bytes(32)))
     assert parse_state_proof(deepest.to_bytes()) == deepest
     with pytest.raises(Malformed, match="state proof: "):
         parse_state_proof(StateProof((bytes(32),) * 257, None).to_bytes())

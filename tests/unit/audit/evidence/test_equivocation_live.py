@@ -27,10 +27,10 @@ from ledger.codec import encode
 from ledger.evidence import ProposedTwice
 from ledger.evidence import SignedProposal as KeptProposal
 from node.config import HttpSection
-from node.credentials.tokens import Tokens
+from node.credentials.tokens import TokenStore
 from node.runtime.metrics import Metrics
 from node.server.app import make_app
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 
 
 class Snapshot(Branch):
@@ -50,7 +50,7 @@ class Snapshot(Branch):
 def serve_branch(branch: Branch, folder: Path) -> Iterator[tuple[str, str]]:
     """Serve a branch through a node's HTTP API. Yields the URL and an auditor's token."""
     folder.mkdir()
-    tokens = Tokens(folder / "tokens.json")
+    tokens = TokenStore(folder / "tokens.json")
     secret = tokens.add(name="auditor", role="auditor", expires_at_ms=2**62)
     node = SimpleNamespace(
         store=Snapshot(branch),
@@ -63,11 +63,10 @@ def serve_branch(branch: Branch, folder: Path) -> Iterator[tuple[str, str]]:
         metrics=Metrics(),
         replica=SimpleNamespace(blocks_missing=0),
     )
-    author = SimpleNamespace(department="health")
     config = SimpleNamespace(console=SimpleNamespace(enabled=False))
-    service = SimpleNamespace(node=node, tokens=tokens, signer=author, config=config)
+    service = SimpleNamespace(node=node, tokens=tokens, name="health", config=config)
     service.departments = (service,)
-    app = make_app(cast("Department", service))
+    app = make_app(cast("DepartmentContext", service))
     listener = socket.create_server(("127.0.0.1", free_ports(1)[0]))
     server = uvicorn.Server(uvicorn.Config(app, log_config=None, lifespan="off"))
     serving = Thread(target=server.run, args=([listener],))

@@ -102,7 +102,7 @@ def test_revocation_affects_dependent_grants(network: SampleLedger, sharing: Lin
 
 
 def test_leak_exposes_published_and_received_data(sharing: Lineage) -> None:
-    held = {(each.dataset, each.how): each for each in sharing.list_held_data("tourism")}
+    held = {(each.dataset, each.how): each for each in sharing.list_exposed_data("tourism")}
     assert set(held) == {
         ("tourism/guests", "publishes"),
         (TENANTS, "read"),
@@ -237,7 +237,7 @@ def test_reach_matches_brute_force_reference(seed: int) -> None:
             for department in sharing.departments:
                 holds = any(
                     each.dataset == dataset and field in each.fields and each.exchanges
-                    for each in sharing.list_held_data(department)
+                    for each in sharing.list_exposed_data(department)
                 )
                 assert holds == (department in expected)
     assert through_derived

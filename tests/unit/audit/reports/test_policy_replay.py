@@ -207,7 +207,7 @@ class PolicyLedger:
         return record.record_id
 
     def permit(self, grant_id: bytes, *policies: str) -> None:
-        citation = forms.Citation(sha256(POLICY.encode()).digest(), ENGINE, policies)
+        citation = forms.PolicyReference(sha256(POLICY.encode()).digest(), ENGINE, policies)
         self.branch.block(
             self.record("health", "grant.permit", forms.GrantPermit(grant_id, 1, citation))
         )

@@ -15,7 +15,7 @@ from support.sample_ledger import SampleLedger, make_sample_ledger
 from vectors.proof_files import golden_branch, omission_proof
 
 from audit.ledger_reader import iter_blocks
-from audit.proofs.check import check_proof
+from audit.proofs.verify import check_proof
 from audit.reports import tables as table_builder
 from audit.reports.queries import ALL_TIME, NAMED_QUERIES, Database, QueryError
 from audit.reports.tables import SCHEMA, Tables, build_tables
@@ -23,7 +23,7 @@ from audit.sources.directory import DirectorySource
 from audit.verify.verifier import Verifier
 from cli.main import main
 from contracts.calendars import DAY_MS
-from contracts.exchanges import Denial, Denials, Line
+from contracts.exchanges import Denial, Denials, SummaryLine
 from contracts.grants import GrantAmend, GrantApprove, GrantRequest
 from contracts.limits import Limits
 from contracts.registry import CONTRACTS
@@ -256,7 +256,7 @@ def deny(world: World, number: int) -> None:
     """Add a block in which health denies three requests."""
     denial = Denial(bytes([number]) * 32, "housing", bytes(32), "grant-revoked", 3)
     items = (encode(denial),)
-    body = Denials((Line(world.used, 1, items_root(items)),))
+    body = Denials((SummaryLine(world.used, 1, items_root(items)),))
     world.branch.block(world.record("health", "exchange.denials", body, items=items))
 
 

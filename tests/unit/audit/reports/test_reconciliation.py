@@ -108,7 +108,7 @@ class ExchangeLedger:
                 "response": receipt.response,
             }
             items.append(encode(forms.Acknowledgement(**(fields | changes))))
-        line = forms.Line(self.grant, len(items), items_root(items))
+        line = forms.SummaryLine(self.grant, len(items), items_root(items))
         body = forms.Acknowledgements((line,))
         self.branch.block(self.record("housing", "exchange.acknowledgements", body, tuple(items)))
 
@@ -124,7 +124,7 @@ class ExchangeLedger:
             )
             for value in values
         )
-        line = forms.Line(self.grant, len(items), items_root(items))
+        line = forms.SummaryLine(self.grant, len(items), items_root(items))
         self.branch.block(self.record("health", "exchange.voids", forms.Voids((line,)), items))
 
     def later(self, hours: int = 2) -> Reconciliation:

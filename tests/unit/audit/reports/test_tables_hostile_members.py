@@ -19,10 +19,10 @@ from contracts.exchanges import (
     Denial,
     Denials,
     Item,
-    Line,
     Receipt,
     ReceiptLine,
     Receipts,
+    SummaryLine,
     Void,
     Voids,
 )
@@ -64,7 +64,7 @@ def read(network: SampleLedger, name: str, provider: str) -> tuple[bytes, bytes]
 def write(network: SampleLedger, department: str, kind: str, name: str, *items: Item) -> None:
     """Write an exchange record with arbitrary items under the given grant."""
     encoded = tuple(map(encode, items))
-    line = Line(network.grants[name], len(encoded), items_root(encoded))
+    line = SummaryLine(network.grants[name], len(encoded), items_root(encoded))
     network.send(department, kind, BODIES[kind]((line,)), items=encoded)
 
 

@@ -17,11 +17,11 @@ from support.factories import Consortium
 from support.forged_ledgers import Branch, make_successor_genesis, write_store
 from support.leveldb_ledger import dataset
 
-from audit.sources import live
+from audit.sources import live_source
 from audit.sources.directory import DirectorySource
-from audit.sources.exported import ExportSource
+from audit.sources.export_source import ExportSource
 from audit.sources.leveldb_files import check_files
-from audit.sources.live import LiveSource
+from audit.sources.live_source import LiveSource
 from audit.verify import verifier
 from audit.verify.trusted_checkpoint import TrustedCheckpointStore
 from audit.verify.verifier import SourceUnreadable
@@ -249,10 +249,10 @@ def test_node_cannot_exhaust_memory_or_disk(
     node: tuple[str, list[int]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url, _ = node
-    monkeypatch.setattr(live, "PAGE_BYTES_MAX", 100)
+    monkeypatch.setattr(live_source, "PAGE_BYTES_MAX", 100)
     with pytest.raises(SourceUnreadable, match="exceeds 100 bytes"):
         LiveSource(url, "cct_x")
-    monkeypatch.setattr(live, "PAGE_BYTES_MAX", 1 << 62)
+    monkeypatch.setattr(live_source, "PAGE_BYTES_MAX", 1 << 62)
     with pytest.raises(SourceUnreadable, match="not enough disk space"):
         LiveSource(url, "cct_x")
 

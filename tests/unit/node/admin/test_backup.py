@@ -26,10 +26,10 @@ from node.admin.commands import main
 from node.admin.recovery_key import RecoveryKey, parse_recipient
 from node.config import load_config
 from node.credentials.identity import Identity, identity_for_vault, load_identity
-from node.credentials.tokens import Tokens
+from node.credentials.tokens import TokenStore
 from node.errors import BackupDamaged, BackupTruncated
 from node.exchange.vault import ProviderEntry, Vault
-from node.storage.leveldb import LevelStore
+from node.storage.leveldb import LedgerStore
 
 RECOVERY_KEY_TEXT = get_recovery_key("housing").format_for_paper()
 HOUR_MS = 3_600_000
@@ -100,7 +100,7 @@ def make_backup(node_dir: Path) -> Path:
 
 
 def test_backup_contains_everything_except_signing_keys(node_dir: Path, tmp_path: Path) -> None:
-    tokens = Tokens(node_dir / "tokens.json").all()
+    tokens = TokenStore(node_dir / "tokens.json").all()
     file = make_backup(node_dir)
     assert file.stat().st_mode & 0o777 == 0o600
     assert b"a password" not in file.read_bytes()
@@ -120,8 +120,8 @@ def test_backup_contains_everything_except_signing_keys(node_dir: Path, tmp_path
     assert "revoked since are valid again" in shown
     before, after = load_identity(node_dir / "keys"), load_identity(new / "keys")
     assert after.node_id != before.node_id and after.record_key != before.record_key
-    assert f"{after.record_key.hex()[:16]} is new, so keep it" in shown
-    assert Tokens(new / "tokens.json").all() == tokens
+    assert f"Keep {after.record_key.hex()[:16]}, which is the new one" in shown
+    assert TokenStore(new / "tokens.json").all() == tokens
     assert (new / "residents.password").read_text() == "a password"
     restored = open_node_vault(new)
     assert restored.has_entry(entry(1)) and restored.get(entry(1)) is not None
@@ -431,7 +431,7 @@ def test_restore_vault_recovers_secret_after_premature_identity_replacement(node
 def test_restore_vault_fails_while_node_is_running(node_dir: Path) -> None:
     file = make_backup(node_dir)
     shutil.rmtree(node_dir / "spool" / "vault")
-    store = LevelStore(node_dir / "data")
+    store = LedgerStore(node_dir / "data")
     assert "stop it first" in run_failing("restore-vault", file, "--config", node_dir / "node.toml")
     store.close()
     run_ok("restore-vault", file, "--config", node_dir / "node.toml")

@@ -19,7 +19,7 @@ from node.config import load_config
 from node.credentials.identity import load_genesis, load_identity
 from node.http.schemas.consortium import KeyRecoveryBody
 from node.replica.ports import Batch, Watermark
-from node.storage.leveldb import LevelStore
+from node.storage.leveldb import LedgerStore
 
 
 @pytest.fixture
@@ -40,7 +40,7 @@ def test_record_key_is_activated_once_stopped_nodes_ledger_lists_it(node_dir: Pa
     generated = run_record_key(node_dir, "new")
     key = bytes.fromhex(generated.output.split()[1])
     assert "does not list the key" in run_record_key(node_dir, "use").output
-    store = LevelStore(node_dir / "data")
+    store = LedgerStore(node_dir / "data")
     refused = run_record_key(node_dir, "use")
     assert refused.exit_code == 1 and "Stop the node first" in refused.output
     state = encode(KeyState("housing", "the node", 1))
@@ -91,7 +91,7 @@ def test_next_key_of_hosted_department_is_looked_up_in_hosts_ledger(
     key = bytes.fromhex(
         run_record_key(node_dir, "new", "--hosted-department", "transport").output.split()[1]
     )
-    store = LevelStore(node_dir / "data")
+    store = LedgerStore(node_dir / "data")
     state = encode(KeyState("transport", "the node of housing", 1))
     puts = {store_keys.state_key(record_key_key(key)): state}
     store.write(Batch(1, puts, (), Watermark(1, 0, None, 0)))

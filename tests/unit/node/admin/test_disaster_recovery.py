@@ -18,7 +18,7 @@ from cli.main import main as concordat
 from contracts.consortium import genesis_state
 from contracts.state_machine import parse_tip
 from ledger import store_keys
-from ledger.errors import SignedAnother
+from ledger.errors import ConflictingGenesis
 from ledger.genesis import parse_enrolment_file, parse_genesis_file
 from node.admin import disaster_recovery
 from node.admin.commands import main
@@ -30,7 +30,7 @@ from node.replica.errors import StoreCorrupt
 from node.replica.rollback_guard import ReplicaStatus
 from node.runtime.node import Node
 from node.server.wiring import run_node
-from node.storage.leveldb import LevelStore
+from node.storage.leveldb import LedgerStore
 from node.tasks import successor_ledger
 
 
@@ -159,13 +159,13 @@ def test_invalid_successor_genesis_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "housing.successor.json"
     disaster_recovery.save_signed(path, late)
     disaster_recovery.save_signed(path, disaster_recovery.sign(config, late))
-    with pytest.raises(SignedAnother, match="signed another successor ledger"):
+    with pytest.raises(ConflictingGenesis, match="signed another successor ledger"):
         disaster_recovery.save_signed(path, early)
 
     # The recovery key makes it valid; blocks after its certificate are discarded.
     _, signed = disaster_recovery.sign_with_recovery_key(early, get_recovery_key("housing"))
     disaster_recovery.migrate(config, signed)
-    with closing(LevelStore(folder / "data")) as store:
+    with closing(LedgerStore(folder / "data")) as store:
         tip = parse_tip(store.get(store_keys.TIP_MARK) or b"")
     assert tip.height == early.genesis.height < late.genesis.height
     assert certify_next_block(folder) > tip.height

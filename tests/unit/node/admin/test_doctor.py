@@ -30,7 +30,7 @@ from node.peers.frames import (
 )
 from node.peers.tls import create_tls_context
 from node.replica.ports import Watermark
-from node.storage.leveldb import LevelStore
+from node.storage.leveldb import LedgerStore
 from node.storage.watermark import WatermarkFile
 from node.tasks.health_checks import HealthCheck, run_local_checks
 
@@ -95,7 +95,7 @@ def test_check_command_inspects_only_files_and_sources(node_dir: Path) -> None:
 def test_missing_directory_fails_disk_check(node_dir: Path, lost: str) -> None:
     (node_dir / "spool" / "vault").mkdir(parents=True)
     (node_dir / "keys" / "vault.made").touch(0o600)
-    LevelStore(node_dir / "data").close()
+    LedgerStore(node_dir / "data").close()
     watermark = WatermarkFile(node_dir / "keys" / "watermark")
     watermark.write(Watermark(7, 1, None, 5))
     watermark.close()

@@ -40,7 +40,7 @@ from node.exchange.vault import Vault, open_vault
 from node.replica.errors import StoreCorrupt
 from node.replica.ports import Batch, Watermark
 from node.runtime.node import Node
-from node.storage.leveldb import LevelStore
+from node.storage.leveldb import LedgerStore
 from node.storage.watermark import WatermarkFile
 from node.system.alarms import Alarms
 
@@ -83,7 +83,7 @@ def test_disabled_marker_is_permanent_and_corrupt_marker_still_disables(tmp_path
 def test_replacement_creates_new_keys_and_moves_old_ones_aside(node_dir: Path) -> None:
     config = load_config(node_dir / "node.toml")
     old = load_identity(node_dir / "keys")
-    LevelStore(node_dir / "data").close()
+    LedgerStore(node_dir / "data").close()
     result = replace_identity(config, rpc_address=None, force=True)
     new = load_identity(node_dir / "keys")
     assert new.node_id != old.node_id
@@ -169,7 +169,7 @@ def test_replacing_node_with_lost_keys_requires_force(
 ) -> None:
     config = load_config(node_dir / "node.toml")
     old = load_identity(node_dir / "keys")
-    LevelStore(node_dir / "data").close()
+    LedgerStore(node_dir / "data").close()
     (node_dir / "spool" / "vault").mkdir(parents=True)
     (node_dir / "keys" / "watermark").touch(0o600)
     for path in (node_dir / "keys").iterdir():
@@ -212,7 +212,7 @@ def test_retired_node_finishes_destroying_keys_at_next_start(
 def test_healthy_node_is_not_replaced(node_dir: Path) -> None:
     config = load_config(node_dir / "node.toml")
     before = load_identity(node_dir / "keys").node_id
-    store = LevelStore(node_dir / "data")
+    store = LedgerStore(node_dir / "data")
     store.write(Batch(1, {b"a": b"1"}, (), Watermark(1, 0, None, 0)))
     store.close()
     with pytest.raises(IdentityStillUsable, match="nothing was changed") as raised:
@@ -224,7 +224,7 @@ def test_healthy_node_is_not_replaced(node_dir: Path) -> None:
 
 def test_rejected_replacement_as_root_preserves_ownership(node_dir: Path) -> None:
     needs_root()
-    LevelStore(node_dir / "data").close()
+    LedgerStore(node_dir / "data").close()
     for path in (node_dir, *node_dir.rglob("*")):
         os.chown(path, 12345, 12345)
     with pytest.raises(IdentityStillUsable):
@@ -247,14 +247,14 @@ def test_unmounted_disk_does_not_disable_keys(node_dir: Path) -> None:
 
 
 def test_node_with_corrupt_ledger_can_be_replaced(node_dir: Path) -> None:
-    LevelStore(node_dir / "data").close()
+    LedgerStore(node_dir / "data").close()
     (node_dir / "data" / "CURRENT").write_text("MANIFEST-999999\n")
     replace_identity(load_config(node_dir / "node.toml"), rpc_address=None)
     assert read_disabled_marker(node_dir / "keys") is None and not (node_dir / "data").exists()
 
 
 def test_remedy_for_corruption_found_on_read_replaces_node(node_dir: Path) -> None:
-    store = LevelStore(node_dir / "data")
+    store = LedgerStore(node_dir / "data")
     store.write(Batch(1, {b"a": os.urandom(10_000)}, (), Watermark(1, 0, None, 0)))
     store._db.compact_range()
     store.close()
@@ -262,7 +262,7 @@ def test_remedy_for_corruption_found_on_read_replaces_node(node_dir: Path) -> No
     content = bytearray(table.read_bytes())
     content[5_000] ^= 1
     table.write_bytes(content)
-    with closing(LevelStore(node_dir / "data")) as store, pytest.raises(StoreCorrupt) as raised:
+    with closing(LedgerStore(node_dir / "data")) as store, pytest.raises(StoreCorrupt) as raised:
         store.get(b"a")
     _, command, _ = raised.value.remedy.split("`")
     program, *arguments = command.split()
@@ -271,7 +271,7 @@ def test_remedy_for_corruption_found_on_read_replaces_node(node_dir: Path) -> No
 
 
 def test_running_node_is_not_replaced(node_dir: Path) -> None:
-    store = LevelStore(node_dir / "data")
+    store = LedgerStore(node_dir / "data")
     try:
         with pytest.raises(StoreInUse):
             replace_identity(load_config(node_dir / "node.toml"), rpc_address=None, force=True)
@@ -331,7 +331,7 @@ def test_interrupted_replacement_resumes_on_retry(
 ) -> None:
     config = load_config(node_dir / "node.toml")
     old = load_identity(node_dir / "keys")
-    LevelStore(node_dir / "data").close()
+    LedgerStore(node_dir / "data").close()
     with monkeypatch.context() as patched:
         patched.setattr(Path, "rename", failing_rename(node_dir / stuck))
         for _ in range(2):
@@ -379,7 +379,7 @@ def test_secret_restored_between_attempts_still_decrypts_vault(
     """The first attempt generated a new secret, because the old one was lost."""
     config = load_config(node_dir / "node.toml")
     store_inquiry(node_dir)
-    LevelStore(node_dir / "data").close()
+    LedgerStore(node_dir / "data").close()
     secret = (node_dir / "keys" / "secret.key").read_bytes()
     shutil.rmtree(node_dir / "keys")
     with monkeypatch.context() as patched:

@@ -11,14 +11,14 @@ from support.in_process_cluster import bootstrap_single_node
 from node.config import load_config
 from node.console.oidc import is_safe_redirect
 from node.console.sessions import CookieSigner, LoginThrottle, Session, SessionContent, Sessions
-from node.credentials.tokens import Tokens
+from node.credentials.tokens import TokenStore
 from node.server.wiring import run_node
 
 
 def test_session_ends_on_sign_out_or_token_revocation(tmp_path: Path) -> None:
     async def scenario() -> None:
         folder = bootstrap_single_node(tmp_path)
-        tokens = Tokens(folder / "tokens.json")
+        tokens = TokenStore(folder / "tokens.json")
         secret = tokens.add(name="ann", role="steward", expires_at_ms=2**62)
         async with run_node(load_config(folder / "node.toml")) as department:
             sessions = Sessions(department)

@@ -15,7 +15,7 @@ from node.credentials.record_signer import (
     CACHE_BYTES_MAX,
     VALID_MS,
     WINDOW_CACHE_TTL_MS,
-    KeyReused,
+    IdempotencyKeyReused,
     RecordSigner,
     UnsignedRecord,
 )
@@ -62,7 +62,7 @@ def test_idempotency_key_identifies_one_record(tmp_path: Path) -> None:
     assert signer.build(draft(1), idempotency=("app", "other")).record_id != first.record_id
     assert signer.build(draft(1), idempotency=("desk", "k")).record_id != first.record_id
     assert signer.build(draft(1)).header.nonce != signer.build(draft(1)).header.nonce
-    with pytest.raises(KeyReused):
+    with pytest.raises(IdempotencyKeyReused):
         signer.build(draft(2), idempotency=("app", "k"))
 
 
@@ -79,7 +79,7 @@ def test_idempotency_key_is_recovered_from_ledger_after_restart(tmp_path: Path) 
         draft(2),
         UnsignedRecord("grant.revoke", GrantDecision(bytes(32), "no"), "clerk"),
     ):
-        with pytest.raises(KeyReused):
+        with pytest.raises(IdempotencyKeyReused):
             again.build(other, idempotency=("app", "k"))
 
 
@@ -93,7 +93,7 @@ def test_ledger_takes_precedence_over_cached_record(tmp_path: Path) -> None:
     store.values[nonce] = (7).to_bytes(8, "big")
     store.values[b"l" + (7).to_bytes(8, "big")] = first.leaf_bytes
     assert again.build(draft(1), idempotency=("app", "k")).record_id == first.record_id
-    with pytest.raises(KeyReused):
+    with pytest.raises(IdempotencyKeyReused):
         again.build(draft(2), idempotency=("app", "k"))
 
 
@@ -132,10 +132,10 @@ def test_idempotency_check_covers_documents_and_items(tmp_path: Path) -> None:
     signer = make_signer(identity, store, clock)
     body = GrantApprove(bytes(32))
     signer.build(UnsignedRecord("a.b", body, "x", document=b"1"), idempotency=("app", "d"))
-    with pytest.raises(KeyReused):
+    with pytest.raises(IdempotencyKeyReused):
         signer.build(UnsignedRecord("a.b", body, "x", document=b"2"), idempotency=("app", "d"))
     signer.build(UnsignedRecord("a.b", body, "x", items=(b"1",)), idempotency=("app", "i"))
-    with pytest.raises(KeyReused):
+    with pytest.raises(IdempotencyKeyReused):
         signer.build(UnsignedRecord("a.b", body, "x", items=(b"1", b"2")), idempotency=("app", "i"))
 
 

@@ -16,7 +16,7 @@ from structlog.testing import capture_logs
 from support.requirements import needs_root
 
 from node.admin.commands import main
-from node.credentials.tokens import Tokens
+from node.credentials.tokens import TokenStore
 from node.errors import ConfigInvalid
 from node.http.problems import Problem
 from node.http.routes import openings
@@ -25,9 +25,9 @@ from node.system.files import copy_owner
 
 def test_token_is_found_by_secret_and_stored_as_hash(tmp_path: Path) -> None:
     path = tmp_path / "tokens.json"
-    tokens = Tokens(path)
+    tokens = TokenStore(path)
     secret = tokens.add(name="desk", role="app", expires_at_ms=5, datasets=("a/b",))
-    found = Tokens(path).find(secret)
+    found = TokenStore(path).find(secret)
     assert found is not None and found.name == "desk" and found.datasets == ("a/b",)
     assert secret not in path.read_text() and path.stat().st_mode & 0o777 == 0o600
     assert tokens.find(secret + "x") is None and tokens.find("") is None
@@ -35,17 +35,17 @@ def test_token_is_found_by_secret_and_stored_as_hash(tmp_path: Path) -> None:
 
 def test_revocation_is_visible_to_running_node(tmp_path: Path) -> None:
     path = tmp_path / "tokens.json"
-    running = Tokens(path)
-    secret = Tokens(path).add(name="desk", role="app", expires_at_ms=5)
+    running = TokenStore(path)
+    secret = TokenStore(path).add(name="desk", role="app", expires_at_ms=5)
     assert running.find(secret) is not None
-    assert Tokens(path).revoke("desk") and not Tokens(path).revoke("desk")
+    assert TokenStore(path).revoke("desk") and not TokenStore(path).revoke("desk")
     assert running.find(secret) is None
     path.unlink()
     assert running.all() == ()
 
 
 def test_names_are_unique(tmp_path: Path) -> None:
-    tokens = Tokens(tmp_path / "tokens.json")
+    tokens = TokenStore(tmp_path / "tokens.json")
     tokens.add(name="front desk", role="app", expires_at_ms=5)
     with pytest.raises(ConfigInvalid, match="named front desk already") as raised:
         tokens.add(name="front desk", role="auditor", expires_at_ms=5)
@@ -54,7 +54,7 @@ def test_names_are_unique(tmp_path: Path) -> None:
 
 def test_dataset_scope_without_publisher_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ConfigInvalid, match="'residents' is not a valid dataset name"):
-        Tokens(tmp_path / "tokens.json").add(
+        TokenStore(tmp_path / "tokens.json").add(
             name="desk", role="app", expires_at_ms=5, datasets=("residents",)
         )
 
@@ -72,14 +72,14 @@ def test_corrupt_token_file_authenticates_nobody(tmp_path: Path, content: str) -
     path.write_text(content)
     path.chmod(0o600)
     with pytest.raises(ConfigInvalid, match="is unreadable"):
-        Tokens(path).all()
-    assert Tokens(path).find("cct_x") is None
+        TokenStore(path).all()
+    assert TokenStore(path).find("cct_x") is None
 
 
 def test_failed_reload_keeps_last_tokens_and_logs_once(tmp_path: Path) -> None:
     path = tmp_path / "tokens.json"
-    secret = Tokens(path).add(name="desk", role="app", expires_at_ms=5)
-    running = Tokens(path)
+    secret = TokenStore(path).add(name="desk", role="app", expires_at_ms=5)
+    running = TokenStore(path)
     assert running.find(secret) is not None
     whole = path.read_text()
     path.write_text("[")
@@ -90,7 +90,7 @@ def test_failed_reload_keeps_last_tokens_and_logs_once(tmp_path: Path) -> None:
     ]
     assert str(path) in logs[0]["error"]
     path.write_text(whole)
-    assert Tokens(path).revoke("desk")
+    assert TokenStore(path).revoke("desk")
     assert running.find(secret) is None
 
 
@@ -98,10 +98,10 @@ def test_update_as_root_preserves_file_owner(tmp_path: Path) -> None:
     needs_root()
     path = tmp_path / "tokens.json"
     os.chown(tmp_path, 12345, 12346)
-    Tokens(path).add(name="first", role="app", expires_at_ms=5)
+    TokenStore(path).add(name="first", role="app", expires_at_ms=5)
     assert (path.stat().st_uid, path.stat().st_gid) == (12345, 12346)
     os.chown(path, 12347, 12348)
-    Tokens(path).add(name="second", role="app", expires_at_ms=5)
+    TokenStore(path).add(name="second", role="app", expires_at_ms=5)
     assert (path.stat().st_uid, path.stat().st_gid) == (12347, 12348)
 
 
@@ -120,11 +120,11 @@ def test_concurrently_added_tokens_are_all_stored(tmp_path: Path) -> None:
     path = tmp_path / "tokens.json"
 
     def add(number: int) -> str:
-        return Tokens(path).add(name=f"app-{number}", role="app", expires_at_ms=5)
+        return TokenStore(path).add(name=f"app-{number}", role="app", expires_at_ms=5)
 
     with ThreadPoolExecutor(8) as threads:
         made = list(threads.map(add, range(24)))
-    tokens = Tokens(path)
+    tokens = TokenStore(path)
     assert len(tokens.all()) == 24 and all(tokens.find(secret) for secret in made)
     assert list(tmp_path.iterdir()) == [path]
 
@@ -134,13 +134,13 @@ def test_world_readable_token_file_is_rejected(tmp_path: Path) -> None:
     path.write_text(json.dumps([]))
     path.chmod(0o644)
     with pytest.raises(ConfigInvalid, match="read by others"):
-        Tokens(path).all()
+        TokenStore(path).all()
 
 
 def test_openings_stream_ends_when_token_is_revoked(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    tokens = Tokens(tmp_path / "tokens.json")
+    tokens = TokenStore(tmp_path / "tokens.json")
     token = tokens.find(tokens.add(name="ann", role="auditor", expires_at_ms=5))
     assert token is not None
     clock = SimpleNamespace(now_ms=lambda: 0)

@@ -37,7 +37,7 @@ def test_only_receipts_neither_acknowledged_nor_voided_are_voided(builder: Ledge
     batch = receipts(consortium, "health", request.record_id, range(5))
     builder.put(batch)
     item = encode(exchanges.Acknowledgement(exchange_id(1), batch.record_id, bytes(32), bytes(32)))
-    line = exchanges.Line(request.record_id, 1, items_root([item]))
+    line = exchanges.SummaryLine(request.record_id, 1, items_root([item]))
     outcome = builder.put(
         consortium.record(
             "housing",
@@ -49,7 +49,9 @@ def test_only_receipts_neither_acknowledged_nor_voided_are_voided(builder: Ledge
     )
     assert isinstance(outcome, ports.Accepted)
     taken_back = encode(exchanges.Void(exchange_id(4), batch.record_id, 0, "revoked"))
-    voids = exchanges.Voids((exchanges.Line(request.record_id, 1, items_root([taken_back])),))
+    voids = exchanges.Voids(
+        (exchanges.SummaryLine(request.record_id, 1, items_root([taken_back])),)
+    )
     outcome = builder.put(
         consortium.record(
             "health", "exchange.voids", voids, items=(taken_back,), created_ms=START_MS + 9_000
@@ -102,7 +104,7 @@ def test_acknowledgement_under_another_grant_or_receipt_is_ignored(tmp_path: Pat
         ("civil-affairs", others, 10 * b"no item"),
         ("housing", request, elsewhere),
     ):
-        line = exchanges.Line(under.record_id, 1, items_root([item]))
+        line = exchanges.SummaryLine(under.record_id, 1, items_root([item]))
         outcome = builder.put(
             consortium.record(
                 department,
@@ -147,7 +149,7 @@ def test_void_lookup_reads_no_items_of_other_grants(tmp_path: Path) -> None:
         )
         assert isinstance(accepted, ports.Accepted)
     item = encode(exchanges.Void(exchange_id(1), batch.record_id, 0, "revoked"))
-    voids = exchanges.Voids((exchanges.Line(request.record_id, 1, items_root([item])),))
+    voids = exchanges.Voids((exchanges.SummaryLine(request.record_id, 1, items_root([item])),))
     builder.put(
         consortium.record(
             "health", "exchange.voids", voids, items=(item,), created_ms=START_MS + 9_000

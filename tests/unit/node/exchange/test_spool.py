@@ -10,8 +10,8 @@ from node.exchange.spool import (
     CHUNK,
     CHUNK_ROWS_MAX,
     Chunk,
-    Discarded,
     Owner,
+    ResultDiscarded,
     Row,
     Spool,
     SpoolFull,
@@ -56,7 +56,7 @@ def test_evictable_result_is_retained_until_space_is_needed(tmp_path: Path) -> N
         spare.mark_evictable()
     assert spare.chunk(0) == b"x" * 100
     spool.reserve(("app", "p"), 100)
-    with pytest.raises(Discarded):
+    with pytest.raises(ResultDiscarded):
         results[0].chunk(0)
     assert results[1].chunk(0) == results[2].chunk(0) == b"x" * 100
 

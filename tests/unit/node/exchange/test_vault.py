@@ -16,7 +16,7 @@ from node.exchange.vault import (
     IndexedAttribute,
     PendingEntry,
     ProviderEntry,
-    SubjectsExhausted,
+    SubjectLimitExceeded,
     TagKey,
     UnfinishedExchange,
     Vault,
@@ -76,14 +76,14 @@ def test_subjects_are_counted_over_grant_lifetime_against_current_limit(tmp_path
         return len(vault.tag_subjects(key, people, proofs=proofs, subjects_max=most))
 
     assert tags(KEY, "SYN-1", "SYN-2", most=2) == 2
-    with pytest.raises(SubjectsExhausted, match="allows 2 subjects in all$"):
+    with pytest.raises(SubjectLimitExceeded, match="allows 2 subjects in all$"):
         tags(KEY, "SYN-2", "SYN-3", most=2)
     assert tags(KEY, "SYN-2", most=2, proofs=True) == 1
-    with pytest.raises(SubjectsExhausted, match="allows 1 subjects in all$"):
+    with pytest.raises(SubjectLimitExceeded, match="allows 1 subjects in all$"):
         tags(KEY, "SYN-2", most=1)
     assert tags(KEY, most=1) == 0
     assert tags(KEY, "SYN-3", most=0) == 1
-    with pytest.raises(SubjectsExhausted, match="allows 2 subjects in all$"):
+    with pytest.raises(SubjectLimitExceeded, match="allows 2 subjects in all$"):
         tags(KEY, "SYN-1", most=2)
     assert tags(OTHER_KEY, "SYN-1", "SYN-4", most=2) == 2
     vault.close()

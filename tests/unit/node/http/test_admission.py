@@ -14,7 +14,7 @@ from support import event_loop
 from support.in_process_cluster import bootstrap_single_node
 
 from node.config import load_config
-from node.credentials.tokens import Tokens
+from node.credentials.tokens import TokenStore
 from node.exchange.consumer import Consumer
 from node.http import admission
 from node.http.admission import LARGE_BODY_BYTES, ConcurrencyLimiter
@@ -29,7 +29,7 @@ EXCHANGE = {"grant_id": "0" * 64, "purpose": "dpv:Marketing", "case": "A", "quer
 def run_as_app(tmp_path: Path, test: Callable[[httpx2.AsyncClient], Awaitable[None]]) -> None:
     """Run a test against an in-process node, with a client that sends the token "app"."""
     folder = bootstrap_single_node(tmp_path)
-    secret = Tokens(folder / "tokens.json").add(name="app", role="app", expires_at_ms=2**62)
+    secret = TokenStore(folder / "tokens.json").add(name="app", role="app", expires_at_ms=2**62)
 
     async def main() -> None:
         async with (
@@ -133,7 +133,7 @@ def test_token_revoked_during_an_exchange_gets_no_rows(
 ) -> None:
     async def exchange(*_: object, **__: object) -> Mock:
         await asyncio.sleep(0)
-        assert Tokens(tmp_path / "housing" / "tokens.json").revoke("app")
+        assert TokenStore(tmp_path / "housing" / "tokens.json").revoke("app")
         return Mock(exchange_id=bytes(32))
 
     async def page(*_: object) -> SimpleNamespace:

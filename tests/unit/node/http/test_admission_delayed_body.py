@@ -13,7 +13,7 @@ from support.in_process_cluster import bootstrap_single_node
 
 from node.config import load_config
 from node.console.sessions import SESSION_COOKIE
-from node.credentials.tokens import Tokens
+from node.credentials.tokens import TokenStore
 from node.server.app import make_app
 from node.server.wiring import run_node
 
@@ -65,7 +65,7 @@ def node_with_steward(
         The node's directory, the token's secret, and a callback that revokes the token `revoked`.
     """
     folder = bootstrap_single_node(directory)
-    tokens = Tokens(folder / "tokens.json")
+    tokens = TokenStore(folder / "tokens.json")
     secret = tokens.add(name="ann", role="steward", expires_at_ms=2**62)
 
     async def revoke() -> None:

@@ -16,7 +16,7 @@ from contracts.state import receipts_list
 from ledger import store_keys
 from ledger.blocks import BlockHeader, VoterSets
 from ledger.types import Height, LeafIndex
-from node.credentials.tokens import Token, Tokens
+from node.credentials.tokens import Token, TokenStore
 from node.http.pagination import PAGE_ROWS_MAX, paginate
 from node.http.routes import events as streams
 from node.http.routes import exchanges
@@ -193,7 +193,7 @@ def test_stream_ends_when_token_is_revoked_or_expires(
     ends: str, flows: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(streams, "HEARTBEAT_S", 10 if flows else 0)
-    tokens, clock = Tokens(tmp_path / "tokens.json"), MagicMock()
+    tokens, clock = TokenStore(tmp_path / "tokens.json"), MagicMock()
     token = tokens.find(tokens.add(name="desk", role="auditor", expires_at_ms=5))
     clock.now_ms.return_value = 4
     events = Notifier(height=9, certified_height=9 if flows else 0)
@@ -205,7 +205,7 @@ def test_stream_ends_when_token_is_revoked_or_expires(
         stream = streams._stream(service, token, steps, Position(1, 0), None)
         assert await anext(stream) == ("text" if flows else HEARTBEAT)
         if ends == "revoked":
-            Tokens(tokens.path).revoke("desk")
+            TokenStore(tokens.path).revoke("desk")
         else:
             clock.now_ms.return_value = 5
         assert await anext(stream, None) is None

@@ -50,7 +50,7 @@ def test_expired_record_is_rebuilt(tmp_path: Path) -> None:
         author = RecordSigner(
             ledger_id=bytes(32), department="housing", identity=identity, clock=ledger, store=ledger
         )
-        service: Any = SimpleNamespace(signer=author, node=ledger)
+        service: Any = SimpleNamespace(name="housing", signer=author, node=ledger)
         options = WriteOptions(wait="certified", dry_run=False, key=key)
         body = GrantApprove(bytes(32))
         written = asyncio.run(write(service, STEWARD, options, kind="grant.approve", body=body))

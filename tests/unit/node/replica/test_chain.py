@@ -15,13 +15,13 @@ from node.replica.errors import StoreCorrupt
 from node.replica.nonce_filter import NonceFilter
 from node.replica.ports import Accepted, Rejected
 from node.replica.write_buffer import WriteBuffer
-from node.storage.leveldb import LevelStore
+from node.storage.leveldb import LedgerStore
 
 NOW_MS = 1_700_000_000_000
 
 
 def test_genesis_mismatch_is_reported_without_advising_new_keys(tmp_path: Path) -> None:
-    with closing(LevelStore(tmp_path / "data")) as store:
+    with closing(LedgerStore(tmp_path / "data")) as store:
         buffer = WriteBuffer(store, last_batch_number=0)
         nonces = NonceFilter(store, size_bytes=1024)
         Chain(Consortium().genesis_file, buffer, nonces=nonces, dirty_pages_max=8)

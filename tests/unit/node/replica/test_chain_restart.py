@@ -13,13 +13,13 @@ from ledger.types import Height
 from node.replica.errors import StoreCorrupt, StoreTooNew
 from node.replica.ports import Batch, Watermark
 from node.replica.settings import ReplicaSettings
-from node.storage.leveldb import LevelStore
+from node.storage.leveldb import LedgerStore
 
 RECORDS_PER_ROUND = 3
 """Number of records per round, each in its own block."""
 
 
-def rows(store: LevelStore, prefix: bytes) -> dict[bytes, bytes]:
+def rows(store: LedgerStore, prefix: bytes) -> dict[bytes, bytes]:
     return dict(store.scan(prefix, bytes([prefix[0] + 1])))
 
 

@@ -53,7 +53,7 @@ class MempoolHarness:
     def settled(self) -> list[ports.Accepted | ports.Rejected]:
         """Return the outcomes reported to clients since the last call."""
         self._out.release_pending()
-        return [each.outcome for each in self._out.drain() if isinstance(each, ports.Settled)]
+        return [each.outcome for each in self._out.drain() if isinstance(each, ports.RecordSettled)]
 
     @property
     def cached(self) -> Sequence[bytes]:

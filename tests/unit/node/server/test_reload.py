@@ -13,7 +13,7 @@ from support.in_process_cluster import bootstrap_single_node, write_tls_config
 import node.server.reload
 from node.config import Config, load_config
 from node.credentials.tls_certificate import HttpCertificate
-from node.credentials.tokens import Tokens
+from node.credentials.tokens import TokenStore
 from node.peers.tls import create_certificate
 from node.server.reload import hot_reload
 from node.server.wiring import run_node
@@ -79,7 +79,7 @@ def test_changed_symlink_is_resolved_again(tmp_path: Path, monkeypatch: pytest.M
     for name in ("node.toml", "apps.pem", "apps.key", "tokens.json"):
         renew(name, (folder / name).read_bytes())
     config = load_config(folder / "node.toml")
-    other = Tokens(tmp_path / "other.json")
+    other = TokenStore(tmp_path / "other.json")
     secret = other.add(name="other", role="app", expires_at_ms=5)
 
     async def scenario() -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from contracts.catalogue import SourceField
 from node.server import source_monitor
-from node.sources.base import Sources, SourceUnavailable
+from node.sources.base import SourceRegistry, SourceUnavailable
 
 
 class FailingSource:
@@ -41,8 +41,8 @@ def test_crashing_or_hanging_source_check_blocks_nothing_else(
             alarms=SimpleNamespace(activate=lambda _, about: alarms.append(about)),
         ),
         qualified_name=lambda name: name,
-        signer=SimpleNamespace(department="registry"),
-        sources=Sources(cast("Any", sources)),
+        name="registry",
+        sources=SourceRegistry(cast("Any", sources)),
     )
     monkeypatch.setattr(
         source_monitor, "published_fields", lambda *_: (SourceField("age", "integer"),)

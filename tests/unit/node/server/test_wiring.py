@@ -40,7 +40,7 @@ def test_mismatched_certificate_and_key_are_rejected(tmp_path: Path) -> None:
     _, key = create_certificate(bytes([1]) * 32)
     with pytest.raises(ConfigInvalid, match="cannot be used") as refused:
         event_loop.run(serve(write_tls_config(tmp_path, certificate, key)))
-    assert "belong together" in refused.value.remedy
+    assert "matching PEM files" in refused.value.remedy
 
 
 def test_encrypted_key_is_rejected_without_password_prompt(tmp_path: Path) -> None:

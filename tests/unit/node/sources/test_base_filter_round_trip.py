@@ -28,7 +28,7 @@ from sqlalchemy import create_engine
 from support.databases import mariadb, postgres
 
 from contracts.catalogue import Condition, Operator, Query, QueryRefused, SourceField
-from node.sources.base import NO_NOTATIONS, Notations, Source, SourceMisbehaved
+from node.sources.base import NO_NOTATIONS, Notations, Source, SourceDataError
 from node.sources.coercion import build_matchers as checks_of  # else pytest runs it
 from node.sources.files import FileSource
 from node.sources.http import HttpSource
@@ -128,18 +128,18 @@ def partial_query_fails(source: Source, field: SourceField) -> bool:
     try:
         for operator in operators:
             read(source, field, Query((Condition(field, operator, PIVOTS[field.type]),)))
-    except (SourceMisbehaved, QueryRefused):
+    except (SourceDataError, QueryRefused):
         return True
     return False
 
 
 def assert_every_query_fails(source: Source, field: SourceField, value: Any) -> None:
     """Assert that every condition fails with the same error as the unfiltered read."""
-    with pytest.raises(SourceMisbehaved) as whole:
+    with pytest.raises(SourceDataError) as whole:
         read(source, field, Query())
     for operator in OPERATORS:
         wanted = (value,) if operator == "in" else value
-        with pytest.raises(SourceMisbehaved) as found:
+        with pytest.raises(SourceDataError) as found:
             read(source, field, Query((Condition(field, operator, wanted),)))
         assert found.value.public_detail == whole.value.public_detail
     source.close()
@@ -188,7 +188,7 @@ def assert_limits(
         assert Counter(found) == Counter(matching), f"{case}, in windows"
     elif half:
         too_many = f"more than {len(matching) - 1} rows|not be complete"
-        with pytest.raises((QueryRefused, SourceMisbehaved), match=too_many):
+        with pytest.raises((QueryRefused, SourceDataError), match=too_many):
             read(source, field, query, rows_max=len(matching) - 1)
 
 

@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField, parse_query
-from node.sources.base import Notations, SourceMisbehaved, SourceUnavailable
+from node.sources.base import Notations, SourceDataError, SourceUnavailable
 from node.sources.coercion import build_matchers as checks_of  # else pytest runs it
 from node.sources.files import FileSource
 
@@ -127,14 +127,14 @@ def test_encoding_delimiter_and_column_mapping_are_configurable(tmp_path: Path) 
 @pytest.mark.parametrize("skip_lines", [0, 1])
 def test_wrong_declared_encoding_is_reported(tmp_path: Path, skip_lines: int) -> None:
     content = ("x\n" * skip_lines + "name\nZoë\n").encode("iso-8859-15")
-    with pytest.raises(SourceMisbehaved, match='specify its encoding, such as encoding = "cp1252"'):
+    with pytest.raises(SourceDataError, match='specify its encoding, such as encoding = "cp1252"'):
         read(csv_source(tmp_path, content, skip_lines=skip_lines), TEXT, {})
 
 
 def test_missing_file_and_missing_column_raise_different_errors(tmp_path: Path) -> None:
     with pytest.raises(SourceUnavailable):
         read(FileSource("gone", path=tmp_path / "gone.csv", file_format="csv"), TEXT, {})
-    with pytest.raises(SourceMisbehaved):
+    with pytest.raises(SourceDataError):
         read(csv_source(tmp_path, "other\n1\n"), TEXT, {})
 
 
@@ -163,7 +163,7 @@ def test_header_cells_may_contain_line_breaks(
     assert read(source, TEXT, {}) == ["Anna", "Zoe", "Eva"]
     assert read(source, TEXT, {"where": {"name": "Zoe"}}) == ["Zoe"]
     if "delimiter" not in options:
-        with pytest.raises(SourceMisbehaved, match=f"line {5 + len(options)} of the file"):
+        with pytest.raises(SourceDataError, match=f"line {5 + len(options)} of the file"):
             read(source, NUMBER, {})
 
 
@@ -173,7 +173,7 @@ def test_quote_in_header_does_not_swallow_rows(tmp_path: Path, header: str) -> N
 
 
 def test_unterminated_header_is_rejected_without_leaking_data(tmp_path: Path) -> None:
-    with pytest.raises(SourceMisbehaved, match="in the header is not closed") as caught:
+    with pytest.raises(SourceDataError, match="in the header is not closed") as caught:
         read(csv_source(tmp_path, 'name,"age\nMueller,1\n'), TEXT, {})
     assert "Mueller" not in str(caught.value)
 
@@ -213,7 +213,7 @@ def test_byte_order_mark_overrides_declared_encoding(tmp_path: Path, encoding: s
 def test_spreadsheet_formats_are_rejected_with_hint(
     tmp_path: Path, content: bytes, hint: str
 ) -> None:
-    with pytest.raises(SourceMisbehaved, match=hint):
+    with pytest.raises(SourceDataError, match=hint):
         read(csv_source(tmp_path, content), TEXT, {})
 
 
@@ -246,7 +246,7 @@ def test_number_rounded_by_spreadsheet_fails_every_query(
         value = wanted if field is NUMBER else str(wanted)
         for query in ({}, {"where": {field.name: value}}, {"where": {field.name: {">=": value}}}):
             with pytest.raises(
-                SourceMisbehaved, match="in the original, give the column the format 0"
+                SourceDataError, match="in the original, give the column the format 0"
             ):
                 read(source, field, query)
 
@@ -288,7 +288,7 @@ def test_accidentally_valid_utf_8_is_read_in_declared_encoding(
 def test_rows_of_empty_cells_are_skipped(tmp_path: Path) -> None:
     source = csv_source(tmp_path, 'name;age\n;\nAnna;\n;\n"";""\n;5\n;old\n')
     assert read(source, TEXT, {}) == ["Anna", None, None]
-    with pytest.raises(SourceMisbehaved, match="line 7 of the file"):
+    with pytest.raises(SourceDataError, match="line 7 of the file"):
         read(source, NUMBER, {})
 
 
@@ -299,7 +299,7 @@ def test_comma_followed_by_space_in_header_is_not_delimiter(tmp_path: Path) -> N
 
 def test_misdetected_delimiter_error_suggests_setting(tmp_path: Path) -> None:
     source = csv_source(tmp_path, "name;Sum, EUR, net\nAnna;2,50\n")
-    with pytest.raises(SourceMisbehaved, match='set delimiter = ";"'):
+    with pytest.raises(SourceDataError, match='set delimiter = ";"'):
         read(source, TEXT, {})
 
 
@@ -317,7 +317,7 @@ def test_parquet_column_may_be_named_file_row_number(tmp_path: Path) -> None:
         connection.execute(f"COPY ({rows}) TO '{path}' (FORMAT parquet)")
     source = FileSource("table", path=path, file_format="parquet")
     assert read(source, TEXT, {}) == ["Anna", "Zoe"]
-    with pytest.raises(SourceMisbehaved, match="row 1 of the file"):
+    with pytest.raises(SourceDataError, match="row 1 of the file"):
         read(source, SourceField("name", "integer"), {})
 
 
@@ -325,7 +325,7 @@ def test_parquet_int96_timestamp_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "table.parquet"
     path.write_bytes(zlib.decompress(b85decode(INT96)))
     source = FileSource("table", path=path, file_format="parquet")
-    with pytest.raises(SourceMisbehaved, match="TIMESTAMP_MICROS"):
+    with pytest.raises(SourceDataError, match="TIMESTAMP_MICROS"):
         read(source, SourceField("t", "timestamp"), {})
     assert [column.type for column in source.describe()] == ["integer", None]
 
@@ -333,7 +333,7 @@ def test_parquet_int96_timestamp_is_rejected(tmp_path: Path) -> None:
 def test_decimal_over_38_digits_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "table.parquet"
     path.write_bytes(zlib.decompress(b85decode(WIDE)))
-    with pytest.raises(SourceMisbehaved, match="more than 38 digits"):
+    with pytest.raises(SourceDataError, match="more than 38 digits"):
         read(FileSource("table", path=path, file_format="parquet"), AMOUNT, {})
 
 
@@ -360,14 +360,14 @@ def test_directory_name_is_not_treated_as_hive_partition(tmp_path: Path) -> None
     ],
 )
 def test_cell_of_wrong_type_is_rejected(tmp_path: Path, field: SourceField, cell: str) -> None:
-    with pytest.raises(SourceMisbehaved):
+    with pytest.raises(SourceDataError):
         read(csv_source(tmp_path, f"{field.name}\n{cell}\n"), field, {})
 
 
 def test_decimal_sign_is_detected_or_must_be_configured(tmp_path: Path) -> None:
     assert read(csv_source(tmp_path, "age;amount\n1;1.234\n2;0,5\n"), AMOUNT, {}) == ["1234", "0.5"]
     undecided = "amount\n" + '"1,234"\n'
-    with pytest.raises(SourceMisbehaved, match="decimal_sign"):
+    with pytest.raises(SourceDataError, match="decimal_sign"):
         read(csv_source(tmp_path, undecided), AMOUNT, {})
     for form, value in (("comma", "1.234"), ("point", "1234")):
         source = csv_source(tmp_path, undecided, notations=Notations(form))
@@ -378,7 +378,7 @@ def test_date_order_is_detected_or_rejected_as_ambiguous(tmp_path: Path) -> None
     days = ["2024-01-02", "2024-01-31"]
     assert read(csv_source(tmp_path, "day\n02/01/2024\n31/01/2024\n"), DAY, {}) == days
     assert read(csv_source(tmp_path, "day\n01/02/2024\n01/31/2024\n"), DAY, {}) == days
-    with pytest.raises(SourceMisbehaved, match="dates"):
+    with pytest.raises(SourceDataError, match="dates"):
         read(csv_source(tmp_path, "day\n01/02/2024\n"), DAY, {})
 
 
@@ -391,9 +391,9 @@ def test_error_gives_column_line_and_remedy_but_not_value(tmp_path: Path) -> Non
 
 def test_error_reports_physical_line_number(tmp_path: Path) -> None:
     content = 'a title\nage;name\n1;"two\nlines"\n\nold;b\n'
-    with pytest.raises(SourceMisbehaved, match="line 6 of the file"):
+    with pytest.raises(SourceDataError, match="line 6 of the file"):
         read(csv_source(tmp_path, content, skip_lines=1), NUMBER, {})
-    with pytest.raises(SourceMisbehaved, match="1 cells under 2 columns.*skip_lines"):
+    with pytest.raises(SourceDataError, match="1 cells under 2 columns.*skip_lines"):
         csv_source(tmp_path, "trees, as of May\nage;name\n1;a\n").describe()
 
 
@@ -409,14 +409,14 @@ def test_row_with_too_few_cells_is_rejected_with_remedy(
     tmp_path: Path, rows: str, remedy: str
 ) -> None:
     end = "\r\n" if "\r\n" in rows else "\n"
-    with pytest.raises(SourceMisbehaved, match=remedy):
+    with pytest.raises(SourceDataError, match=remedy):
         read(csv_source(tmp_path, f"name,age,b{end}{rows}"), TEXT, {})
 
 
 def test_error_after_very_long_cell_reports_row_number(tmp_path: Path) -> None:
     """Python's CSV reader rejects such a cell, so the line number cannot be determined."""
     source = csv_source(tmp_path, f"age,name\n1,{'x' * 200_000}\nMueller,b\n")
-    with pytest.raises(SourceMisbehaved, match="row 2 below the header"):
+    with pytest.raises(SourceDataError, match="row 2 below the header"):
         read(source, NUMBER, {})
 
 
@@ -431,7 +431,7 @@ def test_invalid_parquet_value_is_reported_with_row(tmp_path: Path) -> None:
         connection.execute(
             f"COPY (FROM (VALUES ('5'), ('old')) AS t(age)) TO '{path}' (FORMAT parquet)"
         )
-    with pytest.raises(SourceMisbehaved, match="age is published as.*row 2 of the file"):
+    with pytest.raises(SourceDataError, match="age is published as.*row 2 of the file"):
         read(FileSource("table", path=path, file_format="parquet"), NUMBER, {})
 
 
@@ -479,7 +479,7 @@ def test_skipped_lines_may_contain_anything(tmp_path: Path, preamble: str, encod
 
 
 def test_error_line_number_includes_skipped_lines(tmp_path: Path) -> None:
-    with pytest.raises(SourceMisbehaved, match="line 5"):
+    with pytest.raises(SourceDataError, match="line 5"):
         read(csv_source(tmp_path, '"x\ny"\nname\na\nb,c\n', skip_lines=2), TEXT, {})
 
 
@@ -528,7 +528,7 @@ def test_file_modified_during_read_is_unavailable(tmp_path: Path, rows: int, enc
 def test_ambiguous_column_is_rejected(tmp_path: Path, field: SourceField, cells: list[str]) -> None:
     content = "\n".join([f"{field.name};x", *(f"{cell};" for cell in cells), ""])
     for query in ({}, {"limit": 1}):
-        with pytest.raises(SourceMisbehaved, match="is ambiguous"):
+        with pytest.raises(SourceDataError, match="is ambiguous"):
             read(csv_source(tmp_path, content), field, query)
 
 
@@ -567,7 +567,7 @@ def test_point_in_comma_delimited_file_may_be_thousands_separator(
 ) -> None:
     source = csv_source(tmp_path, "\n".join([f"{field.name},x", *rows, ""]))
     if values is None:
-        with pytest.raises(SourceMisbehaved, match="decimal_sign"):
+        with pytest.raises(SourceDataError, match="decimal_sign"):
             read(source, field, {})
     else:
         assert read(source, field, {}) == values
@@ -581,7 +581,7 @@ def test_comma_in_text_column_does_not_affect_decimal_sign(tmp_path: Path) -> No
     query = Query(published=(AMOUNT, TEXT))
     found = source.read(fields=[AMOUNT], query=query, rows_max=9, bytes_max=99, timeout_s=30)
     assert found.rows == (("1.799",), ("1.689",))
-    with pytest.raises(SourceMisbehaved, match="ambiguous"):
+    with pytest.raises(SourceDataError, match="ambiguous"):
         read(source, AMOUNT, {})  # the other column's type is unknown here
 
 
@@ -598,5 +598,5 @@ def test_notation_detection_completes_despite_read_timeout(
 ) -> None:
     source = csv_source(tmp_path, "amount;x\n" + "1.000;\n" * 200_000)
     for _ in range(2):
-        with pytest.raises(SourceMisbehaved, match="is ambiguous"):
+        with pytest.raises(SourceDataError, match="is ambiguous"):
             source.read(fields=[AMOUNT], query=Query(), rows_max=9, bytes_max=99, timeout_s=0)

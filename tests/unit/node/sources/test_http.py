@@ -22,8 +22,8 @@ from node.server.source_monitor import check_source
 from node.sources.base import (
     NO_NOTATIONS,
     Notations,
-    SourceBroken,
-    SourceMisbehaved,
+    SourceConfigError,
+    SourceDataError,
     SourceUnavailable,
 )
 from node.sources.config import load_sources
@@ -189,7 +189,7 @@ def test_an_upstream_that_ignores_the_limit_is_filtered_here(
 ) -> None:
     upstream.body = json.dumps([{"name": "x", "age": age} for age in range(9)]).encode()
     assert read(source, {"where": {"age": 7}}, rows_max=2) == (("x",),)
-    with pytest.raises(SourceMisbehaved, match="stopped at 9 rows.*filters"):
+    with pytest.raises(SourceDataError, match="stopped at 9 rows.*filters"):
         read(source, {"where": {"age": 7}}, rows_max=8)
 
 
@@ -212,14 +212,14 @@ def test_an_answer_that_reaches_its_total_did_not_stop_at_the_limit(
         if count < 20:
             assert read(source, {"where": {"age": 7}}, rows_max=8) == (("x",),)
         else:
-            with pytest.raises(SourceMisbehaved, match="stopped at 9 rows"):
+            with pytest.raises(SourceDataError, match="stopped at 9 rows"):
                 read(source, {"where": {"age": 7}}, rows_max=8)
 
 
 def test_an_answer_that_may_be_cut_is_refused_where_the_cut_is_known(upstream: Upstream) -> None:
     url = f"http://127.0.0.1:{upstream.server_port}/"
     source = HttpSource("people", url=url, paging=Pagination(page_rows=2))
-    with pytest.raises(SourceMisbehaved, match="2 rows came"):
+    with pytest.raises(SourceDataError, match="2 rows came"):
         read(source, {})
     assert read(source, {"limit": 2}) == (("Anna",), ("Zoe",))
     assert [column.name for column in source.describe()] == ["name", "age", "secret"]
@@ -305,7 +305,7 @@ def test_an_object_that_may_have_more_pages_is_refused(
 ) -> None:
     upstream.body = json.dumps(body).encode()
     source = HttpSource("p", url=f"http://127.0.0.1:{upstream.server_port}/", paging=paging)
-    with pytest.raises(SourceMisbehaved, match=reason):
+    with pytest.raises(SourceDataError, match=reason):
         read(source, {})
     source.close()
 
@@ -327,7 +327,7 @@ def test_a_header_says_whether_there_are_more_rows(
     upstream.extra = {name: last}
     assert len(read(source, {})) == 2
     upstream.extra = {name: more}
-    with pytest.raises(SourceMisbehaved, match="may not be complete"):
+    with pytest.raises(SourceDataError, match="may not be complete"):
         read(source, {})
 
 
@@ -344,7 +344,7 @@ def test_an_upstream_that_calls_each_page_the_last_is_not_believed(
     for cut in (100, 70):
         with closing(HttpSource("p", url=url, paging=Pagination("items"))) as source:
             if cut == 100:
-                with pytest.raises(SourceMisbehaved, match="100 rows came"):
+                with pytest.raises(SourceDataError, match="100 rows came"):
                     read(source, {})
             else:
                 assert len(read(source, {})) == 70
@@ -365,7 +365,7 @@ def test_many_bytes_are_not_taken_for_many_rows(upstream: Upstream, whole: bool)
         if whole:
             assert len(read(source, {"where": {"name": "Zoe"}})) == 20
         else:
-            with pytest.raises(SourceMisbehaved, match="20 rows came, whatever the limit"):
+            with pytest.raises(SourceDataError, match="20 rows came, whatever the limit"):
                 read(source, {"where": {"name": "Zoe"}})
 
 
@@ -380,7 +380,7 @@ def test_a_small_page_of_an_upstream_that_does_not_read_the_limit_is_refused(
     source: HttpSource, upstream: Upstream
 ) -> None:
     upstream.body = json.dumps(PEOPLE * 10).encode()
-    with pytest.raises(SourceMisbehaved, match="20 rows came, whatever the limit"):
+    with pytest.raises(SourceDataError, match="20 rows came, whatever the limit"):
         read(source, {})
     upstream.obeys_limit = True
     assert len(read(source, {})) == 20
@@ -411,7 +411,7 @@ def test_a_filtered_answer_that_is_cut_in_silence_is_refused(
     upstream.answer = answer
     with closing(HttpSource("p", url=f"http://127.0.0.1:{upstream.server_port}/")) as source:
         for content in ({}, {"where": {"name": "Zoe"}}):
-            with pytest.raises(SourceMisbehaved, match=f"{cut} rows came.*page_rows"):
+            with pytest.raises(SourceDataError, match=f"{cut} rows came.*page_rows"):
                 read(source, content)
 
 
@@ -426,7 +426,7 @@ def test_a_second_page_is_found_where_pages_count_from_0(upstream: Upstream, cou
         if count == 20:
             assert len(read(source, {})) == 20
         else:
-            with pytest.raises(SourceMisbehaved, match="20 rows came, and others follow"):
+            with pytest.raises(SourceDataError, match="20 rows came, and others follow"):
                 read(source, {})
 
 
@@ -545,7 +545,7 @@ def test_an_upstream_that_begins_to_cut_its_answers_is_found_out_after_an_hour(
         cut = 100
         now_s = time.monotonic()
         monkeypatch.setattr("node.sources.http.time.monotonic", lambda: now_s + DETECTION_TTL_S)
-        with pytest.raises(SourceMisbehaved, match="100 rows came"):
+        with pytest.raises(SourceDataError, match="100 rows came"):
             read(source, {}, rows_max=500)
 
 
@@ -579,7 +579,7 @@ def test_a_second_page_is_asked_for_again_after_an_hour(
     with closing(HttpSource("p", url=f"http://127.0.0.1:{upstream.server_port}/")) as source:
         assert len(read(source, {})) == 37
         size = 38
-        with pytest.raises(SourceMisbehaved, match="37 rows came, and others follow"):
+        with pytest.raises(SourceDataError, match="37 rows came, and others follow"):
             read(source, {})
 
 
@@ -648,7 +648,7 @@ def test_a_second_page_shows_in_columns_that_nobody_asked_for(upstream: Upstream
     upstream.answer = answer
     with (
         closing(HttpSource("p", url=f"http://127.0.0.1:{upstream.server_port}/")) as source,
-        pytest.raises(SourceMisbehaved, match="45 rows came, and others follow"),
+        pytest.raises(SourceDataError, match="45 rows came, and others follow"),
     ):
         read(source, {})
 
@@ -663,7 +663,7 @@ def test_an_answer_that_fills_its_page_is_refused(upstream: Upstream) -> None:
     for most in (60, 1_000):
         with closing(HttpSource("p", url=url, paging=Pagination("items"))) as source:
             if most == 60:
-                with pytest.raises(SourceMisbehaved, match="60 rows came.*page_rows"):
+                with pytest.raises(SourceDataError, match="60 rows came.*page_rows"):
                     read(source, {})
             else:
                 assert len(read(source, {})) == len(TABLE)
@@ -690,12 +690,12 @@ def test_a_total_of_something_else_is_no_total_once_that_is_configured(upstream:
         with closing(HttpSource("p", url=url, paging=Pagination("items", total=total))) as source:
             return read(source, {})
 
-    with pytest.raises(SourceMisbehaved, match="2 of 900 rows came.*fees.total.*set total"):
+    with pytest.raises(SourceDataError, match="2 of 900 rows came.*fees.total.*set total"):
         found(None)
     assert found("") == found("meta.all") == (("Anna",), ("Zoe",))
-    with pytest.raises(SourceMisbehaved, match='no number at total = "meta.al"'):
+    with pytest.raises(SourceDataError, match='no number at total = "meta.al"'):
         found("meta.al")
-    with pytest.raises(SourceMisbehaved, match="2 of 900 rows came"):
+    with pytest.raises(SourceDataError, match="2 of 900 rows came"):
         found("fees.total")
 
 
@@ -720,30 +720,30 @@ def test_an_answer_of_another_form_is_misbehaviour(
     source: HttpSource, upstream: Upstream, body: bytes
 ) -> None:
     upstream.body = body
-    with pytest.raises(SourceMisbehaved):
+    with pytest.raises(SourceDataError):
         read(source, {})
 
 
 def test_a_query_or_page_without_a_valid_address_is_misbehaviour(
     source: HttpSource, upstream: Upstream
 ) -> None:
-    with pytest.raises(SourceMisbehaved, match="no valid address"):
+    with pytest.raises(SourceDataError, match="no valid address"):
         read(source, {"where": {"name": "x" * 70_000}})
     upstream.extra = {"Link": '<http://[::1>; rel="next"'}
-    with pytest.raises(SourceMisbehaved, match="no valid address"):
+    with pytest.raises(SourceDataError, match="no valid address"):
         read(source, {"all": True})
     assert [column.name for column in source.describe()] == ["name", "age", "secret"]
 
 
 def test_an_endless_answer_is_cut_off(source: HttpSource, upstream: Upstream) -> None:
     upstream.body = b" " * 2_000_000
-    with pytest.raises(SourceMisbehaved, match="bytes came"):
+    with pytest.raises(SourceDataError, match="bytes came"):
         read(source, {})
 
 
 def test_an_offset_allows_no_larger_page(source: HttpSource, upstream: Upstream) -> None:
     upstream.body = b" " * 2_000_000
-    with pytest.raises(SourceMisbehaved, match="bytes came"):
+    with pytest.raises(SourceDataError, match="bytes came"):
         read(source, {"offset": 2**40})
 
 
@@ -753,7 +753,7 @@ def test_an_answer_with_too_many_small_values_is_refused_before_it_is_parsed(
     source: HttpSource, upstream: Upstream, form: str, value: str
 ) -> None:
     upstream.body = (form % ",".join([value] * 40_000)).encode()
-    with pytest.raises(SourceMisbehaved, match="too many values"):
+    with pytest.raises(SourceDataError, match="too many values"):
         read(source, {})
 
 
@@ -762,7 +762,7 @@ def test_a_compressed_answer_is_counted_as_it_unfolds(
 ) -> None:
     upstream.extra = {"Content-Encoding": "gzip"}
     upstream.body = gzip.compress(b" " * 2_000_000)
-    with pytest.raises(SourceMisbehaved, match="bytes came"):
+    with pytest.raises(SourceDataError, match="bytes came"):
         read(source, {})
 
 
@@ -772,8 +772,8 @@ def test_a_compressed_answer_is_counted_as_it_unfolds(
         (500, SourceUnavailable),
         (503, SourceUnavailable),
         (429, SourceUnavailable),
-        (404, SourceMisbehaved),
-        (202, SourceMisbehaved),
+        (404, SourceDataError),
+        (202, SourceDataError),
     ],
 )
 def test_a_status_tells_whose_turn_it_is(
@@ -793,9 +793,9 @@ def test_only_a_failure_that_no_row_decides_is_the_sources_own(
     """Any other one says something about the person who was asked about, so it has to count."""
 
     def is_broken(source: HttpSource) -> bool:
-        with pytest.raises(SourceMisbehaved) as caught:
+        with pytest.raises(SourceDataError) as caught:
             read(source, {"where": {"name": "Bob"}})
-        return isinstance(caught.value, SourceBroken)
+        return isinstance(caught.value, SourceConfigError)
 
     with closing(HttpSource("up", url=f"http://127.0.0.1:{upstream.server_port}/")) as source:
         upstream.fails = lambda _: (status, body)
@@ -818,7 +818,7 @@ def test_no_rows_beside_a_failure_do_not_mean_nobody(upstream: Upstream) -> None
             b'{"message": "database unavailable", "total": 0}',
         ):
             upstream.body = body
-            with pytest.raises(SourceMisbehaved, match="reports an error"):
+            with pytest.raises(SourceDataError, match="reports an error"):
                 read(source, {})
         upstream.body = b'{"success": true, "status": "ok", "error": null, "data": []}'
         assert read(source, {}) == ()
@@ -842,7 +842,7 @@ def test_nobody_may_be_told_without_an_array(
         if is_empty:
             assert read(source, {}) == ()
         else:
-            with pytest.raises(SourceMisbehaved, match="0 of 3 rows|without rows at rows = .entry"):
+            with pytest.raises(SourceDataError, match="0 of 3 rows|without rows at rows = .entry"):
                 read(source, {})
 
 
@@ -857,7 +857,7 @@ def test_a_field_that_a_row_lacks_is_empty_if_others_have_it(
     upstream.body = b'[{"age": 1}, {"name": "Zoe", "age": 2}]'
     assert read(source, {}) == ((None,), ("Zoe",))
     upstream.body = b'[{"age": 1}, {"nmae": "Zoe", "age": 2}]'
-    with pytest.raises(SourceMisbehaved, match="no column name; did you mean nmae.*to columns"):
+    with pytest.raises(SourceDataError, match="no column name; did you mean nmae.*to columns"):
         read(source, {})
 
 
@@ -900,10 +900,10 @@ def test_an_upstream_that_refuses_a_high_limit_is_asked_with_a_lower_one_or_none
         assert check_source("people", source, (NAME,)) == []
         assert read(source, {"where": {"name": "Zoe"}}, rows_max=1_000) == (("Zoe",),)
         rows = PEOPLE * 100
-        with pytest.raises(SourceMisbehaved, match=f"{most or 20} rows came"):
+        with pytest.raises(SourceDataError, match=f"{most or 20} rows came"):
             read(source, {"all": True}, rows_max=1_000)
         upstream.fails = lambda _: (422, b"")
-        with pytest.raises(SourceMisbehaved, match="wants another parameter, add it to url"):
+        with pytest.raises(SourceDataError, match="wants another parameter, add it to url"):
             read(source, {})
 
 
@@ -915,7 +915,7 @@ def test_a_lowered_limit_is_no_end_although_more_rows_came_at_once_before(
     upstream.fails = lambda asked: (422, b"") if int(asked.get("limit", 0)) > 1_000 else None
     with closing(HttpSource("p", url=f"http://127.0.0.1:{upstream.server_port}/")) as source:
         assert len(read(source, {"all": True, "limit": 500}, rows_max=500)) == 500
-        with pytest.raises(SourceMisbehaved, match="100 rows came"):
+        with pytest.raises(SourceDataError, match="100 rows came"):
             read(source, {"all": True}, rows_max=10_000)
 
 
@@ -932,7 +932,7 @@ def test_an_upstream_that_wants_a_condition_is_not_called_unfit(upstream: Upstre
 def test_what_the_configured_address_asks_for_is_not_asked_otherwise(upstream: Upstream) -> None:
     url = f"http://127.0.0.1:{upstream.server_port}/?limit=2&name=Zoe"
     source = HttpSource("people", url=url)
-    with pytest.raises(SourceMisbehaved, match="2 rows came, and nothing says"):
+    with pytest.raises(SourceDataError, match="2 rows came, and nothing says"):
         read(source, {"where": {"name": "Anna"}})
     source.close()
     assert parse_qs(urlsplit(upstream.asked[0][0]).query) == {
@@ -972,7 +972,7 @@ def test_a_path_leads_through_any_number_of_objects_but_through_no_array(
     for nobody in nobodies:
         assert found({"owner": nobody}, name="owner.name") == ((None,),)
     for owner in ([{"name": "Ann"}], "Ann"):
-        with pytest.raises(SourceMisbehaved, match=r"at owner\.name, because owner is no object"):
+        with pytest.raises(SourceDataError, match=r"at owner\.name, because owner is no object"):
             found({"owner": owner}, name="owner.name")
 
 
@@ -982,9 +982,7 @@ def test_a_configured_name_that_no_row_has_is_refused(upstream: Upstream) -> Non
     columns = {"name": "person.nmae"}
     with closing(HttpSource("people", url=url, columns=columns)) as source:
         for query in ({}, {"where": {"name": "Ann"}}):
-            with pytest.raises(
-                SourceMisbehaved, match=r"did you mean person\.name.*most rows lack"
-            ):
+            with pytest.raises(SourceDataError, match=r"did you mean person\.name.*most rows lack"):
                 read(source, query)
     columns["person.nmae"] = "person.nmae"
     with closing(HttpSource("people", url=url, columns=columns)) as source:
@@ -1080,7 +1078,7 @@ def test_texts_are_decimals_as_programs_write_them(upstream: Upstream) -> None:
         return found.rows[0][0]
 
     assert first(["12.345", "7.5"]) == "12.345"
-    with pytest.raises(SourceMisbehaved, match="decimal_sign"):
+    with pytest.raises(SourceDataError, match="decimal_sign"):
         first(["1.234", "1.234,56"])
     assert first(["1.234", "1.234,56"], Notations("comma")) == "1234"
 
@@ -1098,7 +1096,7 @@ def test_a_redirect_is_not_followed_and_its_query_is_in_no_log(
     source: HttpSource, upstream: Upstream
 ) -> None:
     upstream.status, upstream.extra = 302, {"Location": "/elsewhere?name=Zoe"}
-    with pytest.raises(SourceMisbehaved, match="it is at /elsewhere, which") as found:
+    with pytest.raises(SourceDataError, match="it is at /elsewhere, which") as found:
         read(source, {})
     assert "Zoe" not in str(found.value)
     assert all(path.startswith("/p?") for path, _ in upstream.asked)
@@ -1200,7 +1198,7 @@ def test_a_part_never_passes_for_the_whole(
     source: HttpSource, upstream: Upstream, headers: dict[str, str], body: object, reason: str
 ) -> None:
     upstream.extra, upstream.body = headers, json.dumps(body).encode()
-    with pytest.raises(SourceMisbehaved, match=reason):
+    with pytest.raises(SourceDataError, match=reason):
         read(source, {})
 
 
@@ -1214,7 +1212,7 @@ def test_a_draft_says_once_why_several_columns_are_left_out(
 
 def test_the_next_page_is_asked_where_the_first_was(source: HttpSource, upstream: Upstream) -> None:
     upstream.extra = {"Link": '<https://127.0.0.1:1/p?page=2>; rel="next"'}
-    with pytest.raises(SourceMisbehaved, match="repeat each other"):
+    with pytest.raises(SourceDataError, match="repeat each other"):
         read(source, {})
     assert [urlsplit(path).path for path, _ in upstream.asked] == ["/p", "/p"]
 
@@ -1238,7 +1236,7 @@ def test_an_empty_page_is_not_the_end_if_it_names_another(upstream: Upstream) ->
     upstream.pages = [{"items": [], "next": "/?page=2"}, {"items": PEOPLE, "next": None}]
     assert read(source, {}) == (("Anna",), ("Zoe",))
     upstream.pages = [{"items": [], "next": f"/?page={number}"} for number in range(99)]
-    with pytest.raises(SourceMisbehaved, match="may not be complete"):
+    with pytest.raises(SourceDataError, match="may not be complete"):
         read(source, {})
     source.close()
 
@@ -1249,7 +1247,7 @@ def test_rows_and_pages_are_found_where_the_configuration_says(upstream: Upstrea
     source = HttpSource("people", url=url, paging=Pagination("data.items", "after", "from"))
     assert read(source, {}) == (("Anna",), ("Zoe",))
     upstream.body = json.dumps({"data": {"items": PEOPLE}, "after": "x"}).encode()
-    with pytest.raises(SourceMisbehaved, match="repeat each other"):
+    with pytest.raises(SourceDataError, match="repeat each other"):
         read(source, {})
     source.close()
     paths = [parse_qs(urlsplit(path).query) for path, _ in upstream.asked]

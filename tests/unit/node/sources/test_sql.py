@@ -26,7 +26,7 @@ from support.requirements import needs_package
 
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField, parse_query
 from node.sources import dialects
-from node.sources.base import Notations, SourceBroken, SourceMisbehaved, SourceUnavailable
+from node.sources.base import Notations, SourceConfigError, SourceDataError, SourceUnavailable
 from node.sources.config import load_sources
 from node.sources.locale_formats import DETECTION_TTL_S
 from node.sources.sql import SqlSource
@@ -172,9 +172,9 @@ def test_missing_column_and_wrong_type_are_rejected(
     tmp_path: Path, sqlite_source: SqlSource
 ) -> None:
     create_table(tmp_path / "r.db", [("x", "old", None, None)])
-    with pytest.raises(SourceMisbehaved):
+    with pytest.raises(SourceDataError):
         read(sqlite_source, [AGE], {})
-    with pytest.raises(SourceMisbehaved):
+    with pytest.raises(SourceDataError):
         read(sqlite_source, [SourceField("other", "text")], {})
 
 
@@ -196,7 +196,7 @@ def test_invalid_value_is_reported_with_row_key_for_any_query(
         ("seen", [AGE], ""),
     ):
         with closing(SqlSource("residents", url=url, table=table)) as source:
-            with pytest.raises(SourceMisbehaved, match="age is published as") as found:
+            with pytest.raises(SourceDataError, match="age is published as") as found:
                 read(source, fields, content)
             assert found.value.row == row
             assert re.search(r"\(row [123] of the result\)$", str(found.value))
@@ -218,7 +218,7 @@ def test_driver_error_text_with_data_is_not_exposed() -> None:
 
     error = DataError("22018", "Conversion failed when converting the varchar value 'SYN-0001'")
     found = dialects.translate_error("residents", error)
-    assert isinstance(found, SourceMisbehaved) and "SYN-0001" not in str(found)
+    assert isinstance(found, SourceDataError) and "SYN-0001" not in str(found)
 
 
 def test_wal_database_in_read_only_directory_is_rejected_with_remedy() -> None:
@@ -226,12 +226,12 @@ def test_wal_database_in_read_only_directory_is_rejected_with_remedy() -> None:
     error = sqlite3.OperationalError("attempt to write a readonly database")
     error.sqlite_errorcode = sqlite3.SQLITE_READONLY_DIRECTORY
     found = dialects.translate_error("residents", error)
-    assert isinstance(found, SourceBroken) and "PRAGMA journal_mode=DELETE" in str(found)
+    assert isinstance(found, SourceConfigError) and "PRAGMA journal_mode=DELETE" in str(found)
 
 
 def test_invalid_date_string_is_rejected(tmp_path: Path, sqlite_source: SqlSource) -> None:
     create_table(tmp_path / "r.db", [("x", 1, None, "rubbish")])
-    with pytest.raises(SourceMisbehaved):
+    with pytest.raises(SourceDataError):
         read(sqlite_source, [DAY], {})
 
 
@@ -247,7 +247,7 @@ def test_decimal_strings_default_to_point_notation(
     assert read(sqlite_source, [AMOUNT], {"where": {"name": "Anna"}}) == (("59.437",),)
     # a conflicting value, once seen, is remembered
     for content in ({}, {"where": {"name": "Anna"}}):
-        with pytest.raises(SourceMisbehaved, match="decimal_sign"):
+        with pytest.raises(SourceDataError, match="decimal_sign"):
             read(sqlite_source, [AMOUNT], content)
 
 
@@ -263,7 +263,7 @@ def test_change_to_local_notation_is_detected_after_cache_expires(
         connection.commit()
     now_s = time.monotonic()
     monkeypatch.setattr(time, "monotonic", lambda: now_s + DETECTION_TTL_S)
-    with pytest.raises(SourceMisbehaved, match="decimal_sign"):
+    with pytest.raises(SourceDataError, match="decimal_sign"):
         read(sqlite_source, [AMOUNT], first)
 
 
@@ -272,7 +272,7 @@ def test_local_notation_is_rejected_until_configured(
 ) -> None:
     create_table(tmp_path / "r.db", [("Anna", 1, "1.234", None), ("Zoe", 2, "1.234,56", None)])
     for content in ({"where": {"name": "Anna"}}, {}, {"where": {"name": "Anna"}}):
-        with pytest.raises(SourceMisbehaved, match="decimal_sign"):
+        with pytest.raises(SourceDataError, match="decimal_sign"):
             read(sqlite_source, [AMOUNT], content)
     url = f"sqlite:///{tmp_path / 'r.db'}"
     told = SqlSource("residents", url=url, table="residents", notations=Notations("comma"))
@@ -288,13 +288,13 @@ def test_mixed_naive_and_aware_timestamps_are_rejected(
     create_table(tmp_path / "r.db", [("x", age, None, time) for age, time in enumerate(times)])
     moment = SourceField("day", "timestamp")
     assert read(sqlite_source, [moment], {"where": {"age": 0}}) == (("2024-01-31T08:15:00+00:00",),)
-    with pytest.raises(SourceMisbehaved, match="day has times with and without a time zone.*row 3"):
+    with pytest.raises(SourceDataError, match="day has times with and without a time zone.*row 3"):
         read(sqlite_source, [moment, AGE], {})
 
 
 def test_integer_with_point_is_ambiguous(tmp_path: Path, sqlite_source: SqlSource) -> None:
     create_table(tmp_path / "r.db", [("Anna", 1, "1.000", None)])
-    with pytest.raises(SourceMisbehaved, match="decimal_sign"):
+    with pytest.raises(SourceDataError, match="decimal_sign"):
         read(sqlite_source, [SourceField("amount", "integer")], {})
 
 
@@ -303,7 +303,7 @@ def test_invalid_utf8_is_rejected(tmp_path: Path, sqlite_source: SqlSource) -> N
     with closing(sqlite3.connect(tmp_path / "r.db")) as connection:
         connection.execute("UPDATE residents SET name = CAST(x'ff' AS TEXT)")
         connection.commit()
-    with pytest.raises(SourceMisbehaved):
+    with pytest.raises(SourceDataError):
         read(sqlite_source, [NAME], {})
 
 
@@ -520,7 +520,7 @@ def test_postgres_returns_typed_values(postgres: str) -> None:
             {"amount": {"in": ["100.0"]}, "day": {"in": ["2026-03-04"]}},
         ):
             assert read(source, [AGE], {"where": where}) == ((2,),)
-        with pytest.raises(SourceMisbehaved):
+        with pytest.raises(SourceDataError):
             read(source, [SourceField("other", "text")], {})
     finally:
         source.close()
@@ -618,7 +618,7 @@ def test_invalid_row_is_reported_without_key_if_key_is_unreadable(postgres: str)
         url = postgres.replace("postgres@", f"{user}@")
         with (
             closing(SqlSource("fees", url=url, table="keyed")) as source,
-            pytest.raises(SourceMisbehaved, match="amount is published as") as found,
+            pytest.raises(SourceDataError, match="amount is published as") as found,
         ):
             read(source, [AMOUNT], {})
         assert found.value.row == row
@@ -627,7 +627,7 @@ def test_invalid_row_is_reported_without_key_if_key_is_unreadable(postgres: str)
 def test_postgres_probe_requires_configured_columns(postgres: str) -> None:
     for column, is_there in (("age", True), ("AGE%", False)):
         source = SqlSource("residents", url=postgres, table="residents", columns={"a": column})
-        with nullcontext() if is_there else pytest.raises(SourceMisbehaved, match="no column AGE%"):
+        with nullcontext() if is_there else pytest.raises(SourceDataError, match="no column AGE%"):
             source.probe()
         source.close()
 
@@ -680,7 +680,7 @@ def test_mariadb_is_readable_with_column_level_privileges() -> None:
         source = SqlSource(table, url=url.replace("gateway", "reader"), table=table)
         assert [column.name for column in source.describe()] == ["name", "age"]
         assert read(source, [AGE], {"where": {"name": "Anna"}}) == ((1,),)
-        with pytest.raises(SourceMisbehaved, match="no column secret"):
+        with pytest.raises(SourceDataError, match="no column secret"):
             read(source, [SourceField("secret", "text")], {})
         source.close()
 
@@ -702,7 +702,7 @@ def test_failing_view_is_not_reported_as_outage(tmp_path: Path, postgres: str) -
         for number, _ in enumerate(views):
             with (
                 closing(SqlSource("failing", url=url, table=f"v{number}")) as source,
-                pytest.raises(SourceMisbehaved),
+                pytest.raises(SourceDataError),
             ):
                 read(source, [AGE], {})
 
@@ -762,7 +762,7 @@ def test_view_mixing_numbers_and_strings_is_filtered_numerically(tmp_path: Path)
     url = f"sqlite:///{tmp_path / 'r.db'}"
     with (
         closing(SqlSource("both", url=url, table="Both")) as source,
-        pytest.raises(SourceMisbehaved, match="no table Both; did you mean both"),
+        pytest.raises(SourceDataError, match="no table Both; did you mean both"),
     ):
         source.describe()
     with closing(SqlSource("both", url=url, table="both")) as source:

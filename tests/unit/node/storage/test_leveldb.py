@@ -11,7 +11,7 @@ from ledger import store_keys
 from node.errors import StoreInUse, Unavailable
 from node.replica.errors import StoreCorrupt
 from node.replica.ports import Batch, Watermark
-from node.storage.leveldb import LevelStore
+from node.storage.leveldb import LedgerStore
 
 
 def batch(number: int, puts: dict[bytes, bytes], deletes: tuple[bytes, ...] = ()) -> Batch:
@@ -19,7 +19,7 @@ def batch(number: int, puts: dict[bytes, bytes], deletes: tuple[bytes, ...] = ()
 
 
 def test_batches_are_atomic_and_durable(tmp_path: Path) -> None:
-    store = LevelStore(tmp_path / "data")
+    store = LedgerStore(tmp_path / "data")
     store.write(batch(1, {b"a": b"1", b"b": b"2"}))
     snapshot = store.snapshot()
     store.write(batch(2, {b"c": b"3"}, (b"a",)))
@@ -27,7 +27,7 @@ def test_batches_are_atomic_and_durable(tmp_path: Path) -> None:
     assert list(snapshot.scan(b"a", b"d")) == [(b"a", b"1"), (b"b", b"2")]
     snapshot.close()
     store.close()
-    store = LevelStore(tmp_path / "data")
+    store = LedgerStore(tmp_path / "data")
     assert store.batch_number == 2 and store.get(b"a") is None
     assert next(iter(store.scan(b"a", b"z", reverse=True)))[0] == store_keys.BATCH_MARK
     assert list(store.scan(b"a", b"d")) == [(b"b", b"2"), (b"c", b"3")]
@@ -38,14 +38,14 @@ def test_batches_are_atomic_and_durable(tmp_path: Path) -> None:
 
 
 def test_store_cannot_be_opened_twice(tmp_path: Path) -> None:
-    store = LevelStore(tmp_path / "data")
+    store = LedgerStore(tmp_path / "data")
     with pytest.raises(StoreInUse, match="another process"):
-        LevelStore(tmp_path / "data")
+        LedgerStore(tmp_path / "data")
     store.close()
 
 
 def test_store_closes_after_its_directory_is_removed(tmp_path: Path) -> None:
-    store = LevelStore(tmp_path / "data")
+    store = LedgerStore(tmp_path / "data")
     rmtree(tmp_path / "data")
     store.close()
 
@@ -53,11 +53,11 @@ def test_store_closes_after_its_directory_is_removed(tmp_path: Path) -> None:
 def test_unusable_path_raises_unavailable(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(Unavailable):
-        LevelStore(tmp_path / "file")
+        LedgerStore(tmp_path / "file")
 
 
 def test_corrupt_log_is_rejected_not_repaired(tmp_path: Path) -> None:
-    store = LevelStore(tmp_path / "data")
+    store = LedgerStore(tmp_path / "data")
     for number in range(1, 4):
         store.write(batch(number, {b"key": bytes(1_000)}))
     store.close()
@@ -66,7 +66,7 @@ def test_corrupt_log_is_rejected_not_repaired(tmp_path: Path) -> None:
     content[1_200] ^= 1
     log.write_bytes(content)
     with pytest.raises(StoreCorrupt):
-        LevelStore(tmp_path / "data")
+        LedgerStore(tmp_path / "data")
 
 
 READERS_SCRIPT = """
@@ -76,9 +76,9 @@ from threading import Barrier, Thread
 
 from node.errors import Unavailable
 from node.replica.ports import Batch, Watermark
-from node.storage.leveldb import LevelStore
+from node.storage.leveldb import LedgerStore
 
-store = LevelStore(Path(sys.argv[1]))
+store = LedgerStore(Path(sys.argv[1]))
 rows = {b"%d" % number: bytes(100) for number in range(10_000)}
 store.write(Batch(1, rows, (), Watermark(1, 1, None, 0)))
 all_read = Barrier(4)

@@ -13,7 +13,7 @@ from node.errors import StoreInUse
 from node.replica.errors import StoreCorrupt
 from node.replica.ports import Batch, Watermark
 from node.storage import leveldb
-from node.storage.leveldb import LevelStore
+from node.storage.leveldb import LedgerStore
 from node.storage.torn_write import truncate_torn_writes
 
 PAGE = 4_096
@@ -28,7 +28,7 @@ def batch(number: int, size: int) -> Batch:
 
 def closed_store(folder: Path, *sizes: int) -> tuple[Path, list[int]]:
     """Write one batch per size, and return the log file and the end offset of each batch."""
-    store = LevelStore(folder)
+    store = LedgerStore(folder)
     log = next(folder.glob("*.log"))
     ends = [0]
     for number, size in enumerate(sizes, 1):
@@ -40,7 +40,7 @@ def closed_store(folder: Path, *sizes: int) -> tuple[Path, list[int]]:
 
 def count_surviving_batches(folder: Path) -> int:
     """Reopen the store and return the number of surviving batches."""
-    store = LevelStore(folder)
+    store = LedgerStore(folder)
     number = store.batch_number
     value = store.get(b"key")
     store.close()
@@ -98,7 +98,7 @@ def test_log_truncated_within_last_batch_loses_only_that_batch(tmp_path: Path, l
 def test_corruption_before_intact_batches_is_rejected_and_left_unchanged(
     tmp_path: Path, spoil: Callable[[bytearray, list[int]], None]
 ) -> None:
-    """R43. A node must not truncate corrupt entries that it may have acknowledged.
+    """R43. A node truncates corrupt entries that it may have acknowledged.
 
     LevelDB itself would silently skip some of this corruption, and everything after it.
     """
@@ -107,7 +107,7 @@ def test_corruption_before_intact_batches_is_rejected_and_left_unchanged(
     spoil(content, ends)
     log.write_bytes(content)
     with pytest.raises(StoreCorrupt, match="followed by intact records"):
-        LevelStore(tmp_path / "data")
+        LedgerStore(tmp_path / "data")
     assert log.read_bytes() == content
     assert not list((tmp_path / "data").glob("*.torn-*"))
 
@@ -127,7 +127,7 @@ def test_only_newest_log_may_be_torn(tmp_path: Path) -> None:
     with old.open("r+b") as file:
         file.truncate(len(content) - 1)
     with pytest.raises(StoreCorrupt, match="ends in the middle of a record"):
-        LevelStore(tmp_path / "data")
+        LedgerStore(tmp_path / "data")
     old.write_bytes(content)
     with new.open("r+b") as file:
         file.truncate(len(content) - 1)
@@ -150,7 +150,7 @@ def test_corrupt_acknowledged_manifest_tail_is_rejected(
 ) -> None:
     """The edit that replaced the first log with a table is corrupt, and that log is deleted."""
     monkeypatch.setattr(leveldb, "WRITE_BUFFER_BYTES", 64 * 1024)
-    store = LevelStore(tmp_path / "data")
+    store = LedgerStore(tmp_path / "data")
     for number in range(1, 7):  # the third log waits until the first is flushed
         store.write(batch(number, 40_000))
     store.close()
@@ -160,7 +160,7 @@ def test_corrupt_acknowledged_manifest_tail_is_rejected(
     content[-1] ^= 1
     manifest.write_bytes(content)
     with pytest.raises(StoreCorrupt, match="is missing"):
-        LevelStore(tmp_path / "data")
+        LedgerStore(tmp_path / "data")
 
 
 def in_another_process(call: Callable[[Path], object], path: Path) -> None:
@@ -169,7 +169,7 @@ def in_another_process(call: Callable[[Path], object], path: Path) -> None:
 
 
 def test_store_open_in_another_process_is_not_modified(tmp_path: Path) -> None:
-    store = LevelStore(tmp_path / "data")
+    store = LedgerStore(tmp_path / "data")
     with pytest.raises(StoreInUse):
         in_another_process(truncate_torn_writes, tmp_path / "data")
     store.close()
@@ -180,7 +180,7 @@ def test_store_without_manifest_is_rejected(tmp_path: Path, current: bytes) -> N
     closed_store(tmp_path / "data", 1_000)
     (tmp_path / "data" / "CURRENT").write_bytes(current)
     with pytest.raises(StoreCorrupt):
-        LevelStore(tmp_path / "data")
+        LedgerStore(tmp_path / "data")
 
 
 @pytest.fixture(scope="module")

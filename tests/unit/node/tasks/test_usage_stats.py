@@ -142,11 +142,13 @@ class UsageLedger:
         exchange_id, record_id = self.received[grant_id].pop()
         if self.random.random() < 0.8:
             item = encode(exchanges.Acknowledgement(exchange_id, record_id, bytes(32), bytes(32)))
-            body = exchanges.Acknowledgements((exchanges.Line(grant_id, 1, items_root([item])),))
+            body = exchanges.Acknowledgements(
+                (exchanges.SummaryLine(grant_id, 1, items_root([item])),)
+            )
             self.put(self.grants[grant_id], "exchange.acknowledgements", body, (item,))
         else:
             item = encode(exchanges.Void(exchange_id, record_id, 0, "the connection broke"))
-            void = exchanges.Voids((exchanges.Line(grant_id, 1, items_root([item])),))
+            void = exchanges.Voids((exchanges.SummaryLine(grant_id, 1, items_root([item])),))
             self.put("health", "exchange.voids", void, (item,))
 
     def deny(self, grant_id: bytes, code: str | None = None, *, number: int | None = None) -> None:
@@ -155,7 +157,7 @@ class UsageLedger:
         item = encode(
             exchanges.Denial(self.random.randbytes(32), "housing", bytes(32), code, number)
         )
-        body = exchanges.Denials((exchanges.Line(grant_id, 1, items_root([item])),))
+        body = exchanges.Denials((exchanges.SummaryLine(grant_id, 1, items_root([item])),))
         self.put("health", "exchange.denials", body, (item,))
 
     def advance_clock(self, time_ms: int) -> None:
@@ -382,7 +384,7 @@ def test_acknowledgement_of_later_record_yields_no_negative_latency(ledger: Usag
     ledger.exchange(first)
     later = dataset(ledger.consortium, "health", "beds")
     item = encode(exchanges.Acknowledgement(bytes(32), later.record_id, bytes(32), bytes(32)))
-    body = exchanges.Acknowledgements((exchanges.Line(first, 1, items_root([item])),))
+    body = exchanges.Acknowledgements((exchanges.SummaryLine(first, 1, items_root([item])),))
     ledger.put("housing", "exchange.acknowledgements", body, (item,))
     ledger.advance_clock(5_000)
     assert isinstance(ledger.recorder.put(later), Accepted)
@@ -412,7 +414,7 @@ def test_latencies_are_computed_from_block_times(ledger: UsageLedger) -> None:
     ledger.advance_clock(2_500)
     exchange_id, record_id = ledger.received[first][0]
     item = encode(exchanges.Acknowledgement(exchange_id, record_id, bytes(32), bytes(32)))
-    body = exchanges.Acknowledgements((exchanges.Line(first, 1, items_root([item])),))
+    body = exchanges.Acknowledgements((exchanges.SummaryLine(first, 1, items_root([item])),))
     ledger.put("housing", "exchange.acknowledgements", body, (item,))
     (use,) = ledger.count().summary(*ALL_TIME)
     assert use.counts.mean_acknowledge_ms == 2_500

@@ -26,7 +26,7 @@ def test_replies_are_fetched_even_from_departments_that_did_not_access_data(
         return [f"from {recipient}"]
 
     service: Any = SimpleNamespace(
-        signer=SimpleNamespace(department="desk"),
+        name="desk",
         inquiries=SimpleNamespace(fetch_replies=fetch_replies),
     )
     session = my_data.SubjectSession("Ada", "https://id.example", "her token", "ada", 0)

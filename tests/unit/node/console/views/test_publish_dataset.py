@@ -64,8 +64,10 @@ def submit_form(version: int, *, first_try: object = None) -> None:
         "type.span": "text",
         **terms,
     }
-    author = SimpleNamespace(department="taxes", find_first_attempt=lambda *_: first_try)
-    department = SimpleNamespace(node=SimpleNamespace(view=lambda: None), signer=author)
+    author = SimpleNamespace(find_first_attempt=lambda *_: first_try)
+    department = SimpleNamespace(
+        name="taxes", node=SimpleNamespace(view=lambda: None), signer=author
+    )
     visit: Any = SimpleNamespace(
         form=FormData(form), department=department, token=SimpleNamespace(name="ann"), _=str
     )

@@ -8,7 +8,7 @@ from support import event_loop
 from support.in_process_cluster import bootstrap_single_node
 
 from node.config import load_config
-from node.credentials.tokens import Tokens
+from node.credentials.tokens import TokenStore
 from node.server.app import make_app
 from node.server.wiring import run_node
 from node.tasks import usage_stats
@@ -18,7 +18,7 @@ from node.tasks.usage_stats import DATABASE_FILE, UsageStatsReader
 @pytest.mark.parametrize("counts", [True, False])
 def test_api_and_console_report_statistics_not_ready(tmp_path: Path, counts: bool) -> None:
     folder = bootstrap_single_node(tmp_path)
-    secret = Tokens(folder / "tokens.json").add(name="ann", role="steward", expires_at_ms=2**62)
+    secret = TokenStore(folder / "tokens.json").add(name="ann", role="steward", expires_at_ms=2**62)
 
     async def scenario() -> None:
         async with run_node(load_config(folder / "node.toml")) as department:
@@ -45,7 +45,7 @@ def test_api_and_console_report_statistics_not_ready(tmp_path: Path, counts: boo
 def test_first_query_starts_counting(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(usage_stats, "FIRST_QUERY_WAIT_S", 100.0)
     folder = bootstrap_single_node(tmp_path)
-    secret = Tokens(folder / "tokens.json").add(name="ann", role="steward", expires_at_ms=2**62)
+    secret = TokenStore(folder / "tokens.json").add(name="ann", role="steward", expires_at_ms=2**62)
 
     async def scenario() -> None:
         async with run_node(load_config(folder / "node.toml")) as department:

@@ -15,7 +15,7 @@ checks both from the whole ledger.
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import Any, NoReturn
+from typing import Any
 
 import msgspec
 
@@ -69,7 +69,9 @@ from ledger.tlog_proofs import parse_tlog_proof
 from ledger.tree import EMPTY_LIST, ListHead, hashes_of, leaf_hash, matches_head, parse_list_head
 from ledger.types import LeafIndex, TreeSize
 
-RECEIPTS_BODY: Decoder[Receipts] = Decoder(Receipts, what="receipts", bytes_max=HEADER_BYTES_MAX)
+_RECEIPTS_DECODER: Decoder[Receipts] = Decoder(
+    Receipts, what="receipts", bytes_max=HEADER_BYTES_MAX
+)
 """Decoder for the body of an `exchange.receipts` record."""
 
 
@@ -335,42 +337,43 @@ def receipt_lines(record: Record) -> tuple[ReceiptLine, ...]:
         raise InvalidProof(
             "record", f"it is a {record.header.kind} record and contains no receipts"
         )
-    return RECEIPTS_BODY.decode(bytes(record.header.body)).lines
+    return _RECEIPTS_DECODER.decode(bytes(record.header.body)).lines
 
 
 def _verify_grant(statement: GrantStatement, certified: _CertifiedView) -> Description:
-    value = certified.verify_grant(bytes.fromhex(statement.grant_id), statement.state)
-    sentences, facts = _describe_grant(value)
-    return (f"Grant {statement.grant_id} is {value.status}.", *sentences), facts
+    grant = certified.verify_grant(bytes.fromhex(statement.grant_id), statement.state)
+    sentences, facts = _describe_grant(grant)
+    return (f"Grant {statement.grant_id} is {grant.status}.", *sentences), facts
 
 
-def _describe_grant(value: Grant) -> Description:
-    request = value.request
-    reason = f" for the reason: {value.reason}" if value.reason else ""
-    facts: dict[str, Any] = msgspec.to_builtins(value, builtin_types=(bytes,))
-    names = value.__struct_fields__
+def _describe_grant(grant: Grant) -> Description:
+    request = grant.request
+    reason = f" for the reason: {grant.reason}" if grant.reason else ""
+    # The structs convert to arrays, so the field names have to be added back.
+    facts: dict[str, Any] = msgspec.to_builtins(grant, builtin_types=(bytes,))
+    names = grant.__struct_fields__
     facts = dict(zip(names, facts, strict=True))
-    facts["grant_id"] = value.grant_id.hex()
-    facts["events"], facts["receipts"] = value.events.count, value.receipts.count
+    facts["grant_id"] = grant.grant_id.hex()
+    facts["events"], facts["receipts"] = grant.events.count, grant.receipts.count
     facts["request"] = dict(zip(request.__struct_fields__, facts["request"], strict=True))
     return (
-        f"{value.consumer} asked to read {', '.join(request.fields)} of {request.provider}/"
+        f"{grant.consumer} asked to read {', '.join(request.fields)} of {request.provider}/"
         f"{request.dataset} from {format_time(request.valid_from_ms)} "
         f"until {format_time(request.valid_until_ms)}.",
         f"Purpose: {_format_term(request.purpose, request.description)}. "
         f"Legal basis: {_format_term(request.legal_basis, request.legal_reference)}.",
-        f"It is {value.status} since height {value.decided.height}, by "
-        f"{value.decided.department} ({value.decided.actor}){reason}.",
+        f"It is {grant.status} since height {grant.decided.height}, by "
+        f"{grant.decided.department} ({grant.decided.actor}){reason}.",
         *(
             (
                 f"{suspension.event.department} ({suspension.event.actor}) suspended it too, "
                 f"for the reason: {suspension.reason}."
             )
-            for suspension in value.also_suspended
+            for suspension in grant.also_suspended
         ),
-        f"Until then {value.exchanges} exchanges, {value.rows} rows, "
-        f"{value.size_bytes} bytes; "
-        f"{value.acknowledged} acknowledged, {value.voided} voided, {value.denied} denied.",
+        f"Until then {grant.exchanges} exchanges, {grant.rows} rows, "
+        f"{grant.size_bytes} bytes; "
+        f"{grant.acknowledged} acknowledged, {grant.voided} voided, {grant.denied} denied.",
     ), facts
 
 
@@ -395,8 +398,8 @@ def _verify_absence(statement: AbsenceStatement, certified: _CertifiedView) -> D
         raise InvalidProof("absence", "its list of the consumer's grants is incomplete")
     reasons: dict[str, str] = {}
     for grant_id, entry in zip(ids, statement.grants, strict=True):
-        value = certified.verify_grant(grant_id, entry.state)
-        reasons[entry.grant_id] = _get_refusal_code(certified, value)
+        grant = certified.verify_grant(grant_id, entry.state)
+        reasons[entry.grant_id] = _get_refusal_code(certified, grant)
     dataset_state = get_dataset(certified, publisher, name)
     assert dataset_state is not None
     facts: dict[str, Any] = {
@@ -414,21 +417,22 @@ def _verify_absence(statement: AbsenceStatement, certified: _CertifiedView) -> D
     ), facts
 
 
-def _get_refusal_code(certified: _CertifiedView, value: Grant) -> str:
+def _get_refusal_code(certified: _CertifiedView, grant: Grant) -> str:
     """Return the refusal code that makes the grant unusable at the certified block's time."""
-    refusal = check_grant_usable(certified, value, time_ms=certified.header.time_ms)
+    refusal = check_grant_usable(certified, grant, time_ms=certified.header.time_ms)
     if refusal is None:
-        raise InvalidProof("absence", f"grant {value.grant_id.hex()} does let the consumer read")
+        raise InvalidProof("absence", f"grant {grant.grant_id.hex()} does let the consumer read")
     return refusal.code
 
 
 def _verify_receipts(statement: ReceiptsStatement, certified: _CertifiedView) -> Description:
     grant_id = bytes.fromhex(statement.grant_id)
-    value = certified.verify_grant(grant_id, statement.state)
-    head = value.receipts
+    grant = certified.verify_grant(grant_id, statement.state)
+    head = grant.receipts
     if head.count != len(statement.records):
-        _raise_incomplete(
-            f"the list has {head.count} items, the proof {len(statement.records)} records"
+        raise InvalidProof(
+            "receipts",
+            f"the list has {head.count} items, the proof {len(statement.records)} records",
         )
     items: list[bytes] = []
     record_lines: list[tuple[Record, ReceiptLine]] = []
@@ -438,17 +442,19 @@ def _verify_receipts(statement: ReceiptsStatement, certified: _CertifiedView) ->
         items.append(record.record_id + line_index.to_bytes(2, "big"))
         record_lines.append((record, line))
     if not matches_head(head, items):
-        _raise_incomplete("its records do not match the list that the state commits to")
+        raise InvalidProof(
+            "receipts", "its records do not match the list that the state commits to"
+        )
     exchanges = sum(line.count for _, line in record_lines)
     rows = sum(line.rows for _, line in record_lines)
     size_bytes = sum(line.size_bytes for _, line in record_lines)
-    if (exchanges, rows, size_bytes) != (value.exchanges, value.rows, value.size_bytes):
-        _raise_incomplete("its receipts do not add up to the grant's counts")
+    if (exchanges, rows, size_bytes) != (grant.exchanges, grant.rows, grant.size_bytes):
+        raise InvalidProof("receipts", "its receipts do not add up to the grant's counts")
     facts: dict[str, Any] = {
         "grant_id": statement.grant_id,
-        "consumer": value.consumer,
-        "provider": value.request.provider,
-        "dataset": value.request.dataset,
+        "consumer": grant.consumer,
+        "provider": grant.request.provider,
+        "dataset": grant.request.dataset,
         "exchanges": exchanges,
         "rows": rows,
         "size_bytes": size_bytes,
@@ -467,8 +473,8 @@ def _verify_receipts(statement: ReceiptsStatement, certified: _CertifiedView) ->
     return (
         f"These are all receipts under grant {statement.grant_id}: {exchanges} exchanges in "
         f"{len(record_lines)} records, {rows} rows, {size_bytes} bytes.",
-        f"{value.consumer} read {value.request.provider}/{value.request.dataset} under it; "
-        f"{value.voided} of the exchanges are voided, {value.acknowledged} acknowledged.",
+        f"{grant.consumer} read {grant.request.provider}/{grant.request.dataset} under it; "
+        f"{grant.voided} of the exchanges are voided, {grant.acknowledged} acknowledged.",
         *(
             f"Record {record.record_id.hex()}: {line.count} exchanges, {line.rows} rows."
             for record, line in record_lines
@@ -489,14 +495,14 @@ def _verify_grants(statement: GrantsStatement, certified: _CertifiedView) -> Des
     ]
     facts: dict[str, Any] = {
         "dataset": f"{publisher}/{name}",
-        "grants": [_describe_grant(value)[1] for value in grants],
+        "grants": [_describe_grant(grant)[1] for grant in grants],
     }
     return (
         f"These are all {len(grants)} grants on {publisher}/{name}, regardless of status.",
         *(
-            f"Grant {value.grant_id.hex()} of {value.consumer} is {value.status}: "
-            f"{value.exchanges} exchanges, {value.rows} rows."
-            for value in grants
+            f"Grant {grant.grant_id.hex()} of {grant.consumer} is {grant.status}: "
+            f"{grant.exchanges} exchanges, {grant.rows} rows."
+            for grant in grants
         ),
     ), facts
 
@@ -513,40 +519,42 @@ def _verify_datasets(statement: DatasetsStatement, certified: _CertifiedView) ->
     for entry in statement.datasets:
         if certified.verify_state(dataset_key(department, entry.dataset), entry.state) is None:
             raise InvalidProof("datasets", f"there is no dataset {department}/{entry.dataset}")
-        value = get_dataset(certified, department, entry.dataset)
-        assert value is not None
-        datasets.append(value)
+        dataset = get_dataset(certified, department, entry.dataset)
+        assert dataset is not None
+        datasets.append(dataset)
     facts: dict[str, Any] = {
         "department": department,
         "datasets": [
             {
-                "dataset": f"{department}/{value.offer.name}",
-                "title": value.title,
-                "status": value.status,
-                "classification": value.offer.classification,
-                "sharing": value.offer.sharing,
-                "fields": [name for name, _ in value.fields],
-                "version": value.version,
+                "dataset": f"{department}/{dataset.offer.name}",
+                "title": dataset.title,
+                "status": dataset.status,
+                "classification": dataset.offer.classification,
+                "sharing": dataset.offer.sharing,
+                "fields": [name for name, _ in dataset.fields],
+                "version": dataset.version,
             }
-            for value in datasets
+            for dataset in datasets
         ],
     }
     return (
         f"These are all {len(datasets)} datasets of {department}.",
         *(
-            f"{department}/{value.offer.name} is {value.status}, {value.offer.classification}, "
-            f"with {len(value.fields)} fields."
-            for value in datasets
+            (
+                f"{department}/{dataset.offer.name} is {dataset.status}, "
+                f"{dataset.offer.classification}, with {len(dataset.fields)} fields."
+            )
+            for dataset in datasets
         ),
     ), facts
 
 
 def _verify_timeline(statement: TimelineStatement, certified: _CertifiedView) -> Description:
     grant_id = bytes.fromhex(statement.grant_id)
-    value = certified.verify_grant(grant_id, statement.state)
+    grant = certified.verify_grant(grant_id, statement.state)
     records = [(part, certified.verify_record(part)) for part in statement.records]
-    check_timeline(value, [(part.leaf_index, record) for part, record in records])
-    sentences, grant_facts = _describe_grant(value)
+    check_timeline(grant, [(part.leaf_index, record) for part, record in records])
+    sentences, grant_facts = _describe_grant(grant)
     facts = grant_facts | {"records": [_record_facts(part, record) for part, record in records]}
     return (
         f"These are all {len(records)} records about grant {statement.grant_id}, in ledger order.",
@@ -571,12 +579,12 @@ def _verify_emergencies(statement: EmergenciesStatement, certified: _CertifiedVi
     return (
         f"These are all {len(grants)} emergencies, regardless of status.",
         *(
-            f"Grant {value.grant_id.hex()} of {value.consumer} on {value.request.provider}/"
-            f"{value.request.dataset}, declared {format_time(value.requested.time_ms)}, is "
-            f"{value.status}: {value.exchanges} exchanges, {value.rows} rows."
-            for value in grants
+            f"Grant {grant.grant_id.hex()} of {grant.consumer} on {grant.request.provider}/"
+            f"{grant.request.dataset}, declared {format_time(grant.requested.time_ms)}, is "
+            f"{grant.status}: {grant.exchanges} exchanges, {grant.rows} rows."
+            for grant in grants
         ),
-    ), {"grants": [_describe_grant(value)[1] for value in grants]}
+    ), {"grants": [_describe_grant(grant)[1] for grant in grants]}
 
 
 def _verify_indexes(statement: IndexesStatement, certified: _CertifiedView) -> Description:
@@ -649,10 +657,6 @@ def _find_grant_line(grant_id: bytes, lines: Sequence[ReceiptLine]) -> tuple[int
         if line.grant_id == grant_id:
             return line_index, line
     raise InvalidProof("receipts", f"a record has no line for grant {grant_id.hex()}")
-
-
-def _raise_incomplete(reason: str) -> NoReturn:
-    raise InvalidProof("receipts", reason)
 
 
 _VERIFIERS: dict[type, Callable[[Any, _CertifiedView], Description]] = {

@@ -124,7 +124,7 @@ class LiveSource:
             after = cursor
 
     def _fetch_leaves(self, http: httpx2.Client, first: int) -> None:
-        if first:
+        if first:  # only the page that starts at 0 has the certificates
             self._fetch_page(http, start=0, count=1)
         start = first
         while (next_start := self._fetch_page(http, start=start, count=PAGE_LEAVES)) > start:

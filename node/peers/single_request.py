@@ -1,7 +1,8 @@
 """A single RPC over a connection of its own, to an address whose TLS key may be unknown.
 
-The server knows the caller from its own, newer ledger. A caller that accepts any key must send
-nothing confidential, and must verify the response.
+A node with an outdated ledger may not know the server's key, although the server knows the
+caller's. A caller that accepts any key must send nothing confidential, and must verify the
+response.
 """
 
 import asyncio

@@ -13,8 +13,8 @@ from stat import S_ISDIR
 
 from audit.evidence.forks import read_ledger_id
 from audit.sources.directory import DirectorySource
-from audit.sources.exported import ExportSource
-from audit.sources.live import LiveSource
+from audit.sources.export_source import ExportSource
+from audit.sources.live_source import LiveSource
 from audit.sources.tokens import InvalidToken, read_token
 from audit.verify.trusted_checkpoint import parse_trusted_checkpoint
 from audit.verify.verifier import LedgerSource, SourceUnreadable

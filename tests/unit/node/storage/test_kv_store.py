@@ -1,4 +1,4 @@
-"""`node.storage.side_store`: a full disk fails only the writes made while it is full."""
+"""`node.storage.kv_store`: a full disk fails only the writes made while it is full."""
 
 import resource
 from collections.abc import Iterator
@@ -12,7 +12,7 @@ import pytest
 
 from node.errors import StoreInUse, Unavailable
 from node.replica.errors import StoreCorrupt
-from node.storage.side_store import PAGE_KEYS, SideStore
+from node.storage.kv_store import PAGE_KEYS, KeyValueStore
 from node.system.alarms import Alarms
 
 REMEDY = "Put a copy in its place."
@@ -31,7 +31,7 @@ def file_size_limit(size_bytes: int) -> Iterator[None]:
 
 def test_writes_fail_on_full_disk_and_resume_afterwards(tmp_path: Path) -> None:
     alarms = Alarms()
-    store = SideStore(tmp_path / "side", corruption_remedy=REMEDY, alarms=alarms)
+    store = KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY, alarms=alarms)
     store.write({b"a": b"1"})
     prepared = store.prepare({b"late": b"2"})
     with file_size_limit(400):
@@ -45,13 +45,13 @@ def test_writes_fail_on_full_disk_and_resume_afterwards(tmp_path: Path) -> None:
     store.write({b"c": b"3"}, [b"a"])
     assert alarms.messages == [] and not store.failed
     store.close()
-    store = SideStore(tmp_path / "side", corruption_remedy=REMEDY)
+    store = KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
     assert list(store.scan(b"")) == [(b"c", b"3"), (b"late", b"2")]
     store.close()
 
 
 def test_concurrent_access_continues_while_store_recovers(tmp_path: Path) -> None:
-    store = SideStore(tmp_path / "side", corruption_remedy=REMEDY)
+    store = KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
     store.write({b"r": b"read"})
 
     def write(number: int) -> bool:
@@ -67,14 +67,14 @@ def test_concurrent_access_continues_while_store_recovers(tmp_path: Path) -> Non
         second = list(threads.map(write, range(100, 160)))
     assert not all(first) and all(second)
     store.close()
-    store = SideStore(tmp_path / "side", corruption_remedy=REMEDY)
+    store = KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
     found = {int.from_bytes(key, "big") for key in store.keys(b"\x00")}
     assert found == {at for at, done in enumerate(first) if done} | set(range(100, 160))
     store.close()
 
 
 def test_close_waits_for_write_in_progress(tmp_path: Path) -> None:
-    store = SideStore(tmp_path / "side", corruption_remedy=REMEDY)
+    store = KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
     written: SimpleQueue[int] = SimpleQueue()
 
     def write_until_closed() -> None:
@@ -91,7 +91,7 @@ def test_close_waits_for_write_in_progress(tmp_path: Path) -> None:
 
 
 def test_scan_returns_all_keys_across_pages(tmp_path: Path) -> None:
-    store = SideStore(tmp_path / "side", corruption_remedy=REMEDY)
+    store = KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
     keys = [b"d" + number.to_bytes(4, "big") for number in range(PAGE_KEYS + 5)]
     store.write(dict.fromkeys([b"c", *keys, b"e"], b"v"))
     assert list(store.keys(b"d")) == keys
@@ -101,13 +101,13 @@ def test_scan_returns_all_keys_across_pages(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("damage", ["CURRENT", "MANIFEST"])
 def test_corrupt_store_is_reported_with_configured_remedy(tmp_path: Path, damage: str) -> None:
-    store = SideStore(tmp_path / "side", corruption_remedy=REMEDY)
+    store = KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
     store.write({b"a": b"1"})
     with pytest.raises(StoreInUse):
-        SideStore(tmp_path / "side", corruption_remedy=REMEDY)
+        KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
     store.close()
     for path in store.path.glob(f"{damage}*"):
         path.unlink()
     with pytest.raises(StoreCorrupt, match=str(store.path)) as raised:
-        SideStore(tmp_path / "side", corruption_remedy=REMEDY)
+        KeyValueStore(tmp_path / "side", corruption_remedy=REMEDY)
     assert raised.value.remedy == REMEDY

@@ -25,7 +25,7 @@ from node.replica.errors import NodeError
 from node.replica.ports import Accepted
 from node.system.files import write_atomically
 from node.system.periodic import run_periodically
-from node.tasks.department import Department
+from node.tasks.department import DepartmentContext
 from node.tasks.health_checks import read_last_backup_ms
 
 FLUSH_INTERVAL_S = 60.0
@@ -46,10 +46,10 @@ If it is missing, everything is logged again.
 log = structlog.get_logger("concordat")
 
 
-class AdminLog:
+class AuditLog:
     """Writes one department's admin events to the ledger."""
 
-    def __init__(self, department: Department) -> None:
+    def __init__(self, department: DepartmentContext) -> None:
         self._department = department
         self._path = department.config.path(department.config.node.spool) / DIGESTS_FILE
         self._logged_digests = self._load_digests()
@@ -86,7 +86,7 @@ class AdminLog:
         if node_state is None or node_state.retired_height is not None or node.out_of_service:
             return
         signer = self._department.signer
-        if department_of_key(node.view(), signer.identity.record_key) != signer.department:
+        if department_of_key(node.view(), signer.identity.record_key) != self._department.name:
             return  # a hosted department that has not yet authorized its host's key
         await self._log_sign_ins()
         revoked_tokens = set(self._department.tokens.removed)
@@ -107,7 +107,7 @@ class AdminLog:
         draft = UnsignedRecord(
             "node.admin-event", AdminEvent("node-changed", changes, ""), "operator"
         )
-        record = self._department.signer.build(draft).to_bytes()
+        record = signer.build(draft).to_bytes()
         outcome = await node.submit(record, wait="certified", timeout_s=None)
         if not isinstance(outcome, Accepted):
             log.warning("admin changes are not on the ledger yet", changes=changes)

@@ -32,7 +32,7 @@ REOPEN_HEADROOM_BYTES = 256 * 1024
 """Free disk space required to reopen the store, in addition to the size of its logs."""
 
 
-class SideStore:
+class KeyValueStore:
     """A thread-safe key-value store with blocking methods.
 
     Every write is atomic and synced. Invariant: nothing is appended to the log after a failed
@@ -53,8 +53,8 @@ class SideStore:
         self._generation = 0
         self._write_lock = Lock()
         self._condition = Condition()
-        self._users = 0
-        self._exclusive = False
+        self._shared_count = 0
+        self._is_exclusive = False
         self._failed = False
 
     @property
@@ -145,11 +145,11 @@ class SideStore:
     def _shared_access(self) -> Iterator[Any]:
         """Yield the open database, and prevent it from being closed during the context."""
         with self._condition:
-            while self._exclusive:
+            while self._is_exclusive:
                 self._condition.wait()
             if self._db is None:
                 self._db = self._open()
-            self._users += 1
+            self._shared_count += 1
         try:
             yield self._db
         except DISK_ERRORS as error:
@@ -157,21 +157,21 @@ class SideStore:
             raise read_error(error, str(self.path), corruption_remedy=remedy) from None
         finally:
             with self._condition:
-                self._users -= 1
-                if self._exclusive:
+                self._shared_count -= 1
+                if self._is_exclusive:
                     self._condition.notify_all()
 
     @contextmanager
     def _exclusive_access(self) -> Iterator[None]:
         """Wait until the database is unused, and block new users during the context."""
         with self._condition:
-            self._exclusive = True
-            self._condition.wait_for(lambda: not self._users)
+            self._is_exclusive = True
+            self._condition.wait_for(lambda: not self._shared_count)
         try:
             yield
         finally:
             with self._condition:
-                self._exclusive = False
+                self._is_exclusive = False
                 self._condition.notify_all()
 
     def _build_batch(self, puts: Mapping[bytes, bytes], deletes: Iterable[bytes]) -> Any:

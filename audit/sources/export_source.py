@@ -70,7 +70,7 @@ class ExportSource:
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield keys and values with start ≤ key < stop, in order."""
         for prefix in (store_keys.ATTACHED, store_keys.CERTIFICATE, store_keys.LEAF):
-            if start < bytes([prefix[0] + 1]) and prefix < stop:
+            if start < store_keys.prefix_end(prefix) and prefix < stop:
                 first = store_keys.read_number(start[1:9].ljust(8, b"\0")) if start > prefix else 0
                 for number in self._list_candidates(prefix, first):
                     key = prefix + number.to_bytes(8, "big")
@@ -103,8 +103,9 @@ class ExportSource:
         return sorted(int(name) for name in names if re.fullmatch("[0-9]{1,19}", name))
 
     def _read_bundle(self, number: int) -> list[bytes]:
-        if self._cached_bundle[0] == number:
-            return self._cached_bundle[1]
+        cached_number, cached_leaves = self._cached_bundle
+        if cached_number == number:
+            return cached_leaves
         width = min(TILE_WIDTH, self._tree_size - number * TILE_WIDTH)
         if width <= 0:
             return []

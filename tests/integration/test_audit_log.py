@@ -9,9 +9,9 @@ from support.audit_tables import query_ledger
 from integration.test_openings import get_as_auditor
 from integration.test_refused_exchanges import Harness, run
 from node.console.sessions import Sessions
-from node.credentials.tokens import Tokens
-from node.server import admin_log
-from node.server.admin_log import AdminLog
+from node.credentials.tokens import TokenStore
+from node.server import audit_log
+from node.server.audit_log import AuditLog
 from node.tasks.health_checks import BACKUP_FILE
 
 pytestmark = pytest.mark.slow
@@ -20,10 +20,10 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(autouse=True)
 def disable_periodic_flush(monkeypatch: pytest.MonkeyPatch) -> None:
     """Disable the node's periodic flush."""
-    monkeypatch.setattr(admin_log, "FLUSH_INTERVAL_S", 3_600.0)
+    monkeypatch.setattr(audit_log, "FLUSH_INTERVAL_S", 3_600.0)
 
 
-async def flush_events(harness: Harness, log: AdminLog) -> list[str]:
+async def flush_events(harness: Harness, log: AuditLog) -> list[str]:
     """Flush the admin log, and return what the new admin events are about."""
     node, sql = harness.provider.node, "SELECT about FROM admin_events ORDER BY height"
 
@@ -39,10 +39,10 @@ def test_token_source_and_backup_changes_are_logged_once(tmp_path: Path) -> None
     async def scenario(harness: Harness) -> None:
         department = harness.provider
         config = department.node.config
-        assert "new source residents" in await flush_events(harness, AdminLog(department))
-        log = AdminLog(department)  # as after a restart
+        assert "new source residents" in await flush_events(harness, AuditLog(department))
+        log = AuditLog(department)  # as after a restart
         assert await flush_events(harness, log) == [""]
-        tokens = Tokens(config.base / config.node.tokens)  # as the CLI would
+        tokens = TokenStore(config.base / config.node.tokens)  # as the CLI would
         tokens.add(name="curious", role="auditor", expires_at_ms=2**50)
         (config.path(config.node.spool) / BACKUP_FILE).write_text("1")
         assert await flush_events(harness, log) == ["new backup", "new token curious (auditor)"]
@@ -54,7 +54,7 @@ def test_token_source_and_backup_changes_are_logged_once(tmp_path: Path) -> None
 
 def test_source_with_non_normalized_name_is_logged(tmp_path: Path) -> None:
     async def scenario(harness: Harness) -> None:
-        log = AdminLog(harness.provider)
+        log = AuditLog(harness.provider)
         await flush_events(harness, log)
         harness.provider.node.config.sources["u\u0308ber"] = {"kind": "csv"}  # decomposed ü
         assert await flush_events(harness, log) == ["new source 'u\\u0308ber'"]
@@ -64,7 +64,7 @@ def test_source_with_non_normalized_name_is_logged(tmp_path: Path) -> None:
 
 def test_token_used_and_revoked_between_flushes_is_logged(tmp_path: Path) -> None:
     async def scenario(harness: Harness) -> None:
-        log = AdminLog(harness.provider)
+        log = AuditLog(harness.provider)
         await flush_events(harness, log)
         assert (await get_as_auditor(harness, "/v1/records")).status_code == 200
         name = f"auditor-{harness.sequence}"
@@ -77,7 +77,7 @@ def test_token_used_and_revoked_between_flushes_is_logged(tmp_path: Path) -> Non
 def test_console_sign_in_is_logged_with_person_as_actor(tmp_path: Path) -> None:
     async def scenario(harness: Harness) -> None:
         department, sessions = harness.provider, Sessions(harness.provider)
-        log = AdminLog(department)
+        log = AuditLog(department)
         await flush_events(harness, log)
         assert sessions.start_with_roles("person-1f0c62b79a3d", "Ann", ("steward", "auditor"))
         assert await flush_events(harness, log) == ["steward"]
@@ -92,7 +92,7 @@ def test_console_sign_in_is_logged_with_person_as_actor(tmp_path: Path) -> None:
 def test_last_sign_ins_are_logged_on_shutdown(tmp_path: Path) -> None:
     async def scenario(harness: Harness) -> None:
         department = harness.provider
-        task = asyncio.create_task(AdminLog(department).run())
+        task = asyncio.create_task(AuditLog(department).run())
         await asyncio.sleep(0)
         Sessions(department).start_with_roles("person-1f0c62b79a3d", "Ann", ("steward",))
         task.cancel()

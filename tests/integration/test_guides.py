@@ -1,0 +1,317 @@
+"""Runs the commands of the guides for founders, delegates, stewards and auditors as printed.
+
+The first group of tests founds a consortium and then administers it. The second group shares one
+development consortium. `tests/apps/test_examples.py` runs the code of the application guide.
+"""
+
+import json
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+from apps.dev_consortium import PURPOSE, DevConsortium, run_dev_consortium
+from demo.cluster import Cluster, Department
+from faults.load import has_converged, wait_for
+from support.id_tokens import issuer_json
+from support.runbook_commands import code_blocks, page_line, page_section
+
+from cli.client import Client
+from cli.output import CommandError
+from node.credentials.tokens import TokenStore
+
+pytestmark = pytest.mark.slow
+
+TITLES = {"health": "Health Commission", "housing": "Housing Bureau", "tourism": "Tourism Bureau"}
+NEVER_MS = 4_000_000_000_000
+
+
+class Terminal:
+    """Runs commands in a shell, keeping exported variables from one command to the next.
+
+    Args:
+        replacements: Local values for the guides' example paths, addresses and placeholders.
+    """
+
+    def __init__(self, directory: Path, replacements: Mapping[str, str], **variables: str) -> None:
+        self.directory = directory
+        self.replacements = dict(replacements)
+        path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+        self.variables = {**os.environ, "PATH": path, **variables}
+
+    def run(self, commands: str | Sequence[str], *, typed: str = "", status: int = 0) -> str:
+        """Run the commands, assert their exit status, and return their combined output."""
+        output = ""
+        for command in [commands] if isinstance(commands, str) else commands:
+            pattern = "|".join(map(re.escape, self.replacements))
+            line = re.sub(pattern, lambda match: self.replacements[match[0]], command)
+            if line.startswith("export "):
+                self.variables.update(word.split("=", 1) for word in shlex.split(line)[1:])
+                continue
+            self._wait_for_earlier_writes()
+            done = subprocess.run(
+                ["bash", "-c", line],
+                cwd=self.directory,
+                env=self.variables | {"COLUMNS": "200"},
+                input=typed,
+                capture_output=True,
+                text=True,
+                check=False,
+            )
+            assert done.returncode == status, f"{line}\n{done.stdout}{done.stderr}"
+            output += done.stderr if status else done.stdout
+        return output
+
+    def _wait_for_earlier_writes(self) -> None:
+        """Use a read barrier, because the previous command may have gone to another node."""
+        if "CONCORDAT_URL" in self.variables:
+            client = Client(self.variables["CONCORDAT_URL"], self.variables["CONCORDAT_TOKEN"])
+            client.get("/v1/datasets", consistent="true")
+            client.close()
+
+
+# A consortium that is founded and governed as documented.
+
+
+def server_terminal(department: Department) -> Terminal:
+    """Return a terminal on a department's server, with the guides' example values replaced."""
+    department.folder.mkdir(exist_ok=True)
+    addresses = f"127.0.0.1:{department.rpc_port} --http-listen 127.0.0.1:{department.http_port}"
+    replacements = {
+        "/var/lib/concordat": str(department.folder),
+        "housing.example:7400": addresses,
+        "fisheries.example:7400": addresses,
+        "--department housing": f"--department {department.name}",
+        "Housing Bureau": TITLES.get(department.name, "Housing Bureau"),
+    }
+    return Terminal(department.folder, replacements)
+
+
+def delegate_terminal(department: Department) -> Terminal:
+    terminal = server_terminal(department)
+    terminal.variables["CONCORDAT_URL"] = department.url
+    terminal.variables["CONCORDAT_TOKEN"] = department.tokens["delegate"]
+    return terminal
+
+
+def found_consortium(cluster: Cluster) -> None:
+    founders = {name: server_terminal(cluster[name]) for name in TITLES}
+    coordinator = Terminal(cluster.folder, {"/var/lib/concordat": str(cluster.folder)})
+    init = page_section("1. Create each department's keys", guide="founding-a-consortium.md")
+    for name, founder in founders.items():
+        assert "recovery key: " in founder.run(init)
+        shutil.copy(founder.directory / f"{name}.enrolment.json", cluster.folder)
+    coordinator.run(page_section("2. Assemble the genesis file", guide="founding-a-consortium.md"))
+
+    show, sign = page_section(
+        "3. Compare the fingerprint and sign", guide="founding-a-consortium.md"
+    )
+    [fingerprint] = re.findall(r"fingerprint\W+([0-9 ]+[0-9])", coordinator.run(show))
+    for name, founder in founders.items():
+        shutil.copy(cluster.genesis, founder.directory)
+        founder.run(sign, typed=f"{fingerprint}\n")
+        shutil.copy(founder.directory / f"{name}.genesis.json", cluster.folder)
+    coordinator.run(page_section("4. Merge the signatures", guide="founding-a-consortium.md"))
+
+    add_delegate = page_section("Get a delegate's token", guide="governance.md")
+    for name, founder in founders.items():
+        shutil.copy(cluster.genesis, founder.directory)
+        cluster[name].tokens["delegate"] = founder.run(add_delegate).strip()
+        cluster[name].tokens["operator"] = TokenStore(founder.directory / "tokens.json").add(
+            name="tests", role="operator", expires_at_ms=NEVER_MS
+        )
+    founders["housing"].run(page_section("5. Configure the node", guide="founding-a-consortium.md"))
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    cluster = Cluster(tmp_path_factory.mktemp("founded"), TITLES)
+    try:
+        found_consortium(cluster)
+        cluster.start()
+        yield cluster
+    finally:
+        cluster.close()
+
+
+def propose(cluster: Cluster, command: str) -> str:
+    """Submit a proposal as housing's delegate, and return its ID."""
+    output = delegate_terminal(cluster["housing"]).run(f"{command} --json")
+    return str(json.loads(output)["record_id"])
+
+
+def get_proposal(cluster: Cluster, proposal_id: str) -> Any:
+    wait_for(lambda: has_converged(cluster), "all nodes to agree")
+    return cluster["housing"].client("delegate").get(f"/v1/proposals/{proposal_id}")
+
+
+def get_departments(cluster: Cluster) -> dict[str, Any]:
+    wait_for(lambda: has_converged(cluster), "all nodes to agree")
+    departments = cluster["housing"].client("delegate").get("/v1/consortium")["departments"]
+    return {entry["department"]: entry for entry in departments}
+
+
+def test_founded_consortium_serves_stewards(cluster: Cluster) -> None:
+    housing = cluster["housing"]
+    add_token = page_section("6. Start the nodes", guide="founding-a-consortium.md")
+    housing.tokens["steward"] = server_terminal(housing).run(add_token).strip()
+    assert housing.client("steward").get("/v1/datasets")["items"] == []
+    assert get_departments(cluster).keys() >= TITLES.keys()
+
+
+def test_operator_manages_tokens(cluster: Cluster) -> None:
+    housing = cluster["housing"]
+    terminal = server_terminal(housing)
+    add, show, revoke = page_section("Manage access tokens")
+    housing.tokens["app"] = terminal.run(add).strip()
+    housing.client("app").get("/v1/datasets")
+    assert "benefits-app" in terminal.run(show)
+    terminal.run(revoke)
+    with pytest.raises(CommandError, match="token"):
+        housing.client("app").get("/v1/datasets")
+
+
+def test_operator_validates_configuration(cluster: Cluster) -> None:
+    terminal = server_terminal(cluster["housing"])
+    assert "node.toml" in terminal.run(page_line("concordat-node check"))
+
+
+def test_operator_creates_replacement_without_backup(cluster: Cluster, tmp_path: Path) -> None:
+    replacement = server_terminal(Department("housing", tmp_path / "new", *cluster.spare_ports))
+    replacement.directory = tmp_path
+    shutil.copy(cluster.genesis, tmp_path)
+    replacement.run(page_section("Lost machine without a backup"))
+    replace = "concordat consortium propose replace-node housing {} --votes --reason lost --dry-run"
+    enrolment = tmp_path / "new" / "housing.enrolment.json"
+    delegate_terminal(cluster["health"]).run(replace.format(enrolment))
+
+
+def test_department_rotates_its_record_key(cluster: Cluster) -> None:
+    tourism = cluster["tourism"]
+    [old_key] = get_departments(cluster)["tourism"]["record_keys"]
+    terminal = delegate_terminal(tourism)
+    generate, add, switch = page_section("Rotate a record key", guide="governance.md")
+    terminal.run([generate, add])
+    tourism.stop()
+    server_terminal(tourism).run(switch)
+    cluster.start()
+    terminal.replacements["KEY"] = old_key
+    output = terminal.run(page_section("Revoke a record key", guide="governance.md"))
+    [new_key] = get_departments(cluster)["tourism"]["record_keys"]
+    assert new_key != old_key and new_key in output
+
+
+def test_rules_upgrade_needs_a_voter_that_supports_it(cluster: Cluster) -> None:
+    """This release has only rules version 1, so the documented command must be refused."""
+    upgrade = page_section("Upgrade the rules version", guide="governance.md")
+    error = delegate_terminal(cluster["housing"]).run(upgrade, status=1)
+    assert "no voter supports rules version 2" in error
+
+
+def test_delegate_proposes_identity_provider(cluster: Cluster) -> None:
+    issuer = issuer_json(portals=[{"department": "housing", "client_id": "portal"}])
+    (cluster["housing"].folder / "issuer.json").write_text(json.dumps(issuer))
+    [command] = page_section("Add an identity provider for citizens", guide="governance.md")
+    assert get_proposal(cluster, propose(cluster, command))["status"] == "open"
+
+
+def test_delegates_admit_a_department(cluster: Cluster) -> None:
+    fisheries = Department("fisheries", cluster.folder / "fisheries", *cluster.spare_ports)
+    newcomer = server_terminal(fisheries)
+    newcomer.directory = cluster.folder
+    init, admit = page_section("Admit a department", guide="governance.md")
+    newcomer.run(init)
+    shutil.copy(fisheries.folder / "fisheries.enrolment.json", cluster["housing"].folder)
+
+    voter = delegate_terminal(cluster["health"])
+    voter.replacements["PROPOSAL"] = propose(cluster, admit)
+    output = voter.run(page_section("Vote on a proposal", guide="governance.md"))
+    assert "compare by telephone" in output
+    assert get_departments(cluster)["fisheries"]["status"] == "active"
+
+    for command in (
+        *page_section("Change the voters", guide="governance.md"),
+        *page_section("Suspend or retire a department", guide="governance.md"),
+    ):
+        assert get_proposal(cluster, propose(cluster, command))["status"] == "open"
+
+
+# The development consortium.
+
+
+@pytest.fixture(scope="module")
+def dev(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevConsortium]:
+    with run_dev_consortium(tmp_path_factory.mktemp("dev")) as consortium:
+        yield consortium
+
+
+@pytest.fixture
+def terminal(dev: DevConsortium, tmp_path: Path) -> Terminal:
+    """Return a terminal with the variables that `concordat-node dev` prints."""
+    directory, port = dev.genesis.parents[1], int(dev.url.rpartition(":")[2])
+    [pid] = re.findall(r"kill -HUP (\d+)", (directory.parent / "log").read_text())
+    return Terminal(
+        tmp_path,
+        {"/tmp/play": str(directory), ":8400": f":{port}", ":8404": f":{port + 4}"},
+        URL=dev.url,
+        GENESIS=str(dev.genesis),
+        GRANT=dev.grant_id,
+        PID=pid,
+        CONCORDAT_AUDIT_STATE_DIR=str(tmp_path / "state"),
+    )
+
+
+def test_auditor_verifies_queries_and_proves(dev: DevConsortium, terminal: Terminal) -> None:
+    client = Client(dev.url, dev.token)
+    query = {"where": {"id_number": "SYN-0001"}}
+    body = {"grant_id": dev.grant_id, "purpose": PURPOSE, "case": "A-1", "query": query}
+    client.post("/v1/exchanges", body)
+    client.close()
+
+    verified = terminal.run(page_section("Verify the ledger", guide="auditing.md"))
+    assert "signed by all 3 founders" in verified
+    terminal.run(page_section("Keep a verified copy", guide="auditing.md"))
+    readers, timeline, sql = page_section("Query the ledger", guide="auditing.md")
+    assert "service-desk" in terminal.run(readers)
+    assert "grant.approve" in terminal.run(timeline)
+    assert f"{dev.grant_id},1" in terminal.run(sql).splitlines()
+    reconcile = page_section("Reconcile receipts and acknowledgements", guide="auditing.md")
+    assert "1 receipt" in terminal.run(reconcile)
+    proven = terminal.run(page_section("Create and check a proof", guide="auditing.md"))
+    assert proven.count(f"Grant {dev.grant_id} is approved") == 2
+
+
+def test_stewards_share_a_dataset(dev: DevConsortium, terminal: Terminal) -> None:
+    terminal.run(page_section("Connect a data source", guide="sharing-data.md"))
+    sign_in, draft, publish = page_section("Publish a dataset", guide="sharing-data.md")
+    terminal.run(sign_in)
+    path = terminal.directory / "trees.json"
+
+    def is_drafted() -> bool:
+        terminal.run(f"{draft} || true")
+        return path.exists()
+
+    wait_for(is_drafted, "the node to reload its sources")
+    [completed] = code_blocks("Publish a dataset", "json", guide="sharing-data.md")
+    assert json.loads(completed).keys() == json.loads(path.read_text()).keys()
+    path.write_text(completed)
+    assert "is certified" in terminal.run(publish)
+
+    requested = terminal.run(page_section("Request a grant", guide="sharing-data.md"))
+    [grant_id] = re.findall(r"grant ([0-9a-f]{64}): requested", requested)
+    terminal.variables["GRANT"] = grant_id
+    terminal.run(page_section("Decide a request", guide="sharing-data.md"))
+    exchange = page_section("Try the grant", guide="sharing-data.md")
+    rows = terminal.run(exchange)
+    assert "lime" in rows and "oak" in rows and "number" not in rows
+
+    history = terminal.run(page_section("Suspend or revoke a grant", guide="sharing-data.md"))
+    assert "the project has ended" in history
+    terminal.run(exchange[0])
+    assert "revoked" in terminal.run(exchange[1], status=1)
