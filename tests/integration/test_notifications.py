@@ -126,7 +126,7 @@ def test_email_is_retried_and_proposals_go_to_delegates(tmp_path: Path) -> None:
             assert to_mayor["Envelope-To"] == "mayor@registry.example"
             why = "An oversight inquiry is awaiting your reply: Residents\nhttps://data.example/"
             assert f"{why}console/inquiries/" in to_deputy.get_content()
-            vote = "A proposal is awaiting your vote: how long a proposal accepts ballots: 24 hours"
+            vote = "awaiting your vote: how long a proposal accepts ballots: change to 24 hours"
             assert vote in to_mayor.get_content()
             reply = GrantReply(asked, "What for?")
             await harness.write(department, "grant.ask", reply)

@@ -117,7 +117,7 @@ def test_cli_accepts_private_ca_and_explains_how_to_configure_it(
     code, text = run_cli(node, *words)
     assert code != 0 and "--ca FILE" in text
     code, text = run_cli(node, *words, SSL_CERT_FILE=genesis)
-    assert code != 0 and f"{genesis} has no certificate" in text
+    assert code != 0 and f"{genesis} contains no CA certificate" in text
     for code, text in (
         run_cli(node, *words, "--ca", city),
         run_cli(node, *words, SSL_CERT_FILE=city),
