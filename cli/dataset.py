@@ -8,7 +8,7 @@ from urllib.parse import quote
 import click
 
 from cli.client import connect, node_options, parse_dataset_name
-from cli.output import CommandError, JsonOption, console, emit_json, print_fields, print_table
+from cli.output import CommandError, JsonOption, console, emit_json, print_summary, print_table
 from cli.write_options import Writer, write_command
 
 
@@ -60,8 +60,19 @@ def dataset_show(url: str, token: str | None, name: str, as_json: bool) -> None:
     if as_json:
         emit_json(value | {"description": description})
         return
-    value.pop("fields")
-    print_fields(name, value)
+    summary = {
+        "Title": value["title"],
+        "Description": description["description"],
+        "Status": f"{value['status']}, version {value['version']}",
+        "Classification": value["classification"],
+        "Sharing": value["sharing"],
+        "Delivery": value["delivery"],
+        "Authoritative": "yes" if value["authoritative"] else None,
+        "Subject field": value["subject_field"],
+        "Co-approvers": ", ".join(value["co_approvers"]),
+        "Derived from": [f"grant {grant_id}" for grant_id in value["derived_from"]],
+    }
+    print_summary(f"dataset {name}", summary)
     rows = [(f["name"], f["type"], f["meaning"]) for f in description["fields"]]
     print_table("fields", ("field", "type", "meaning"), rows)
 

@@ -10,7 +10,7 @@ from cli.lazy_group import LazyCommands
 from cli.output import CommandError, JsonOption, console, emit_json, print_table
 from cli.write_options import DryRunOption
 from contracts.catalogue import INTEGER
-from contracts.refusals import format_time
+from contracts.refusals import format_count, format_time
 
 
 @click.group(commands=LazyCommands({"import-xroad": "cli.import_xroad:import_xroad"}))
@@ -81,7 +81,7 @@ def exchange_get(
     if as_json or dry_run:
         emit_json(result)
         return
-    print_table(f"{len(result['rows'])} rows", result["fields"], result["rows"])
+    print_table(format_count(len(result["rows"]), "row"), result["fields"], result["rows"])
     console.print(f"receipt: record {result['receipt_record']} at height {result['height']}")
 
 

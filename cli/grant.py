@@ -9,17 +9,18 @@ from click.core import ParameterSource
 
 from cli.client import Client, connect, node_options, parse_dataset_name
 from cli.output import (
+    ROUNDING_NOTE,
     CommandError,
     JsonOption,
     TimestampType,
     console,
     emit_json,
-    print_fields,
-    print_rounding_note,
+    format_value,
+    print_summary,
     print_table,
 )
 from cli.write_options import Writer, write_command
-from contracts.refusals import format_time
+from contracts.refusals import format_count, format_time
 
 DAY_MS = 86_400_000
 HOUR_MS = 3_600_000
@@ -114,10 +115,8 @@ def _submit(writer: Writer, path: str, body: Any, grant_id: str | None = None) -
             f"less than requested: {', '.join(_list_restrictions(details))}", markup=False
         )
     if next_action is not None:
-        console.print(
-            f"next: {_format_next_action(next_action)}: concordat "
-            f"{NEXT_ACTION_COMMANDS[next_action['action']]} {short_id}"
-        )
+        console.print(f"next: {_format_next_action(next_action)}, for example with:")
+        console.print(f"  concordat {NEXT_ACTION_COMMANDS[next_action['action']]} {short_id}")
         if grant_id is None and _has_policy(writer.client, details):
             console.print(
                 f"The dataset's policy may already have decided: concordat grant show {short_id}\n"
@@ -194,7 +193,7 @@ def grant_list(
             item["grant_id"][:16],
             f"{item['provider']}/{item['dataset']}",
             item["consumer"],
-            "overdue" if item["overdue"] else _format_status(item),
+            _format_status(item),
             _format_next_action(item["next_action"]),
             item["purpose"],
             item["exchanges"],
@@ -216,8 +215,123 @@ def grant_show(url: str, token: str | None, grant_id: str, as_json: bool) -> Non
     if as_json:
         emit_json(details)
     else:
-        print_fields(f"grant {grant_id[:16]}…", details)
-        print_rounding_note(details)
+        print_summary(f"grant {details['grant_id']}", _summarize_grant(details))
+        if details["exchanges"]:
+            console.print(f"Rows and bytes are upper bounds. {ROUNDING_NOTE}")
+
+
+def _summarize_grant(details: dict[str, Any]) -> dict[str, str | list[str] | None]:
+    """Return the labelled lines of `grant show`."""
+    denial_code, original = details["denial_code"], details["original_request"]
+    disclosure = details["disclosure"]
+    if disclosure == "deferred":
+        disclosure += f" until {format_time(details['deferred_until_ms'])}"
+    usage = [
+        format_count(details[name], noun)
+        for name, noun in (("exchanges", "exchange"), ("rows", "row"), ("size_bytes", "byte"))
+        if details[name]
+    ]
+    usage += [
+        f"{details[name]} {name}" for name in ("acknowledged", "voided", "denied") if details[name]
+    ]
+    is_undecided = details["decided"] == details["requested"]
+    return {
+        "Dataset": f"{details['provider']}/{details['dataset']}",
+        "Consumer": details["consumer"],
+        "Status": f"{details['status']}, version {details['version']}",
+        "Reason": details["reason"],
+        "Exchanges": "allowed now" if denial_code is None else f"not allowed now ({denial_code})",
+        "Next": _format_next_action(details["next_action"]),
+        **_summarize_terms(details),
+        "Disclosure": disclosure,
+        "Asked for": None if original is None else _list_term_changes(details, original),
+        "Co-approvers": ", ".join(details["co_approvers"]),
+        "Suspended by": ", ".join(details["suspended_by"]),
+        "Requested": _format_event(details["requested"]),
+        "Decided": None if is_undecided else _format_event(details["decided"]),
+        **_summarize_pending(details),
+        **_summarize_emergency(details["emergency"]),
+        "Usage": ", ".join(usage),
+    }
+
+
+def _summarize_terms(terms: dict[str, Any]) -> dict[str, str]:
+    """Return the labelled terms of a grant or a request."""
+
+    def explain(term: str, explanation: str) -> str:
+        return f"{term} ({explanation})" if explanation else term
+
+    return {
+        "Fields": ", ".join(terms["fields"]),
+        "Purpose": explain(terms["purpose"], terms["description"]),
+        "Legal basis": explain(terms["legal_basis"], terms["legal_reference"]),
+        "Valid": f"{format_time(terms['valid_from_ms'])} to {format_time(terms['valid_until_ms'])}",
+        "Limits": _format_limits(terms["limits"]) or "none",
+        "Onward sharing": "allowed" if terms["onward"] else "not allowed",
+    }
+
+
+def _list_term_changes(old: dict[str, Any], new: dict[str, Any]) -> list[str]:
+    """List the terms of `new` that differ from those of `old`."""
+    old_terms = _summarize_terms(old)
+    return [
+        f"{label.lower()}: {text}"
+        for label, text in _summarize_terms(new).items()
+        if text != old_terms[label]
+    ]
+
+
+def _summarize_pending(details: dict[str, Any]) -> dict[str, str | list[str]]:
+    pending = details["pending"]
+    if pending is None:
+        return {}
+    request, allowed = pending["request"], pending["allowed"]
+    return {
+        "Pending": [
+            f"version {pending['version']} ({pending['stage']})",
+            *_list_term_changes(details, request),
+        ],
+        "Approved by": ", ".join(pending["approved_by"]),
+        "Approved only": [] if allowed is None else _list_term_changes(request, request | allowed),
+    }
+
+
+def _summarize_emergency(emergency: dict[str, Any] | None) -> dict[str, str | None]:
+    if emergency is None:
+        return {}
+    return {
+        "Emergency": emergency["situation"],
+        "Confirmed": emergency["confirmed"] and _format_event(emergency["confirmed"]),
+        "Review": emergency["verdict"] and f"{emergency['verdict']}: {emergency['findings']}",
+    }
+
+
+def _format_event(event: dict[str, Any]) -> str:
+    return f"{format_time(event['time_ms'])} by {event['department']} ({event['actor']})"
+
+
+def _format_limits(limits: dict[str, Any]) -> str:
+    """Describe the limits that are set, or return "" if there are none."""
+    nouns = {
+        "exchanges_max": "exchange",
+        "rows_max": "row",
+        "size_bytes_max": "byte",
+        "subjects_max": "data subject",
+    }
+    parts = []
+    for name, limit in limits.items():
+        if not limit:
+            continue
+        if name in nouns:
+            parts.append(f"at most {format_count(limit, nouns[name])}")
+        elif name == "subjects_named":
+            parts.append("queries must identify their subjects")
+        elif name == "rate":
+            count = format_count(limit["exchanges"], "exchange")
+            parts.append(f"at most {count} per {limit['window_ms'] / HOUR_MS:g} h")
+        else:
+            parts.append(f"{name.replace('_', ' ')} ({format_value(limit)})")
+    return "; ".join(parts)
 
 
 @grant.command("request")
@@ -535,18 +649,22 @@ def emergency_list(url: str, token: str | None, as_json: bool) -> None:
 
 
 def _format_status(item: dict[str, Any]) -> str:
-    """Return "active" if the grant allows exchanges, otherwise its status or denial code."""
-    return str(item["status"] if item["status"] != "approved" else item["denial_code"] or "active")
+    """Return the API's status, with the reason if an approved grant allows no exchanges now."""
+    if item["status"] == "approved" and not item["allows_exchange"]:
+        return f"approved (no exchanges now: {item['denial_code']})"
+    return str(item["status"])
 
 
 def _format_next_action(next_action: dict[str, Any] | None) -> str:
     """Describe who must act next, how, and by when."""
     if next_action is None:
         return ""
-    summary = f"{', '.join(next_action['departments'])}: {next_action['action']}"
+    conjunction = " and " if next_action["action"] == "decide" else " or "
+    summary = f"{conjunction.join(next_action['departments'])} must {next_action['action']}"
     if next_action["due_ms"] is None:
         return summary
-    return f"{summary} by {format_time(next_action['due_ms'])}"
+    overdue = " (overdue)" if next_action["overdue"] else ""
+    return f"{summary} by {format_time(next_action['due_ms'])}{overdue}"
 
 
 def _build_request_body(dataset_name: str, options: dict[str, Any]) -> dict[str, Any]:

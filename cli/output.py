@@ -101,7 +101,7 @@ def print_table(title: str, columns: Sequence[str], rows: Sequence[Sequence[Any]
     and never parsed as markup.
     """
     output = console if console.is_terminal else _wide_console
-    cells = [[escape_control_characters(_format_value(value)) for value in row] for row in rows]
+    cells = [[escape_control_characters(format_value(value)) for value in row] for row in rows]
     by_column = [
         [escape_control_characters(name), *(row[index] for row in cells)]
         for index, name in enumerate(columns)
@@ -152,23 +152,39 @@ def _table_width(columns: Sequence[int]) -> int:
 def print_fields(title: str, values: Mapping[str, Any]) -> None:
     """Print one object as a two-column table, or as plain lines if its ids would not fit."""
     values = dict(_format_field(*item) for item in values.items())
-    id_width = max((_id_width(_format_value(value)) for value in values.values()), default=0)
+    id_width = max((_id_width(format_value(value)) for value in values.values()), default=0)
     name_width = max(map(cell_len, ("field", *values)))
     if id_width and console.is_terminal and _table_width([name_width, id_width]) > console.width:
         console.print(Text(escape_control_characters(title), style="table.title"))
         for name, value in values.items():
-            text = escape_control_characters(_format_value(value))
+            text = escape_control_characters(format_value(value))
             console.print(Text(f"{escape_control_characters(name)}: {text}"))
         return
     print_table(title, ("field", "value"), list(values.items()))
 
 
-def _format_value(value: Any) -> str:
+def print_summary(title: str, values: Mapping[str, str | Sequence[str] | None]) -> None:
+    """Print labelled lines, omitting empty values. A list gets one line per item."""
+    lines = {
+        label: [value] if isinstance(value, str) else value
+        for label, value in values.items()
+        if value
+    }
+    width = max(map(len, lines), default=0) + 1
+    console.print(collapse_whitespace(title))
+    for label, items in lines.items():
+        for index, item in enumerate(items):
+            prefix = "" if index else f"{label}:"
+            console.print(f"  {prefix:{width}} {collapse_whitespace(item)}")
+
+
+def format_value(value: Any) -> str:
+    """Format a JSON value on one line."""
     if isinstance(value, list | tuple):
-        return ", ".join(_format_value(part) for part in value)
+        return ", ".join(format_value(part) for part in value)
     if isinstance(value, dict):
         pairs = (_format_field(key, part) for key, part in value.items() if part is not None)
-        return ", ".join(f"{key}: {_format_value(part)}" for key, part in pairs)
+        return ", ".join(f"{key}: {format_value(part)}" for key, part in pairs)
     return "" if value is None else str(value)
 
 

@@ -47,6 +47,11 @@ def format_time(time_ms: int) -> str:
     return f"{timestamp:%Y-%m-%d %H:%M:%S} UTC"
 
 
+def format_count(count: int, noun: str) -> str:
+    """Format a count with a noun that has a regular plural: "1 row", "2 rows"."""
+    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
+
+
 def escape_control_characters(text: str, *, preserve: str = "") -> str:
     """Escape Unicode control and format characters, which could hide or reverse adjacent text.
 

@@ -25,7 +25,7 @@ def decide(client: Client, grant_id: str, applicant: str) -> str:
         fields=["registered"],
         idempotency_key=case,  # a repeat within ten minutes reuses the exchange and its receipt
     )
-    registered = [row["registered"] for row in client.iter_rows(result)]
+    registered = [row["registered"] for row in result]
     if not registered:
         decision = "is unknown to the registry: no pass"
     else:

@@ -72,7 +72,7 @@ class InternalError(NodeError):
 class ConfigInvalid(NodeError):
     """The configuration is invalid."""
 
-    remedy = "Correct the file. `concordat-node doctor` checks the whole configuration."
+    remedy = "Correct the configuration, then validate it with `concordat-node check`."
 
 
 class IdentityInvalid(NodeError):

@@ -43,7 +43,7 @@ from audit.proofs.trust import TrustRoot, verify_state_value
 from contracts.catalogue import get_dataset
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, parse_item
 from contracts.grants import Grant, check_grant_usable, parse_grant
-from contracts.refusals import format_time
+from contracts.refusals import format_count, format_time
 from contracts.state import (
     INDEXES_LIST,
     consumer_grants_list,
@@ -362,7 +362,7 @@ def _describe_grant(grant: Grant) -> Description:
         f"until {format_time(request.valid_until_ms)}.",
         f"Purpose: {_format_term(request.purpose, request.description)}. "
         f"Legal basis: {_format_term(request.legal_basis, request.legal_reference)}.",
-        f"It is {grant.status} since height {grant.decided.height}, by "
+        f"It was {grant.status} at height {grant.decided.height} by "
         f"{grant.decided.department} ({grant.decided.actor}){reason}.",
         *(
             (
@@ -371,7 +371,7 @@ def _describe_grant(grant: Grant) -> Description:
             )
             for suspension in grant.also_suspended
         ),
-        f"Until then {grant.exchanges} exchanges, {grant.rows} rows, "
+        f"Usage as of this proof: {format_count(grant.exchanges, 'exchange')}, {grant.rows} rows, "
         f"{grant.size_bytes} bytes; "
         f"{grant.acknowledged} acknowledged, {grant.voided} voided, {grant.denied} denied.",
     ), facts

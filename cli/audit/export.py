@@ -56,7 +56,7 @@ def export(target: str, genesis_path: Path, output: Path, token: str | None) -> 
             f"cannot write {output}: {error.strerror}",
             "Check the path and the free disk space, and remove the partial export.",
         ) from None
-    console.print(f"{output}: {count} files, signed for transparency-log tools by", markup=False)
+    console.print(f"Wrote {count} files to {output}. Verify the checkpoint with these keys:")
     for key in _read_verifier_keys(output / "checkpoint"):
         console.print(key, markup=False)
 

@@ -300,7 +300,9 @@ def _print_proof(file: Path, proof: VerifiedProof) -> None:
 def _rounding_notes(proof: VerifiedProof) -> list[str]:
     """Return the note on rounding if the proof states amounts."""
     has_amounts = any(re.search(r"\d rows[,.]", sentence) for sentence in proof.sentences)
-    return [f"Rows, bytes and persons are upper bounds. {ROUNDING_NOTE}"] if has_amounts else []
+    return (
+        [f"Rows, bytes and data subjects are upper bounds. {ROUNDING_NOTE}"] if has_amounts else []
+    )
 
 
 def _as_json(file: Path, verified: VerifiedProof | VerifiedEvidence) -> dict[str, Any]:

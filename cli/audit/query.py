@@ -42,7 +42,7 @@ from cli.output import (
     print_rounding_note,
     print_table,
 )
-from contracts.refusals import format_time
+from contracts.refusals import format_count, format_time
 from ledger.genesis import GenesisFile
 
 FORMATS = ("table", "json", "csv", "parquet")
@@ -484,9 +484,9 @@ def print_result(
         emit_json({"query": title, **metadata, "complete": completeness, "rows": rows})
         return
     summary = (
-        f"{len(result.rows)} rows; ledger {metadata['ledger_id']}, height {tables.height}, "
-        f"{format_time(tables.time_ms)}, {tables.tree_size} leaves, root {metadata['root']}\n"
-        f"{completeness}"
+        f"{format_count(len(result.rows), 'row')}; ledger {metadata['ledger_id']}, "
+        f"height {tables.height}, {format_time(tables.time_ms)}, {tables.tree_size} leaves, "
+        f"root {metadata['root']}\n{completeness}"
     )
     if output_format == "csv":
         writer = csv.writer(sys.stdout)

@@ -18,6 +18,7 @@ from audit.click_types import ExistingFile
 from cli.consortium.offline_signer import read_key
 from cli.output import CommandError, JsonOption, console, emit_json, print_fields, print_table
 from contracts.consortium import SETTINGS, check_genesis
+from contracts.refusals import format_count
 from ledger.checkpoints import signatures_needed
 from ledger.codec import encode
 from ledger.errors import LedgerError
@@ -115,7 +116,10 @@ def assemble(
         raise CommandError(str(error), error.remedy) from None
     file = GenesisFile(genesis, data, ())
     output.write_bytes(file.to_json())
-    console.print(f"{output}: {len(departments)} departments, {len(genesis.voters)} voters")
+    console.print(
+        f"{output}: {format_count(len(departments), 'department')}, "
+        f"{format_count(len(genesis.voters), 'voter')}"
+    )
     _print_quorum_table(genesis)
     console.print(f"fingerprint: {file.fingerprint}")
     console.print(

@@ -9,7 +9,7 @@
             case="A-17",
             query={"where": {"id_number": "SYN-000100"}},
         )
-        for row in client.iter_rows(result):
+        for row in result:
             …
 
 `AsyncClient` has the same methods for asyncio. `TrustRoot` and `check_proof` verify proof files

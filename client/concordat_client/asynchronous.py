@@ -3,6 +3,7 @@
 import os
 import re
 import secrets
+import ssl
 from asyncio import Lock, sleep
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
@@ -15,7 +16,7 @@ from typing import Any, Self, TypeVar, cast
 import httpx2
 
 from concordat_client.checkpoint_store import CheckpointStore, needs_consistency_proof
-from concordat_client.commitments import ResponseVerifier, verify_request_commitment
+from concordat_client.commitments import verify_request_commitment, verify_response_commitment
 from concordat_client.encoding import File, array, from_base64, read_bytes
 from concordat_client.errors import (
     CODES,
@@ -36,7 +37,6 @@ from concordat_client.models import (
     Grant,
     GrantRequest,
     PartialApproval,
-    Value,
     WriteResult,
 )
 from concordat_client.proofs import check_proof
@@ -94,6 +94,8 @@ LAG_DELAY_S = 0.2
 REQUEST_ID_HEADER = "X-Request-Id"
 """Header with a random ID for each attempt. The node echoes it in its response."""
 
+_CA_REMEDY = "Set SSL_CERT_FILE to a PEM file of the CA that issued the node's certificate."
+
 
 @dataclass(frozen=True, slots=True)
 class _ProcessState:
@@ -134,7 +136,8 @@ class AsyncClient:
             checkpoint_file: Where to persist the latest verified checkpoint. Defaults to the
                 genesis path plus `.seen`, or to memory only if `genesis` is bytes.
             http_factory: Creates an HTTP client with custom timeouts or certificates. It is called
-                once per process and must return a new client each time.
+                once per process and must return a new client each time. The default client trusts
+                the CAs in the file `SSL_CERT_FILE`, if that environment variable is set.
 
         Raises:
             ConcordatError: The URL, the token or one of the files is invalid.
@@ -148,9 +151,7 @@ class AsyncClient:
         token = token.strip()
         if _TOKEN.fullmatch(token) is None:  # never include the token in the error
             raise ConcordatError("The token contains invalid characters.", code="no-token")
-        self._http_factory = http_factory or partial(
-            httpx2.AsyncClient, timeout=60, trust_env=False
-        )
+        self._http_factory = http_factory or partial(_create_http_client, url)
         # A child keeps what it inherits referenced but unused: finalizing it could shut down
         # sockets that the parent still uses.
         self._states: dict[int, _ProcessState] = {}
@@ -199,7 +200,9 @@ class AsyncClient:
         actor: str | None = None,
         idempotency_key: str | None = None,
     ) -> ExchangeResult:
-        """Request data under a grant.
+        """Request data under a grant, and return all rows.
+
+        With a genesis file, the rows and the receipt are verified before they are returned.
 
         Args:
             purpose: The grant's purpose.
@@ -225,7 +228,8 @@ class AsyncClient:
         previous = (
             None if self._trust is None or idempotency_key is not None else self._checkpoints.read()
         )
-        result = _parse_exchange_result(await self._post("/v1/exchanges", body, idempotency_key))
+        first_page = await self._post("/v1/exchanges", body, idempotency_key)
+        result = await self._fetch_remaining_pages(first_page)
         if self._trust is None:
             return result
         receipt = await self.verify_receipt(result)
@@ -236,29 +240,19 @@ class AsyncClient:
             raise InvalidProof("the receipt predates the request")
         return replace(result, receipt=receipt)
 
-    async def iter_rows(self, result: ExchangeResult) -> AsyncIterator[dict[str, Value]]:
-        """Yield all rows of an exchange as dictionaries, fetching further pages as needed.
-
-        Raises:
-            InvalidProof: After the last row, if the rows do not match the receipt.
-        """
-        receipt = result.receipt if result.next else None  # a single page is already verified
-        verifier = ResponseVerifier(result)
-        while True:
-            if receipt is not None:
-                verifier.add(result.rows)
-            for row in result:
-                yield row
-            if result.next is None:
-                break
+    async def _fetch_remaining_pages(self, page: dict[str, Any]) -> ExchangeResult:
+        """Collect all rows, because a receipt commits to the whole result, not to single pages."""
+        result = _parse_exchange_result(page)
+        rows = list(result.rows)
+        while page.get("next") is not None:
+            if not page["rows"] or page["next"] != len(rows):
+                raise ResponseMismatch("the pages of the result are not consecutive")
             path = f"/v1/exchanges/{result.exchange_id}/rows"
-            page = partial(self._get_json, path, start=result.next)
-            exchange_id = result.exchange_id
-            result = _parse_exchange_result(await self._retry_on_lag(page))
-            if result.exchange_id != exchange_id:
+            page = await self._retry_on_lag(partial(self._get_json, path, start=len(rows)))
+            if page.get("exchange_id") != result.exchange_id:
                 raise ResponseMismatch("the page belongs to another exchange")
-        if receipt is not None:
-            verifier.verify(receipt)
+            rows += page["rows"]
+        return replace(result, rows=rows)
 
     async def list_exchanges(self, case: str, *, reason: str = "") -> AsyncIterator[dict[str, Any]]:
         """List the department's exchanges for a case number, with their actors.
@@ -273,10 +267,7 @@ class AsyncClient:
             yield item
 
     async def verify_receipt(self, result: ExchangeResult) -> dict[str, Any]:
-        """Verify that an exchange's receipt is on the certified ledger, and return the receipt.
-
-        The rows of a single-page result are verified too. For a larger result, `iter_rows` verifies
-        them after the last page.
+        """Verify that an exchange's rows match a receipt on the certified ledger, and return it.
 
         Raises:
             InvalidProof: The receipt or the rows fail verification.
@@ -300,10 +291,7 @@ class AsyncClient:
             raise NodeBehind(latest.tree_size, tree[0])
         if not await self._is_consistent(tree, (latest.tree_size, latest.root)):
             raise InvalidProof("the receipt is not on the certified ledger")
-        if result.next is None:
-            verifier = ResponseVerifier(result)
-            verifier.add(result.rows)
-            verifier.verify(receipt)
+        verify_response_commitment(result, receipt)
         return receipt
 
     async def get_checkpoint(self) -> Checkpoint:
@@ -634,7 +622,10 @@ class AsyncClient:
         request_id = secrets.token_hex(16)
         headers = {**self._headers, **headers, REQUEST_ID_HEADER: request_id}
         http, url = self._process_state().http, f"{self._url}{path}"
-        async with http.stream(method, url, headers=headers, **options) as response:
+        async with (
+            _fail_on_certificate_error(),
+            http.stream(method, url, headers=headers, **options) as response,
+        ):
             echoed = response.headers.get(REQUEST_ID_HEADER)
             if echoed not in (None, request_id):
                 raise ResponseMismatch("it carries the ID of another request")
@@ -645,6 +636,40 @@ class AsyncClient:
                     response.status_code, "no-node", detail, code="no-node", remedy=remedy
                 )
             yield response
+
+
+def _create_http_client(url: str) -> httpx2.AsyncClient:
+    """Create the default HTTP client, which honours SSL_CERT_FILE but no proxy variables."""
+    verify: ssl.SSLContext | bool = True
+    ca_path = os.environ.get("SSL_CERT_FILE")
+    if ca_path and url.lower().startswith("https:"):
+        try:
+            verify = ssl.create_default_context(cafile=ca_path)
+        except OSError as error:
+            raise ConcordatError(
+                f"No CA certificate can be loaded from {ca_path}: {error}.",
+                code="unreachable",
+                remedy=_CA_REMEDY,
+            ) from None
+    return httpx2.AsyncClient(timeout=60, trust_env=False, verify=verify)
+
+
+@asynccontextmanager
+async def _fail_on_certificate_error() -> AsyncIterator[None]:
+    """Convert a failed TLS certificate verification to an error that is not retried."""
+    try:
+        yield
+    except httpx2.ConnectError as error:
+        cause: BaseException | None = error
+        while cause is not None and not isinstance(cause, ssl.SSLCertVerificationError):
+            cause = cause.__cause__ or cause.__context__
+        if cause is None:
+            raise
+        raise ConcordatError(
+            f"The node's TLS certificate was rejected: {cause.verify_message.rstrip('.')}.",
+            code="unreachable",
+            remedy=f"{_CA_REMEDY} The certificate must be current and match the URL's host name.",
+        ) from error
 
 
 def _backoff_s(attempts: int) -> float:

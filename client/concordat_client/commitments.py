@@ -18,44 +18,33 @@ CHUNK_BYTES = 262_144
 """A chunk ends with the first row that brings its size to at least this many bytes."""
 
 
-class ResponseVerifier:
-    """Rebuilds the chunks of a result from its rows, to verify the response commitment."""
+def verify_response_commitment(result: ExchangeResult, receipt: dict[str, Any]) -> None:
+    """Verify that a result has exactly the rows that its receipt commits to.
 
-    def __init__(self, result: ExchangeResult) -> None:
-        """Start with no rows. `result` may be any page of the exchange."""
-        self._result = result
-        self._rows: list[Sequence[Value]] = []
-        self._size_bytes = 0
-        self._chunks: list[bytes] = []
+    Raises:
+        InvalidProof: The rows differ, or the opening is malformed.
+    """
+    try:
+        blinding = bytes.fromhex(result.response_blinding)
+    except (TypeError, ValueError):
+        raise InvalidProof("the node sent no valid opening of the response commitment") from None
+    chunks = [msgpack.packb([result.fields, rows]) for rows in _split_into_chunks(result.rows)]
+    tag, ledger_id = b"concordat/commitment/v1\x00response\x00", bytes.fromhex(receipt["ledger_id"])
+    if digest(tag, ledger_id, blinding, merkle_root(chunks)).hex() != receipt["response"]:
+        raise InvalidProof("the rows do not match the receipt's commitment")
 
-    def add(self, rows: Iterable[Sequence[Value]]) -> None:
-        """Add the next rows."""
-        for row in rows:
-            self._rows.append(row)
-            self._size_bytes += sum(
-                len(value.encode()) + 3 if isinstance(value, str) else 9 for value in row
-            )
-            if self._size_bytes >= CHUNK_BYTES:
-                self._finish_chunk()
 
-    def _finish_chunk(self) -> None:
-        self._chunks.append(msgpack.packb([self._result.fields, self._rows]))
-        self._rows, self._size_bytes = [], 0
-
-    def verify(self, receipt: dict[str, Any]) -> None:
-        """Verify all added rows against the receipt. Raises `InvalidProof` on a mismatch."""
-        ledger_id = bytes.fromhex(receipt["ledger_id"])
-        if self._rows or not self._chunks:
-            self._finish_chunk()
-        try:
-            blinding = bytes.fromhex(self._result.response_blinding)
-        except (TypeError, ValueError):
-            raise InvalidProof(
-                "the node sent no valid opening of the response commitment"
-            ) from None
-        tag = b"concordat/commitment/v1\x00response\x00"
-        if digest(tag, ledger_id, blinding, merkle_root(self._chunks)).hex() != receipt["response"]:
-            raise InvalidProof("the rows do not match the receipt's commitment")
+def _split_into_chunks(rows: Iterable[Sequence[Value]]) -> list[list[Sequence[Value]]]:
+    """Split rows as the provider does. An empty result has one empty chunk."""
+    chunks: list[list[Sequence[Value]]] = [[]]
+    size_bytes = 0
+    for row in rows:
+        if size_bytes >= CHUNK_BYTES:
+            chunks.append([])
+            size_bytes = 0
+        chunks[-1].append(row)
+        size_bytes += sum(len(value.encode()) + 3 if isinstance(value, str) else 9 for value in row)
+    return chunks
 
 
 def verify_request_commitment(

@@ -13,8 +13,7 @@ class ExchangeResult:
     """The data returned by an exchange, and the location of its receipt.
 
     Attributes:
-        rows: The first page of rows.
-        next: Index of the first row of the next page, or None on the last page.
+        rows: All rows, each with one value for each of `fields`.
         next_offset: Offset of the query's next window, which requires a separate exchange.
         response_blinding: Opens the receipt's commitment to the rows.
         request_blinding: Opens the receipt's commitment to the request.
@@ -27,14 +26,13 @@ class ExchangeResult:
     receipt_record: str
     height: int
     leaf_index: int
-    next: int | None = None
     next_offset: int | None = None
     response_blinding: str = ""
     request_blinding: str = ""
     receipt: dict[str, Any] | None = field(default=None, compare=False)
 
     def __iter__(self) -> Iterator[dict[str, Value]]:
-        """Yield the rows of the first page as dictionaries keyed by field name."""
+        """Yield the rows as dictionaries keyed by field name."""
         return (dict(zip(self.fields, row, strict=True)) for row in self.rows)
 
 

@@ -346,7 +346,10 @@ def kill_leader(story: Story) -> None:
     cluster.wait_ready(victim)
     story.acknowledged += [record_id for _, record_id in outcomes]
     _check_no_lost_writes(story)
-    echo(f"       {victim.name} killed; writes paused {gap:.2f} s; {len(outcomes)} acknowledged,")
+    echo(
+        f"       {victim.name} node killed; writes paused {gap:.2f} s; "
+        f"{len(outcomes)} acknowledged,"
+    )
     echo("       each is on all five nodes, exactly once")
 
 

@@ -57,7 +57,7 @@ def print_summary(summary: Summary) -> None:
         f"p99 {_quantile_ms(times, 0.99):.0f} ms ({len(times)} exchanges, each certified first)"
     )
     echo(
-        f"leader failover            {summary.killed} was killed; writes paused "
+        f"leader failover            the {summary.killed} node was killed; writes paused "
         f"{summary.failover_s:.2f} s; no acknowledged write was lost"
     )
     echo("audit                      five ledgers, nine steps each; all are valid and consistent")

@@ -72,6 +72,14 @@ def parse_recipient(text: str) -> x25519.Recipient:
     try:
         return x25519.Recipient.from_str("".join(text.split()).lower())
     except RecipientError:
+        if not text:
+            raise ConfigInvalid(
+                "node.backup_recipient is not set, so there is no key to encrypt the backup for",
+                remedy=(
+                    "Run `age-keygen -o key.txt`, and set `backup_recipient` under [node] to the "
+                    "public key that it prints. Nodes from `concordat-node dev` start without one."
+                ),
+            ) from None
         raise ConfigInvalid(
             f"node.backup_recipient = {text!r} is not a public key of the form age1…",
             remedy=(

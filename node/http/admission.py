@@ -260,7 +260,7 @@ class AdmissionMiddleware:
             if token.expires_at_ms <= self._node.clock.now_ms():
                 raise Problem("expired-token", f"the token {token.name} has expired")
             return department, token
-        raise Problem("unknown-token", "this node did not issue the token")
+        raise Problem("unknown-token", "it may be mistyped, revoked or meant for another node")
 
     @contextmanager
     def _slot(self, scope: Scope, principal: str | None) -> Iterator[str]:

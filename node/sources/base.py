@@ -465,6 +465,4 @@ def not_found_error(
     """Build the error for a missing table or column, suggesting a similar name."""
     similar = [candidate for candidate in available if _fold_name(candidate) == _fold_name(name)]
     hint = did_you_mean(name, similar or available[:50])
-    return SourceConfigError(
-        f"{source}: there is no {kind} {name}{hint} (the source's configuration names it)"
-    )
+    return SourceConfigError(f"{source}: there is no {kind} {name}{hint}")

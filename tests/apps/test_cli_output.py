@@ -83,9 +83,12 @@ def test_grant_commands_show_status_and_next_action(node: DevConsortium) -> None
     asked = ("--field", "name", "--purpose", PURPOSE, "--legal-basis", "dpv:Consent")
     done = run_cli(node, "grant", "request", "tax-office/companies", *asked, "--exchanges-max", "5")
     [grant_id] = re.findall(r"^grant ([0-9a-f]{64}): requested$", done.output, re.MULTILINE)
-    assert "next: tax-office: decide by 20" in done.output
+    assert "next: tax-office must decide by 20" in done.output
     shown = run_cli(node, "grant", "show", grant_id).output
-    assert "exchanges_max: 5, rows_max: no limit" in shown
+    assert re.search(r"Limits: +at most 5 exchanges$", shown, re.MULTILINE)
+    assert "Reason" not in shown, "empty values are omitted"
+    assert "allowed now" in run_cli(node, "grant", "show", node.grant_id).output
+    assert " approved " in run_cli(node, "grant", "list", "--status", "approved").output
     assert not re.search(r"\b[0-9]{13}\b", shown), "times are no numbers"
     done = run_cli(node, "grant", "retract", grant_id, "--reason", "a mistake")
     assert f"grant {grant_id}: withdrawn" in done.output and "next" not in done.output

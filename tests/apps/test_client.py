@@ -22,6 +22,7 @@ from concordat_client import (
     NodeBehind,
     NodeUnreachable,
     Problem,
+    ResponseMismatch,
     TrustRoot,
     check_proof,
     synchronous,
@@ -73,7 +74,7 @@ def build_grant_request(node: DevConsortium) -> GrantRequest:
 def test_exchange_returns_verified_receipt(node: DevConsortium, tmp_path: Path) -> None:
     with create_client(node, tmp_path / "seen") as client:
         answer = client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
-        (row,) = client.iter_rows(answer)
+        (row,) = answer
         assert row["name"] == "Ada Example"
         assert answer.receipt and answer.receipt["exchange_id"] == answer.exchange_id
         assert answer.receipt["provider"] == "registry" and answer.receipt["rows"] == 10
@@ -95,7 +96,7 @@ def test_async_client_returns_verified_receipt(node: DevConsortium, tmp_path: Pa
             )
             assert len({answer.exchange_id for answer in answers if answer.receipt}) == 5
             assert "residents" in [each["name"] async for each in client.list_datasets("registry")]
-            return [row["name"] async for row in client.iter_rows(answers[0])]
+            return [row["name"] for row in answers[0]]
 
     assert asyncio.run(ask()) == ["Ada Example"]
 
@@ -142,7 +143,7 @@ def test_exchange_retried_behind_proxy_is_recorded_once(
     with create_client(node, transport=transport) as client:
         answer = client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
         assert len(transport.keys) == 3 and len(set(transport.keys)) == 1 and transport.keys[0]
-        assert [row["name"] for row in client.iter_rows(answer)] == ["Ada Example"]
+        assert [row["name"] for row in answer] == ["Ada Example"]
         assert client.get_grant(node.grant_id)["exchanges"] == before + 1
 
 
@@ -406,6 +407,28 @@ def test_rows_not_committed_to_by_receipt_are_rejected(node: DevConsortium, tmp_
         create_client(node, tmp_path / "seen", transport) as client,
         pytest.raises(InvalidProof, match="the rows do not match"),
     ):
+        client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
+
+
+@pytest.mark.parametrize(("next_row", "error"), [(0, ResponseMismatch), (1, InvalidProof)])
+def test_forged_rows_that_claim_a_further_page_are_rejected(
+    node: DevConsortium, tmp_path: Path, next_row: int, error: type[Exception]
+) -> None:
+    class ForgingTransport(httpx2.HTTPTransport):
+        last_page: dict[str, object]
+
+        def handle_request(self, request: httpx2.Request) -> httpx2.Response:
+            headers = {"X-Request-ID": request.headers["X-Request-ID"]}
+            if request.url.path.endswith("/rows"):
+                return httpx2.Response(200, headers=headers, json=self.last_page)
+            response = super().handle_request(request)
+            if request.url.path != "/v1/exchanges":
+                return response
+            page = json.loads(response.read().replace(b"Ada", b"Eva"))
+            self.last_page = page | {"rows": []}
+            return httpx2.Response(200, headers=headers, json=page | {"next": next_row})
+
+    with create_client(node, tmp_path / "seen", ForgingTransport()) as client, pytest.raises(error):
         client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
 
 

@@ -64,7 +64,7 @@ def test_forked_workers_get_own_rows_on_own_connections(node: DevConsortium) -> 
         def fetch(person: str) -> None:
             query = {"where": {"id_number": person}}
             answer = client.exchange(node.grant_id, purpose=PURPOSE, case=person, query=query)
-            assert [row["id_number"] for row in client.iter_rows(answer)] == [person]
+            assert [row["id_number"] for row in answer] == [person]
 
         def worker() -> None:
             for number in (1, 2, 3, 1):

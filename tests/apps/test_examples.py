@@ -1,5 +1,6 @@
 """The examples in building-an-application.md work and return the same data under one receipt."""
 
+import json
 import os
 import re
 import subprocess
@@ -68,6 +69,13 @@ def test_guide_snippet_requests_and_approves_grant(node: DevConsortium, project:
     program = get_guide_snippet("Request and approve a grant", node)
     done = run(node, project, (sys.executable, "-c", program))
     assert done.stdout == "approved\n", done.stderr
+
+
+def test_guide_requests_one_field_with_curl(node: DevConsortium, project: Path) -> None:
+    needs_tool("curl")
+    command = page_line("curl -s $URL/v1/exchanges", guide="building-an-application.md")
+    result = json.loads(run(node, project, ("sh", "-c", command)).stdout)
+    assert (result["fields"], result["rows"]) == (["registered"], [[True]])
 
 
 @pytest.mark.slow

@@ -79,7 +79,7 @@ def test_exchange_is_verified_whichever_node_responds(cluster: Cluster, tmp_path
         one = {"where": {"number": "7".zfill(ROW_BYTES)}}
         for number in range(9):
             answer = app.exchange(grant_id, purpose=PURPOSE, case=f"A-{number}", query=one)
-            assert answer.receipt and len(list(app.iter_rows(answer))) == 1
+            assert answer.receipt and len(answer.rows) == 1
             assert app.prove_receipt(answer.receipt_record, answer.exchange_id)
         answer = app.exchange(grant_id, purpose=PURPOSE, case="all", query={"all": True})
-        assert answer.next and len(list(app.iter_rows(answer))) == ROWS
+        assert answer.receipt and len(answer.rows) == ROWS

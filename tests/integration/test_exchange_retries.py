@@ -62,7 +62,7 @@ async def simulate_restart(pair: Pair, *, after_ms: int = 0) -> None:
     kept = IdempotencyStore(
         path, node.identity, node.alarms, lambda: node.clock.now_ms() + after_ms
     )
-    object.__setattr__(department, "retries", IdempotentExchanges(node, department.consumer, kept))
+    department.idempotent_exchanges = IdempotentExchanges(node, department.consumer, kept)
 
 
 def test_retry_returns_same_response_and_receipt(tmp_path: Path) -> None:
@@ -113,8 +113,6 @@ def test_retry_after_voided_receipt_starts_new_exchange(tmp_path: Path) -> None:
 
 
 def test_application_finds_exchange_by_case_and_opens_actor_commitments(tmp_path: Path) -> None:
-    """Over HTTP with an idempotency key, both bypassing the framework and through it."""
-
     async def scenario(pair: Pair) -> None:
         department = pair.consumer
         expires_at_ms = department.node.clock.now_ms() + RETAINED_MS

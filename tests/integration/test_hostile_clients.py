@@ -149,6 +149,18 @@ def test_truncated_body_is_not_logged(node: Department, path: str) -> None:
     assert is_ready(node) and log.read_text() == before
 
 
+def test_body_is_read_when_a_client_offers_an_http2_upgrade(node: Department) -> None:
+    """Java's HTTP client makes this offer by default."""
+    headers = {
+        "Authorization": f"Bearer {node.tokens['steward']}",
+        "Connection": "Upgrade, HTTP2-Settings",
+        "Upgrade": "h2c",
+    }
+    url = f"{node.url}/v1/datasets"
+    response = httpx2.post(url, json=offer("upgrade"), headers=headers, trust_env=False, timeout=20)
+    assert response.is_success, response.text
+
+
 @pytest.mark.slow
 def test_shutdown_rejects_request_whose_body_never_arrives(tmp_path: Path) -> None:
     head = f"POST /v1/grants HTTP/1.1\r\n{TOKEN}Content-Length: 99\r\nExpect: 100-continue"

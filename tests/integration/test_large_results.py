@@ -14,7 +14,6 @@ from typing import Any
 import httpx2
 import pytest
 from concordat_client import AsyncClient, InvalidProof
-from concordat_client import ExchangeResult as ClientResult
 
 from contracts.grants import get_grant
 from integration.test_gateway import PURPOSE, Pair, run
@@ -278,9 +277,6 @@ def test_application_verifies_paged_rows_against_receipt(
 ) -> None:
     monkeypatch.setattr("node.http.routes.exchanges.PAGE_CHUNKS", 3)
 
-    async def read(client: AsyncClient, answer: ClientResult) -> int:
-        return len([row async for row in client.iter_rows(answer)])
-
     async def scenario(pair: Pair) -> None:
         department = pair.consumer
         expires_at_ms = department.node.clock.now_ms() + LONG_WINDOW_MS
@@ -292,16 +288,12 @@ def test_application_verifies_paged_rows_against_receipt(
         async with AsyncClient(
             "http://node", secret, genesis=genesis, http_factory=lambda: http
         ) as client:
-            for changed in (False, True):
-                answer = await client.exchange(
-                    pair.grant_id.hex(), purpose=PURPOSE, case="all", query={"all": True}
-                )
-                assert answer.next and answer.receipt
-                if changed:
-                    with pytest.raises(InvalidProof, match="the rows do not match"):
-                        await read(client, replace(answer, rows=answer.rows[::-1]))
-                else:
-                    assert await read(client, answer) > 700
+            result = await client.exchange(
+                pair.grant_id.hex(), purpose=PURPOSE, case="all", query={"all": True}
+            )
+            assert result.receipt and len(result.rows) > 700
+            with pytest.raises(InvalidProof, match="the rows do not match"):
+                await client.verify_receipt(replace(result, rows=result.rows[::-1]))
 
     def prepare(folder: Path) -> None:
         insert_residents(folder, rows=700, name_bytes=2_000)

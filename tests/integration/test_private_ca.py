@@ -1,5 +1,6 @@
 """HTTPS with a certificate issued by a city's private certificate authority (CA)."""
 
+import asyncio
 import contextlib
 import os
 import socket
@@ -13,6 +14,7 @@ from threading import Thread
 
 import httpx2
 import pytest
+from concordat_client import AsyncClient, Client, ConcordatError
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -123,6 +125,30 @@ def test_cli_accepts_private_ca_and_explains_how_to_configure_it(
         run_cli(node, *words, SSL_CERT_FILE=city),
     ):
         assert code == 0, text
+
+
+def test_python_client_accepts_private_ca_and_explains_how_to_configure_it(
+    node: Department, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    url, token = node.url.replace("http:", "https:"), node.tokens["auditor"]
+
+    def list_blocking() -> list[object]:
+        with Client(url, token) as client:
+            return list(client.list_datasets())
+
+    async def list_async() -> list[object]:
+        async with AsyncClient(url, token) as client:
+            return [dataset async for dataset in client.list_datasets()]
+
+    for list_datasets in (list_blocking, lambda: asyncio.run(list_async())):
+        monkeypatch.delenv("SSL_CERT_FILE", raising=False)
+        with pytest.raises(ConcordatError, match=r"certificate was rejected.*SSL_CERT_FILE"):
+            list_datasets()
+        monkeypatch.setenv("SSL_CERT_FILE", str(node.folder / "genesis.json"))
+        with pytest.raises(ConcordatError, match="No CA certificate"):
+            list_datasets()
+        monkeypatch.setenv("SSL_CERT_FILE", str(node.folder / "city.pem"))
+        assert list_datasets() == []
 
 
 @pytest.mark.parametrize(

@@ -156,10 +156,25 @@ def test_oversized_requests_are_rejected(proxy: Proxy) -> None:
             assert status_of(connection) == status
 
 
+def test_oversized_body_is_reported_as_problem(proxy: Proxy) -> None:
+    with proxy.client("app") as client:
+        response = client.post("/v1/grants", content=bytes(5_000_000))
+    assert response.status_code == 413
+    assert response.headers["Content-Type"] == "application/problem+json"
+    assert response.json()["type"] == "urn:concordat:problem:body-too-large"
+
+
 def test_bulk_upload_is_authenticated_before_its_body_is_sent(proxy: Proxy) -> None:
     request = "POST /v1/bulk/receipts HTTP/1.1\r\nHost: x\r\nContent-Length: 9000000000\r\n\r\n{"
     with proxy.send(request) as connection:
         assert status_of(connection) == 401
+
+
+@pytest.mark.parametrize("parent", ["..", "%2e%2e"])
+def test_dot_segments_do_not_select_the_unbuffered_location(proxy: Proxy, parent: str) -> None:
+    request = f"POST /console/{parent}/v1/bulk/x HTTP/1.1\r\nHost: x\r\nContent-Length: 99\r\n\r\n"
+    with proxy.send(request) as connection:
+        assert status_of(connection) == 400
 
 
 def test_request_flood_is_rate_limited_per_address(proxy: Proxy) -> None:

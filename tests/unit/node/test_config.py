@@ -64,7 +64,7 @@ def test_invalid_setting_is_reported(tmp_path: Path, text: str, said: str) -> No
     with pytest.raises(ConfigInvalid) as refused:
         load_config(path)
     assert said in str(refused.value) and str(path) in str(refused.value)
-    assert "concordat-node doctor" in refused.value.remedy
+    assert "concordat-node check" in refused.value.remedy
 
 
 def test_hosted_directory_must_exist_and_belong_to_department(tmp_path: Path) -> None:

@@ -273,7 +273,7 @@ def test_commands_output_table_json_csv_and_parquet(world: World, tmp_path: Path
     assert shown["rows"][0]["consumer"] == "housing"
     assert shown["root"] == world.branch.checkpoint.root.hex()
     done = run(main, readers)
-    assert done.exit_code == 0 and "1 rows" in done.output and shown["root"] in done.output
+    assert done.exit_code == 0 and "1 row;" in done.output and shown["root"] in done.output
     done = run(main, [*readers, "--as", "csv"])
     assert done.stdout.startswith("consumer,grant_id,version,")
     assert shown["root"] in done.stderr
