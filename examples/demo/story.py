@@ -141,7 +141,7 @@ def connect_sources(story: Story) -> None:
     port = cluster.spare_ports[0]
     cluster.helpers.append(
         subprocess.Popen(  # noqa: S603 - our own command
-            [sys.executable, "-m", "demo.upstream", str(port)],
+            [sys.executable, str(Path(__file__).with_name("upstream.py")), str(port)],
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
             start_new_session=True,

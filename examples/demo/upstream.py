@@ -1,6 +1,6 @@
 """Simulates a department's existing HTTP service: the transport bureau's timetable.
 
-Run it with `python -m demo.upstream PORT`. `GET /departures` returns a JSON array.
+Run it with `python upstream.py PORT`. `GET /departures` returns a JSON array.
 """
 
 import json

@@ -330,7 +330,7 @@ def test_forms_show_errors_next_to_fields(city: City) -> None:
         "purpose": "This field is required",
         "reference": "You entered 301",
         "until": "This date is in the past",
-        "rows": "at least 10",
+        "rows": "10 or more",
     }.items():
         assert word in desk.locator(f"#{name}-error").inner_text()
     assert find_accessibility_violations(desk) == []
@@ -508,7 +508,7 @@ def test_catalogue_search_finds_dataset_among_5000(city: City) -> None:
     page.keyboard.press("Enter")
     page.get_by_role("link", name="Sheet 4999").click()
     page.goto("/console/form-check")
-    page.locator("textarea").fill("number of the person")
+    page.locator("textarea").fill("person's ID number")
     page.get_by_role("button", name="Check").click()
     page.get_by_text("and 4").wait_for()
 

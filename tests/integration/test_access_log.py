@@ -330,7 +330,7 @@ def test_provider_with_stale_or_invalid_access_log_is_reported(
         with monkeypatch.context() as lying:
             lying.setattr(access_log, "build_access_log", lambda *_: old)
             error = await missing()
-            assert error is not None and "old" in error.detail
+            assert error is not None and "out of date" in error.detail
         now = access_log.build_access_log((ADA,), asyncio.get_running_loop())
         items = tuple(each[:40] + bytes(32) for each in now.covered.accesses)
         covered = msgspec.structs.replace(now.covered, accesses=items)

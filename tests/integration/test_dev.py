@@ -42,7 +42,7 @@ def test_dev_consortium_keeps_tokens_across_restarts(tmp_path: Path) -> None:
                 stderr=log,
             )
         try:
-            wait_for(lambda: "# end" in (tmp_path / "log").read_text(), "the consortium to be up")
+            wait_for(lambda: "# revoke" in (tmp_path / "log").read_text(), "the last printed hint")
             for department in ports:
                 for role in ROLES:
                     answer = ask(department, role, "GET", "status")

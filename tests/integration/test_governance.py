@@ -159,7 +159,7 @@ def test_record_key_rotates_with_overlap(cluster: Cluster) -> None:
     housing.client("steward").post("/v1/datasets", offer("old-key"))
     housing.stop()
     words = run(build_command("concordat-node", "record-key", "use", *config)).split()
-    new, old = words[words.index("on:") + 1], words[-1]
+    new, old = words[words.index("restart:") + 1], words[-1]
     housing.start()
     cluster.wait_ready(housing)
     housing.client("steward").post("/v1/datasets", offer("new-key"))

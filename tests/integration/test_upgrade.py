@@ -49,7 +49,9 @@ def previous_version(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...
     return (install(VERSIONS[-1], tmp_path_factory.mktemp("version-before")),)
 
 
-@pytest.fixture(params=["this version", "previous version"])
+@pytest.fixture(
+    params=["this version", pytest.param("previous version", marks=pytest.mark.extended)]
+)
 def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:
     """Provide four running nodes of the version to upgrade from."""
     is_this = request.param == "this version"
@@ -125,6 +127,7 @@ def contents(store: Path) -> dict[bytes, bytes]:
         return dict(database.iterator())
 
 
+@pytest.mark.extended
 def test_previous_version_does_not_modify_newer_store(
     previous_version: tuple[str, ...], tmp_path: Path
 ) -> None:

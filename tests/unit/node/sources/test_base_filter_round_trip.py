@@ -390,10 +390,11 @@ def test_postgresql_with_other_encoding_and_locale_settings(encoding: str) -> No
 
 
 @pytest.mark.slow
-def test_mariadb() -> None:
+@DEPTHS
+def test_mariadb(in_depth: bool) -> None:
     with mariadb() as url:
         create_table(url, MARIADB, "SET time_zone = '+00:00'")
-        assert_round_trip(SqlSource("MariaDB", url=url, table="t"), in_depth=True)
+        assert_round_trip(SqlSource("MariaDB", url=url, table="t"), in_depth=in_depth)
 
 
 @DEPTHS

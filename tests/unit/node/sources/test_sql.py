@@ -730,7 +730,7 @@ def test_timed_out_read_does_not_interrupt_next_read(tmp_path: Path) -> None:
             " (SELECT 1 UNION ALL SELECT age + 1 FROM n) SELECT max(age) AS age FROM n"
         )
     source = SqlSource("endless", url=f"sqlite:///{tmp_path / 'r.db'}", table="endless")
-    with pytest.raises(SourceUnavailable, match="too long"):
+    with pytest.raises(SourceUnavailable, match="timed out"):
         source.read(fields=[AGE], query=Query(), rows_max=9, bytes_max=99, timeout_s=0.1)
     assert [column.name for column in source.describe()] == ["age"]
     source.close()
