@@ -244,12 +244,13 @@ class Client:
     def _fetch_remaining_pages(self, page: dict[str, Any]) -> ExchangeResult:
         """Collect all rows, because a receipt commits to the whole result, not to single pages."""
         result = _parse_exchange_result(page)
-        rows = list(result.rows)
+        rows, start = list(result.rows), 0
         while page.get("next") is not None:
-            if not page["rows"] or page["next"] != len(rows):
-                raise ResponseMismatch("the pages of the result are not consecutive")
+            if not isinstance(page["next"], int) or page["next"] <= start:
+                raise ResponseMismatch("the pages of the result do not advance")
+            start = page["next"]
             path = f"/v1/exchanges/{result.exchange_id}/rows"
-            page = self._retry_on_lag(partial(self._get_json, path, start=len(rows)))
+            page = self._retry_on_lag(partial(self._get_json, path, start=start))
             if page.get("exchange_id") != result.exchange_id:
                 raise ResponseMismatch("the page belongs to another exchange")
             rows += page["rows"]
