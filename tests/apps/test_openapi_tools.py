@@ -99,7 +99,9 @@ def test_generated_typescript_types_compile_and_exchange_data(
     assert faults == [("wrong", "were"), ("wrong", "remady")] and "exchanging.ts" not in told, told
     done = run((TOOLS / "node", "exchanging.js"), tmp_path, **given)
     assert done.returncode == 0, done.stderr
-    answer = ExchangeResult(**json.loads(done.stdout))
+    page = json.loads(done.stdout)
+    assert page.pop("next") is None
+    answer = ExchangeResult(**page)
     assert answer.rows == [["SYN-0001", "Ada Example", True]]
     with Client(node.url, node.token, genesis=node.genesis) as client:
         assert client.verify_receipt(answer)["grant_id"] == node.grant_id
