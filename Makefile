@@ -50,7 +50,7 @@ check: style ## Format, lint, types, import arrows, Dockerfile
 	$(BIN)/lint-imports
 
 # A file's tests share a cluster, so they run in one process.
-test: style ## Unit and integration tests, about four minutes (COVERAGE=1 measures the cores)
+test: style ## Unit and integration tests, four to seven minutes (COVERAGE=1 measures the cores)
 	$(PYTEST) $(PARALLEL) --dist loadfile --no-loadscope-reorder -m "not (slow or extended or faults or interop)" $(if $(COVERAGE),--cov --cov-report=term)
 
 test-slow: $(STAMP) ## Slow integration, application and browser tests
