@@ -204,7 +204,7 @@ class _StreamReader:
 class BulkImporter:
     """Imports streams of either receipts or acknowledgements.
 
-    Streams take turns in time slices, and each application may have one stream at a time.
+    Streams are time-sliced, and each application may have one stream at a time.
 
     Attributes:
         _in_flight: Submitted batches, oldest first. Their exchanges are not in the journal yet.

@@ -163,7 +163,7 @@ def _priority(thread: InquiryThread) -> tuple[bool, int]:
 
 
 def extract_commitment(text: str) -> bytes | None:
-    """Extract the commitment from a text on the ledger, or return None."""
+    """Extract the commitment from a string on the ledger, or return None."""
     match = re.search(r"Commitment: ([0-9a-f]{64})\Z", text)
     return None if match is None else bytes.fromhex(match[1])
 

@@ -1,6 +1,6 @@
 """Server-Sent Events: streams every certified record exactly once and in order, from any height.
 
-Streams read the ledger in bounded batches, on one thread that they take turns to use. Streams at
+Streams read the ledger in bounded batches, on one thread that all of them share. Streams at
 the same position share a batch, as do all that are waiting for the next block. An idle stream sends
 periodic heartbeats, which lets the node detect disconnected clients.
 """
