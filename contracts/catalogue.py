@@ -52,6 +52,7 @@ FieldName = Annotated[str, Meta(pattern=r"\A[a-z][a-z0-9_]{0,62}\Z")]
 FieldType = Literal["text", "integer", "decimal", "date", "boolean", "timestamp"]
 Sharing = Literal["open", "conditional", "closed"]
 Delivery = Literal["nodes", "external"]
+AccessMode = Literal["lookup", "search", "export"]
 FreeText = Annotated[str, Meta(max_length=2000)]
 
 

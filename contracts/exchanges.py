@@ -26,7 +26,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from contracts.catalogue import get_dataset
+from contracts.catalogue import AccessMode, get_dataset
 from contracts.grants import Grant, check_grant_valid, check_limits, get_grant, put_grant
 from contracts.limits import EXCHANGE_USAGE_MIN, Counts
 from contracts.refusals import Refusal
@@ -74,6 +74,7 @@ class ReceiptLine(Format, frozen=True):
         items_root: RFC 6962 root over this line's items.
         subjects_epoch: The grant's current subject tag epoch (`contracts.subjects`), or 0 if it has
             none.
+        mode: The access mode of all these exchanges.
     """
 
     grant_id: Hash
@@ -85,6 +86,7 @@ class ReceiptLine(Format, frozen=True):
     size_bytes: Natural
     items_root: Hash
     subjects_epoch: Natural = 0
+    mode: AccessMode = "lookup"
 
 
 class SummaryLine(Format, frozen=True):

@@ -26,8 +26,10 @@ from contracts.catalogue import (
     CO_APPROVERS_MAX,
     DERIVATIONS_MAX,
     FIELDS_MAX,
+    AccessMode,
     Dataset,
     FieldName,
+    Operator,
     Sharing,
     get_dataset,
 )
@@ -49,6 +51,18 @@ DISCLOSURE_FIELDS = ("disclosure", "deferred_until_ms")
 """The request fields that must be identical in all versions of a grant."""
 
 
+class RowCondition(Format, frozen=True):
+    """One condition of a grant's row filter.
+
+    Attributes:
+        values: The operands as text: one, or several if the operator is `in`.
+    """
+
+    field: FieldName
+    operator: Operator
+    values: tuple[str, ...]
+
+
 class GrantRequest(Format, frozen=True):
     """Body of `grant.request`. The author is the consumer. The record id becomes the grant id.
 
@@ -65,6 +79,9 @@ class GrantRequest(Format, frozen=True):
         disclosure: What data subjects see in their access log. `open`: every exchange. `folded`:
             one entry per day. `deferred`: nothing before `deferred_until_ms`, then every exchange.
         deferred_until_ms: Unix time, or 0 unless disclosure is `deferred`.
+        modes: The access modes that the grant allows, sorted and unique.
+        row_filter: Conditions that the provider adds to every query.
+        applications: The consumer's applications that may use the grant, sorted and unique.
     """
 
     provider: Identifier
@@ -80,6 +97,9 @@ class GrantRequest(Format, frozen=True):
     onward: bool
     disclosure: Disclosure = "open"
     deferred_until_ms: Natural = 0
+    modes: tuple[AccessMode, ...] = ("lookup",)
+    row_filter: tuple[RowCondition, ...] = ()
+    applications: tuple[Identifier, ...] = ()
 
 
 class GrantAmend(Format, frozen=True):
@@ -291,6 +311,8 @@ class Grant(Format, frozen=True):
         subjects_epoch: Epoch of the latest subject tag key, or 0 if there is none yet.
         deferral: None while the request's `deferred_until_ms` applies.
         also_suspended: Suspensions in addition to the one in `reason` and `decided`, oldest first.
+        searches: Number of exchanges in the access mode `search`.
+        exports: Number of exchanges in the access mode `export`.
     """
 
     grant_id: Hash
@@ -318,6 +340,8 @@ class Grant(Format, frozen=True):
     subjects_epoch: Natural = 0
     deferral: Deferral | None = None
     also_suspended: Annotated[tuple[Suspension, ...], Meta(max_length=CO_APPROVERS_MAX)] = ()
+    searches: Natural = 0
+    exports: Natural = 0
 
     @property
     def suspensions(self) -> tuple[Suspension, ...]:
