@@ -38,7 +38,7 @@ action read appliesTo {
   context: {
     purpose: String, legal_basis: String, fields: Set<String>, days: Long, onward: Bool,
     exchanges_max: Long, rows_max: Long, size_bytes_max: Long, subjects_max: Long,
-    subjects_named: Bool
+    modes: Set<String>
   }
 };
 """
@@ -227,7 +227,7 @@ def evaluate_policy(
             "rows_max": limits.rows_max,
             "size_bytes_max": limits.size_bytes_max,
             "subjects_max": limits.subjects_max,
-            "subjects_named": limits.subjects_named,
+            "modes": list(request.modes),
         },
     }
     try:

@@ -11,6 +11,7 @@ import msgspec
 
 from audit.evidence.forks import KeyValueReader, iter_all_leaves
 from audit.verify.segment_reader import with_attachment
+from contracts.access_modes import ALL_MODES
 from contracts.exchanges import (
     Acknowledgement,
     Denial,
@@ -114,9 +115,11 @@ class GrantTracker:
         return self._tag_keys.get((line.grant_id, line.subjects_epoch))
 
     def limits_subjects(self, grant_id: bytes) -> bool:
-        """Return True if any version of a grant limits data subjects or requires naming them."""
-        limits = [version.limits for version in self._versions.get(grant_id, ())]
-        return any(limit.subjects_max or limit.subjects_named for limit in limits)
+        """Return True if any version of a grant limits data subjects or excludes an access mode."""
+        return any(
+            version.limits.subjects_max or version.modes != ALL_MODES
+            for version in self._versions.get(grant_id, ())
+        )
 
     def get_limits(self, line: ReceiptLine) -> Limits:
         """Return the limits of a receipt line's grant version, or no limits if it is unknown.

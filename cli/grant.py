@@ -70,9 +70,6 @@ def request_options(
         limit("--rows-max", "rows (10 or more)"),
         limit("--size-bytes-max", "bytes (10,000 or more)"),
         limit("--subjects-max", "data subjects over the grant's lifetime"),
-        click.option(
-            "--subjects-named", is_flag=True, help="Queries must identify their subjects."
-        ),
         click.option("--onward", is_flag=True, help="Request permission for onward sharing."),
         click.option(
             "--folded", is_flag=True, help="Show one access log entry per day, not per exchange."
@@ -324,8 +321,6 @@ def _format_limits(limits: dict[str, Any]) -> str:
             continue
         if name in nouns:
             parts.append(f"at most {format_count(limit, nouns[name])}")
-        elif name == "subjects_named":
-            parts.append("queries must identify their subjects")
         elif name == "rate":
             count = format_count(limit["exchanges"], "exchange")
             parts.append(f"at most {count} per {limit['window_ms'] / HOUR_MS:g} h")
@@ -432,7 +427,6 @@ def _limit_option(name: str, noun: str) -> Callable[..., Any]:
 @_limit_option("--rows-max", "rows")
 @_limit_option("--size-bytes-max", "bytes")
 @_limit_option("--subjects-max", "data subjects")
-@click.option("--subjects-named", is_flag=True, help="Queries must identify their subjects.")
 @click.option("--per-day", type=click.IntRange(1), help="Allow fewer exchanges per day.")
 @click.option("--no-onward", is_flag=True, help="Forbid onward sharing.")
 @VersionOption
@@ -574,9 +568,6 @@ def emergency_declare(
         --purpose dpv:PublicBenefit --legal-basis dpv:VitalInterest --days 1 \\
         --exchanges-max 200
     """
-    provider, name = parse_dataset_name(dataset_name)
-    dataset = writer.client.get(f"/v1/datasets/{provider}/{name}")
-    options["subjects_named"] = dataset["subject_field"] is not None
     source = click.get_current_context().get_parameter_source("days")
     if options["hours"] and source is ParameterSource.DEFAULT:
         options["days"] = 0
@@ -671,7 +662,7 @@ def _build_request_body(dataset_name: str, options: dict[str, Any]) -> dict[str,
     """Build a grant request body from the values of `request_options`."""
     provider, name = parse_dataset_name(dataset_name)
     plain_keys = ("purpose", "description", "legal_basis", "legal_reference", "onward")
-    limit_keys = ("exchanges_max", "rows_max", "size_bytes_max", "subjects_max", "subjects_named")
+    limit_keys = ("exchanges_max", "rows_max", "size_bytes_max", "subjects_max")
     disclosure: dict[str, Any] = {}
     if options["folded"] and options["deferred_until_ms"]:
         raise click.UsageError("--folded and --deferred-until are mutually exclusive")

@@ -7,6 +7,7 @@ create and change datasets.
 import difflib
 import json
 import re
+import string
 import unicodedata
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -55,6 +56,29 @@ Delivery = Literal["nodes", "external"]
 AccessMode = Literal["lookup", "search", "export"]
 FreeText = Annotated[str, Meta(max_length=2000)]
 
+NormalizationStep = Literal["lowercase", "trim", "uppercase"]
+Normalization = Annotated[tuple[NormalizationStep, ...], Meta(max_length=2)]
+"""How identifiers are normalized (`normalize_identifier`). Sorted and unique."""
+
+TRIMMED_CHARACTERS = " \t\n\r\u00a0\u3000"
+"""What `trim` removes: space, tab, line breaks, no-break space and ideographic space."""
+
+_TO_UPPERCASE = str.maketrans(string.ascii_lowercase, string.ascii_uppercase)
+_TO_LOWERCASE = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
+
+
+def normalize_identifier(identifier: str, normalization: Normalization) -> str:
+    """Return the spelling of an identifier that is compared and tagged.
+
+    Applies to source rows, queries and sign-in tokens alike. Only the letters A to Z change case,
+    so the result depends on neither a locale nor a Unicode version.
+    """
+    if "trim" in normalization:
+        identifier = identifier.strip(TRIMMED_CHARACTERS)
+    if "uppercase" in normalization:
+        return identifier.translate(_TO_UPPERCASE)
+    return identifier.translate(_TO_LOWERCASE) if "lowercase" in normalization else identifier
+
 
 class Field(Format, frozen=True):
     """A field of a dataset. Decimals, dates and timestamps are transmitted as strings.
@@ -62,11 +86,14 @@ class Field(Format, frozen=True):
     Attributes:
         name: Unique within the dataset.
         meaning: A human-readable description.
+        about: The subject field of the person whom this field is about, or None for the primary
+            subject. A field that is about itself, such as `spouse`, is a further subject field.
     """
 
     name: FieldName
     type: FieldType
     meaning: FreeText
+    about: FieldName | None = None
 
 
 class Description(Format, frozen=True):
@@ -74,13 +101,24 @@ class Description(Format, frozen=True):
 
     Attributes:
         subject_field: The text or integer field that identifies the person or entity that a row is
-            about, or None. Required for personal data.
+            about (the primary subject), or None. Required for personal data.
+        normalization: Applies to the values of all subject fields. Immutable.
     """
 
     title: Annotated[str, Meta(min_length=1, max_length=200)]
     description: FreeText
     fields: Annotated[tuple[Field, ...], Meta(min_length=1, max_length=FIELDS_MAX)]
     subject_field: FieldName | None
+    normalization: Normalization = ()
+
+    @property
+    def about(self) -> tuple[tuple[str, str], ...]:
+        """Each field that is not about the primary subject, with its subject field."""
+        return tuple(
+            (field.name, field.about)
+            for field in self.fields
+            if field.about is not None and field.about != self.subject_field
+        )
 
 
 class DatasetOffer(Format, frozen=True):
@@ -130,6 +168,8 @@ class Dataset(Format, frozen=True):
         document: SHA-256 of the description.
         version: Starts at 1 and increases with each change.
         derivations: 0 for original data, otherwise one more than the highest among its origins.
+        about: Each field that is not about the primary subject, with its subject field.
+        normalization: Copied from the description.
     """
 
     publisher: Identifier
@@ -142,6 +182,22 @@ class Dataset(Format, frozen=True):
     status: Literal["offered", "withdrawn"]
     changed_height: Natural
     derivations: Natural
+    about: tuple[tuple[FieldName, FieldName], ...] = ()
+    normalization: Normalization = ()
+
+    @property
+    def is_personal(self) -> bool:
+        """Whether the dataset is classified as personal or sensitive."""
+        return self.offer.classification in PERSONAL_CLASSIFICATIONS
+
+    @property
+    def subject_fields(self) -> tuple[str, ...]:
+        """All fields that identify a data subject, the primary one first."""
+        return tuple(dict.fromkeys(filter(None, (self.subject_field, *dict(self.about).values()))))
+
+    def subject_field_of(self, name: str) -> str | None:
+        """Return the subject field of the person whom a field is about, or None if it has none."""
+        return dict(self.about).get(name, self.subject_field)
 
     @property
     def needs_tags(self) -> bool:
@@ -211,11 +267,28 @@ class SourceField(NamedTuple):
 
     Attributes:
         is_subject: Whether the field's values identify data subjects.
+        normalization: Applied by `canonicalize`. Empty unless this is a subject field of type text.
     """
 
     name: str
     type: str
     is_subject: bool = False
+    normalization: Normalization = ()
+
+
+def source_fields(dataset: Dataset | Description) -> tuple[SourceField, ...]:
+    """Return all fields of a dataset for use in queries, in order."""
+    subjects = {dataset.subject_field, *dict(dataset.about).values()}
+    if isinstance(dataset, Description):
+        types = {field.name: field.type for field in dataset.fields}
+    else:
+        types = dict(dataset.fields)
+    return tuple(
+        SourceField(name, kind, True, dataset.normalization if kind == "text" else ())
+        if name in subjects
+        else SourceField(name, kind)
+        for name, kind in types.items()
+    )
 
 
 class Condition(NamedTuple):
@@ -357,7 +430,7 @@ def _type_hint(field: SourceField, value: object) -> str:
 def canonicalize(field: SourceField, value: str | int | bool) -> str | int | bool:
     """Return the canonical form of a field value.
 
-    - text: NFC, without NUL or surrogates.
+    - text: NFC, without NUL or surrogates. Identifiers are normalized as declared.
     - integer: signed, 64 bits.
     - decimal: as given but without an exponent, with at most DECIMAL_DIGITS_MAX digits on either
       side of the point.
@@ -378,7 +451,7 @@ def canonicalize(field: SourceField, value: str | int | bool) -> str | int | boo
     if has_long_marks(value):
         raise ValueError(f"the text has more than {MARKS_MAX} consecutive combining marks")
     if field.type == "text":
-        return unicodedata.normalize("NFC", value)
+        return normalize_identifier(unicodedata.normalize("NFC", value), field.normalization)
     try:
         native = to_native(field, value)
     except (ValueError, ArithmeticError):
@@ -403,20 +476,6 @@ def to_native(field: SourceField, value: str) -> Any:
         return date.fromisoformat(value)
     timestamp = datetime.fromisoformat(value)
     return timestamp if timestamp.tzinfo is None else timestamp.astimezone(UTC)
-
-
-def named_subjects(query: Query, subject_field: str | None) -> frozenset[str] | None:
-    """Return the data subject identifiers that a query specifies, or None if it specifies none.
-
-    Conditions are combined with AND, so the first `=` or `in` on the subject field is sufficient.
-    """
-    for condition in query.conditions:
-        if condition.field.name == subject_field:
-            if condition.operator == "=":
-                return frozenset([str(condition.value)])
-            if condition.operator == "in":
-                return frozenset(str(value) for value in condition.value)
-    return None
 
 
 def _suggest_field(name: str, names: Iterable[str]) -> str:

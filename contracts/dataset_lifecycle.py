@@ -63,6 +63,11 @@ def change(context: Context, body: DatasetOffer) -> Refusal | None:
     if removed or current.subject_field != description.subject_field:
         detail = f"fields {', '.join(removed)}" if removed else "the subject field"
         return Refusal("incompatible-change", detail)
+    about = {name: subject for name, subject in description.about if name in dict(current.fields)}
+    if about != dict(current.about):
+        return Refusal("incompatible-change", "whom an existing field is about")
+    if description.normalization != current.normalization:
+        return Refusal("incompatible-change", "the normalization of identifiers")
     if body.derived_from != current.offer.derived_from:
         return Refusal("incompatible-change", "the grants from which it is derived")
     if body.delivery != current.offer.delivery:
@@ -98,15 +103,9 @@ def _validate_description(context: Context, body: DatasetOffer) -> Description |
     names = [field.name for field in description.fields]
     if len(set(names)) != len(names):
         return Refusal("invalid-dataset", "a field name occurs twice")
-    if description.subject_field is not None and description.subject_field not in names:
-        return Refusal("invalid-dataset", "the subject field is not among the fields")
-    types = {field.name: field.type for field in description.fields}
-    if types.get(description.subject_field or "", "text") not in SUBJECT_TYPES:
-        return Refusal(
-            "invalid-dataset",
-            f"{description.subject_field} is the subject field, so its type must be "
-            f"{' or '.join(SUBJECT_TYPES)}",
-        )
+    problem = _find_invalid_subjects(description)
+    if problem is not None:
+        return Refusal("invalid-dataset", problem)
     if description.subject_field is None and body.classification in PERSONAL_CLASSIFICATIONS:
         return Refusal(
             "invalid-dataset",
@@ -114,6 +113,24 @@ def _validate_description(context: Context, body: DatasetOffer) -> Description |
             "that identifies them",
         )
     return description
+
+
+def _find_invalid_subjects(description: Description) -> str | None:
+    """Describe an error in the subject fields or their normalization, or return None."""
+    steps, about = description.normalization, dict(description.about)
+    if description.subject_field is None:
+        return "about and normalization need a subject_field" if about or steps else None
+    if list(steps) != sorted(set(steps)) or {"lowercase", "uppercase"} <= set(steps):
+        return "normalization must be sorted and unique, with either lowercase or uppercase"
+    types = {field.name: field.type for field in description.fields}
+    for name in (description.subject_field, *about.values()):
+        if name not in types:
+            return f"the subject field {name} is not among the fields"
+        if types[name] not in SUBJECT_TYPES:
+            return f"{name} is a subject field, so its type must be {' or '.join(SUBJECT_TYPES)}"
+        if about.get(name, description.subject_field) != name:
+            return f'{name} identifies a person, so it must have "about": "{name}"'
+    return None
 
 
 def _check_co_approvers(context: Context, body: DatasetOffer) -> Refusal | None:
@@ -177,5 +194,7 @@ def _put_dataset(
         status="offered",
         changed_height=context.height,
         derivations=derivations,
+        about=description.about,
+        normalization=description.normalization,
     )
     context.state.put(dataset_key(context.department, body.name), encode(value))

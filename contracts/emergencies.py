@@ -187,8 +187,8 @@ def _find_exceeded_limit(context: Context, body: GrantRequest) -> str | None:
     if body.valid_until_ms > context.time_ms + validity_max_ms:
         return f"it must expire by {format_time(context.time_ms + validity_max_ms)}"
     dataset = get_dataset(context.state, body.provider, body.dataset)
-    if dataset is not None and dataset.subject_field is not None and not limits.subjects_named:
-        return "it must require queries to specify their data subjects"
+    if dataset is not None and dataset.subject_field is not None and body.modes != ("lookup",):
+        return "it must allow only lookups, which name their data subjects"
     if body.onward:
         return "it cannot allow onward sharing"
     if body.disclosure == "deferred":

@@ -26,6 +26,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
+from contracts.access_modes import check_mode
 from contracts.catalogue import AccessMode, get_dataset
 from contracts.grants import Grant, check_grant_valid, check_limits, get_grant, put_grant
 from contracts.limits import EXCHANGE_USAGE_MIN, Counts
@@ -74,7 +75,8 @@ class ReceiptLine(Format, frozen=True):
         items_root: RFC 6962 root over this line's items.
         subjects_epoch: The grant's current subject tag epoch (`contracts.subjects`), or 0 if it has
             none.
-        mode: The access mode of all these exchanges.
+        mode: The access mode of all these exchanges (`contracts.access_modes`). Exchanges in
+            another mode go into another record.
     """
 
     grant_id: Hash
@@ -392,6 +394,7 @@ def record_receipts(context: Context, body: Receipts) -> Refusal | None:
         refusal = (
             check_grant_valid(context.state, enforced, time_ms=context.time_ms)
             or _check_terms_match(grant, line.version, line.purpose, line.legal_basis)
+            or check_mode(grant.request, line.mode)
             or _check_epoch(context.state, grant, line)
             or check_limits(enforced, added, time_ms=context.time_ms)
         )
@@ -407,8 +410,18 @@ def record_receipts(context: Context, body: Receipts) -> Refusal | None:
             return Refusal(
                 "invalid-lines", f"the grant's total rows or bytes would exceed {TOTAL_MAX}"
             )
-        put_grant(context, updated)
+        put_grant(context, _count_mode(updated, line, time_ms=context.time_ms))
     return None
+
+
+def _count_mode(grant: Grant, line: ReceiptLine, *, time_ms: int) -> Grant:
+    """Count a line's searches or exports, which every person's access log proves from the state."""
+    if line.mode == "search":
+        return msgspec.structs.replace(grant, searches=grant.searches + line.count)
+    if line.mode == "export":
+        exports = grant.exports + line.count
+        return msgspec.structs.replace(grant, exports=exports, exported_ms=time_ms)
+    return grant
 
 
 def _with_enforceable_limits(view: View, grant: Grant) -> Grant:

@@ -8,6 +8,7 @@ whole grant specifies only the grant.
 
 import msgspec
 
+from contracts.access_modes import check_requested_modes
 from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, get_dataset
 from contracts.consortium import check_department_active, get_member, have_common_signer
 from contracts.grants import (
@@ -92,6 +93,7 @@ def build_grant(
         decided=event,
         pending=pending,
         emergency=emergency,
+        normalization=dataset.normalization,
     )
 
 
@@ -251,7 +253,7 @@ def _intersect_approvals(
             "approvals-disjoint",
             f"it would end before its start at {format_time(intersection.valid_from_ms)}",
         )
-    return intersection
+    return check_requested_modes(intersection) or intersection
 
 
 def refuse(context: Context, body: GrantReply) -> Refusal | None:
@@ -538,13 +540,12 @@ def _validate_request(context: Context, body: GrantRequest) -> Dataset | Refusal
     problem = _find_invalid_limit(body.limits, dataset)
     if problem is not None:
         return Refusal("invalid-limits", problem)
-    return _check_validity_period(context, body) or dataset
+    return check_requested_modes(body) or _check_validity_period(context, body) or dataset
 
 
 def _find_invalid_limit(limits: Limits, dataset: Dataset) -> str | None:
     """Describe why the limits are invalid for the dataset, or return None."""
-    by_subject = limits.subjects_max or limits.subjects_named
-    if by_subject and dataset.subject_field is None:
+    if limits.subjects_max and dataset.subject_field is None:
         return f"{dataset.publisher}/{dataset.offer.name} has no subject field"
     return limits.find_error()
 

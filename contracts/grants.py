@@ -29,6 +29,7 @@ from contracts.catalogue import (
     AccessMode,
     Dataset,
     FieldName,
+    Normalization,
     Operator,
     Sharing,
     get_dataset,
@@ -313,6 +314,8 @@ class Grant(Format, frozen=True):
         also_suspended: Suspensions in addition to the one in `reason` and `decided`, oldest first.
         searches: Number of exchanges in the access mode `search`.
         exports: Number of exchanges in the access mode `export`.
+        exported_ms: Block time of the latest export, or 0 if there was none.
+        normalization: Copied from the dataset, so that the grant alone proves a person's tag.
     """
 
     grant_id: Hash
@@ -342,6 +345,8 @@ class Grant(Format, frozen=True):
     also_suspended: Annotated[tuple[Suspension, ...], Meta(max_length=CO_APPROVERS_MAX)] = ()
     searches: Natural = 0
     exports: Natural = 0
+    exported_ms: Natural = 0
+    normalization: Normalization = ()
 
     @property
     def suspensions(self) -> tuple[Suspension, ...]:

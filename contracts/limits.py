@@ -155,8 +155,6 @@ class Limits(Format, frozen=True):
         subjects_max: Quota on distinct data subjects over the grant's lifetime, including those
             whom a query specifies without a match. Enforced by the provider's node, because record
             headers do not identify data subjects.
-        subjects_named: Whether every query must specify its data subjects, so that only their rows
-            are returned. Enforced by the provider's node.
     """
 
     exchanges_max: Natural = 0
@@ -165,7 +163,6 @@ class Limits(Format, frozen=True):
     rate: Rate | None = None
     hours: Hours | None = None
     subjects_max: Natural = 0
-    subjects_named: bool = False
 
     def find_error(self) -> str | None:
         """Describe an invalid limit, or return None."""
@@ -200,7 +197,6 @@ class Limits(Format, frozen=True):
             rate=rate,
             hours=hours,
             subjects_max=_stricter(self.subjects_max, other.subjects_max),
-            subjects_named=self.subjects_named or other.subjects_named,
         )
 
     def check_quotas(self, used: Counts, added: Counts, *, name: str) -> Refusal | None:

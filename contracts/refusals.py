@@ -260,6 +260,10 @@ REFUSALS: dict[str, Explanation] = {
         "The legal basis is not in the current vocabulary.",
         "Choose a term: GET /v1/vocabulary lists them.",
     ),
+    "invalid-modes": Explanation(
+        "The access modes are malformed or contradict the limits.",
+        "List at least one of export, lookup and search. Drop either export or subjects_max.",
+    ),
     "invalid-limits": Explanation(
         "The limits are inconsistent or do not apply to this dataset.",
         "Correct the limit described in the detail.",
@@ -448,9 +452,11 @@ REFUSALS: dict[str, Explanation] = {
         "The exchange requests a field that the grant does not include.",
         "Request only granted fields.",
     ),
-    "subjects-not-named": Explanation(
-        "The grant requires every query to specify its data subjects.",
-        "Add an = or in condition on the subject field.",
+    "mode-not-granted": Explanation(
+        "The grant does not allow this kind of query: a lookup names its data subjects, a search "
+        "has other conditions, and an export has none.",
+        "Name the data subjects with = or in on a subject field, or request the mode in an "
+        "amendment.",
     ),
     "subjects-exhausted": Explanation(
         "The grant's quota of distinct data subjects would be exceeded.",

@@ -310,7 +310,7 @@ def _check_subjects(receipt: Receipt, limits: Limits) -> str | None:
     """
     if limits.subjects_max and receipt.subjects > round_up_count(limits.subjects_max):
         return "too-many-subjects"
-    is_limited = bool(limits.subjects_max or limits.subjects_named)
+    is_limited = bool(limits.subjects_max)
     return "subjects-unreported" if is_limited and receipt.rows and not receipt.subjects else None
 
 

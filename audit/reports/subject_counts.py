@@ -22,14 +22,14 @@ from audit.ledger_reader import (
     read_items_by_line,
 )
 from audit.openings import Opening, RequestOpening
+from contracts.access_modes import check_query, classify_query, named_subjects
 from contracts.catalogue import (
     DatasetOffer,
     Description,
     QueryRefused,
-    SourceField,
-    named_subjects,
     parse_description,
     parse_query,
+    source_fields,
 )
 from contracts.exchanges import (
     Receipt,
@@ -70,8 +70,13 @@ SUBJECT_VIOLATIONS: dict[str, Explanation] = {
         "The opened query does not match the receipt's commitment.",
         "Also ask the consumer, which stores the same query and blinding.",
     ),
-    "subjects-unnamed": Explanation(
-        "The grant requires queries to name their data subjects, but this query does not.",
+    "mode-misreported": Explanation(
+        "The receipt states another access mode than its query has.",
+        "Ask the provider: the exchange may be missing from access logs. Ask the consumer why it "
+        "accepted it.",
+    ),
+    "query-not-allowed": Explanation(
+        "The query is invalid, or the grant does not allow its access mode.",
         "Ask the provider: its node should have denied the exchange before writing a receipt.",
     ),
     "subjects-outside-query": Explanation(
@@ -329,16 +334,20 @@ def _check_named_subjects(
     tags: set[bytes],
 ) -> None:
     """Check that a query names its data subjects and that the receipt covers exactly those."""
-    fields = [SourceField(column.name, column.type) for column in description.fields]
+    fields = source_fields(description)
     try:
-        query = parse_query(request.query.encode(), fields)
+        query = parse_query(request.query.encode(), fields, published=fields)
     except QueryRefused as error:
-        _report(result, counts, entry, "subjects-unnamed", str(error))
+        _report(result, counts, entry, "query-not-allowed", str(error))
         return
-    named = named_subjects(query, description.subject_field)
-    if named is None:
-        if entry.terms.limits.subjects_named:
-            _report(result, counts, entry, "subjects-unnamed", "")
+    mode, refusal = classify_query(query), check_query(entry.terms, query)
+    if refusal is not None:
+        _report(result, counts, entry, "query-not-allowed", refusal.detail)
+        return
+    if mode != entry.line.mode:
+        _report(result, counts, entry, "mode-misreported", f"{mode}, reported as {entry.line.mode}")
+    named = named_subjects(query)
+    if not named:
         return
     allowed = _verify_named_tags(entry, request, named)
     extra = len(tags - allowed)

@@ -120,7 +120,7 @@ const RECORD = versioned(0, fields(
   "version ledger_id kind department actor key created_ms valid_until_ms nonce body attached",
 ));
 const RECEIPT_LINE = fields(
-  "grant_id version purpose legal_basis count rows size_bytes items_root subjects_epoch",
+  "grant_id version purpose legal_basis count rows size_bytes items_root subjects_epoch mode",
 );
 const RECEIPT = fields(
   "tag exchange_id request response case rows size_bytes subjects subjects_root actor",
@@ -129,17 +129,14 @@ const EVENT = fields("height time_ms department actor");
 const COUNTS = fields("exchanges rows size_bytes");
 const REQUEST = fields(
   "provider dataset fields purpose description legal_basis legal_reference valid_from_ms " +
-    "valid_until_ms limits onward disclosure deferred_until_ms",
-  {
-    limits: fields(
-      "exchanges_max rows_max size_bytes_max rate hours subjects_max subjects_named",
-    ),
-  },
+    "valid_until_ms limits onward disclosure deferred_until_ms modes row_filter applications",
+  { limits: fields("exchanges_max rows_max size_bytes_max rate hours subjects_max") },
 );
 const GRANT = fields(
   "grant_id consumer request version versions co_approvers status reason requested decided " +
     "pending emergency total before window in_window acknowledged voided denied " +
-    "events receipts original_request subjects_epoch deferral also_suspended",
+    "events receipts original_request subjects_epoch deferral also_suspended " +
+    "searches exports exported_ms normalization",
   {
     request: REQUEST, requested: EVENT, decided: EVENT, total: COUNTS, before: COUNTS,
     events: ([count]) => count, receipts: ([count]) => count,

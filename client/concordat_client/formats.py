@@ -105,8 +105,9 @@ LIMITS = fields(
         )
     ),
     subjects_max=natural,
-    subjects_named=boolean,
 )
+NORMALIZATION = array(literal("lowercase", "trim", "uppercase"), maximum=2)
+_MODE = literal("export", "lookup", "search")
 REQUEST = fields(
     provider=NAME,
     dataset=NAME,
@@ -121,6 +122,15 @@ REQUEST = fields(
     onward=boolean,
     disclosure=literal("open", "folded", "deferred"),
     deferred_until_ms=natural,
+    modes=array(_MODE),
+    row_filter=array(
+        fields(
+            field=FIELD_NAME,
+            operator=literal("=", "<", "<=", ">", ">=", "in"),
+            values=array(text()),
+        )
+    ),
+    applications=array(NAME),
 )
 
 
@@ -140,6 +150,7 @@ EXCHANGE_BODIES = {
         size_bytes=natural,
         items_root=HASH,
         subjects_epoch=natural,
+        mode=_MODE,
     ),
     "exchange.acknowledgements": _LINES,
     "exchange.denials": _LINES,
@@ -210,6 +221,10 @@ GRANT = fields(
     subjects_epoch=natural,
     deferral=optional(fields(until_ms=natural, reason=REASON, event=_EVENT)),
     also_suspended=array(fields(reason=REASON, event=_EVENT), maximum=8),
+    searches=natural,
+    exports=natural,
+    exported_ms=natural,
+    normalization=NORMALIZATION,
 )
 DATASET = fields(
     publisher=NAME,
@@ -235,6 +250,8 @@ DATASET = fields(
     status=literal("offered", "withdrawn"),
     changed_height=natural,
     derivations=natural,
+    about=array(fields(name=FIELD_NAME, subject_field=FIELD_NAME)),
+    normalization=NORMALIZATION,
 )
 MEMBER = fields(
     title=text(maximum=200),

@@ -150,3 +150,4 @@ class GrantRequest(TypedDict, total=False):
     onward: bool
     disclosure: str
     deferred_until_ms: int
+    modes: list[str]

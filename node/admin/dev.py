@@ -24,6 +24,7 @@ from pathlib import Path
 import click
 import structlog
 
+from contracts.access_modes import ALL_MODES
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.grants import GrantApprove, GrantRequest, check_grant_valid, parse_grant
 from contracts.limits import Limits
@@ -319,6 +320,7 @@ async def _set_up_sample_grant(departments: list[DepartmentContext]) -> str:
         valid_until_ms=now_ms + YEAR_MS,
         limits=Limits(),
         onward=False,
+        modes=ALL_MODES,
     )
     grant_id = _find_valid_grant(desk, request)
     if grant_id is None:

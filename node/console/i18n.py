@@ -164,8 +164,6 @@ class Translator:
     def format_limits(self, limits: Limits) -> str:
         """Describe a grant's limits, or state that it has none."""
         parts = []
-        if limits.subjects_named:
-            parts.append(self("named individuals only, no bulk queries"))
         if limits.exchanges_max:
             parts.append(
                 self("at most %(count)s exchanges", count=self.format_number(limits.exchanges_max))

@@ -261,7 +261,7 @@ class AutoApprover:
 
 def _has_quantity_limits(limits: Limits) -> bool:
     """Return True if the limits restrict any quantity."""
-    return replace(limits, hours=None, subjects_named=False) != Limits()
+    return replace(limits, hours=None) != Limits()
 
 
 def _evaluate_policy(policy_input: _PolicyInput, text: str) -> Format | None:

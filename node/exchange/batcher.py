@@ -17,6 +17,7 @@ from functools import partial
 
 import structlog
 
+from contracts.catalogue import AccessMode
 from contracts.exchanges import (
     LINES_MAX,
     Acknowledgements,
@@ -92,6 +93,7 @@ class ReceiptTerms:
     purpose: str
     legal_basis: str
     subjects_epoch: int = 0
+    mode: AccessMode = "lookup"
 
 
 @dataclass(slots=True)
@@ -203,7 +205,7 @@ class Batcher:
     def _dequeue_batch(self) -> list[_Item]:
         """Dequeue at most `ITEMS_MAX` items of at most `LINES_MAX` grants, in order.
 
-        Within a batch, all items of one grant have the same terms.
+        Within a batch, all items of one grant have the same terms and access mode.
         """
         terms_by_grant: dict[bytes, ReceiptTerms | None] = {}
         batch: list[_Item] = []
@@ -366,4 +368,5 @@ def _build_line(
     if terms is None:
         return SummaryLine(item.grant_id, count, root)
     fields = (terms.version, terms.purpose, terms.legal_basis)
-    return ReceiptLine(item.grant_id, *fields, count, rows, size_bytes, root, terms.subjects_epoch)
+    amounts = (count, rows, size_bytes)
+    return ReceiptLine(item.grant_id, *fields, *amounts, root, terms.subjects_epoch, terms.mode)

@@ -643,7 +643,10 @@ def _build_receipt_line(
     grant: Grant, root: bytes, count: int, rows: int, size_bytes: int
 ) -> ReceiptLine:
     terms = (grant.version, grant.request.purpose, grant.request.legal_basis)
-    return ReceiptLine(grant.grant_id, *terms, count, rows, size_bytes, root, grant.subjects_epoch)
+    # The node never sees the query of a reported exchange, so it states the narrowest granted mode.
+    mode = min(grant.request.modes, key=("lookup", "search", "export").index)
+    amounts = (count, rows, size_bytes)
+    return ReceiptLine(grant.grant_id, *terms, *amounts, root, grant.subjects_epoch, mode)
 
 
 def _group_by_grant(entries: Sequence[StreamEntry]) -> dict[bytes, list[StreamEntry]]:

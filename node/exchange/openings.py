@@ -6,7 +6,8 @@ Each export scans the whole vault. Exports are rare, so there is no index for th
 from collections.abc import Iterator
 
 from audit.openings import Opening, RequestOpening
-from contracts.catalogue import QueryRefused, SourceField, get_dataset, named_subjects, parse_query
+from contracts.access_modes import named_subjects
+from contracts.catalogue import QueryRefused, get_dataset, parse_query, source_fields
 from contracts.grants import get_grant, get_subject_tag_key
 from contracts.state import View
 from node.exchange.vault import Entry, ProviderEntry, Vault
@@ -44,12 +45,11 @@ def queried_subjects(view: View, entry: Entry) -> frozenset[str]:
     assert grant is not None, "the grant of an exchange exists"
     dataset = get_dataset(view, grant.request.provider, grant.request.dataset)
     assert dataset is not None, "the dataset of an approved grant exists"
-    fields = [SourceField(name, kind) for name, kind in dataset.fields]
     try:
-        query = parse_query(entry.query, fields)
+        query = parse_query(entry.query, source_fields(dataset))
     except QueryRefused:
         return frozenset()
-    return named_subjects(query, dataset.subject_field) or frozenset()
+    return named_subjects(query)
 
 
 def _open_request(vault: Vault, view: View, entry: ProviderEntry) -> RequestOpening:

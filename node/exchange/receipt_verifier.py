@@ -5,7 +5,8 @@ The receipt is read from the consumer's own copy of the ledger, so the provider 
 
 import json
 
-from contracts.catalogue import get_dataset, named_subjects
+from contracts.access_modes import named_subjects
+from contracts.catalogue import get_dataset
 from contracts.exchanges import (
     ExchangeRequest,
     Receipt,
@@ -101,10 +102,8 @@ class ReceiptVerifier:
         dataset = get_dataset(view, grant.request.provider, grant.request.dataset)
         if dataset is None or dataset.subject_field is None:
             return True
-        subjects = named_subjects(
-            parse_request_query(request, grant, dataset), dataset.subject_field
-        )
-        if subjects is None:
+        subjects = named_subjects(parse_request_query(request, grant, dataset))
+        if not subjects:
             return True
         key, proofs = get_subject_tag_key(view, request.grant_id, epoch), header.subjects
         count = round_up_count(len(subjects))

@@ -25,6 +25,7 @@ from typing import Protocol
 
 import structlog
 
+from contracts.access_modes import check_query, classify_query, named_subjects
 from contracts.catalogue import (
     ACCESS_LOG_DATASET,
     Dataset,
@@ -32,8 +33,8 @@ from contracts.catalogue import (
     QueryRefused,
     SourceField,
     get_dataset,
-    named_subjects,
     parse_query,
+    source_fields,
 )
 from contracts.exchanges import (
     ExchangeRequest,
@@ -348,7 +349,7 @@ class ResponseBuilder:
         source = self._sources.for_dataset(name)
         if source is None and name != ACCESS_LOG_DATASET:
             raise RpcError("no-source", f"{name} has no source at this node")
-        types = dict(dataset.fields)
+        fields = {field.name: field for field in source_fields(dataset)}
         names = list(request.fields)
         if dataset.subject_field is not None and dataset.subject_field not in names:
             names.append(dataset.subject_field)
@@ -356,10 +357,10 @@ class ResponseBuilder:
             query = parse_request_query(request, grant, dataset)
         except QueryRefused as error:
             raise Denied("query-refused", str(error)) from None
-        refusal = check_subjects_named(query, grant, dataset)
+        refusal = check_query(grant.request, query)
         if refusal is not None:
             raise Denied(refusal.code, refusal.detail)
-        named = named_subjects(query, dataset.subject_field)
+        named = named_subjects(query) or None
         if name == ACCESS_LOG_DATASET:
             try:
                 source = self._access_log.source(request, named)
@@ -368,7 +369,7 @@ class ResponseBuilder:
         assert source is not None, "checked above"
         return _ReadJob(
             source,
-            tuple(SourceField(name, types[name], name == dataset.subject_field) for name in names),
+            tuple(fields[name] for name in names),
             query,
             named,
         )
@@ -502,7 +503,14 @@ class ResponseBuilder:
         if subjects is not None and subjects.named:
             proofs = b"".join([subject.proof for subject in tagged])
             subject_proofs = SubjectProofs(subjects_blinding, proofs)
-        terms = ReceiptTerms(grant.version, grant.request.purpose, grant.request.legal_basis, epoch)
+        dataset = get_dataset(
+            self._node.executed_view(), grant.request.provider, grant.request.dataset
+        )
+        assert dataset is not None, "the dataset of an approved grant exists"
+        mode = classify_query(parse_request_query(request, grant, dataset))
+        terms = ReceiptTerms(
+            grant.version, grant.request.purpose, grant.request.legal_basis, epoch, mode
+        )
         return PreparedResponse(
             request,
             grant,
@@ -601,7 +609,7 @@ def parse_request_query(request: ExchangeRequest, grant: Grant, dataset: Dataset
     if len(set(request.fields)) < len(request.fields):
         raise QueryRefused("the request lists a field twice")
     filterable_names = {*grant.request.fields, dataset.subject_field}
-    fields = [SourceField(name, kind) for name, kind in dataset.fields]
+    fields = source_fields(dataset)
     filterable = [field for field in fields if field.name in filterable_names]
     query = parse_query(request.query, filterable, published=fields)
     requests_all = query.select_all or (query.has_where and dataset.subject_field is None)
@@ -611,11 +619,3 @@ def parse_request_query(request: ExchangeRequest, grant: Grant, dataset: Dataset
             '{"all": true} for the whole dataset'
         )
     return query
-
-
-def check_subjects_named(query: Query, grant: Grant, dataset: Dataset) -> Refusal | None:
-    """Return a refusal if the grant requires named subjects and the query names none."""
-    subject = dataset.subject_field
-    if not grant.request.limits.subjects_named or named_subjects(query, subject) is not None:
-        return None
-    return Refusal("subjects-not-named", f"a condition = or in on {subject}")

@@ -110,7 +110,7 @@ class PortalGrantManager:
             valid_from_ms=now_ms,
             valid_until_ms=now_ms
             + min(VALIDITY_MS_MAX, get_setting(view, "grant-validity-max-ms")),
-            limits=Limits(subjects_named=True),
+            limits=Limits(),
             onward=False,
             disclosure="folded",
         )

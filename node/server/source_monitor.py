@@ -54,9 +54,7 @@ def published_fields(view: View, publisher: str, name: str) -> tuple[SourceField
 def _source_fields(dataset: catalogue.Dataset) -> tuple[SourceField, ...]:
     if dataset.status == "withdrawn":
         return ()
-    return tuple(
-        SourceField(name, kind, name == dataset.subject_field) for name, kind in dataset.fields
-    )
+    return catalogue.source_fields(dataset)
 
 
 def check_source(

@@ -54,7 +54,7 @@ def get_golden_value(key: bytes) -> bytes:
 def full_grant() -> Grant:
     """Build a grant with every optional field set."""
     value = parse_grant(get_golden_value(grant_key(GRANTED)))
-    limits = Limits(9, 100, 100_000, Rate(5, 60_000), Hours(60, 1_000, "+08:00"), 7, True)
+    limits = Limits(9, 100, 100_000, Rate(5, 60_000), Hours(60, 1_000, "+08:00"), 7)
     request = msgspec.structs.replace(value.request, limits=limits, onward=True)
     return msgspec.structs.replace(
         value,

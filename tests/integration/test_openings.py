@@ -67,9 +67,7 @@ def test_openings_match_receipts_and_expose_lost_subject_count(tmp_path: Path) -
     """A provider that loses its subject count serves one too many, and its own tags prove it."""
 
     async def scenario(harness: Harness) -> None:
-        grant_id = await harness.create_grant(
-            Row("", limits=Limits(subjects_max=2, subjects_named=True))
-        )
+        grant_id = await harness.create_grant(Row("", limits=Limits(subjects_max=2)))
         for where in (ONE, TWO, ONE):
             assert await exchange_about(harness, grant_id, where) is None
         assert await exchange_about(harness, grant_id, THREE) == "subjects-exhausted"

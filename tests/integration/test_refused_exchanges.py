@@ -17,7 +17,8 @@ import pytest
 from demo.cluster import free_ports
 from support import event_loop
 
-from contracts.catalogue import DatasetOffer, DatasetWithdraw, get_dataset
+from contracts.access_modes import ALL_MODES
+from contracts.catalogue import AccessMode, DatasetOffer, DatasetWithdraw, get_dataset
 from contracts.exchanges import Denial, Receipt, parse_item
 from contracts.grants import (
     GrantAccept,
@@ -65,6 +66,7 @@ class Row:
 
     code: str
     limits: Limits = Limits()
+    modes: tuple[AccessMode, ...] = ()
     acts: tuple[str, ...] = ("approve",)
     served: int = 0
     purpose: str = PURPOSE
@@ -95,8 +97,8 @@ REFUSALS = (
     Row("outside-hours"),
     Row("purpose-mismatch", purpose="dpv:ScientificResearch"),
     Row("field-not-granted", fields=("born",)),
-    Row("subjects-not-named", limits=Limits(subjects_named=True), where={}),
-    Row("subjects-not-named", limits=Limits(subjects_named=True), where={"id_number": {">": "S"}}),
+    Row("mode-not-granted", modes=("lookup",), where={}),
+    Row("mode-not-granted", modes=("lookup",), where={"id_number": {">": "S"}}),
     Row("subjects-exhausted", limits=Limits(subjects_max=1), where=TWO),
     Row("query-refused", where={"unknown": "x"}),
 )
@@ -143,6 +145,7 @@ class Harness:
             self.sample_request,
             dataset=row.dataset,
             limits=row.limits,
+            modes=row.modes or (("lookup", "search") if row.limits.subjects_max else ALL_MODES),
             valid_from_ms=start,
             valid_until_ms=start + YEAR_MS,
         )

@@ -19,7 +19,7 @@ from node.http.pagination import open_snapshot
 
 def emergency(harness: Harness) -> EmergencyStart:
     """Declare an emergency as the consumer, with the narrow scope that the rules require."""
-    narrow = {"limits": Limits(exchanges_max=5, subjects_named=True), "fields": ("born",)}
+    narrow = {"limits": Limits(exchanges_max=5), "fields": ("born",)}
     until_ms = harness.provider.node.clock.now_ms() + 2 * DAY_MS
     return EmergencyStart(
         msgspec.structs.replace(harness.sample_request, valid_until_ms=until_ms, **narrow),

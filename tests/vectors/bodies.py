@@ -39,7 +39,6 @@ _LIMITS = Limits(
     rate=Rate(10, 60_000),
     hours=Hours(480, 1_020, "+08:00"),
     subjects_max=50,
-    subjects_named=True,
 )
 
 _REQUEST = GrantRequest(

@@ -221,7 +221,7 @@ class SimulatedDay:
                 "legal_basis": "dpv:VitalInterest",
                 "legal_reference": "Infection Control Act §3",
                 "valid_for_ms": round(seconds * 1_000),
-                "limits": {"subjects_named": True, "exchanges_max": 100 * len(self._people)},
+                "limits": {"exchanges_max": 100 * len(self._people)},
             }
             situation = "An infection is spreading on the city's buses."
             with self._counting_failures():

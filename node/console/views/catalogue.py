@@ -7,6 +7,7 @@ from typing import Any
 from anyio.to_thread import run_sync
 from pydantic import ValidationError
 
+from contracts.access_modes import ALL_MODES
 from contracts.catalogue import Dataset, get_dataset, parse_description
 from contracts.grants import check_grant_usable
 from contracts.limits import ROWS_MIN
@@ -129,7 +130,8 @@ async def _submit_request(ctx: PageContext) -> str:
                 "legal_basis": str(form.get("basis", "")),
                 "legal_reference": str(form.get("reference", "")).strip(),
                 "valid_until_ms": until_ms,
-                "limits": {"rows_max": int(rows_max), "subjects_named": "named" in form},
+                "limits": {"rows_max": int(rows_max)},
+                "modes": ["lookup"] if "named" in form else list(ALL_MODES),
             }
         )
     except ValidationError as error:

@@ -88,7 +88,7 @@ def rate_window_ms(allowed: GrantRequest) -> int:
 
 NARROWING_FIELDS = (
     *("rate", "exchanges_max", "rows_max", "size_bytes_max", "subjects_max"),
-    *("until", "from_time", "until_time", "named", "no_onward"),
+    *("until", "from_time", "until_time", "no_onward"),
 )
 """Names of the form fields that narrow an approval."""
 
@@ -119,8 +119,6 @@ def parse_partial_approval(
     hours = _parse_hours(form, requested, allowed, translator, field_errors)
     if hours is not None:
         limits["hours"] = {name: getattr(hours, name) for name in hours.__struct_fields__}
-    if "named" in form:
-        limits["subjects_named"] = True
     until_ms = _parse_end(form, requested, translator, field_errors, now_ms=now_ms)
     if field_errors:
         raise invalid_form(field_errors)

@@ -1,8 +1,10 @@
 """Emergency grant routes: declare, list, confirm and review."""
 
+import msgspec
 from fastapi import APIRouter
 
 from contracts import emergencies as contract
+from contracts.catalogue import get_dataset
 from contracts.grants import get_grant
 from contracts.state import emergencies_list
 from ledger import store_keys
@@ -37,6 +39,9 @@ async def declare_emergency(
         request = build_grant_request(
             department, payload, None if first_attempt is None else first_attempt.request
         )
+        dataset = get_dataset(department.node.view(), payload.provider, payload.dataset)
+        if payload.modes is None and dataset is not None and dataset.subject_field is not None:
+            request = msgspec.structs.replace(request, modes=("lookup",))
         return contract.EmergencyStart(request, payload.situation)
 
     return await write(department, token, options, kind="emergency.start", body=body)

@@ -8,6 +8,7 @@ from typing import Annotated
 from anyio.to_thread import run_sync
 from fastapi import APIRouter, Header, Path, Query
 
+from contracts.access_modes import check_query
 from contracts.catalogue import QueryRefused, get_dataset
 from contracts.exchanges import ExchangeRequest, check_exchange_request
 from contracts.grants import get_grant
@@ -19,7 +20,7 @@ from node.exchange.consumer import DataRequest, DataResponse, encode_query
 from node.exchange.error_codes import FAILURES
 from node.exchange.errors import ExchangeRefused
 from node.exchange.idempotency import IdempotencyConflict
-from node.exchange.response_builder import check_subjects_named, parse_request_query
+from node.exchange.response_builder import parse_request_query
 from node.exchange.spool import ResultDiscarded
 from node.exchange.vault import ConsumerEntry, StoredFailure
 from node.http.authorization import App, AppOrAuditor, Auditor, DepartmentDep, resolve_id
@@ -400,8 +401,8 @@ def _dry_run(department: DepartmentContext, payload: ExchangeRequestBody) -> Dry
     )
     offered = get_dataset(view, grant_state.request.provider, grant_state.request.dataset)
     if refusal is None and offered is not None:
-        refusal = check_subjects_named(
-            parse_request_query(request, grant_state, offered), grant_state, offered
+        refusal = check_query(
+            grant_state.request, parse_request_query(request, grant_state, offered)
         )
     if refusal is None:
         return DryRunResult(allowed=True)

@@ -9,6 +9,8 @@ import msgspec
 from fastapi import APIRouter, Query
 
 from contracts import grants as contract
+from contracts.access_modes import default_modes
+from contracts.catalogue import get_dataset
 from contracts.grants import get_grant as grant
 from contracts.grants import parse_grant
 from contracts.limits import Hours, Limits, Rate
@@ -195,6 +197,8 @@ async def amend_grant(
                 name: getattr(grant_state.request, name) for name in contract.DISCLOSURE_FIELDS
             }
             request = msgspec.structs.replace(request, **unchanged)
+        if grant_state is not None and payload.modes is None:
+            request = msgspec.structs.replace(request, modes=grant_state.request.modes)
         return contract.GrantAmend(bytes.fromhex(grant_id), request)
 
     return await write(department, token, options, kind="grant.amend", body=body)
@@ -341,6 +345,8 @@ def build_grant_request(
     until_ms = payload.valid_until_ms
     if until_ms is None:
         until_ms = min(from_ms + (payload.valid_for_ms or YEAR_MS), 2**63 - 1)
+    dataset = get_dataset(department.node.view(), payload.provider, payload.dataset)
+    modes = payload.modes or default_modes(dataset, limits_subjects=payload.limits.subjects_max > 0)
     return contract.GrantRequest(
         provider=payload.provider,
         dataset=payload.dataset,
@@ -355,6 +361,7 @@ def build_grant_request(
         onward=payload.onward,
         disclosure=payload.disclosure or "open",
         deferred_until_ms=payload.deferred_until_ms,
+        modes=tuple(sorted(set(modes))),
     )
 
 
@@ -370,7 +377,6 @@ def _convert_limits(limits: GrantLimits) -> Limits:
         rate=rate,
         hours=hours,
         subjects_max=limits.subjects_max,
-        subjects_named=limits.subjects_named,
     )
 
 

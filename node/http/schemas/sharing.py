@@ -7,6 +7,7 @@ from typing import Annotated, Any, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
+from contracts.catalogue import AccessMode
 from contracts.grants import Disclosure
 from contracts.limits import BYTES_MIN, ROWS_MIN
 
@@ -164,7 +165,6 @@ class GrantLimits(RequestModel):
     rate: GrantRate | None = None
     hours: GrantHours | None = None
     subjects_max: int = Field(0, ge=0, lt=2**63)
-    subjects_named: bool = False
 
     @model_validator(mode="after")
     def _check_allows_an_exchange(self) -> Self:
@@ -187,6 +187,9 @@ class GrantRequestBody(RequestModel):
         disclosure: What data subjects see: each exchange (`open`), one entry per day (`folded`), or
             nothing before `deferred_until_ms` (`deferred`). Null means `open`, or unchanged in an
             amendment.
+        modes: The kinds of query to allow: `lookup` names its data subjects, `search` has other
+            conditions, and `export` has none. Null means only `lookup` for personal data, all
+            modes for other data, or unchanged in an amendment.
     """
 
     provider: Name
@@ -203,6 +206,7 @@ class GrantRequestBody(RequestModel):
     onward: bool = False
     disclosure: Disclosure | None = None
     deferred_until_ms: int = Field(0, ge=0, lt=2**63)
+    modes: list[AccessMode] | None = Field(None, min_length=1, max_length=3)
 
     @model_validator(mode="after")
     def _check_periods(self) -> Self:

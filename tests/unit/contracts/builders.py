@@ -144,7 +144,7 @@ def recount_record(
 
 def emergency(scenario: Scenario, **changes: object) -> Record:
     """Build CONSUMER's declaration of an emergency, by default within the allowed scope."""
-    narrow = {"subjects_named": True, "valid_until_ms": scenario.time_ms + 2 * DAY_MS} | changes
+    narrow = {"valid_until_ms": scenario.time_ms + 2 * DAY_MS} | changes
     body = EmergencyStart(grant_request(**narrow), "a flood")
     return scenario.sign(CONSUMER, "emergency.start", body)
 

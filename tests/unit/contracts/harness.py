@@ -336,9 +336,9 @@ def receipt_lines(
     """Build one receipt line per grant, with its row and byte totals.
 
     Args:
-        terms: Overrides for `version`, `purpose`, `legal_basis` or `subjects_epoch`.
+        terms: Overrides for `version`, `purpose`, `legal_basis`, `subjects_epoch` or `mode`.
     """
-    subjects_epoch = terms.pop("subjects_epoch", 1)
+    subjects_epoch, mode = terms.pop("subjects_epoch", 1), terms.pop("mode", "lookup")
     stated = {"version": 1, "purpose": PURPOSE, "legal_basis": LEGAL_BASIS} | terms
     return tuple(
         ReceiptLine(
@@ -349,6 +349,7 @@ def receipt_lines(
             sum(item.size_bytes for item in batches[line.grant_id]),
             line.items_root,
             subjects_epoch,
+            mode,
         )
         for line in lines_of(batches)
     )

@@ -101,7 +101,7 @@ def _minutes(hours: Any) -> set[int]:
 def _check_partial_approval(request: Any, part: Any, subject: str | None) -> set[str]:
     """Return the reasons to refuse a partial approval, regardless of other approvals."""
     codes, requested, approved = set(), request.limits, part.limits
-    if subject is None and (approved.subjects_max or approved.subjects_named):
+    if subject is None and approved.subjects_max:
         codes.add("invalid-limits")
     amounts = ("exchanges_max", "rows_max", "size_bytes_max", "subjects_max")
     wider = [
@@ -118,7 +118,6 @@ def _check_partial_approval(request: Any, part: Any, subject: str | None) -> set
             and (not approved.rate or approved.rate.exchanges > requested.rate.exchanges)
         )
         or not _minutes(approved.hours) <= _minutes(requested.hours)
-        or (requested.subjects_named and not approved.subjects_named)
     ):
         codes.add("exceeds-request")
     return codes
@@ -143,7 +142,6 @@ def _intersect(allowed: Any, part: Any) -> Any:
         **least,
         rate=rates[0] if rates else None,
         hours=one.hours or other.hours,
-        subjects_named=one.subjects_named or other.subjects_named,
     )
     until_ms = min(allowed.valid_until_ms, part.valid_until_ms)
     onward = allowed.onward and part.onward
@@ -285,8 +283,7 @@ class Oracle:
             "unknown-field": not set(request.fields) <= dataset.fields,
             "unknown-purpose": request.purpose not in PURPOSES,
             "unknown-legal-basis": request.legal_basis not in LEGAL_BASES,
-            "invalid-limits": dataset.subject is None
-            and bool(limits.subjects_max or limits.subjects_named),
+            "invalid-limits": dataset.subject is None and bool(limits.subjects_max),
             "invalid-validity": span <= 0
             or span > VALIDITY_MAX_MS
             or request.valid_until_ms <= time_ms,
@@ -306,7 +303,7 @@ class Oracle:
             narrow = (
                 len(request.fields) <= 8
                 and 0 < request.limits.exchanges_max <= 1_000
-                and (request.limits.subjects_named or dataset is None or dataset.subject is None)
+                and (request.modes == ("lookup",) or dataset is None or dataset.subject is None)
                 and not request.onward
                 and request.valid_until_ms <= time_ms + 3 * DAY_MS
             )

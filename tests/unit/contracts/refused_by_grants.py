@@ -351,6 +351,22 @@ def request_with_malformed_purpose(scenario: Scenario) -> Submission:
     return scenario.sign(CONSUMER, "grant.request", grant_request(purpose="allocate housing"))
 
 
+@refused("invalid-modes")
+def request_without_modes(scenario: Scenario) -> Submission:
+    return scenario.sign(CONSUMER, "grant.request", grant_request(modes=()))
+
+
+@refused("invalid-modes")
+def request_with_unsorted_modes(scenario: Scenario) -> Submission:
+    return scenario.sign(CONSUMER, "grant.request", grant_request(modes=("search", "lookup")))
+
+
+@refused("invalid-modes")
+def request_for_exports_with_subject_limit(scenario: Scenario) -> Submission:
+    terms = grant_request(modes=("export",), subjects_max=3)
+    return scenario.sign(CONSUMER, "grant.request", terms)
+
+
 @refused("invalid-limits")
 def request_with_empty_hours(scenario: Scenario) -> Submission:
     hours = Hours(600, 600, "+00:00")

@@ -121,7 +121,7 @@ def emergency_beyond_maximum_validity(scenario: Scenario) -> Submission:
 
 @refused("emergency-too-broad")
 def emergency_without_named_subjects(scenario: Scenario) -> Submission:
-    return emergency(scenario, subjects_named=False)
+    return emergency(scenario, modes=("lookup", "search"))
 
 
 @refused("emergency-too-broad")

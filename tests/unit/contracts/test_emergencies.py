@@ -185,8 +185,8 @@ def test_emergency_may_cover_dataset_without_subjects(scenario: Scenario) -> Non
     document = description(("free", "ward"), None)
     scenario.accept(scenario.sign(PROVIDER, "dataset.publish", beds, document=document))
     asked = {"dataset": "free-beds", "fields": ("free", "ward")}
-    scenario.accept(emergency(scenario, subjects_named=False, **asked))
-    assert scenario.codes(emergency(scenario, subjects_named=True, **asked)) == ["invalid-limits"]
+    scenario.accept(emergency(scenario, modes=("export", "search"), **asked))
+    assert scenario.codes(emergency(scenario, subjects_max=5, **asked)) == ["invalid-limits"]
 
 
 def test_emergency_does_not_wait_for_retired_co_approver() -> None:

@@ -111,9 +111,9 @@ def test_combined_hours_are_intersection(first: Hours, second: Hours) -> None:
 
 
 def test_combined_limits_are_the_stricter_ones() -> None:
-    first = Limits(exchanges_max=5, rate=Rate(10, 60_000), subjects_named=True)
+    first = Limits(exchanges_max=5, rate=Rate(10, 60_000))
     second = Limits(exchanges_max=9, rows_max=20, rate=Rate(3, 60_000))
-    both = Limits(exchanges_max=5, rows_max=20, rate=Rate(3, 60_000), subjects_named=True)
+    both = Limits(exchanges_max=5, rows_max=20, rate=Rate(3, 60_000))
     assert first.intersect(second) == second.intersect(first) == both
     assert first.intersect(Limits()) == first
 

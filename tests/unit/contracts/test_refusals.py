@@ -35,7 +35,6 @@ from unit.contracts.refused_by_state_machine import Case
 PROVIDER_SIDE = (
     "delivered-externally",
     "field-not-granted",
-    "subjects-not-named",
     "subjects-exhausted",
     "query-refused",
 )

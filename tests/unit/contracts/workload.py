@@ -238,7 +238,6 @@ class Workload:
             rate=pick((None, None, None, None, Rate(2, HOUR_MS), Rate(20, HOUR_MS))),
             hours=pick((*6 * (None,), Hours(480, 1_020, "+00:00"), Hours(1_200, 300, "+00:00"))),
             subjects_max=pick((0, 0, 0, 5)),
-            subjects_named=False,
         )
         request = {
             "provider": provider,
@@ -278,8 +277,7 @@ class Workload:
     def _start_emergency(self) -> None:
         provider, name = self.rng.choice(sorted(self.oracle.datasets))
         wide = self.rng.random() < 0.2
-        named = self.oracle.datasets[provider, name].subject is not None
-        limits = Limits(exchanges_max=0 if wide else 50, subjects_named=named)
+        limits = Limits(exchanges_max=0 if wide else 50)
         now = self.ledger.time_ms
         request = self._random_request(
             provider,

@@ -48,7 +48,7 @@ class EmergencyLedger:
     def start(self, asked: GrantRequest, name: str) -> forms.EmergencyStart:
         narrow = msgspec.structs.replace(
             asked,
-            limits=Limits(exchanges_max=5, subjects_named=True),
+            limits=Limits(exchanges_max=5),
             valid_until_ms=START_MS + DAY_MS,
         )
         return forms.EmergencyStart(narrow, f"a flood that ends\n\n{name}: grant of others")

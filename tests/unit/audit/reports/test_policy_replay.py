@@ -31,7 +31,7 @@ forbid(principal, action, resource) when { context.onward };
 
 @id("sensitive-needs-names")
 forbid(principal, action, resource)
-when { resource.classification == "sensitive" && !context.subjects_named };
+when { resource.classification == "sensitive" && context.modes != ["lookup"] };
 """
 
 OFFERED = Dataset(
@@ -82,13 +82,13 @@ SENSITIVE = msgspec.structs.replace(
             PolicyResult("steward"),
         ),
         (
-            {"onward": True},
+            {"onward": True, "modes": ("lookup", "search")},
             "tourism",
             SENSITIVE,
             PolicyResult("forbid", ("never-onward", "sensitive-needs-names")),
         ),
         (
-            {"limits": Limits(rows_max=9, subjects_named=True)},
+            {"limits": Limits(rows_max=9)},
             "housing",
             SENSITIVE,
             PolicyResult("permit", ("small",)),

@@ -356,7 +356,7 @@ def request_grant(hours: Hours | None = None, **limits: Any) -> GrantRequest:
     ("limits", "codes"),
     [
         ({"subjects_max": 3}, ["subjects-unreported", "too-many-subjects"]),
-        ({"subjects_named": True}, ["subjects-unreported"]),
+        ({"subjects_max": 100}, ["subjects-unreported"]),
         ({"rows_max": 100}, []),
     ],
 )

@@ -199,16 +199,16 @@ def test_duplicate_tag_in_one_receipt_is_miscount() -> None:
     [
         ('{"where": {"id_number": "S1"}}', "subjects-outside-query"),
         ('{"where": {"id_number": {"in": ["S1", "S3"]}}}', "subjects-outside-query"),
-        ('{"where": {"id_number": {">": "S0"}}}', "subjects-unnamed"),
-        ('{"where": {"name": "Ada"}}', "subjects-unnamed"),
-        ("{}", "subjects-unnamed"),
-        ("no JSON", "subjects-unnamed"),
+        ('{"where": {"id_number": {">": "S0"}}}', "query-not-allowed"),
+        ('{"where": {"name": "Ada"}}', "query-not-allowed"),
+        ("{}", "query-not-allowed"),
+        ("no JSON", "query-not-allowed"),
         ('{"where": {"id_number": {"in": ["S2", "S1", "S3"]}}}', "subjects-omitted"),
         ('{"where": {"id_number": {"in": ["S2", "S1"]}}}', None),
     ],
 )
 def test_response_about_subjects_not_in_query_is_reported(query: str, code: str | None) -> None:
-    provider = Provider(subjects_named=True)
+    provider = Provider()
     provider.answer(1, people(1, 2), query=query)
     assert reported(provider.counted()) == ([] if code is None else [(code, number(1))])
 
@@ -223,7 +223,7 @@ def test_query_that_identifies_subjects_is_checked_even_if_optional() -> None:
 
 
 def test_tags_without_valid_proof_count_as_other_subjects() -> None:
-    provider = Provider(subjects_named=True)
+    provider = Provider()
     provider.answer(1, people(1, 2))
     shown = provider.shown[1]
     assert shown.request is not None
@@ -235,7 +235,7 @@ def test_tags_without_valid_proof_count_as_other_subjects() -> None:
 
 
 def test_query_counts_only_if_receipt_commits_to_it() -> None:
-    provider = Provider(subjects_named=True)
+    provider = Provider()
     provider.answer(1, people(1), query="{}")
     shown = provider.shown[1]
     assert shown.request is not None
@@ -250,7 +250,7 @@ def test_query_counts_only_if_receipt_commits_to_it() -> None:
 
 
 def test_openings_without_queries_count_only_tags() -> None:
-    provider = Provider(subjects_named=True)
+    provider = Provider()
     provider.answer(1, people(1), query="{}")
     provider.shown[1] = msgspec.structs.replace(provider.shown[1], request=None)
     found = provider.counted()
@@ -270,7 +270,7 @@ def test_unlimited_grants_and_unrelated_openings_are_ignored() -> None:
 
 
 def test_missing_items_accuse_nobody() -> None:
-    provider = Provider(subjects_max=1, subjects_named=True)
+    provider = Provider(subjects_max=1)
     place = provider.book.branch.checkpoint.tree_size
     provider.answer(1, people(1, 2, 3))
     del provider.book.branch.values[store_keys.attached_key(LeafIndex(place))]
@@ -279,7 +279,7 @@ def test_missing_items_accuse_nobody() -> None:
 
 
 def test_query_without_dataset_description_is_counted_separately() -> None:
-    provider = Provider(subjects_named=True)
+    provider = Provider()
     provider.answer(1, people(1), query="{}")
     values = provider.book.branch.values
     del values[store_keys.attached_key(LeafIndex(0))]

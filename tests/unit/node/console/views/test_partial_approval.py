@@ -49,7 +49,6 @@ def test_each_field_narrows_one_term() -> None:
         size_bytes_max="2",
         from_time="09:00",
         until_time="17:30",
-        named="on",
         no_onward="on",
     )
     assert part is not None
@@ -60,7 +59,6 @@ def test_each_field_narrows_one_term() -> None:
         "rate": {"exchanges": 5, "window_ms": 3_600_000},
         "size_bytes_max": 2_000_000,
         "hours": {"from_minute": 540, "until_minute": 1_050, "utc_offset": "+08:00"},
-        "subjects_named": True,
     }
 
 

@@ -1,0 +1,96 @@
+"""Access modes: a request either names its data subjects, or it is reported to everybody.
+
+Any filter can single somebody out, even if no row matches. So the mode, and not the result, decides
+who learns of a request:
+
+| mode     | query                          | reported to                                        |
+|----------|--------------------------------|----------------------------------------------------|
+| `lookup` | `=` or `in` on a subject field | the named persons, and the others in their rows    |
+| `search` | any other conditions           | the persons in the response; everybody, as a count |
+| `export` | no conditions                  | everybody                                          |
+
+A dataset without a subject field has nobody to name. There, `=` or `in` on any field is a lookup.
+
+The provider, the consumer and auditors all classify a query with `classify_query`. The receipt line
+states the mode, so contracts enforce the grant's modes and count searches and exports.
+"""
+
+from contracts.catalogue import AccessMode, Condition, Dataset, Query
+from contracts.grants import GrantRequest
+from contracts.refusals import Refusal
+
+ALL_MODES: tuple[AccessMode, ...] = ("export", "lookup", "search")
+"""Every access mode, sorted as in a grant."""
+
+_EQUALITY = ("=", "in")
+
+
+def classify_query(query: Query) -> AccessMode:
+    """Return the access mode of a query that was parsed with the dataset's `published` fields."""
+    if not query.conditions:
+        return "export"
+    if any(field.is_subject for field in query.published):
+        return "lookup" if naming_conditions(query) else "search"
+    return "lookup" if any(each.operator in _EQUALITY for each in query.conditions) else "search"
+
+
+def naming_conditions(query: Query) -> list[Condition]:
+    """Return the query's `=` and `in` conditions on subject fields."""
+    return [c for c in query.conditions if c.field.is_subject and c.operator in _EQUALITY]
+
+
+def named_identifiers(condition: Condition) -> list[str]:
+    """Return the normalized identifiers in one of the `naming_conditions`."""
+    values = condition.value if condition.operator == "in" else (condition.value,)
+    return [str(value) for value in values]
+
+
+def named_subjects(query: Query) -> frozenset[str]:
+    """Return the normalized identifiers of all persons whom a query names."""
+    return frozenset(name for each in naming_conditions(query) for name in named_identifiers(each))
+
+
+def check_mode(terms: GrantRequest, mode: AccessMode) -> Refusal | None:
+    """Return a refusal unless a grant version allows the access mode."""
+    if mode in terms.modes:
+        return None
+    return Refusal("mode-not-granted", f"the grant allows {' and '.join(terms.modes)}, not {mode}")
+
+
+def check_query(terms: GrantRequest, query: Query) -> Refusal | None:
+    """Return a refusal unless a grant version allows a query's mode and its use of identifiers.
+
+    A range of identifiers can pin one person without naming her. It therefore needs both `lookup`
+    and `search`, and a grant that does not limit the number of persons.
+    """
+    refusal = check_mode(terms, classify_query(query))
+    if refusal is not None:
+        return refusal
+    for field, operator, _ in query.conditions:
+        if not field.is_subject:
+            continue
+        if "lookup" not in terms.modes:
+            return Refusal("mode-not-granted", f"a condition on {field.name} needs the mode lookup")
+        if operator not in _EQUALITY and ("search" not in terms.modes or terms.limits.subjects_max):
+            return Refusal("mode-not-granted", f"the grant allows only = and in on {field.name}")
+    return None
+
+
+def check_requested_modes(terms: GrantRequest) -> Refusal | None:
+    """Return a refusal if a grant version's modes are malformed or contradict its limits."""
+    if not terms.modes or list(terms.modes) != sorted(set(terms.modes)):
+        return Refusal(
+            "invalid-modes", "list at least one mode; the list must be sorted and unique"
+        )
+    if "export" in terms.modes and terms.limits.subjects_max:
+        return Refusal(
+            "invalid-modes", "an export covers everybody, so it excludes a limit on data subjects"
+        )
+    return None
+
+
+def default_modes(dataset: Dataset | None, *, limits_subjects: bool) -> tuple[AccessMode, ...]:
+    """Return the modes for a request that lists none: only `lookup` if the data is personal."""
+    if dataset is None or dataset.is_personal:
+        return ("lookup",)
+    return ("lookup", "search") if limits_subjects else ALL_MODES
