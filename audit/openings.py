@@ -1,10 +1,10 @@
 """Openings of receipt commitments, which a provider discloses to an auditor.
 
 A receipt hides its data subjects behind a Merkle root over their blinded tags (pseudonyms), and the
-request behind a hash commitment to the fields and the query. An opening reveals the tags and the
-blinding factor, a random salt, so that the auditor can recompute the root. If the auditor may see
-personal identifiers, it also reveals the query and, for each identifier in it, a VRF proof that the
-tag belongs to that identifier.
+request behind a hash commitment to the fields and the query. An opening reveals the tags, the
+fields about each, and the blinding factor, a random salt, so that the auditor can recompute the
+root. If the auditor may see personal identifiers, it also reveals the query and, for each
+identifier in it, a VRF proof that the tag belongs to that identifier.
 
 Tags are pseudonymous but linkable: they show whether two exchanges under one grant concerned the
 same person, which can help to re-identify that person.
@@ -20,6 +20,7 @@ import msgspec
 from msgspec import Meta
 
 from audit.proofs.format import HexId, JsonObject
+from contracts.exchanges import TagGroup
 from ledger.errors import Malformed
 
 OPENING_BYTES_MAX = 16 * 1024 * 1024
@@ -43,18 +44,34 @@ class RequestOpening(JsonObject, frozen=True):
     proofs: dict[str, HexProof]
 
 
+class OpenedGroup(JsonObject, frozen=True):
+    """Subject tags, in any order, and the sorted names of the fields about each of them."""
+
+    fields: list[str]
+    tags: list[HexId]
+
+    @classmethod
+    def from_group(cls, group: TagGroup) -> "OpenedGroup":
+        """Convert a group to its JSON form."""
+        return cls(list(group.fields), [tag.hex() for tag in group.tags])
+
+    def to_group(self) -> TagGroup:
+        """Convert to the form from which a receipt's root is computed."""
+        return TagGroup(tuple(self.fields), tuple(map(bytes.fromhex, self.tags)))
+
+
 class Opening(JsonObject, frozen=True):
     """The opening of one exchange, disclosed by its provider.
 
     Attributes:
-        tags: The subject tags, without duplicates, in any order.
+        subjects: The subject tags, without duplicates, grouped by the fields about them.
         blinding: The blinding factor of the receipt's tags.
         request: The opened request, if the auditor may see personal identifiers.
     """
 
     exchange_id: HexId
     grant_id: HexId
-    tags: list[Annotated[str, Meta(pattern=r"\A[0-9a-f]{64}\Z")]]
+    subjects: list[OpenedGroup]
     blinding: HexId
     request: RequestOpening | None = None
 

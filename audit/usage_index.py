@@ -31,7 +31,7 @@ from msgspec import Meta
 
 from audit.ledger_reader import read_item
 from contracts.catalogue import FieldName, get_dataset
-from contracts.exchanges import Receipt, ReceiptLine, Receipts, subjects_root
+from contracts.exchanges import Receipt, ReceiptLine, Receipts, TagGroup, list_tags, subjects_root
 from contracts.grants import Grant, get_grant, get_subject_tag_key
 from contracts.limits import round_up_count
 from contracts.registry import CONTRACTS
@@ -103,11 +103,16 @@ class OpenedTags(Format, frozen=True):
 
     Attributes:
         blinding: The blinding factor of the receipt's tags.
-        tags: The tags, sorted and without duplicates.
+        groups: The tags, without duplicates, grouped by the fields about them.
     """
 
     blinding: Hash
-    tags: Annotated[tuple[Hash, ...], Meta(max_length=SUBJECTS_MAX)]
+    groups: tuple[TagGroup, ...]
+
+    @property
+    def tags(self) -> list[bytes]:
+        """The tags of all groups, sorted."""
+        return list_tags(self.groups)
 
 
 @dataclass(frozen=True, slots=True)
@@ -240,7 +245,7 @@ def verify_opened_tags(
     """Return the opened tags, or None if they are absent or do not match the receipt."""
     if opening is None or receipt.subjects != round_up_count(len(opening.tags)):
         return None
-    root = subjects_root(ledger_id, opening.blinding, opening.tags, count=receipt.subjects)
+    root = subjects_root(ledger_id, opening.blinding, opening.groups, count=receipt.subjects)
     is_valid = root == receipt.subjects_root and len(set(opening.tags)) == len(opening.tags)
     return opening.tags if is_valid else None
 

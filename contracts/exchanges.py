@@ -15,11 +15,12 @@ A receipt commits to content that is never stored on the ledger:
 | blinding of tag i | HMAC-SHA-256(the receipt's blinding,                               |
 |                   | "concordat/subject/blinding/v1" ‖ 00 ‖ i, 8 bytes), i from 0       |
 | subjects root     | RFC 6962 root whose leaf i is the commitment of the role `subject` |
-|                   | to tag i of the sorted tags, and to nothing after the last tag     |
+|                   | to tag i of the sorted tags ‖ the encoded, sorted names of the     |
+|                   | fields about that subject, and to nothing after the last tag       |
 """
 
 import hmac
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from hashlib import sha256
 from typing import Annotated, Literal
 
@@ -27,7 +28,7 @@ import msgspec
 from msgspec import Meta
 
 from contracts.access_modes import check_mode
-from contracts.catalogue import AccessMode, get_dataset
+from contracts.catalogue import FIELDS_MAX, AccessMode, FieldName, get_dataset
 from contracts.grants import Grant, check_grant_valid, check_limits, get_grant, put_grant
 from contracts.limits import EXCHANGE_USAGE_MIN, Counts
 from contracts.refusals import Refusal
@@ -155,8 +156,9 @@ class Receipt(Format, frozen=True, tag=1):
         rows: Rounded up (`contracts.limits`), or 0 if unknown.
         size_bytes: Rounded up, or 0 if unknown.
         subjects: Number of data subjects, rounded up, or 0 if unknown.
-        subjects_root: Merkle root of the blinded subject tags (sorted and unique), padded to
-            `subjects` leaves. 32 zero bytes if the dataset has no subject field.
+        subjects_root: Merkle root of the blinded subject tags (sorted and unique), each with the
+            fields about that subject, padded to `subjects` leaves. 32 zero bytes if the dataset has
+            no subject field.
         actor: Commitment to the pseudonym of the consumer's official or application. None for
             externally delivered exchanges.
     """
@@ -532,7 +534,8 @@ def _check_lines(context: Context, lines: Sequence[ReceiptLine | SummaryLine]) -
 # A receipt commits to each subject tag (`contracts.subjects`) separately, as a leaf of a Merkle
 # tree, so two receipts about the same person are unlinkable. The receipt's blinding opens all tags.
 # One leaf's blinding and inclusion path open that tag and reveal nothing about the others. Tags are
-# sorted, so a leaf's index reveals nothing about rows or identifiers.
+# sorted, so a leaf's index reveals nothing about rows or identifiers. A leaf also contains the
+# names of the requested fields that are about its subject, which that person's access log shows.
 
 BLINDING_BYTES = 32
 
@@ -576,26 +579,57 @@ def subject_blinding(blinding: bytes, number: int) -> bytes:
     return hmac.digest(blinding, message, "sha256")
 
 
-def subjects_root(ledger_id: bytes, blinding: bytes, tags: Sequence[bytes], *, count: int) -> bytes:
-    """Compute the 32-byte RFC 6962 root of a receipt's blinded subject tags.
+class TagGroup(Format, frozen=True):
+    """Those data subjects of an exchange about whom the same fields were requested.
+
+    Attributes:
+        fields: The names of these fields, sorted and unique.
+        tags: The subjects' tags, sorted.
+    """
+
+    fields: Annotated[tuple[FieldName, ...], Meta(max_length=FIELDS_MAX)]
+    tags: tuple[Hash, ...]
+
+
+def group_tags(fields_by_tag: Mapping[bytes, Iterable[str]]) -> tuple[TagGroup, ...]:
+    """Group an exchange's subject tags by the fields about each subject, given in any order."""
+    groups: dict[frozenset[str], list[bytes]] = {}
+    for tag in sorted(fields_by_tag):
+        groups.setdefault(frozenset(fields_by_tag[tag]), []).append(tag)
+    return tuple(TagGroup(tuple(sorted(names)), tuple(tags)) for names, tags in groups.items())
+
+
+def list_tags(groups: Iterable[TagGroup]) -> list[bytes]:
+    """Return the tags of all groups in the order of their leaves, including any duplicates."""
+    return sorted(tag for group in groups for tag in group.tags)
+
+
+def subjects_root(
+    ledger_id: bytes, blinding: bytes, groups: Sequence[TagGroup], *, count: int
+) -> bytes:
+    """Compute the 32-byte RFC 6962 root of a receipt's blinded subject tags and their fields.
 
     Args:
         blinding: 32 random bytes, never reused.
-        tags: Unique tags, in any order.
-        count: Number of leaves, at least `len(tags)`. The extra leaves commit to empty content.
+        groups: In any order. No tag may occur twice.
+        count: Number of leaves, at least one per tag. The extra leaves commit to empty content.
     """
-    return root_of(leaf_hashes(subject_leaves(ledger_id, blinding, tags, count=count)))
+    return root_of(leaf_hashes(subject_leaves(ledger_id, blinding, groups, count=count)))
 
 
 def subject_leaves(
-    ledger_id: bytes, blinding: bytes, tags: Sequence[bytes], *, count: int
+    ledger_id: bytes, blinding: bytes, groups: Sequence[TagGroup], *, count: int
 ) -> list[bytes]:
     """Compute the 32-byte leaves of the subject tree. Arguments are as for `subjects_root`."""
-    assert 0 < count >= len(tags), "every tag needs a leaf"
-    padded = [*sorted(tags), *[b""] * (count - len(tags))]
+    contents: list[bytes] = []
+    for group in groups:
+        names = encode(group.fields)
+        contents += [tag + names for tag in group.tags]
+    assert 0 < count >= len(contents), "every tag needs a leaf"
+    padded = [*sorted(contents), *[b""] * (count - len(contents))]
     return [
         commitment(
-            ledger_id, role="subject", blinding=subject_blinding(blinding, number), content=tag
+            ledger_id, role="subject", blinding=subject_blinding(blinding, number), content=content
         )
-        for number, tag in enumerate(padded)
+        for number, content in enumerate(padded)
     ]

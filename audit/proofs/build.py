@@ -670,9 +670,9 @@ class Prover:
         tag = missing.tagged.key[HASH_BYTES:]
         if tag not in opened.tags:
             raise Malformed("tags", "the receipt does not contain this subject tag")
-        leaf = sorted(opened.tags).index(tag)
+        leaf = opened.tags.index(tag)
         leaves = subject_leaves(
-            record.header.ledger_id, opened.blinding, opened.tags, count=receipt.subjects
+            record.header.ledger_id, opened.blinding, opened.groups, count=receipt.subjects
         )
         return OmissionStatement(
             provider=provider,
@@ -682,6 +682,7 @@ class Prover:
             receipt=receipt_statement,
             block=BlockPart(self._read_leaf(header_index), self._inclusion_path(header_index)),
             tag=tag,
+            fields=next(group.fields for group in opened.groups if tag in group.tags),
             leaf=leaf,
             blinding=subject_blinding(opened.blinding, leaf),
             leaf_path=_item_inclusion_path(tuple(leaves), leaf),

@@ -334,6 +334,7 @@ class OmissionStatement(JsonObject, frozen=True, tag_field="kind", tag="omission
         receipt: The exchange's receipt.
         block: The block that contains the receipt's record.
         tag: The data subject's tag.
+        fields: The fields about the data subject that the tag's leaf commits to.
         leaf: The index of the tag's leaf under the receipt's `subjects_root`.
         blinding: The blinding factor of that leaf.
         leaf_path: The inclusion proof of that leaf.
@@ -349,6 +350,7 @@ class OmissionStatement(JsonObject, frozen=True, tag_field="kind", tag="omission
     receipt: ReceiptStatement
     block: BlockPart
     tag: Hash
+    fields: tuple[str, ...]
     leaf: Natural
     blinding: Hash
     leaf_path: Path

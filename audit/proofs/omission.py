@@ -28,6 +28,7 @@ from contracts.usage_index import (
     untagged_key,
 )
 from ledger.blocks import BlockHeader
+from ledger.codec import encode
 from ledger.proofs import check_inclusion
 from ledger.records import Record
 from ledger.state_tree import NeighbourLeaf, StateProof
@@ -82,7 +83,7 @@ def check_omitted(
         record.header.ledger_id,
         role="subject",
         blinding=statement.blinding,
-        content=statement.tag,
+        content=statement.tag + encode(statement.fields),
     )
     check_inclusion(
         leaf_hash=leaf_hash(leaf),

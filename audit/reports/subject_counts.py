@@ -35,6 +35,7 @@ from contracts.exchanges import (
     Receipt,
     ReceiptLine,
     commitment,
+    list_tags,
     subjects_root,
 )
 from contracts.grants import GrantRequest
@@ -296,10 +297,11 @@ def _check_opening(
     first_seen: dict[bytes, int],
 ) -> None:
     """Check one exchange's tags and query against its receipt."""
-    tags = [bytes.fromhex(tag) for tag in opening.tags]
+    groups = [group.to_group() for group in opening.subjects]
+    tags = list_tags(groups)
     receipt, expected_count = entry.receipt, round_up_count(len(tags))
     root = subjects_root(
-        entry.ledger_id, bytes.fromhex(opening.blinding), tags, count=expected_count
+        entry.ledger_id, bytes.fromhex(opening.blinding), groups, count=expected_count
     )
     if not tags and receipt.subjects_root == _EMPTY_ROOT:
         root, expected_count = _EMPTY_ROOT, 0

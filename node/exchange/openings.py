@@ -5,7 +5,7 @@ Each export scans the whole vault. Exports are rare, so there is no index for th
 
 from collections.abc import Iterator
 
-from audit.openings import Opening, RequestOpening
+from audit.openings import OpenedGroup, Opening, RequestOpening
 from contracts.access_modes import named_subjects
 from contracts.catalogue import QueryRefused, get_dataset, parse_query, source_fields
 from contracts.grants import get_grant, get_subject_tag_key
@@ -33,7 +33,7 @@ def export_openings(
         yield Opening(
             exchange_id=exchange_id.hex(),
             grant_id=entry.grant_id.hex(),
-            tags=[tag.hex() for tag in entry.subject_tags],
+            subjects=[OpenedGroup.from_group(group) for group in entry.subjects],
             blinding=entry.subjects_blinding.hex(),
             request=_open_request(vault, view, entry) if queries else None,
         )

@@ -11,6 +11,7 @@ from contracts.exchanges import (
     ExchangeRequest,
     Receipt,
     ReceiptLine,
+    group_tags,
     parse_item,
     request_commitment,
     subjects_root,
@@ -112,7 +113,8 @@ class ReceiptVerifier:
         tags = await self._tags.verify(key, request.grant_id, sorted(subjects), proofs.proofs)
         if tags is None:
             return False
-        root = subjects_root(self._node.ledger_id, proofs.blinding, tags, count=count)
+        groups = group_tags(dict.fromkeys(tags, request.fields))
+        root = subjects_root(self._node.ledger_id, proofs.blinding, groups, count=count)
         return root == receipt.subjects_root
 
     def _find_receipt(

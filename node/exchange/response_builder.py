@@ -39,7 +39,9 @@ from contracts.catalogue import (
 from contracts.exchanges import (
     ExchangeRequest,
     Receipt,
+    TagGroup,
     commitment,
+    group_tags,
     request_commitment,
     subjects_root,
 )
@@ -480,8 +482,8 @@ class ResponseBuilder:
         """
         blinding, subjects_blinding = secrets.token_bytes(32), secrets.token_bytes(32)
         tagged, epoch = ((), 0) if subjects is None else (subjects.tagged, subjects.epoch)
-        tags = [subject.tag for subject in tagged]
-        subjects_opening = None if subjects is None else (subjects_blinding, tags)
+        groups = group_tags({subject.tag: request.fields for subject in tagged})
+        subjects_opening = None if subjects is None else (subjects_blinding, groups)
         receipt = self._build_receipt(request, result, amount, subjects_opening, blinding)
         vault_entry = PendingEntry(
             request.exchange_id,
@@ -492,7 +494,7 @@ class ResponseBuilder:
                 blinding,
                 request.query,
                 request.fields,
-                tuple(tags),
+                groups,
                 subjects_blinding,
                 epoch,
             ),
@@ -528,7 +530,7 @@ class ResponseBuilder:
         request: ExchangeRequest,
         result: SpooledResult,
         amount: Counts,
-        subjects_opening: tuple[bytes, Sequence[bytes]] | None,
+        subjects_opening: tuple[bytes, Sequence[TagGroup]] | None,
         blinding: bytes,
     ) -> Receipt:
         """Build the receipt.
@@ -540,9 +542,9 @@ class ResponseBuilder:
         ledger_id = self._node.ledger_id
         subject_count, root = 0, NO_SUBJECTS
         if subjects_opening is not None:
-            subjects_blinding, tags = subjects_opening
-            subject_count = round_up_count(len(tags))
-            root = subjects_root(ledger_id, subjects_blinding, tags, count=subject_count)
+            subjects_blinding, groups = subjects_opening
+            subject_count = round_up_count(sum(len(group.tags) for group in groups))
+            root = subjects_root(ledger_id, subjects_blinding, groups, count=subject_count)
         return Receipt(
             exchange_id=request.exchange_id,
             request=request_commitment(ledger_id, request),

@@ -34,6 +34,7 @@ from cachetools import LRUCache
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
+from contracts.exchanges import TagGroup
 from contracts.subjects import TAG_BYTES, subject_tag, tag_from_proof, tag_proof
 from ledger.records import Record, parse_record
 from ledger.vrf import VrfKey
@@ -97,7 +98,7 @@ class ProviderEntry(msgspec.Struct, frozen=True, array_like=True, tag="provider"
 
     Attributes:
         query: The query as the consumer sent it.
-        subject_tags: Tags of the response's data subjects.
+        subjects: Tags of the response's data subjects, with the fields about them.
         subjects_epoch: Epoch of the tag key, or 0 if the dataset has no subject field.
     """
 
@@ -106,7 +107,7 @@ class ProviderEntry(msgspec.Struct, frozen=True, array_like=True, tag="provider"
     response_blinding: bytes
     query: bytes
     fields: tuple[str, ...]
-    subject_tags: tuple[bytes, ...]
+    subjects: tuple[TagGroup, ...]
     subjects_blinding: bytes
     subjects_epoch: int
 

@@ -488,7 +488,7 @@ class UsageIndexer:
         size = 0
         for exchange_id in ids:
             response.append(opened := self._get_local_opening(exchange_id, until_ms))
-            size += 0 if opened is None else HASH_BYTES * len(opened.tags)
+            size += 0 if opened is None else len(encode(opened))
             if size > RESPONSE_TARGET_BYTES:
                 break
         return encode(tuple(response))
@@ -505,7 +505,7 @@ class UsageIndexer:
         grant = get_grant(self._node.view(), entry.grant_id)
         if grant is None or (until_ms is not None and not is_disclosed(grant, until_ms)):
             return None
-        return OpenedTags(entry.subjects_blinding, tuple(sorted(entry.subject_tags)))
+        return OpenedTags(entry.subjects_blinding, entry.subjects)
 
     def _write_omission_proof(self, provider: str, state: IndexState, path: Path) -> None:
         """Write a proof that a provider's index omits an access. Blocking.

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from support.factories import Consortium
 from support.leveldb_ledger import dataset, grant_request
 
-from audit.openings import Opening, RequestOpening, parse_opening
+from audit.openings import OpenedGroup, Opening, RequestOpening, parse_opening
 from audit.sources import leveldb_files
 from audit.usage_index import AccessListProof, VerifiableAccessLog
 from consensus import messages as raft
@@ -106,7 +106,10 @@ SAMPLES: dict[str, tuple[Callable[[bytes], Any], bytes]] = {
     "opening": (
         parse_opening,
         Opening(
-            ZERO.hex(), ZERO.hex(), [ZERO.hex()], RequestOpening(["a"], "{}", ZERO.hex(), {})
+            ZERO.hex(),
+            ZERO.hex(),
+            [OpenedGroup(["a"], [ZERO.hex()])],
+            RequestOpening(["a"], "{}", ZERO.hex(), {}),
         ).to_line(),
     ),
     "answer": (CHUNK.decode, encode(Chunk(("a",), (("x",), (1,), (None,))))),

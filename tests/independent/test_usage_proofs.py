@@ -78,7 +78,9 @@ def verify_omission(statement: Any) -> str:
     [tag], [blinding] = chunks(statement["tag"], 32), chunks(statement["blinding"], 32)
     role = b"concordat/commitment/v1\x00subject\x00"
     node_hash, index = (
-        digest(b"\x00" + digest(role + ledger_id + blinding + tag)),
+        digest(
+            b"\x00" + digest(role + ledger_id + blinding + tag + msgpack.packb(statement["fields"]))
+        ),
         statement["leaf"],
     )
     *_, subjects, subjects_root, _ = msgpack.unpackb(item)
@@ -115,12 +117,13 @@ def test_independent_verifier_computes_same_index_root(uses: list[bytes]) -> Non
         index_batch,
         prove_access_list,
     )
-    from contracts.exchanges import Receipt, subjects_root
+    from contracts.exchanges import Receipt, group_tags, subjects_root
     from ledger.codec import encode
 
     def receipt(tag: bytes) -> tuple[Receipt, OpenedTags]:
-        root = subjects_root(bytes(32), SUBJECT_TAG, [tag], count=10)
-        return Receipt(*4 * [bytes(32)], 10, 10_000, 10, root), OpenedTags(SUBJECT_TAG, (tag,))
+        groups = group_tags({tag: ("name",)})
+        root = subjects_root(bytes(32), SUBJECT_TAG, groups, count=10)
+        return Receipt(*4 * [bytes(32)], 10, 10_000, 10, root), OpenedTags(SUBJECT_TAG, groups)
 
     about = [(use, SUBJECT_TAG) for use in uses] + [(bytes(34), tag) for tag in OTHER_TAGS]
     made = [(use, *receipt(tag)) for use, tag in about]

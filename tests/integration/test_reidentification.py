@@ -276,11 +276,13 @@ def test_deferred_accesses_are_hidden_from_index_and_recount(
         index = await publish_index(pair)
         assert index.index.unopened == 0
         entry = pair.provider.vault.get(secret.exchange_id)
-        assert isinstance(entry, ProviderEntry) and len(entry.subject_tags) == 1
+        assert isinstance(entry, ProviderEntry) and [len(each.tags) for each in entry.subjects] == [
+            1
+        ]
         store = pair.provider.usage_indexer._open_store("registry")
         content = b"".join(b"".join(each) for each in store.scan(b""))
         assert pair.grant_id in content
-        assert deferred not in content and entry.subject_tags[0] not in content
+        assert deferred not in content and entry.subjects[0].tags[0] not in content
         await exchange_about(pair, EVE)  # creates the block that selects the recounting department
         shown = await in_thread(tags_opened_to, pair.consumer, [secret, known])
         assert [each is None for each in shown] == [True, False]

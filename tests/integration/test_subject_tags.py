@@ -12,7 +12,7 @@ from support import event_loop
 from support.in_process_cluster import bootstrap_cluster
 
 from contracts.catalogue import DatasetOffer, Description, Field
-from contracts.exchanges import subjects_root
+from contracts.exchanges import group_tags, list_tags, subjects_root
 from contracts.grants import Grant, GrantRequest, get_grant, get_subject_tag_key
 from contracts.limits import Limits
 from contracts.subjects import subject_tag, verify_tag_proof
@@ -76,7 +76,7 @@ def test_data_dependent_refusal_is_tagged_with_queried_subjects(tmp_path: Path) 
             grant_seen_by(pair.provider, pair.grant_id)
         )
         tags = {subject_tag(key.prover, pair.grant_id, each) for each in (ADA, EVE)}
-        assert set(opened.subject_tags) == tags
+        assert set(list_tags(opened.subjects)) == tags
 
     run(tmp_path, scenario, prepare=one_row_at_most)
 
@@ -92,7 +92,7 @@ def test_consumer_can_prove_subjects_of_receipt_if_provider_cannot(tmp_path: Pat
         tag = verify_tag_proof(key, pair.grant_id, ADA, kept.tag_proofs)
         assert tag is not None
         [receipt] = pair.receipts()
-        of = (pair.consumer.node.ledger_id, kept.subjects_blinding, [tag])
+        of = (pair.consumer.node.ledger_id, kept.subjects_blinding, group_tags({tag: kept.fields}))
         root = subjects_root(*of, count=receipt.subjects)
         assert root == receipt.subjects_root
 

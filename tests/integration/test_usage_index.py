@@ -20,7 +20,7 @@ from audit.usage_index import (
     index_batch,
     iter_pending_batches,
 )
-from contracts.exchanges import Receipt, subjects_root
+from contracts.exchanges import Receipt, group_tags, subjects_root
 from contracts.grants import get_grant
 from contracts.subjects import subject_tag
 from contracts.usage_index import IndexState, get_latest_index
@@ -240,7 +240,7 @@ def test_node_stops_during_endless_provider_response(
 
 def receipt_about(ledger_id: bytes, exchange_id: bytes, opened: OpenedTags) -> Receipt:
     """Build a receipt for the subjects with these tags."""
-    root = subjects_root(ledger_id, opened.blinding, opened.tags, count=10)
+    root = subjects_root(ledger_id, opened.blinding, opened.groups, count=10)
     return Receipt(exchange_id, *3 * [bytes(32)], 10, 10_000, 10, root)
 
 
@@ -256,7 +256,9 @@ def test_only_nodes_of_same_department_can_open_each_others_receipts(
     bootstrap_cluster(cluster, second_nodes={"registry-2": "registry"})
     configs = [load_config(cluster[name].folder / "node.toml") for name in titles]
     exchange_id, unknown = bytes([1] * 32), bytes([2] * 32)
-    first, second = (OpenedTags(bytes([each] * 32), (bytes([each] * 32),)) for each in (3, 4))
+    first, second = (
+        OpenedTags(bytes([each] * 32), group_tags({bytes([each] * 32): ()})) for each in (3, 4)
+    )
 
     async def play() -> None:
         async with asyncio.timeout(100), run_node(configs[0]) as desk, run_node(configs[1]) as one:
@@ -266,7 +268,7 @@ def test_only_nodes_of_same_department_can_open_each_others_receipts(
                     if get_grant(other.node.view(), grant_id) is not None:
                         break
                 for department, opened in ((one, first), (other, second)):
-                    about_tags = (opened.tags, opened.blinding, 1)
+                    about_tags = (opened.groups, opened.blinding, 1)
                     kept = ProviderEntry(grant_id, bytes(32), bytes(32), b"{}", (), *about_tags)
                     await department.vault.put_entry(exchange_id, kept)
                 for each in (one, desk):

@@ -19,7 +19,7 @@ from audit.usage_index import (
     prove_subject_accesses,
 )
 from contracts.calendars import DAY_MS
-from contracts.exchanges import Receipt, ReceiptLine, Receipts, subjects_root
+from contracts.exchanges import Receipt, ReceiptLine, Receipts, group_tags, subjects_root
 from contracts.grants import GrantApprove
 from contracts.registry import CONTRACTS
 from contracts.subjects import SubjectsKey, subject_tag
@@ -65,9 +65,10 @@ def make_access_log(
         is_about_person = number < uses and (number % grants) % 2 == 0
         tag = subject_tag(keys[grant_id], grant_id, person if is_about_person else "somebody else")
         exchange_id = number.to_bytes(32, "big")
+        groups = group_tags({tag: ("status",)})
         if number >= unopened:
-            opened[exchange_id] = OpenedTags(exchange_id, (tag,))
-        root = subjects_root(branch.genesis.ledger_id, exchange_id, (tag,), count=10)
+            opened[exchange_id] = OpenedTags(exchange_id, groups)
+        root = subjects_root(branch.genesis.ledger_id, exchange_id, groups, count=10)
         receipt = encode(Receipt(exchange_id, *3 * [bytes(32)], 10, 10_000, 10, root))
         line = ReceiptLine(
             grant_id, *GRANT_TERMS, 1, 10, 10_000, items_root((receipt,)), subjects_epoch=1

@@ -28,7 +28,7 @@ from vectors.sample import (
 )
 from vectors.trees import hash_vectors, key_hash_vectors, state_vectors, tile_vectors, tree_vectors
 
-from contracts.exchanges import Role, commitment, subjects_root
+from contracts.exchanges import Role, commitment, group_tags, subjects_root
 from contracts.subjects import subject_tag, tag_proof
 from ledger import statements, store_keys
 from ledger.attachments import items_root
@@ -375,14 +375,16 @@ def commitment_vectors() -> Iterator[Vector]:
         proof=tag_proof(key, grant_id, identifier),
     )
     tags = [sha256(name).digest() for name in (b"other", b"one")]
+    fields = ("name", "status")
     yield vector(
         "subjects-root/two",
         "subjects root",
-        "The root over the sorted and blinded tags of two subjects, in a tree of ten leaves.",
-        subjects_root(CITY.ledger_id, blinding, tags, count=10),
+        "The root over two subjects' tags, each with the same fields, in a tree of ten leaves.",
+        subjects_root(CITY.ledger_id, blinding, group_tags(dict.fromkeys(tags, fields)), count=10),
         ledger_id=CITY.ledger_id,
         blinding=blinding,
         tags=b"".join(tags),
+        fields=encode(fields),
     )
 
 

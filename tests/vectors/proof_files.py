@@ -25,7 +25,7 @@ from audit.usage_index import (
     iter_pending_batches,
 )
 from contracts.calendars import DAY_MS
-from contracts.exchanges import Receipt, ReceiptLine, Receipts, subjects_root
+from contracts.exchanges import Receipt, ReceiptLine, Receipts, group_tags, subjects_root
 from contracts.grants import GrantApprove, GrantDecision
 from contracts.subjects import SubjectsKey
 from contracts.usage_index import SubjectsIndex
@@ -72,8 +72,9 @@ def omission_proof(branch: Branch) -> bytes:
         sign("health", "subjects.key", SubjectsKey(grant_id, 1, TAG_KEY)),
         sign("health", "grant.approve", GrantApprove(grant_id)),
     )
-    opened = OpenedTags(bytes(range(32)), (bytes(range(32, 64)), bytes(range(64, 96))))
-    root = subjects_root(consortium.ledger_id, opened.blinding, opened.tags, count=10)
+    fields = {bytes(range(32, 64)): ("name", "status"), bytes(range(64, 96)): ("status",)}
+    opened = OpenedTags(bytes(range(32)), group_tags(fields))
+    root = subjects_root(consortium.ledger_id, opened.blinding, opened.groups, count=10)
     items = tuple(
         encode(Receipt(exchange_id, *3 * [bytes(32)], 10, 10_000, 10, root))
         for exchange_id in (EXCHANGE, bytes(31) + b"\x61", bytes(31) + b"\x62")

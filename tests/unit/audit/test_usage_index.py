@@ -103,11 +103,10 @@ class Registry:
         """Write one record of exchanges, each about one of several subjects or the given tag."""
         items = []
         for number in numbers:
-            opened = OpenedTags(
-                token("blinding", number), (tag or tag_of(grant_id, number % people),)
-            )
+            fields = {tag or tag_of(grant_id, number % people): ("name",)}
+            opened = OpenedTags(token("blinding", number), exchanges.group_tags(fields))
             self.opened[number.to_bytes(32, "big")] = opened
-            root = exchanges.subjects_root(CITY.ledger_id, opened.blinding, opened.tags, count=10)
+            root = exchanges.subjects_root(CITY.ledger_id, opened.blinding, opened.groups, count=10)
             digests = (number.to_bytes(32, "big"), bytes(32), bytes(32), bytes(32))
             items.append(encode(exchanges.Receipt(*digests, 10, 10_000, 10, root)))
         counts = (len(items), 10 * len(items), 10_000 * len(items))
@@ -419,7 +418,9 @@ def test_receipt_with_unopened_tags_is_counted_under_own_key(
     registry.answer(grant_id, range(5), people=5)
     lost, other = (1).to_bytes(32, "big"), (2).to_bytes(32, "big")
     del registry.opened[lost]
-    registry.opened[other] = OpenedTags(token("other"), (token("somebody else"),))
+    registry.opened[other] = OpenedTags(
+        token("other"), exchanges.group_tags({token("somebody else"): ()})
+    )
     store = registry.index({})
     assert get_index_summary(store.get)[1] == 2
     [line] = registry.due({})

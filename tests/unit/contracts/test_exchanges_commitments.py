@@ -10,6 +10,7 @@ from contracts.exchanges import (
     BLINDING_BYTES,
     Role,
     commitment,
+    group_tags,
     subject_blinding,
     subjects_root,
     verify_opening,
@@ -75,13 +76,17 @@ def test_subject_tag_is_unique_and_proof_matches_only_its_subject() -> None:
 
 
 def test_receipt_tags_are_freshly_blinded_and_opened_individually() -> None:
-    tags = [sha256(name).digest() for name in (b"one", b"other")]
-    root = subjects_root(LEDGER, BLINDING, tags, count=10)
-    assert root != subjects_root(LEDGER, LEDGER, tags, count=10)
-    assert root != subjects_root(LEDGER, BLINDING, tags[:1], count=10)
-    assert root == subjects_root(LEDGER, BLINDING, tags[::-1], count=10)
+    one, other = (sha256(name).digest() for name in (b"one", b"other"))
+    fields = {one: ("name", "income"), other: ("spouse",)}
+    groups = group_tags(fields)
+    root = subjects_root(LEDGER, BLINDING, groups, count=10)
+    assert root != subjects_root(LEDGER, LEDGER, groups, count=10)
+    assert root != subjects_root(LEDGER, BLINDING, groups[:1], count=10)
+    assert root != subjects_root(LEDGER, BLINDING, group_tags(fields | {one: ("name",)}), count=10)
+    assert root == subjects_root(LEDGER, BLINDING, groups[::-1], count=10)
+    contents = [one + b"\x92\xa6income\xa4name", other + b"\x91\xa6spouse"]
     leaves = [
-        commitment(LEDGER, role="subject", blinding=subject_blinding(BLINDING, at), content=tag)
-        for at, tag in enumerate([*sorted(tags), *[b""] * 8])
+        commitment(LEDGER, role="subject", blinding=subject_blinding(BLINDING, at), content=content)
+        for at, content in enumerate([*sorted(contents), *[b""] * 8])
     ]
     assert root == root_of(leaf_hashes(leaves))

@@ -434,11 +434,12 @@ def test_commitments_tags_and_hashes_match_independent_computation() -> None:
     root = BY_NAME["subjects-root/two"]
     ledger_id, blinding, tags = (field(root, name) for name in ("ledger_id", "blinding", "tags"))
     leaves = []
-    for number, tag_bytes in enumerate([*sorted([tags[:32], tags[32:]]), *[b""] * 8]):
+    contents = [each + field(root, "fields") for each in (tags[:32], tags[32:])]
+    for number, content in enumerate([*sorted(contents), *[b""] * 8]):
         message = b"concordat/subject/blinding/v1\x00" + number.to_bytes(8, "big")
         key = hmac_digest(blinding, message, "sha256")
         head = b"concordat/commitment/v1\x00subject\x00"
-        leaves.append(sha256(head + ledger_id + key + tag_bytes).digest())
+        leaves.append(sha256(head + ledger_id + key + content).digest())
     assert data_of(root) == naive_root(leaves)
     assert data_of(BY_NAME["hash/leaf"]) == naive_root(numbered_leaves(1))
     assert data_of(BY_NAME["hash/node"]) == naive_root(numbered_leaves(2))

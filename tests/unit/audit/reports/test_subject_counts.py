@@ -11,11 +11,18 @@ from click.testing import CliRunner
 from support.forged_ledgers import write_store
 from support.leveldb_ledger import GRANT_TERMS
 
-from audit.openings import OPENING_BYTES_MAX, Opening, RequestOpening, parse_opening, parse_openings
+from audit.openings import (
+    OPENING_BYTES_MAX,
+    OpenedGroup,
+    Opening,
+    RequestOpening,
+    parse_opening,
+    parse_openings,
+)
 from audit.reports.subject_counts import Recount, recount
 from cli.main import main
 from contracts import exchanges as forms
-from contracts.exchanges import commitment, subjects_root
+from contracts.exchanges import TagGroup, commitment, subjects_root
 from contracts.grants import GrantAmend, GrantApprove
 from contracts.limits import round_up_count
 from contracts.subjects import SubjectsKey, tag_from_proof, tag_proof
@@ -68,13 +75,14 @@ class Provider:
         content = encode((("id_number", "name"), query.encode()))
         proofs = {each: tag_proof(TAG_KEY, self.book.grant, each) for each in people}
         tags, count = [tag_from_proof(proofs[each]) for each in people], round_up_count(len(people))
+        groups = (TagGroup(("id_number", "name"), tuple(tags)),)
         subjects_blinding = number(value, "subjects")
         receipt = msgspec.structs.replace(
             self.book.receipt(value),
             rows=max(len(people), 1),
             request=commitment(ledger_id, role="request", blinding=blinding, content=content),
             subjects=count,
-            subjects_root=subjects_root(ledger_id, subjects_blinding, tags, count=count),
+            subjects_root=subjects_root(ledger_id, subjects_blinding, groups, count=count),
         )
         receipt = msgspec.structs.replace(receipt, **changes)
         items = (encode(receipt),)
@@ -86,7 +94,7 @@ class Provider:
         self.shown[value] = Opening(
             exchange_id=number(value).hex(),
             grant_id=self.book.grant.hex(),
-            tags=[tag.hex() for tag in tags],
+            subjects=[OpenedGroup.from_group(group) for group in groups],
             blinding=subjects_blinding.hex(),
             request=RequestOpening(
                 fields=["id_number", "name"],
@@ -160,8 +168,8 @@ def test_tags_count_only_if_receipt_commits_to_them() -> None:
     for value in range(4):
         provider.answer(value, people(value))
     for value in (2, 3):
-        tags = provider.shown[0].tags
-        provider.shown[value] = msgspec.structs.replace(provider.shown[value], tags=tags)
+        subjects = provider.shown[0].subjects
+        provider.shown[value] = msgspec.structs.replace(provider.shown[value], subjects=subjects)
     found = provider.counted()
     assert reported(found) == [("subjects-mismatch", number(2)), ("subjects-mismatch", number(3))]
     assert (found.grants[0].subjects, found.grants[0].opened) == (2, 2)

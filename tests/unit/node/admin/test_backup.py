@@ -59,8 +59,8 @@ def entry(number: int) -> bytes:
 
 def put_entry(vault: Vault, number: int, size: int = 10, *, sequence: int = 0) -> None:
     """Write an entry as `Vault.put_entry` does, without an event loop."""
-    tags = (secrets.token_bytes(size),)
-    content = ProviderEntry(bytes(32), bytes(32), bytes(32), b"{}", (), tags, bytes(32), sequence)
+    query = secrets.token_bytes(size)
+    content = ProviderEntry(bytes(32), bytes(32), bytes(32), query, (), (), bytes(32), sequence)
     changes = vault._encrypt_entry(entry(number), content)
     vault._store.write({key: value for key, value in changes.items() if value is not None})
 
