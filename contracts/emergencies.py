@@ -180,8 +180,8 @@ def _find_exceeded_limit(context: Context, body: GrantRequest) -> str | None:
     exchanges_max = context.setting("emergency-exchanges-max")
     validity_max_ms = context.setting("emergency-validity-max-ms")
     limits = body.limits
-    if len(body.fields) > fields_max:
-        return f"{len(body.fields)} fields requested, at most {fields_max} allowed"
+    if len(body.revealed_fields) > fields_max:
+        return f"{len(body.revealed_fields)} fields requested, at most {fields_max} allowed"
     if not 0 < limits.exchanges_max <= exchanges_max:
         return f"it must be limited to between 1 and {exchanges_max} exchanges"
     if body.valid_until_ms > context.time_ms + validity_max_ms:

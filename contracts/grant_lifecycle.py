@@ -35,6 +35,7 @@ from contracts.grants import (
 )
 from contracts.limits import Limits
 from contracts.refusals import Refusal, format_time
+from contracts.row_filters import find_row_filter_error
 from contracts.state import Context, View, consumer_grants_list, grant_events_list, grants_list
 from contracts.vocabularies import check_terms
 
@@ -242,10 +243,13 @@ def _intersect_approvals(
     problem = _find_invalid_limit(body.part.limits, dataset)
     if problem is not None:
         return Refusal("invalid-limits", problem)
+    problem = find_row_filter_error(body.part.row_filter, dataset)
+    if problem is not None:
+        return Refusal("invalid-row-filter", problem)
     excess = find_excess(grant.latest_request, body.part)
     if excess is not None:
         return Refusal("exceeds-request", excess)
-    intersection = intersect_approval(approved_so_far, body.part)
+    intersection = intersect_approval(approved_so_far, body.part, dataset)
     if isinstance(intersection, str):
         return Refusal("approvals-disjoint", intersection)
     if intersection.valid_until_ms <= intersection.valid_from_ms:
@@ -534,6 +538,9 @@ def _validate_request(context: Context, body: GrantRequest) -> Dataset | Refusal
     unknown = sorted(set(body.fields) - {name for name, _ in dataset.fields})
     if unknown:
         return Refusal("unknown-field", f"{dataset_name} has no {', '.join(unknown)}")
+    problem = find_row_filter_error(body.row_filter, dataset)
+    if problem is not None:
+        return Refusal("invalid-row-filter", problem)
     refusal = check_terms(context.state, purpose=body.purpose, legal_basis=body.legal_basis)
     if refusal is not None:
         return refusal

@@ -30,13 +30,13 @@ from contracts.catalogue import (
     Dataset,
     FieldName,
     Normalization,
-    Operator,
     Sharing,
     get_dataset,
 )
 from contracts.consortium import check_department_active
 from contracts.limits import Counts, Limits
 from contracts.refusals import Refusal, format_time
+from contracts.row_filters import InvalidRowFilter, RowFilter, normalize_row_filter
 from contracts.state import Context, View, grant_key, read, setting_key, subjects_key
 from contracts.vocabularies import TermName
 from ledger.codec import Decoder, Format
@@ -50,18 +50,6 @@ Departments = Annotated[tuple[Identifier, ...], Meta(max_length=CO_APPROVERS_MAX
 Disclosure = Literal["open", "folded", "deferred"]
 DISCLOSURE_FIELDS = ("disclosure", "deferred_until_ms")
 """The request fields that must be identical in all versions of a grant."""
-
-
-class RowCondition(Format, frozen=True):
-    """One condition of a grant's row filter.
-
-    Attributes:
-        values: The operands as text: one, or several if the operator is `in`.
-    """
-
-    field: FieldName
-    operator: Operator
-    values: tuple[str, ...]
 
 
 class GrantRequest(Format, frozen=True):
@@ -81,7 +69,8 @@ class GrantRequest(Format, frozen=True):
             one entry per day. `deferred`: nothing before `deferred_until_ms`, then every exchange.
         deferred_until_ms: Unix time, or 0 unless disclosure is `deferred`.
         modes: The access modes that the grant allows, sorted and unique.
-        row_filter: Conditions that the provider adds to every query.
+        row_filter: Conditions that the provider adds to every query, in canonical form
+            (`contracts.row_filters`).
         applications: The consumer's applications that may use the grant, sorted and unique.
     """
 
@@ -99,8 +88,16 @@ class GrantRequest(Format, frozen=True):
     disclosure: Disclosure = "open"
     deferred_until_ms: Natural = 0
     modes: tuple[AccessMode, ...] = ("lookup",)
-    row_filter: tuple[RowCondition, ...] = ()
+    row_filter: RowFilter = ()
     applications: tuple[Identifier, ...] = ()
+
+    @property
+    def revealed_fields(self) -> tuple[str, ...]:
+        """The granted fields and those in the row filter, sorted.
+
+        The consumer learns about the latter too, because each row that it gets matches the filter.
+        """
+        return tuple(sorted({*self.fields, *(condition.field for condition in self.row_filter)}))
 
 
 class GrantAmend(Format, frozen=True):
@@ -136,12 +133,16 @@ class PartialApproval(Format, frozen=True):
         limits: No looser than requested. A rate must use the requested window, and hours the
             requested UTC offset.
         onward: May be true only if it was requested.
+        modes: A subset of the requested access modes, sorted.
+        row_filter: Conditions that apply in addition to the requested ones, in canonical form.
     """
 
     fields: FieldNames
     valid_until_ms: Natural
     limits: Limits
     onward: bool
+    modes: Annotated[tuple[AccessMode, ...], Meta(min_length=1, max_length=3)] = ("lookup",)
+    row_filter: RowFilter = ()
 
 
 class GrantApprove(Format, frozen=True):
@@ -439,7 +440,9 @@ def put_grant(context: Context, grant: Grant) -> None:
     context.state.put_value(grant_key(grant.grant_id), grant)
 
 
-def intersect_approval(request: GrantRequest, part: PartialApproval) -> GrantRequest | str:
+def intersect_approval(
+    request: GrantRequest, part: PartialApproval, dataset: Dataset
+) -> GrantRequest | str:
     """Return the intersection of a request and a partial approval, or a message if there is none.
 
     Does not check whether the resulting validity period is already over.
@@ -450,9 +453,18 @@ def intersect_approval(request: GrantRequest, part: PartialApproval) -> GrantReq
     limits = request.limits.intersect(part.limits)
     if isinstance(limits, str):
         return limits
+    modes = tuple(mode for mode in request.modes if mode in part.modes)
+    if not modes:
+        return f"no access mode is in both {', '.join(request.modes)} and {', '.join(part.modes)}"
+    try:
+        row_filter = normalize_row_filter((*request.row_filter, *part.row_filter), dataset)
+    except InvalidRowFilter as error:
+        return f"row filter: {error}"
     return msgspec.structs.replace(
         request,
         fields=fields,
+        modes=modes,
+        row_filter=row_filter,
         valid_until_ms=min(request.valid_until_ms, part.valid_until_ms),
         limits=limits,
         onward=request.onward and part.onward,
@@ -462,10 +474,13 @@ def intersect_approval(request: GrantRequest, part: PartialApproval) -> GrantReq
 def find_excess(request: GrantRequest, part: PartialApproval) -> str | None:
     """Describe how a partial approval exceeds the request, or return None."""
     extra = sorted(set(part.fields) - set(request.fields))
+    extra += [f"the access mode {mode}" for mode in part.modes if mode not in request.modes]
     if extra:
         return f"{', '.join(extra)} was not requested"
     if list(part.fields) != sorted(set(part.fields)):
         return "the fields must be sorted and unique"
+    if list(part.modes) != sorted(set(part.modes)):
+        return "the access modes must be sorted and unique"
     if part.valid_until_ms > request.valid_until_ms:
         return f"the request ends at {format_time(request.valid_until_ms)}"
     if part.onward and not request.onward:

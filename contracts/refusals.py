@@ -272,6 +272,11 @@ REFUSALS: dict[str, Explanation] = {
         "A field is not in the dataset, or is listed twice.",
         "See the dataset's fields: `concordat dataset show`.",
     ),
+    "invalid-row-filter": Explanation(
+        "The row filter does not fit the dataset, can match no row, or is too large.",
+        "Use fields that do not identify people, with values of their types: `concordat dataset "
+        "show` lists them.",
+    ),
     "exceeds-request": Explanation(
         "The approval allows more than the consumer requested.",
         "Approve fewer fields or tighter limits. `concordat grant show` displays the request.",

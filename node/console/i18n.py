@@ -6,6 +6,7 @@ into the gettext catalogues.
 
 import io
 import re
+from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta, tzinfo
 from gettext import NullTranslations
 from pathlib import Path
@@ -24,6 +25,7 @@ from audit.reports.anomalies import RULES
 from contracts.consortium import SETTINGS
 from contracts.limits import Hours, Limits
 from contracts.refusals import REFUSALS
+from contracts.row_filters import RowFilter
 from contracts.vocabularies import DEFAULT_TERMS
 from node.errors import LocalizedText
 from node.exchange.error_codes import FAILURES
@@ -189,6 +191,25 @@ class Translator:
             parts.append(self.format_hours(limits.hours))
         return self(", ").join(parts) or self("no limits")
 
+    def format_row_filter(self, row_filter: RowFilter) -> str:
+        """Describe a row filter in words, such as: district is “Hill” and age is at least “18”.
+
+        An empty filter yields an empty string.
+        """
+        return self(" and ").join(
+            self(
+                CONDITION_PHRASES[condition.operator],
+                field=condition.field.replace("_", " "),
+                value=self(", ").join(map(self.quote, condition.values)),
+            )
+            for condition in row_filter
+        )
+
+    def format_modes(self, modes: Iterable[str]) -> str:
+        """Describe access modes, from the narrowest to the widest."""
+        allowed = set(modes)
+        return self(", ").join(self(text) for mode, text in MODE_LABELS.items() if mode in allowed)
+
     def format_hours(self, hours: Hours) -> str:
         """Describe the hours of the day in which a grant may be used."""
         start, end = (
@@ -297,6 +318,22 @@ LABELS = {
 }
 """Labels of data classifications and field types."""
 
+MODE_LABELS = {
+    "lookup": N_("look up named individuals"),
+    "search": N_("search by conditions"),
+    "export": N_("download in full"),
+}
+"""What each access mode allows, from the narrowest to the widest."""
+
+CONDITION_PHRASES = {
+    "=": N_("%(field)s is %(value)s"),
+    "in": N_("%(field)s is one of %(value)s"),
+    "<": N_("%(field)s is less than %(value)s"),
+    "<=": N_("%(field)s is at most %(value)s"),
+    ">": N_("%(field)s is greater than %(value)s"),
+    ">=": N_("%(field)s is at least %(value)s"),
+}
+"""The wording of a row filter's conditions, by operator."""
 
 VOID_REASONS = {"provider-restarted": N_("the provider's node restarted")}
 """Descriptions of the void reasons that are not also error codes."""

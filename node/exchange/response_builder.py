@@ -28,6 +28,7 @@ import structlog
 from contracts.access_modes import check_query, classify_query, named_subjects
 from contracts.catalogue import (
     ACCESS_LOG_DATASET,
+    Condition,
     Dataset,
     Query,
     QueryRefused,
@@ -48,10 +49,12 @@ from contracts.exchanges import (
 from contracts.grants import Grant
 from contracts.limits import EXCHANGE_USAGE_MIN, Counts, round_up_bytes, round_up_count
 from contracts.refusals import Refusal
+from contracts.row_filters import InvalidRowFilter, to_query_conditions
 from ledger.tree import root_of
 from node.errors import Unavailable
 from node.exchange.batcher import DISK_UNAVAILABLE, ReceiptTerms
 from node.exchange.errors import SignInRefused
+from node.exchange.row_filter import stream_filtered
 from node.exchange.source_pool import SourcePool
 from node.exchange.spool import (
     CHUNK_BYTES_MAX,
@@ -155,6 +158,7 @@ class _ReadJob:
 
     Attributes:
         named: The data subjects that the query names individually, if any.
+        row_filter: The conditions of the grant, which apply in addition to the query.
         subjects: The tagged subjects, or None until they are tagged.
         claim: Acquired once: by the reading thread before it counts subjects, or by the caller on
             timeout. So no subject is counted for an exchange that has already timed out.
@@ -166,6 +170,7 @@ class _ReadJob:
     fields: tuple[SourceField, ...]
     query: Query
     named: frozenset[str] | None
+    row_filter: tuple[Condition, ...]
     subjects: "_Subjects | None" = None
     claim: threading.Lock = field(default_factory=threading.Lock)
     started_s: float | None = None
@@ -357,8 +362,11 @@ class ResponseBuilder:
             names.append(dataset.subject_field)
         try:
             query = parse_request_query(request, grant, dataset)
+            row_filter = to_query_conditions(grant.request.row_filter, dataset)
         except QueryRefused as error:
             raise Denied("query-refused", str(error)) from None
+        except InvalidRowFilter as error:
+            raise Denied("invalid-row-filter", str(error)) from None
         refusal = check_query(grant.request, query)
         if refusal is not None:
             raise Denied(refusal.code, refusal.detail)
@@ -374,6 +382,7 @@ class ResponseBuilder:
             tuple(fields[name] for name in names),
             query,
             named,
+            row_filter,
         )
 
     def _run_job(
@@ -425,7 +434,9 @@ class ResponseBuilder:
         if query.offset is not None and query.limit is not None:  # an extra row detects more data
             rows_max = min(rows_max, query.limit)
             query = replace(query, limit=query.limit + 1)
-        rows = job.source.stream(
+        rows = stream_filtered(
+            job.source,
+            job.row_filter,
             fields=job.fields,
             query=query,
             rows_max=rows_max,

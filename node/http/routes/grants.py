@@ -395,6 +395,7 @@ def build_partial_approval(
         valid_until_ms=until_ms,
         limits=limits,
         onward=request.onward if part.onward is None else part.onward,
+        modes=request.modes,
     )
 
 

@@ -400,6 +400,7 @@ class Scenario(Ledger):
             request.valid_until_ms,
             msgspec.structs.replace(request.limits, **limits),
             request.onward,
+            request.modes,
         )
         body = GrantApprove(grant_id, part=msgspec.structs.replace(part, **changes))
         return self.sign(department, "grant.approve", body)

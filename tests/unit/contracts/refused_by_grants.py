@@ -9,6 +9,7 @@ from contracts.governance import Propose
 from contracts.grants import GrantApprove
 from contracts.limits import Hours, Rate
 from contracts.membership import RetireDepartment
+from contracts.row_filters import parse_row_condition
 from contracts.shared_documents import DocumentPublish
 from ledger.codec import encode
 from unit.contracts.builders import (
@@ -174,6 +175,12 @@ def approval_dropping_requested_limit(scenario: Scenario) -> Submission:
 def approval_for_longer_than_requested(scenario: Scenario) -> Submission:
     until_ms = grant_request().valid_until_ms + 1
     return scenario.approve_part(PROVIDER, scenario.add_request(), valid_until_ms=until_ms)
+
+
+@refused("invalid-row-filter")
+def request_with_condition_on_subject_field(scenario: Scenario) -> Submission:
+    request = grant_request(row_filter=(parse_row_condition("person=SYN-1"),))
+    return scenario.sign(CONSUMER, "grant.request", request)
 
 
 @refused("exceeds-request")

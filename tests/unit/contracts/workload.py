@@ -261,13 +261,15 @@ class Workload:
             return None
         other = self._random_request(request.provider, request.dataset)
         if draw < 0.65:
-            return PartialApproval(other.fields, other.valid_until_ms, other.limits, other.onward)
+            return PartialApproval(
+                other.fields, other.valid_until_ms, other.limits, other.onward, request.modes
+            )
         fields = tuple(sorted(self.rng.sample(request.fields, 1)))
         until_ms = request.valid_until_ms - self.rng.choice((0, 0, HOUR_MS, DAY_MS))
         limits = request.limits
         if not limits.exchanges_max or limits.exchanges_max > 5:
             limits = replace(limits, exchanges_max=5)
-        return PartialApproval(fields, max(0, until_ms), limits, onward=False)
+        return PartialApproval(fields, max(0, until_ms), limits, onward=False, modes=request.modes)
 
     def _request(self) -> None:
         provider, name = self.rng.choice(sorted(self.oracle.datasets))

@@ -1,0 +1,238 @@
+"""Row filters: conditions in a grant that the provider adds to every query.
+
+A row is released only if it satisfies all conditions, and a null value satisfies none. A condition
+may use a field that is not granted. It may not use a subject field, because grants are visible to
+all members, nor a field about another person than the primary subject.
+
+The ledger accepts only the canonical form that `normalize_row_filter` returns. In that form, a
+field has either one set of values, or at most one lower and one upper bound. Two filters are
+intersected by normalizing their concatenation, so an approver can tighten a filter but never
+loosen it.
+"""
+
+import csv
+import re
+from collections.abc import Iterable, Sequence
+from itertools import groupby
+from operator import ge, gt, le, lt
+from typing import Annotated, Any, cast
+
+from msgspec import Meta
+
+from contracts.catalogue import (
+    ACCESS_LOG_DATASET,
+    INTEGER,
+    Condition,
+    Dataset,
+    FieldName,
+    Operator,
+    SourceField,
+    canonicalize,
+    to_native,
+)
+from ledger.codec import Format
+
+ROW_CONDITIONS_MAX = 8
+"""Maximum number of conditions in a row filter."""
+
+ROW_VALUES_MAX = 64
+"""Maximum number of values in one condition."""
+
+ROW_FILTER_BYTES_MAX = 1_024
+"""Maximum total size of a row filter's values in UTF-8."""
+
+
+class RowCondition(Format, frozen=True):
+    """One condition of a grant's row filter.
+
+    Attributes:
+        values: The operands as text, such as `Hill`, `18`, `true` or `2024-01-31`. The operator
+            `in` takes two or more in ascending order, and every other operator takes one.
+    """
+
+    field: FieldName
+    operator: Operator
+    values: Annotated[tuple[str, ...], Meta(min_length=1, max_length=ROW_VALUES_MAX)]
+
+
+RowFilter = Annotated[tuple[RowCondition, ...], Meta(max_length=ROW_CONDITIONS_MAX)]
+"""Conditions that are combined with AND. An empty filter matches every row."""
+
+
+class InvalidRowFilter(ValueError):
+    """A row filter is malformed or too large, does not fit its dataset, or can match no row."""
+
+
+def normalize_row_filter(conditions: Iterable[RowCondition], dataset: Dataset) -> RowFilter:
+    """Return the canonical filter that matches the same rows as all the conditions together.
+
+    Raises:
+        InvalidRowFilter: The message says which condition is at fault.
+    """
+    merged: list[RowCondition] = []
+    by_field = sorted(conditions, key=lambda condition: condition.field)
+    for name, group in groupby(by_field, key=lambda condition: condition.field):
+        merged += _merge_conditions(_get_field(dataset, name), list(group))
+    if len(merged) > ROW_CONDITIONS_MAX:
+        raise InvalidRowFilter(f"{len(merged)} conditions, at most {ROW_CONDITIONS_MAX} allowed")
+    if sum(len(text.encode()) for each in merged for text in each.values) > ROW_FILTER_BYTES_MAX:
+        raise InvalidRowFilter(f"the values have more than {ROW_FILTER_BYTES_MAX} bytes in total")
+    return tuple(merged)
+
+
+def find_row_filter_error(row_filter: RowFilter, dataset: Dataset) -> str | None:
+    """Describe why a filter is invalid for the dataset or is not canonical, or return None."""
+    try:
+        canonical = normalize_row_filter(row_filter, dataset)
+    except InvalidRowFilter as error:
+        return str(error)
+    if canonical != row_filter:
+        return f"its canonical form is {format_row_filter(canonical)}"
+    return None
+
+
+def to_query_conditions(row_filter: RowFilter, dataset: Dataset) -> tuple[Condition, ...]:
+    """Convert a filter to the conditions of a query.
+
+    Raises:
+        InvalidRowFilter: The filter does not fit the dataset.
+    """
+    conditions = []
+    for each in row_filter:
+        field = _get_field(dataset, each.field)
+        values = tuple(_parse_value(field, text) for text in each.values)
+        operand = values if each.operator == "in" else values[0]
+        conditions.append(Condition(field, each.operator, operand))
+    return tuple(conditions)
+
+
+def _get_field(dataset: Dataset, name: str) -> SourceField:
+    """Return a field that a row filter may use, or raise InvalidRowFilter."""
+    dataset_name = f"{dataset.publisher}/{dataset.offer.name}"
+    if dataset.offer.name == ACCESS_LOG_DATASET:
+        raise InvalidRowFilter("an access log must be complete, so it cannot be filtered")
+    if dataset.offer.delivery != "nodes":
+        raise InvalidRowFilter(f"nodes do not deliver {dataset_name}, so they cannot filter it")
+    types = dict(dataset.fields)
+    if name not in types:
+        raise InvalidRowFilter(f"{dataset_name} has no field {name}")
+    if name in dataset.subject_fields:
+        raise InvalidRowFilter(f"{name} identifies people, and all members can read a row filter")
+    if name in dict(dataset.about):  # exchanges would reveal facts about an untagged person
+        raise InvalidRowFilter(f"{name} is about another person than the row's primary subject")
+    return SourceField(name, types[name])
+
+
+def _parse_value(field: SourceField, text: str) -> str | int | bool:
+    """Return the value that `text` denotes, as a query would hold it."""
+    value: str | int = text
+    if field.type == "boolean":
+        if text not in ("true", "false"):
+            raise InvalidRowFilter(f"{field.name}: expected true or false")
+        return text == "true"
+    if field.type == "integer":
+        if not INTEGER.fullmatch(text):
+            raise InvalidRowFilter(f"{field.name}: expected an integer such as 18")
+        value = int(text)
+    try:
+        return canonicalize(field, value)
+    except ValueError as error:
+        raise InvalidRowFilter(f"{field.name}: {error}") from None
+
+
+def _parse_operand(field: SourceField, text: str) -> tuple[Any, str]:
+    """Return an operand as a value that sorts like the field's values, and as canonical text."""
+    value = _parse_value(field, text)
+    if not isinstance(value, str):
+        return value, text
+    if field.type == "text":
+        return value, value
+    native = to_native(field, value)
+    if field.type == "decimal":  # 1.50 is 1.5, and -0 is 0
+        return native, re.sub(r"\.0*$|(\.\d*[1-9])0+$", r"\1", value) if native else "0"
+    return native, value
+
+
+_BOUNDS = {">": gt, ">=": ge, "<": lt, "<=": le}
+
+
+def _merge_conditions(field: SourceField, conditions: Sequence[RowCondition]) -> list[RowCondition]:
+    """Reduce the conditions on one field to one set of values, or to its tightest bounds."""
+    texts: dict[Any, str] = {}
+    sets: list[set[Any]] = []
+    bounds: list[tuple[Operator, Any]] = []
+    for condition in conditions:
+        if condition.operator != "in" and len(condition.values) != 1:
+            raise InvalidRowFilter(f"{field.name}: {condition.operator} takes one value; use in")
+        operands = dict(_parse_operand(field, text) for text in condition.values)
+        texts |= operands
+        if condition.operator in _BOUNDS:
+            bounds.append((condition.operator, *operands))
+        else:
+            sets.append(set(operands))
+    if field.type == "timestamp" and len({value.tzinfo is None for value in texts}) > 1:
+        raise InvalidRowFilter(f"{field.name}: give a time zone in all values or in none")
+
+    def is_within_bounds(value: Any) -> bool:
+        return all(_BOUNDS[operator](value, bound) for operator, bound in bounds)
+
+    no_match = InvalidRowFilter(f"no value of {field.name} satisfies all conditions on it")
+    if sets:
+        values = sorted(filter(is_within_bounds, set.intersection(*sets)))
+        if not values:
+            raise no_match
+        operator: Operator = "=" if len(values) == 1 else "in"
+        return [RowCondition(field.name, operator, tuple(texts[value] for value in values))]
+    # Of two bounds with the same value, the strict one is tighter.
+    lower = sorted((each for each in bounds if ">" in each[0]), key=lambda b: (b[1], b[0] == ">"))
+    upper = sorted((each for each in bounds if "<" in each[0]), key=lambda b: (b[1], b[0] != "<"))
+    if lower and upper and lower[-1][1] >= upper[0][1] and not is_within_bounds(upper[0][1]):
+        raise no_match
+    return [RowCondition(field.name, op, (texts[value],)) for op, value in lower[-1:] + upper[:1]]
+
+
+_CONDITION = re.compile(
+    r"\s*(?P<field>[a-z][a-z0-9_]{0,62})"
+    r"(?:\s*(?P<operator><=|>=|[=<>])(?![=<>])(?P<value>.+)|\s+in\s*\((?P<values>.+)\)\s*)"
+)
+
+
+def parse_row_condition(text: str) -> RowCondition:
+    """Parse `district=Hill`, `born>=2000-01-01` or `district in (Hill, "Lake, East")`.
+
+    Values are quoted as in CSV (RFC 4180 §2) where necessary. Their types are not checked.
+
+    Raises:
+        InvalidRowFilter: The text has another form.
+    """
+    match = _CONDITION.fullmatch(text) if len(text) <= 4 * ROW_FILTER_BYTES_MAX else None
+    operands = "" if match is None else (match["value"] or match["values"]).strip()
+    try:
+        values = next(csv.reader([operands], skipinitialspace=True, strict=True))
+    except csv.Error:
+        values = []
+    if match is None or not values:
+        raise InvalidRowFilter(
+            "write a condition like district=Hill, age>=18 or district in (Hill, Lake)"
+        )
+    if match["operator"] and len(values) > 1:
+        raise InvalidRowFilter(
+            f"write {match['field']} in (A, B) for several values, or put a value that contains a "
+            "comma in double quotes"
+        )
+    operator = cast("Operator", match["operator"] or "in")
+    return RowCondition(match["field"], operator, tuple(values))
+
+
+def format_row_filter(row_filter: Iterable[RowCondition]) -> str:
+    """Join the conditions with "and", each in the syntax of `parse_row_condition`."""
+
+    def quote(text: str) -> str:
+        return text if re.fullmatch(r"[\w.:+-]+", text) else '"' + text.replace('"', '""') + '"'
+
+    def format_condition(condition: RowCondition) -> str:
+        values = ", ".join(map(quote, condition.values))
+        operands = f"({values})" if condition.operator == "in" else values
+        return f"{condition.field} {condition.operator} {operands}"
+
+    return " and ".join(map(format_condition, row_filter))
