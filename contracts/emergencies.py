@@ -23,6 +23,7 @@ from contracts.grant_lifecycle import (
     build_grant,
     check_is_approver,
     check_no_self_approval,
+    check_still_shared,
     current_event,
     insert_grant,
     set_status,
@@ -121,6 +122,9 @@ def confirm(context: Context, body: EmergencyConfirm) -> Refusal | None:
         return Refusal(
             "emergency-expired", f"it was declared at {format_time(grant.requested.time_ms)}"
         )
+    refusal = check_still_shared(context.state, grant.request)
+    if refusal is not None:
+        return refusal
     awaiting_review = get_unreviewed(context.state, grant.consumer).grants
     if len(awaiting_review) >= UNREVIEWED_MAX:
         return Refusal(

@@ -28,6 +28,7 @@ from contracts.grants import (
     Stage,
     Status,
     Suspension,
+    check_legal_basis,
     find_excess,
     get_grant,
     intersect_approval,
@@ -69,14 +70,9 @@ def build_grant(
 
     An emergency grant has no pending version, because it bypasses the ordinary approval process.
     """
-    dataset = _validate_request(context, body)
+    dataset = _validate_request(context, body, disclosed_from_ms=None)
     if isinstance(dataset, Refusal):
         return dataset
-    if dataset.offer.sharing == "closed":
-        return Refusal("not-shared", f"{body.provider}/{body.dataset}")
-    refusal = _check_disclosure(context, body, dataset)
-    if refusal is not None:
-        return refusal
     pending = None if emergency is not None else _build_pending(context, None, dataset, version=1)
     if isinstance(pending, Refusal):
         return pending
@@ -132,14 +128,9 @@ def amend(context: Context, body: GrantAmend) -> Refusal | None:
     if amendment.valid_from_ms > context.time_ms + context.setting("record-skew-ms"):
         start = format_time(amendment.valid_from_ms)
         return Refusal("invalid-validity", f"it starts at {start}, which is in the future")
-    dataset = _validate_request(context, amendment)
+    dataset = _validate_request(context, amendment, disclosed_from_ms=grant.disclosed_from_ms)
     if isinstance(dataset, Refusal):
         return dataset
-    if context.time_ms < grant.disclosed_from_ms:
-        from_ms = max(context.time_ms, amendment.valid_from_ms)
-        refusal = _check_deferral(context, from_ms, grant.disclosed_from_ms)
-        if refusal is not None:
-            return refusal
     version = grant.versions + 1
     pending = _build_pending(context, amendment, dataset, version=version)
     if isinstance(pending, Refusal):
@@ -197,7 +188,9 @@ def approve(context: Context, body: GrantApprove) -> Refusal | None:
     grant, pending = result
     if context.department in pending.approved_by:
         return Refusal("already-decided", f"{context.department} has already approved")
-    refusal = check_no_self_approval(context, grant)
+    refusal = check_no_self_approval(context, grant) or check_still_shared(
+        context.state, grant.latest_request
+    )
     if refusal is not None:
         return refusal
     if grant.status == "suspended":
@@ -515,8 +508,14 @@ def _build_pending(
     )
 
 
-def _validate_request(context: Context, body: GrantRequest) -> Dataset | Refusal:
-    """Validate a grant request and return its dataset, or a refusal."""
+def _validate_request(
+    context: Context, body: GrantRequest, *, disclosed_from_ms: int | None
+) -> Dataset | Refusal:
+    """Validate a request, an emergency, an amendment or a renewal, and return its dataset.
+
+    Args:
+        disclosed_from_ms: That of the amended grant, or None for a new grant.
+    """
     dataset_name = f"{body.provider}/{body.dataset}"
     dataset = get_dataset(context.state, body.provider, body.dataset)
     if dataset is None:
@@ -547,7 +546,25 @@ def _validate_request(context: Context, body: GrantRequest) -> Dataset | Refusal
     problem = _find_invalid_limit(body.limits, dataset)
     if problem is not None:
         return Refusal("invalid-limits", problem)
-    return check_requested_modes(body) or _check_validity_period(context, body) or dataset
+    return (
+        check_requested_modes(body)
+        or _check_validity_period(context, body)
+        or check_still_shared(context.state, body)
+        or _check_disclosure(context, body, dataset, disclosed_from_ms)
+        or dataset
+    )
+
+
+def check_still_shared(view: View, body: GrantRequest) -> Refusal | None:
+    """Return a refusal if the dataset's sharing class or classification rules out the request.
+
+    The publisher can change both at any time, so each approval repeats this check.
+    """
+    dataset = get_dataset(view, body.provider, body.dataset)
+    assert dataset is not None, "datasets are never deleted"
+    if dataset.offer.sharing == "closed":
+        return Refusal("not-shared", f"{body.provider}/{body.dataset}")
+    return check_legal_basis(view, body, dataset)
 
 
 def _find_invalid_limit(limits: Limits, dataset: Dataset) -> str | None:
@@ -557,7 +574,9 @@ def _find_invalid_limit(limits: Limits, dataset: Dataset) -> str | None:
     return limits.find_error()
 
 
-def _check_disclosure(context: Context, body: GrantRequest, dataset: Dataset) -> Refusal | None:
+def _check_disclosure(
+    context: Context, body: GrantRequest, dataset: Dataset, disclosed_from_ms: int | None
+) -> Refusal | None:
     """Return a refusal if the requested disclosure mode is invalid for the dataset."""
     if (body.disclosure == "deferred") != (body.deferred_until_ms > 0):
         return Refusal(
@@ -566,11 +585,11 @@ def _check_disclosure(context: Context, body: GrantRequest, dataset: Dataset) ->
     if body.disclosure != "open" and dataset.subject_field is None:
         dataset_name = f"{dataset.publisher}/{dataset.offer.name}"
         return Refusal("invalid-disclosure", f"{dataset_name} has no subject field")
-    if body.disclosure != "deferred":
+    has_ended = disclosed_from_ms is not None and disclosed_from_ms <= context.time_ms
+    if body.disclosure != "deferred" or has_ended:
         return None
-    return _check_deferral(
-        context, max(context.time_ms, body.valid_from_ms), body.deferred_until_ms
-    )
+    from_ms = max(context.time_ms, body.valid_from_ms)
+    return _check_deferral(context, from_ms, disclosed_from_ms or body.deferred_until_ms)
 
 
 def _check_deferral(

@@ -26,6 +26,7 @@ from contracts.catalogue import (
     CO_APPROVERS_MAX,
     DERIVATIONS_MAX,
     FIELDS_MAX,
+    PERSONAL_CLASSIFICATIONS,
     AccessMode,
     Dataset,
     FieldName,
@@ -38,7 +39,7 @@ from contracts.limits import Counts, Limits
 from contracts.refusals import Refusal, format_time
 from contracts.row_filters import InvalidRowFilter, RowFilter, normalize_row_filter
 from contracts.state import Context, View, grant_key, read, setting_key, subjects_key
-from contracts.vocabularies import TermName
+from contracts.vocabularies import TermName, is_consent
 from ledger.codec import Decoder, Format
 from ledger.tree import EMPTY_LIST, ListHead, checked_head
 from ledger.types import Hash, Identifier, Natural
@@ -584,6 +585,9 @@ def _check_dataset_available(
     if refusal is not None:
         return refusal
     assert dataset is not None, "checked by _check_parties"
+    refusal = check_legal_basis(view, request, dataset)  # it may have been reclassified
+    if refusal is not None:
+        return refusal
     for grant_id in dataset.offer.derived_from:
         dataset_name = f"{request.provider}/{request.dataset}"
         origin = get_grant(view, grant_id)
@@ -600,6 +604,18 @@ def _check_dataset_available(
             return Refusal(
                 "origin-grant-invalid", f"{dataset_name}: an amendment ended onward sharing"
             )
+    return None
+
+
+def check_legal_basis(view: View, request: GrantRequest, dataset: Dataset) -> Refusal | None:
+    """Return a refusal if the request relies on consent and the dataset has personal data."""
+    classification = dataset.offer.classification
+    if classification in PERSONAL_CLASSIFICATIONS and is_consent(view, request.legal_basis):
+        return Refusal(
+            "consent-not-supported",
+            f"{request.provider}/{request.dataset} has {classification} data, so it needs a legal "
+            f"basis other than {request.legal_basis}",
+        )
     return None
 
 

@@ -264,6 +264,12 @@ REFUSALS: dict[str, Explanation] = {
         "The access modes are malformed or contradict the limits.",
         "List at least one of export, lookup and search. Drop either export or subjects_max.",
     ),
+    "consent-not-supported": Explanation(
+        "Consent cannot be the legal basis for personal data, because Concordat does not ask "
+        "anybody for it.",
+        "Request the grant on the legal basis that a law provides, such as dpv:LegalObligation or "
+        "dpv:OfficialAuthorityOfController. If there is none, ask the person for the data.",
+    ),
     "invalid-limits": Explanation(
         "The limits are inconsistent or do not apply to this dataset.",
         "Correct the limit described in the detail.",

@@ -47,10 +47,15 @@ class Vocabulary(Format, frozen=True):
 
 
 class Terms(Format, frozen=True):
-    """The names of the adopted terms, as stored in the state."""
+    """The names of the adopted terms, as stored in the state.
+
+    Attributes:
+        consent_bases: The legal bases that are a kind of consent, by name or by a broader term.
+    """
 
     purposes: tuple[TermName, ...]
     legal_bases: tuple[TermName, ...]
+    consent_bases: tuple[TermName, ...] = ()
 
 
 _DPV_PURPOSES = (
@@ -100,13 +105,14 @@ _DPV_LEGAL_BASES = (
 DEFAULT_TERMS = Terms(
     tuple(f"dpv:{name}" for name in _DPV_PURPOSES),
     tuple(f"dpv:{name}" for name in _DPV_LEGAL_BASES),
+    ("dpv:Consent",),
 )
 """The terms that apply until the consortium adopts a vocabulary."""
 
 _VOCABULARY: Decoder[Vocabulary] = Decoder(
     Vocabulary, what="vocabulary", bytes_max=DOCUMENT_BYTES_MAX
 )
-_TERMS: Decoder[Terms] = Decoder(Terms, what="terms", bytes_max=64 * 1024)
+_TERMS: Decoder[Terms] = Decoder(Terms, what="terms", bytes_max=64 * 1024, cache_size=2)
 
 
 def parse_vocabulary(document: bytes) -> Vocabulary:
@@ -139,7 +145,26 @@ def term_names(vocabulary: Vocabulary) -> Terms:
     return Terms(
         tuple(term.name for term in vocabulary.purposes),
         tuple(term.name for term in vocabulary.legal_bases),
+        _find_consent_bases(vocabulary.legal_bases),
     )
+
+
+def _find_consent_bases(legal_bases: tuple[Term, ...]) -> tuple[str, ...]:
+    found = {term.name for term in legal_bases if _names_consent(term.name)}
+    while narrower := {term.name for term in legal_bases if term.broader in found} - found:
+        found |= narrower
+    return tuple(sorted(found))
+
+
+def _names_consent(name: str) -> bool:
+    """Return True for names such as dpv:ExpressedConsent, and for GDPR Art. 6(1)(a) and 9(2)(a)."""
+    local_name = name.partition(":")[2].lower()
+    return "consent" in local_name or local_name.startswith(("a6-1-a", "a9-2-a"))
+
+
+def is_consent(view: View, legal_basis: str) -> bool:
+    """Return True if the legal basis is the data subject's consent, or a narrower term."""
+    return _names_consent(legal_basis) or legal_basis in get_current_terms(view).consent_bases
 
 
 def get_current_terms(view: View) -> Terms:

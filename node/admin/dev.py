@@ -314,7 +314,7 @@ async def _set_up_sample_grant(departments: list[DepartmentContext]) -> str:
         fields=("id_number", "name", "registered"),
         purpose="dpv:ResearchAndDevelopment",
         description="trying out Concordat",
-        legal_basis="dpv:Consent",
+        legal_basis="dpv:PublicInterest",
         legal_reference="",
         valid_from_ms=now_ms,
         valid_until_ms=now_ms + YEAR_MS,
@@ -415,7 +415,7 @@ def _print_instructions(base: Path, addresses: dict[str, str], grant_id: str) ->
     click.echo(f'  export PATH={shlex.quote(scripts)}:"$PATH"')
     click.echo(f"  export CONCORDAT_URL={urls['tax-office']} CONCORDAT_TOKEN={steward_token}")
     purpose = "--purpose dpv:ResearchAndDevelopment"
-    justification = f"{purpose} --legal-basis dpv:Consent"
+    justification = f"{purpose} --legal-basis dpv:PublicInterest"
 
     def command(arguments: str, department: str) -> str:
         token = _dev_token(department, "steward")

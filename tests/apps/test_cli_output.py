@@ -80,7 +80,7 @@ def test_where_condition_is_converted_to_field_type(node: DevConsortium) -> None
 
 
 def test_grant_commands_show_status_and_next_action(node: DevConsortium) -> None:
-    asked = ("--field", "name", "--purpose", PURPOSE, "--legal-basis", "dpv:Consent")
+    asked = ("--field", "name", "--purpose", PURPOSE, "--legal-basis", "dpv:PublicInterest")
     done = run_cli(node, "grant", "request", "tax-office/companies", *asked, "--exchanges-max", "5")
     [grant_id] = re.findall(r"^grant ([0-9a-f]{64}): requested$", done.output, re.MULTILINE)
     assert "next: tax-office must decide by 20" in done.output

@@ -9,7 +9,7 @@ from demo.cluster import DemoFailed, build_command, run
 
 from apps.dev_consortium import PURPOSE, DevConsortium
 
-REQUEST_OPTIONS = ("--field", "name", "--purpose", PURPOSE, "--legal-basis", "dpv:Consent")
+REQUEST_OPTIONS = ("--field", "name", "--purpose", PURPOSE, "--legal-basis", "dpv:PublicInterest")
 COMPANIES = ("tax-office/companies", *REQUEST_OPTIONS)
 
 
@@ -54,7 +54,7 @@ def test_idempotency_key_is_rejected_for_different_start_time(node: DevConsortiu
         dataset="companies",
         fields=["name"],
         purpose=PURPOSE,
-        legal_basis="dpv:Consent",
+        legal_basis="dpv:PublicInterest",
     )
     later = GrantRequest(**wanted, valid_from_ms=2**42)
     with Client(node.url, node.token) as client:

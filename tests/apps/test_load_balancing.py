@@ -61,7 +61,7 @@ def test_exchange_is_verified_whichever_node_responds(cluster: Cluster, tmp_path
     fields = [{"name": "number", "type": "text", "meaning": "which"}]
     registry.client("steward").post("/v1/datasets", offer | {"fields": fields})
     wanted = GrantRequest(provider="registry", dataset="numbers", fields=["number"])
-    wanted |= {"purpose": PURPOSE, "legal_basis": "dpv:Consent"}
+    wanted |= {"purpose": PURPOSE, "legal_basis": "dpv:PublicInterest"}
     balancer = httpx2.Client(transport=RoundRobinTransport(desk, cluster["desk-2"]))
     with (
         Client(

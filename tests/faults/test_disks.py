@@ -208,7 +208,7 @@ def start_with_grant(cluster: Cluster) -> str:
         "dataset": "people",
         "fields": ["id_number", "name"],
         "purpose": PURPOSE,
-        "legal_basis": "dpv:Consent",
+        "legal_basis": "dpv:PublicInterest",
         "valid_from_ms": now_ms - 1_000,
         "valid_until_ms": now_ms + 86_400_000,
     }

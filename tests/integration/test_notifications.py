@@ -266,7 +266,7 @@ def test_one_node_per_department_sends_email_until_failover(
         now_ms = health.node.clock.now_ms()
         wanted = GrantRequest(
             *("housing", "flats", ("flat",), "dpv:ServiceProvision", "a map"),
-            *("dpv:Consent", "", now_ms, now_ms + 2**33, Limits(), False),
+            *("dpv:PublicInterest", "", now_ms, now_ms + 2**33, Limits(), False),
         )
         await write_record(health, "grant.request", wanted)
 

@@ -157,7 +157,7 @@ def test_web_server_that_is_not_node_is_detected(site: str) -> None:
 
 
 def test_dataset_without_publisher_gets_specific_error() -> None:
-    why = ("--field=name", "--purpose=dpv:ServiceProvision", "--legal-basis=dpv:Consent")
+    why = ("--field=name", "--purpose=dpv:ServiceProvision", "--legal-basis=dpv:PublicInterest")
     for words in (("grant", "request", "births", *why), ("dataset", "show", "births")):
         assert_error(
             run_command(*words), "births is not a valid dataset name", "Use publisher/name"
