@@ -1,5 +1,6 @@
 """`concordat grant` and `concordat emergency`: request, decide and review grants."""
 
+import sys
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -26,7 +27,10 @@ DAY_MS = 86_400_000
 HOUR_MS = 3_600_000
 
 VersionOption = click.option(
-    "--version", type=click.IntRange(1), help="The grant version. Default: the pending one."
+    "--version",
+    type=click.IntRange(1),
+    help="The pending version, as `grant show` prints it. Without it, the terms are shown and "
+    "you are asked to confirm, which needs a terminal.",
 )
 
 
@@ -220,9 +224,6 @@ def grant_show(url: str, token: str | None, grant_id: str, as_json: bool) -> Non
 def _summarize_grant(details: dict[str, Any]) -> dict[str, str | list[str] | None]:
     """Return the labelled lines of `grant show`."""
     denial_code, original = details["denial_code"], details["original_request"]
-    disclosure = details["disclosure"]
-    if disclosure == "deferred":
-        disclosure += f" until {format_time(details['deferred_until_ms'])}"
     usage = [
         format_count(details[name], noun)
         for name, noun in (("exchanges", "exchange"), ("rows", "row"), ("size_bytes", "byte"))
@@ -240,7 +241,7 @@ def _summarize_grant(details: dict[str, Any]) -> dict[str, str | list[str] | Non
         "Exchanges": "allowed now" if denial_code is None else f"not allowed now ({denial_code})",
         "Next": _format_next_action(details["next_action"]),
         **_summarize_terms(details),
-        "Disclosure": disclosure,
+        "Disclosure": _format_disclosure(details),
         "Asked for": None if original is None else _list_term_changes(details, original),
         "Co-approvers": ", ".join(details["co_approvers"]),
         "Suspended by": ", ".join(details["suspended_by"]),
@@ -410,7 +411,7 @@ def _extract_comment(body: dict[str, Any]) -> str:
 @write_command
 def grant_accept(writer: Writer, grant_id: str, version: int | None) -> None:
     """Start reviewing a request, as the provider."""
-    _submit(writer, f"/v1/grants/{grant_id}/accept{_version_query(version)}", None, grant_id)
+    _submit(writer, _confirm_version(writer, grant_id, "accept", version), None, grant_id)
 
 
 def _limit_option(name: str, noun: str) -> Callable[..., Any]:
@@ -447,7 +448,7 @@ def grant_approve(
     approver allows.
 
     \b
-    concordat grant approve $GRANT --field name --exchanges-max 500
+    concordat grant approve $GRANT --version 1 --field name --exchanges-max 500
     """
     restrictions: dict[str, Any] = {}
     if names:
@@ -461,7 +462,7 @@ def grant_approve(
         tighter_limits["rate"] = {"exchanges": per_day, "window_ms": DAY_MS}
     if tighter_limits:
         restrictions["limits"] = tighter_limits
-    path = f"/v1/grants/{grant_id}/approve{_version_query(version)}"
+    path = _confirm_version(writer, grant_id, "approve", version)
     _submit(writer, path, restrictions or None, grant_id)
 
 
@@ -493,14 +494,59 @@ def _build_reply_command(name: str, help_text: str) -> click.Command:
         reason: str,
         version: int | None,
     ) -> None:
-        path = f"/v1/grants/{grant_id}/{name}{_version_query(version)}"
+        path = _confirm_version(writer, grant_id, name, version)
         _submit(writer, path, {"reason": reason}, grant_id)
 
     return reply
 
 
-def _version_query(version: int | None) -> str:
-    return "" if version is None else f"?version={version}"
+def _confirm_version(writer: Writer, grant_id: str, action: str, version: int | None) -> str:
+    """Return the path of a decision on `version`, or on the one that the user reads and confirms.
+
+    Raises:
+        CommandError: Nothing is pending, or there is no terminal at which to ask.
+    """
+    if version is None:
+        details = writer.client.get(f"/v1/grants/{grant_id}")
+        show = f"concordat grant show {details['grant_id'][:16]}"
+        if details["pending"] is None:
+            raise CommandError(
+                f"the grant is {details['status']} and has no pending version", f"Run `{show}`."
+            )
+        if writer.as_json or not _is_interactive():
+            raise CommandError(
+                "--version is required without a terminal, and with --json",
+                f"Read the pending version with `{show}`, then give its number as --version.",
+            )
+        version = details["pending"]["version"]
+        print_summary(
+            f"version {version} of grant {details['grant_id']}", _summarize_version(details)
+        )
+        click.confirm(f"{action.capitalize()} version {version}?", abort=True)
+    return f"/v1/grants/{grant_id}/{action}?version={version}"
+
+
+def _is_interactive() -> bool:
+    return sys.stdin.isatty()
+
+
+def _summarize_version(details: dict[str, Any]) -> dict[str, str | list[str] | None]:
+    """Return all terms of the pending version, and how they differ from those in force."""
+    request, allowed = details["pending"]["request"], details["pending"]["allowed"]
+    return {
+        "Dataset": f"{details['provider']}/{details['dataset']}",
+        "Consumer": details["consumer"],
+        **_summarize_terms(request),
+        "Disclosure": _format_disclosure(details),
+        "Changes": _list_term_changes(details, request),
+        "Approved only": [] if allowed is None else _list_term_changes(request, request | allowed),
+    }
+
+
+def _format_disclosure(details: dict[str, Any]) -> str:
+    if details["disclosure"] == "deferred":
+        return f"deferred until {format_time(details['deferred_until_ms'])}"
+    return str(details["disclosure"])
 
 
 def _build_decision_command(name: str, help_text: str) -> click.Command:

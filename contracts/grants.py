@@ -122,7 +122,7 @@ class GrantAccept(Format, frozen=True):
     """
 
     grant_id: Hash
-    version: Natural = 1
+    version: Natural
 
 
 class PartialApproval(Format, frozen=True):
@@ -156,7 +156,7 @@ class GrantApprove(Format, frozen=True):
     """
 
     grant_id: Hash
-    version: Natural = 1
+    version: Natural
     part: PartialApproval | None = None
 
 
@@ -172,7 +172,7 @@ class GrantReply(Format, frozen=True):
 
     grant_id: Hash
     reason: Reason
-    version: Natural = 1
+    version: Natural
 
 
 class GrantDecision(Format, frozen=True):

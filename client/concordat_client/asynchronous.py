@@ -437,6 +437,7 @@ class AsyncClient:
         decision: Decision,
         reason: str | None = None,
         *,
+        version: int | None = None,
         part: PartialApproval | None = None,
         idempotency_key: str | None = None,
     ) -> WriteResult:
@@ -444,11 +445,14 @@ class AsyncClient:
 
         Args:
             reason: Required for some decisions. See docs/reference/http-api.md.
+            version: The `pending["version"]` of the grant as you have read it. Required for
+                "accept", "ask", "answer", "approve", "refuse" and "retract".
             part: With "approve", approves only part of the request.
         """
         body = dict(part) if part else None if reason is None else {"reason": reason}
+        query = "" if version is None else f"?version={version}"
         return _parse_write_result(
-            await self._post(f"/v1/grants/{grant_id}/{decision}", body, idempotency_key)
+            await self._post(f"/v1/grants/{grant_id}/{decision}{query}", body, idempotency_key)
         )
 
     # Emergencies. These methods require a steward's token.

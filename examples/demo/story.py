@@ -445,7 +445,9 @@ def _create_grant(
         )
     )
     grant_id: str = requested["record_id"]
-    approved = story.cluster[provider].client("steward").post(f"/v1/grants/{grant_id}/approve")
+    approved = (
+        story.cluster[provider].client("steward").post(f"/v1/grants/{grant_id}/approve?version=1")
+    )
     story.acknowledged += [grant_id, approved["record_id"]]
     story.grants.setdefault(consumer, grant_id)
     story.summary.purposes[grant_id] = purpose

@@ -325,7 +325,7 @@ async def _set_up_sample_grant(departments: list[DepartmentContext]) -> str:
     grant_id = _find_valid_grant(desk, request)
     if grant_id is None:
         grant_id = await _submit(desk, "grant.request", request, None)
-        await _submit(registry, "grant.approve", GrantApprove(grant_id), None)
+        await _submit(registry, "grant.approve", GrantApprove(grant_id, 1), None)
     return grant_id.hex()
 
 
@@ -449,7 +449,9 @@ def _print_instructions(base: Path, addresses: dict[str, str], grant_id: str) ->
         "list the requests that await the tax office": command(
             "grant list --awaiting me", "tax-office"
         ),
-        "approve it, with the id from that list": command("grant approve LISTED_ID", "tax-office"),
+        "approve it, with the id from that list": command(
+            "grant approve LISTED_ID --version 1", "tax-office"
+        ),
         "revoke the first grant: no more data is released": command(
             f"grant revoke {grant_id[:16]} --reason enough", "registry"
         ),

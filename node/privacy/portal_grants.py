@@ -76,7 +76,7 @@ class PortalGrantManager:
                 is_pending = grant.status == "requested" and grant.pending
                 # Under a deferred grant, people would not see who read their log.
                 if is_pending and grant.request.disclosure != "deferred":
-                    await self._submit("grant.approve", GrantApprove(grant.grant_id))
+                    await self._submit("grant.approve", GrantApprove(grant.grant_id, 1))
         for provider in active if department in portal_departments else ():
             dataset = get_dataset(view, provider, ACCESS_LOG_DATASET)
             if dataset is not None and dataset.status == "offered" and self._needs_grant(provider):

@@ -90,7 +90,7 @@ def test_grant_commands_show_status_and_next_action(node: DevConsortium) -> None
     assert "allowed now" in run_cli(node, "grant", "show", node.grant_id).output
     assert " approved " in run_cli(node, "grant", "list", "--status", "approved").output
     assert not re.search(r"\b[0-9]{13}\b", shown), "times are no numbers"
-    done = run_cli(node, "grant", "retract", grant_id, "--reason", "a mistake")
+    done = run_cli(node, "grant", "retract", grant_id, "--version=1", "--reason", "a mistake")
     assert f"grant {grant_id}: withdrawn" in done.output and "next" not in done.output
     history = run_cli(node, "grant", "history", grant_id).output
     assert "a mistake" in history and " UTC " in history

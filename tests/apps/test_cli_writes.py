@@ -33,11 +33,11 @@ def test_retried_command_returns_original_record(node: DevConsortium) -> None:
     desk = repeating_runner(node.url, "service-desk")
     office = repeating_runner(f"http://127.0.0.1:{port + 5}", "tax-office")
     grant_id = desk("grant", "request", *COMPANIES)
-    office("grant", "approve", grant_id)
+    office("grant", "approve", "--version=1", grant_id)
     desk("grant", "amend", grant_id, *COMPANIES, "--days", "9")
     with pytest.raises(DemoFailed, match="was used for another request"):
-        office("grant", "approve", grant_id)  # this key approved the first version
-    office("grant", "approve", grant_id[:16])  # the second version, after which nothing is pending
+        office("grant", "approve", "--version=2", grant_id)  # this key approved version 1
+    office("grant", "approve", "--version=2", grant_id[:16])
     # without an explicit limit, the default for emergencies applies
     flood = ("--situation", "a flood")
     declared = desk(

@@ -203,7 +203,7 @@ def test_token_is_accepted_as_read_from_file(node: DevConsortium) -> None:
     with Client(node.url, f" {node.token}\r\n") as client:
         assert client.get_grant(node.grant_id)["allows_exchange"]
         with pytest.raises(ConcordatError, match="Correct the key"):
-            client.decide(node.grant_id, "accept", idempotency_key="a\nb")
+            client.decide(node.grant_id, "accept", version=1, idempotency_key="a\nb")
 
 
 def test_grants_and_catalogue_are_readable_without_leader(
@@ -236,8 +236,8 @@ def test_grant_is_requested_without_validity_period_and_decided(node: DevConsort
         grant_id = client.request_grant(asked, idempotency_key="a year").record_id
         assert client.request_grant(asked, idempotency_key="a year").record_id == grant_id
         with pytest.raises(Problem, match=r"body\.reason: Field required"):
-            client.decide(grant_id, "retract")
-        client.decide(grant_id, "retract", "was a test")
+            client.decide(grant_id, "retract", version=1)
+        client.decide(grant_id, "retract", "was a test", version=1)
         known = client.get_grant(grant_id)
     assert known["valid_until_ms"] - known["valid_from_ms"] == 365 * 86_400_000
 

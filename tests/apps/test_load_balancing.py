@@ -74,7 +74,7 @@ def test_exchange_is_verified_whichever_node_responds(cluster: Cluster, tmp_path
     ):
         grant_id = app.request_grant(wanted).record_id
         assert provider.get_grant(grant_id)["next_action"]
-        provider.decide(grant_id, "approve")
+        provider.decide(grant_id, "approve", version=1)
         assert app.get_grant(grant_id)["allows_exchange"]
         one = {"where": {"number": "7".zfill(ROW_BYTES)}}
         for number in range(9):

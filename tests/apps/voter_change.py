@@ -28,7 +28,7 @@ def build_voter_change_ledger() -> Branch:
         branch.change_voters()
         branch.certify(("civil-affairs", "health", "housing", "tourism"))
     request = grant_request(consortium, "housing", "health", "vaccinations")
-    approval = GrantApprove(request.record_id)
+    approval = GrantApprove(request.record_id, 1)
     branch.block(dataset(consortium, "health", "vaccinations"))
     branch.block(request)
     branch.block(

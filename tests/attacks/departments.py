@@ -63,7 +63,7 @@ def replay_record(world: World) -> set[str]:
 def replay_record_from_other_ledger(world: World) -> set[str]:
     """Replays an approval that was signed with the same keys for another ledger."""
     other = Consortium(settings=(("record-skew-ms", 1_000),))
-    decision = GrantApprove(world.limited)
+    decision = GrantApprove(world.limited, 1)
     force_block(
         world, other.record("health", "grant.approve", decision, created_ms=START_MS + 9_000)
     )
@@ -100,7 +100,9 @@ def approve_own_request(world: World) -> set[str]:
     """Requests a grant and approves it itself."""
     request = grant_request(world.consortium, "transport", "housing", "tenants")
     world.branch.block(request)
-    force_block(world, world.record("transport", "grant.approve", GrantApprove(request.record_id)))
+    force_block(
+        world, world.record("transport", "grant.approve", GrantApprove(request.record_id, 1))
+    )
     return finding_codes(world.branch)
 
 

@@ -45,7 +45,7 @@ def forge_record(world: World) -> set[str]:
     forged = world.record(
         "health",
         "grant.approve",
-        GrantApprove(world.limited),
+        GrantApprove(world.limited, 1),
         by=signer("leader"),
         created_ms=START_MS + 9_500,
     )

@@ -73,7 +73,7 @@ def make_world() -> World:
     branch.block(used, limited, revoked)
     branch.block(
         *(
-            world.record("health", "grant.approve", GrantApprove(each.record_id))
+            world.record("health", "grant.approve", GrantApprove(each.record_id, 1))
             for each in (used, limited, revoked)
         )
     )

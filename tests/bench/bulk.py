@@ -131,7 +131,7 @@ def create_grant(cluster: BenchCluster) -> str:
         },
     )
     grant_id: str = request["record_id"]
-    provider.post(f"/v1/grants/{grant_id}/approve", {})
+    provider.post(f"/v1/grants/{grant_id}/approve?version=1", {})
     return grant_id
 
 

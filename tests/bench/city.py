@@ -158,7 +158,7 @@ class ActivityGenerator:
                 requested.append(self.request(provider, consumer, now_ms))
                 grant_id = parse_record(requested[-1]).record_id
                 self._grants[provider, consumer] = grant_id, traffic * self._rng.random() ** 2.6
-                decision = GrantApprove(grant_id)
+                decision = GrantApprove(grant_id, 1)
                 approved.append(
                     self._authors.record(
                         slugify(provider), "grant.approve", decision, now_ms=now_ms

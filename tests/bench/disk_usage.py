@@ -65,7 +65,7 @@ class City:
         request = grant_request(self._consortium, CONSUMER, PROVIDER, "flats")
         self._recorder.put(request)
         self._grant_id = request.record_id
-        self._put(PROVIDER, "grant.approve", GrantApprove(self._grant_id))
+        self._put(PROVIDER, "grant.approve", GrantApprove(self._grant_id, 1))
 
     def exchange(self) -> None:
         """Append a receipt and its acknowledgement."""

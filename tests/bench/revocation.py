@@ -99,7 +99,7 @@ async def create_grant(cluster: Cluster, department: DepartmentContext, number: 
     grant_id = await _submit(department, "grant.request", body, f"request {number}")
     for name in (PROVIDER, APPROVER):
         steward = cluster[name].client("steward")
-        await asyncio.to_thread(steward.post, f"/v1/grants/{grant_id.hex()}/approve")
+        await asyncio.to_thread(steward.post, f"/v1/grants/{grant_id.hex()}/approve?version=1")
     await wait_for_status(department, grant_id, "approved")
     return grant_id
 

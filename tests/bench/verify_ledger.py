@@ -200,7 +200,7 @@ class RecordMix:
     def _approval(self) -> Record:
         grant_id, consumer, provider = self._open.pop(0)
         self._grants.append((grant_id, consumer, provider))
-        body = GrantApprove(grant_id)
+        body = GrantApprove(grant_id, 1)
         return self._consortium.record(provider, "grant.approve", body, created_ms=START_MS + 9_000)
 
     def _id(self) -> bytes:

@@ -162,14 +162,19 @@ def _create_requests(demo: story.Story) -> dict[str, str]:
         *("health", residents, ["address", "born", "name"]),
         *("invitations to the measles vaccination", "Health Act §20", 180),
     )
-    office.post(f"/v1/grants/{answered}/ask", {"reason": "Do you need the address of everybody?"})
+    office.post(
+        f"/v1/grants/{answered}/ask?version=1", {"reason": "Do you need the address of everybody?"}
+    )
     answer = {"reason": "Only of children born since 2020."}
-    cluster["health"].client("steward").post(f"/v1/grants/{answered}/answer", answer)
+    cluster["health"].client("steward").post(f"/v1/grants/{answered}/answer?version=1", answer)
     refused = request_grant(
         *("tourism", residents, ["name", "registered"]),
         *("letters to guests of last summer", "Tourism Ordinance §2", 90),
     )
-    office.post(f"/v1/grants/{refused}/refuse", {"reason": "The ordinance does not cover letters."})
+    office.post(
+        f"/v1/grants/{refused}/refuse?version=1",
+        {"reason": "The ordinance does not cover letters."},
+    )
     ours = request_grant(
         *("civil-affairs", "housing/tenancies", ["flat", "since"]),
         *("removals without a visit to the office", "Registration Act §17", 365),

@@ -186,7 +186,7 @@ def test_question_without_deadline_does_not_hide_decision_deadline(city: City) -
     city.request()
     wanted = {"provider": "registry", "dataset": "residents", "fields": ["name"]}
     grant_id = city.ask("tax-office", "grants", **wanted, **ASKED)["record_id"]
-    city.ask("registry", f"grants/{grant_id}/ask", reason="Why do you need it?")
+    city.ask("registry", f"grants/{grant_id}/ask?version=1", reason="Why do you need it?")
     page = city.person("tax-office")
     page.goto("/console/inbox")
     assert "no deadline" in page.locator("main ol li").first.inner_text()

@@ -213,7 +213,7 @@ def start_with_grant(cluster: Cluster) -> str:
         "valid_until_ms": now_ms + 86_400_000,
     }
     grant: str = cluster["housing"].client("steward").post("/v1/grants", wanted)["record_id"]
-    provider.client("steward").post(f"/v1/grants/{grant}/approve")
+    provider.client("steward").post(f"/v1/grants/{grant}/approve?version=1")
     return grant
 
 

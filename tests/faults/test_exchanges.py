@@ -80,7 +80,7 @@ def create_grant(cluster: Cluster, dataset: str) -> str:
         "valid_until_ms": now_ms + DAY_MS,
     }
     grant_id = str(cluster[CONSUMER].client("steward").post("/v1/grants", wanted)["record_id"])
-    cluster[PROVIDER].client("steward").post(f"/v1/grants/{grant_id}/approve")
+    cluster[PROVIDER].client("steward").post(f"/v1/grants/{grant_id}/approve?version=1")
     wait_for_grant(cluster[CONSUMER], grant_id, allows_exchange=True)
     return grant_id
 

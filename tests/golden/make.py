@@ -123,7 +123,7 @@ def exchange_dataset(cluster: Cluster, name: str) -> str:
     steward = housing.client("steward")
     grant_id: str = steward.post("/v1/grants", request)["record_id"]
     wait_for(lambda: has_converged(cluster), "the request to be at health")
-    health.post(f"/v1/grants/{grant_id}/approve")
+    health.post(f"/v1/grants/{grant_id}/approve?version=1")
     wait_for(lambda: steward.get(f"/v1/grants/{grant_id}")["allows_exchange"], "the grant")
     genesis = housing.folder / "genesis.json"
     with Client(housing.url, housing.tokens["app"], genesis=genesis) as app:

@@ -77,7 +77,7 @@ async def create_grant(pair: Pair, **changes: Any) -> bytes:
     asked_for = [getattr(known.request, name) for name in GrantRequest.__struct_fields__]
     values = dict(zip(GrantRequest.__struct_fields__, asked_for, strict=True)) | terms
     grant_id = await _submit(pair.consumer, "grant.request", GrantRequest(**values), None)
-    await _submit(pair.provider, "grant.approve", GrantApprove(grant_id), None)
+    await _submit(pair.provider, "grant.approve", GrantApprove(grant_id, 1), None)
     return grant_id
 
 

@@ -77,7 +77,7 @@ def create_grant(cluster: Cluster) -> str:
     }
     grant_id: str = steward.post("/v1/grants", body)["record_id"]
     wait_for(lambda: has_converged(cluster), "the request to be everywhere")
-    cluster["transport"].client("steward").post(f"/v1/grants/{grant_id}/approve")
+    cluster["transport"].client("steward").post(f"/v1/grants/{grant_id}/approve?version=1")
     wait_for(lambda: steward.get(f"/v1/grants/{grant_id}")["allows_exchange"], "the grant")
     return grant_id
 

@@ -168,7 +168,7 @@ def create_grant(cluster: Cluster, provider: str, consumer: str, name: str) -> s
     wait_for(lambda: dataset_exists(consumer_steward, provider, name), "the dataset to come here")
     grant_id: str = consumer_steward.post("/v1/grants", body)["record_id"]
     wait_for(lambda: grant_exists(provider_steward, grant_id), "the request to come here")
-    provider_steward.post(f"/v1/grants/{grant_id}/approve")
+    provider_steward.post(f"/v1/grants/{grant_id}/approve?version=1")
     wait_for(
         lambda: consumer_steward.get(f"/v1/grants/{grant_id}")["allows_exchange"],
         "the approval to come here",

@@ -554,7 +554,7 @@ def create_grant(cluster: Cluster, name: str, **changes: object) -> str:
     asked = call_api(cluster["housing"], "POST", "/v1/grants", json=wanted | changes)
     assert asked.status_code == 201, asked.text
     grant_id: str = asked.json()["record_id"]
-    approved = call_api(node, "POST", f"/v1/grants/{grant_id}/approve")
+    approved = call_api(node, "POST", f"/v1/grants/{grant_id}/approve?version=1")
     assert approved.status_code == 200, approved.text
     return grant_id
 
@@ -573,6 +573,10 @@ def test_partial_approval_shows_consumer_what_changed(cluster: Cluster) -> None:
         provider, "GET", f"/v1/grants/{grant_id}?consistent=true"
     )  # until it has the new version
     path = f"/v1/grants/{grant_id}/approve"
+    assert call_api(provider, "POST", path).status_code == 422, "the version has no default"
+    outdated = call_api(provider, "POST", f"{path}?version=1")
+    assert assert_problem(outdated, "refused")["code"] == "version-mismatch"
+    path += "?version=2"
     wider = call_api(provider, "POST", path, json={"limits": {"exchanges_max": 10}})
     assert assert_problem(wider, "refused")["code"] == "exceeds-request"
     assert (
@@ -630,7 +634,7 @@ def test_pending_actions_are_listed_for_department(cluster: Cluster) -> None:
     amended = call_api(consumer, "POST", f"/v1/grants/{grant_id}/amend", json=wanted)
     assert amended.status_code == 200, amended.text
     assert waiting(provider)[grant_id] == "decide" and grant_id not in waiting(consumer)
-    call_api(provider, "POST", f"/v1/grants/{grant_id}/ask", json={"reason": "why?"})
+    call_api(provider, "POST", f"/v1/grants/{grant_id}/ask?version=1", json={"reason": "why?"})
     assert waiting(consumer)[grant_id] == "answer" and grant_id not in waiting(provider)
 
 

@@ -128,7 +128,7 @@ def test_email_is_retried_and_proposals_go_to_delegates(tmp_path: Path) -> None:
             assert f"{why}console/inquiries/" in to_deputy.get_content()
             vote = "awaiting your vote: how long a proposal accepts ballots: change to 24 hours"
             assert vote in to_mayor.get_content()
-            reply = GrantReply(asked, "What for?")
+            reply = GrantReply(asked, "What for?", 1)
             await harness.write(department, "grant.ask", reply)
             await looking.poll()
             assert len(server.mails) == 2  # the consumer has to act next

@@ -95,7 +95,7 @@ def test_member_without_portal_gets_nothing_from_provider_or_consumer(
         [office], access = pair.others, get_portal_grant(pair)
         assert await query_provider(office, access, id_tokens.token(ADA), ADA) == "not-the-consumer"
         own_id = await _submit(office, "grant.request", access.request, None)
-        await _submit(pair.provider, "grant.approve", GrantApprove(own_id), None)
+        await _submit(pair.provider, "grant.approve", GrantApprove(own_id, 1), None)
         own = Grant(own_id, *(getattr(access, name) for name in Grant.__struct_fields__[1:]))
         async for _ in pair.provider.node.events.heights(-1, certified=True):
             if (

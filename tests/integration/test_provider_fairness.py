@@ -43,7 +43,7 @@ def test_consumer_that_never_reads_leaves_slots_for_others(tmp_path: Path) -> No
         known = get_grant(provider.node.view(), plain)
         assert known is not None and greedy.node.network is not None
         grant_id = await _submit(honest, "grant.request", known.request, "request")
-        await _submit(provider, "grant.approve", GrantApprove(grant_id), "another approval")
+        await _submit(provider, "grant.approve", GrantApprove(grant_id, 1), "another approval")
         line = await greedy.node.network.get_rpc_client(
             provider.node.identity.node_id, timeout_s=30
         )

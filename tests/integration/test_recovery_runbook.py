@@ -119,7 +119,7 @@ def run_exchange(city: City) -> None:
         "valid_until_ms": now_ms + 86_400_000,
     }
     grant_id = steward.post("/v1/grants", grant_request)["record_id"]
-    city.health.client("steward").post(f"/v1/grants/{grant_id}/approve")
+    city.health.client("steward").post(f"/v1/grants/{grant_id}/approve?version=1")
     wait_for(lambda: steward.get(f"/v1/grants/{grant_id}")["allows_exchange"], "the grant")
     exchange_request = {
         "grant_id": grant_id,

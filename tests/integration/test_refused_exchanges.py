@@ -164,9 +164,11 @@ class Harness:
                 continue
             body: Format = GrantDecision(grant_id, "as agreed")
             if decision in ("accept", "approve"):
-                body = GrantAccept(grant_id) if decision == "accept" else GrantApprove(grant_id)
+                body = (
+                    GrantAccept(grant_id, 1) if decision == "accept" else GrantApprove(grant_id, 1)
+                )
             elif decision == "refuse":
-                body = GrantReply(grant_id, "as agreed")
+                body = GrantReply(grant_id, "as agreed", 1)
             await self.write(self.provider, f"grant.{decision}", body)
         return grant_id
 

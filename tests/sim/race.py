@@ -98,7 +98,7 @@ def setup_records() -> tuple[tuple[tuple[str, bytes], ...], tuple[bytes, ...]]:
     for grant_id in grants:
         for department in (PROVIDER, APPROVER):
             records.append(
-                (department, build_record(department, "grant.approve", GrantApprove(grant_id)))
+                (department, build_record(department, "grant.approve", GrantApprove(grant_id, 1)))
             )
     return tuple((department, raw) for department, (_, raw) in records), tuple(grants)
 

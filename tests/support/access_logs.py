@@ -128,7 +128,7 @@ def _add_grant(branch: Branch, number: int) -> bytes:
     branch.block(
         request,
         sign("health", "subjects.key", SubjectsKey(request.record_id, 1, key)),
-        sign("health", "grant.approve", GrantApprove(request.record_id), created_ms=created_ms),
+        sign("health", "grant.approve", GrantApprove(request.record_id, 1), created_ms=created_ms),
     )
     return request.record_id
 

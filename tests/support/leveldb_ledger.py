@@ -227,7 +227,7 @@ def build_populated_store(folder: Path) -> Consortium:
         consortium.record(
             "health",
             "grant.approve",
-            grants.GrantApprove(request.record_id),
+            grants.GrantApprove(request.record_id, 1),
             created_ms=START_MS + 9_000,
         )
     )

@@ -89,7 +89,7 @@ class SampleLedger:
         request = self.request(dataset, fields, onward=onward)
         self.grants[name] = self.send(consumer, "grant.request", request)
         self.key(name, request.provider)
-        self.send(request.provider, "grant.approve", GrantApprove(self.grants[name]))
+        self.send(request.provider, "grant.approve", GrantApprove(self.grants[name], 1))
 
     def key(self, name: str, provider: str) -> None:
         """Record the key of a grant's subject tags."""

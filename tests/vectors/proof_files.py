@@ -46,7 +46,7 @@ def golden_branch() -> tuple[Branch, bytes, bytes]:
     revoked = grant_request(consortium, "housing", "health", "addresses")
     branch.block(*request, revoked)
     for grant_id in (request[0].record_id, revoked.record_id):
-        approval = GrantApprove(grant_id)
+        approval = GrantApprove(grant_id, 1)
         branch.block(
             consortium.record("health", "grant.approve", approval, created_ms=START_MS + 9_000)
         )
@@ -70,7 +70,7 @@ def omission_proof(branch: Branch) -> bytes:
     branch.block(
         request,
         sign("health", "subjects.key", SubjectsKey(grant_id, 1, TAG_KEY)),
-        sign("health", "grant.approve", GrantApprove(grant_id)),
+        sign("health", "grant.approve", GrantApprove(grant_id, 1)),
     )
     fields = {bytes(range(32, 64)): ("name", "status"), bytes(range(64, 96)): ("status",)}
     opened = OpenedTags(bytes(range(32)), group_tags(fields))

@@ -336,7 +336,7 @@ class Town(Cluster):
         for grant_id, spec in requested.items():
             provider, _, name = spec.dataset.partition("/")
             if name != "offers":
-                self._get_steward_client(provider).decide(grant_id, "approve")
+                self._get_steward_client(provider).decide(grant_id, "approve", version=1)
         portal, deadline = self._get_steward_client(PORTAL), time.monotonic() + START_TIMEOUT_S
         while any(portal.list_grants(status="requested")):
             if time.monotonic() > deadline:

@@ -141,7 +141,7 @@ async def _submit_decision(ctx: PageContext, grant_id: bytes) -> None:
     if not is_retry and decision != "revoke" and form.get("seen") != str(grant.events.count):
         raise Problem("edit-conflict", "")
     version_match = re.fullmatch("[0-9]{1,9}", form.get("version", ""))
-    version = int(version_match[0]) if version_match else 1
+    version = int(version_match[0]) if version_match else 0  # no grant has a version 0
     if decision == "approve":
         request = (
             grant.latest_request
@@ -152,7 +152,7 @@ async def _submit_decision(ctx: PageContext, grant_id: bytes) -> None:
         partial = parse_partial_approval(
             ctx.form, request, _allowed_terms(grant), ctx.translator, now_ms=now_ms
         )
-        await approve_grant(ctx.department, ctx.token, grant_id.hex(), options, partial, version)
+        await approve_grant(ctx.department, ctx.token, grant_id.hex(), options, version, partial)
         return
     if decision == "renew":
         amendment = _build_renewal(ctx, grant)

@@ -43,8 +43,8 @@ from node.tasks.department import DepartmentContext
 router = APIRouter(prefix="/grants", tags=["grants"], route_class=StrictRoute)
 
 VersionQuery = Annotated[
-    int | None,
-    Query(ge=1, lt=2**63, description="the grant version; defaults to the pending one"),
+    int,
+    Query(ge=1, lt=2**63, description="the `pending.version` of the grant as you have read it"),
 ]
 
 YEAR_MS = 365 * 86_400_000
@@ -210,14 +210,10 @@ async def accept_grant(
     token: Steward,
     grant_id: GrantPath,
     options: Options,
-    version: VersionQuery = None,
+    version: VersionQuery,
 ) -> WriteResult | DryRunResult:
     """Start the review of a pending version, as the provider."""
-
-    def body(first_attempt: contract.GrantAccept | None) -> contract.GrantAccept:
-        target_version = version or _pending_version(department, grant_id, first_attempt)
-        return contract.GrantAccept(bytes.fromhex(grant_id), target_version)
-
+    body = contract.GrantAccept(bytes.fromhex(grant_id), version)
     return await write(department, token, options, kind="grant.accept", body=body)
 
 
@@ -227,31 +223,26 @@ async def approve_grant(
     token: Steward,
     grant_id: GrantPath,
     options: Options,
+    version: VersionQuery,
     part: PartialApprovalBody | None = None,
-    version: VersionQuery = None,
 ) -> WriteResult | DryRunResult:
     """Approve a pending version, as the provider or a co-approver. A body approves only part of it.
 
     The grant then allows what every approver has approved. `original_request` in
     `GET /v1/grants/{grant_id}` shows what the consumer requested.
     """
-
-    def body(first_attempt: contract.GrantApprove | None) -> contract.GrantApprove:
-        target_version = version or _pending_version(department, grant_id, first_attempt)
-        grant_state = (
-            None if part is None else grant(department.node.view(), bytes.fromhex(grant_id))
-        )
-        if part is None or grant_state is None:
-            return contract.GrantApprove(bytes.fromhex(grant_id), target_version)
+    grant_state = grant(department.node.view(), bytes.fromhex(grant_id))
+    approved_part = None
+    if part is not None:
+        if grant_state is None or grant_state.versions < version:
+            raise Problem("not-found", f"this node has no version {version} of grant {grant_id}")
         request = (
             grant_state.latest_request
             if grant_state.pending is not None
             else grant_state.original_request or grant_state.request
         )
-        return contract.GrantApprove(
-            bytes.fromhex(grant_id), target_version, build_partial_approval(request, part)
-        )
-
+        approved_part = build_partial_approval(request, part)
+    body = contract.GrantApprove(bytes.fromhex(grant_id), version, approved_part)
     return await write(department, token, options, kind="grant.approve", body=body)
 
 
@@ -277,12 +268,9 @@ def _add_reply_route(action: str, description: str) -> None:
         grant_id: GrantPath,
         decision: Decision,
         options: Options,
-        version: VersionQuery = None,
+        version: VersionQuery,
     ) -> WriteResult | DryRunResult:
-        def body(first_attempt: contract.GrantReply | None) -> contract.GrantReply:
-            target_version = version or _pending_version(department, grant_id, first_attempt)
-            return contract.GrantReply(bytes.fromhex(grant_id), decision.reason, target_version)
-
+        body = contract.GrantReply(bytes.fromhex(grant_id), decision.reason, version)
         return await write(department, token, options, kind=f"grant.{action}", body=body)
 
     router.post(f"/{{grant_id}}/{action}", name=f"{action}_grant", description=description)(reply)
@@ -411,18 +399,3 @@ def check_term(code: str, term: str, vocabulary: Sequence[str]) -> None:
         else (f"the vocabulary has {', '.join(vocabulary)}")
     )
     raise Problem("refused", f"{term}: {hint}", code=code)
-
-
-def _pending_version(
-    department: DepartmentContext,
-    grant_id: str,
-    first_attempt: contract.GrantAccept | contract.GrantApprove | contract.GrantReply | None,
-) -> int:
-    """Return the pending version on this node's ledger, or else that of the first attempt.
-
-    As a result, an idempotency key that was used for one version is rejected for the next.
-    """
-    grant_state = grant(department.node.view(), bytes.fromhex(grant_id))
-    if grant_state is not None and grant_state.pending is not None:
-        return grant_state.pending.version
-    return 1 if first_attempt is None else first_attempt.version

@@ -88,7 +88,7 @@ class Ledger:
         recorder = LedgerBuilder(self.folder, self.consortium)
         asked = grant_request(self.consortium, "housing", "health", "table-1")
         recorder.put(asked)
-        decision = grants.GrantReply(asked.record_id, "no legal basis")
+        decision = grants.GrantReply(asked.record_id, "no legal basis", 1)
         recorder.put(
             self.consortium.record("health", "grant.refuse", decision, created_ms=START_MS + 9_000)
         )
@@ -99,7 +99,7 @@ class Ledger:
             self.consortium.record(
                 "health",
                 "grant.approve",
-                grants.GrantApprove(revoked.record_id),
+                grants.GrantApprove(revoked.record_id, 1),
                 created_ms=START_MS + 9_000,
             )
         )
@@ -465,7 +465,7 @@ def test_receipt_proof_is_small_in_large_ledger() -> None:
     branch.block(dataset(consortium, "health", "vaccinations-by-district"))
     asked = grant_request(consortium, "housing", "health", "vaccinations-by-district")
     branch.block(asked)
-    approval = grants.GrantApprove(asked.record_id)
+    approval = grants.GrantApprove(asked.record_id, 1)
     branch.block(
         consortium.record("health", "grant.approve", approval, created_ms=START_MS + 9_000)
     )
@@ -543,7 +543,7 @@ def test_proofs_select_correct_line_in_multi_grant_record(tmp_path: Path) -> Non
         recorder.put(dataset(consortium, "health", name))
         asked = grant_request(consortium, "housing", "health", name)
         recorder.put(asked)
-        approval = grants.GrantApprove(asked.record_id)
+        approval = grants.GrantApprove(asked.record_id, 1)
         recorder.put(
             consortium.record("health", "grant.approve", approval, created_ms=START_MS + 9_000)
         )

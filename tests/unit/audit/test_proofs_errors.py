@@ -49,7 +49,7 @@ class Forger:
         consortium = self.branch.consortium
         asked = grant_request(consortium, "civil-affairs", "health", "addresses")
         self.other = asked.record_id
-        approval = GrantApprove(self.other)
+        approval = GrantApprove(self.other, 1)
         self.branch.block(asked)
         self.branch.block(
             consortium.record("health", "grant.approve", approval, created_ms=START_MS + 9_000)

@@ -77,7 +77,7 @@ def told() -> TimelineLedger:
         branch.block(consortium.record("health", kind, body, created_ms=START_MS + 9_000))
 
     for each in (asked, other):
-        act("grant.approve", GrantApprove(each.record_id))
+        act("grant.approve", GrantApprove(each.record_id, 1))
         act("subjects.key", SubjectsKey(each.record_id, 1, TAG_KEY))
     given = receipts(consortium, "health", grant_id, range(5), epoch=1)
     branch.block(given, receipts(consortium, "health", other.record_id, range(20, 22), epoch=1))

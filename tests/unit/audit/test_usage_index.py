@@ -88,7 +88,7 @@ class Registry:
             asked = CITY.record("housing", "grant.request", body)
         self.write("housing", asked)
         self.write("health", ("subjects.key", SubjectsKey(asked.record_id, 1, TAG_KEY)))
-        self.write("health", ("grant.approve", GrantApprove(asked.record_id)))
+        self.write("health", ("grant.approve", GrantApprove(asked.record_id, 1)))
         return asked.record_id
 
     def answer(
@@ -438,7 +438,7 @@ def test_externally_transported_dataset_hides_no_access(registry: Registry) -> N
     narrow = msgspec.structs.replace(body, fields=("id_number",))
     asked = CITY.record("housing", "grant.request", narrow)
     registry.write("housing", asked)
-    registry.write("health", ("grant.approve", GrantApprove(asked.record_id)))
+    registry.write("health", ("grant.approve", GrantApprove(asked.record_id, 1)))
     registry.answer(asked.record_id, range(3), people=3, epoch=0)
     registry.opened.clear()
     store = registry.index({})

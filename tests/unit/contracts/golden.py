@@ -42,7 +42,7 @@ def golden_ledger(scenario: GovernanceScenario | None = None) -> GovernanceScena
     document = description(("district", "income", "insured", "person"), income="decimal")
     scenario.accept(scenario.sign(PROVIDER, "dataset.change", offer(), document=document))
     second = scenario.sign(THIRD_PARTY, "grant.request", grant_request(exchanges_max=0, rows_max=0))
-    approval = scenario.sign(PROVIDER, "grant.approve", GrantApprove(second.record_id))
+    approval = scenario.sign(PROVIDER, "grant.approve", GrantApprove(second.record_id, 1))
     scenario.accept(second, approval, scenario.tag_key(second.record_id))
     batches = {
         scenario.grant_id: [receipt(1, rows=2), receipt(2)],

@@ -382,7 +382,7 @@ class Scenario(Ledger):
     def add_grant(self, **changes: Any) -> bytes:
         """Append a request and its approval; return the grant ID."""
         grant_id = self.add_request(**changes)
-        self.accept(self.sign(PROVIDER, "grant.approve", GrantApprove(grant_id)))
+        self.accept(self.sign(PROVIDER, "grant.approve", GrantApprove(grant_id, 1)))
         return grant_id
 
     def decide(self, department: str, verb: str, grant_id: bytes | None = None) -> Record:
@@ -402,7 +402,7 @@ class Scenario(Ledger):
             request.onward,
             request.modes,
         )
-        body = GrantApprove(grant_id, part=msgspec.structs.replace(part, **changes))
+        body = GrantApprove(grant_id, 1, part=msgspec.structs.replace(part, **changes))
         return self.sign(department, "grant.approve", body)
 
     def reply(self, department: str, verb: str, grant_id: bytes, version: int = 1) -> Record:

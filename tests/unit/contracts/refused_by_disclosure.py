@@ -139,7 +139,7 @@ def extension_by_consumers_host(scenario: Scenario) -> Submission:
     until_ms = scenario.time_ms + DAY_MS
     grant_id = scenario.add_request(dataset=name, disclosure="deferred", deferred_until_ms=until_ms)
     for department in (PROVIDER, THIRD_PARTY):
-        scenario.accept(scenario.sign(department, "grant.approve", GrantApprove(grant_id)))
+        scenario.accept(scenario.sign(department, "grant.approve", GrantApprove(grant_id, 1)))
     scenario.accept(scenario.key_add(CONSUMER, host=THIRD_PARTY))  # type: ignore[attr-defined]
     return deferral(scenario, grant_id, department=THIRD_PARTY)
 

@@ -489,7 +489,7 @@ def request_signed_by_suspended_host(governance: GovernanceScenario) -> Submissi
 @refused("host-key-not-allowed")
 def approval_signed_by_retired_host(governance: GovernanceScenario) -> Submission:
     governance.accept(governance.key_add(PROVIDER, host=THIRD_PARTY))
-    body, by = GrantApprove(governance.add_request()), signer(f"{PROVIDER}/more/1")
+    body, by = GrantApprove(governance.add_request(), 1), signer(f"{PROVIDER}/more/1")
     return with_retired(governance).sign(PROVIDER, "grant.approve", body, by=by)
 
 

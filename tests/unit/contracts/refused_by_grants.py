@@ -92,7 +92,7 @@ def renewal_starting_in_future(scenario: Scenario) -> Submission:
 
 @refused("unknown-grant")
 def approval_of_unknown_grant(scenario: Scenario) -> Submission:
-    return scenario.sign(PROVIDER, "grant.approve", GrantApprove(fake_id("none")))
+    return scenario.sign(PROVIDER, "grant.approve", GrantApprove(fake_id("none"), 1))
 
 
 @refused("unknown-grant")
@@ -112,7 +112,7 @@ def void_for_unknown_grant(scenario: Scenario) -> Submission:
 
 @refused("not-the-provider")
 def approval_by_consumer(scenario: Scenario) -> Submission:
-    return scenario.sign(CONSUMER, "grant.approve", GrantApprove(scenario.add_request()))
+    return scenario.sign(CONSUMER, "grant.approve", GrantApprove(scenario.add_request(), 1))
 
 
 @refused("not-the-provider")
@@ -142,7 +142,7 @@ def acknowledgement_by_provider(scenario: Scenario) -> Submission:
 
 @refused("already-decided")
 def second_approval(scenario: Scenario) -> Submission:
-    return scenario.sign(PROVIDER, "grant.approve", GrantApprove(scenario.grant_id))
+    return scenario.sign(PROVIDER, "grant.approve", GrantApprove(scenario.grant_id, 1))
 
 
 @refused("already-decided")
@@ -499,3 +499,8 @@ def resumption_of_active_grant(scenario: Scenario) -> Submission:
 @refused("unknown-grant")
 def suspension_of_unknown_grant(scenario: Scenario) -> Submission:
     return scenario.decide(PROVIDER, "suspend", fake_id("none"))
+
+
+@refused("consent-not-supported")
+def request_for_personal_data_based_on_consent(scenario: Scenario) -> Submission:
+    return scenario.sign(CONSUMER, "grant.request", grant_request(legal_basis="dpv:Consent"))

@@ -244,7 +244,7 @@ def unknown_record_kind(scenario: Scenario) -> Submission:
 
 @refused("malformed-body")
 def body_of_other_kind(scenario: Scenario) -> Submission:
-    return scenario.sign(PROVIDER, "dataset.withdraw", GrantApprove(scenario.grant_id))
+    return scenario.sign(PROVIDER, "dataset.withdraw", GrantApprove(scenario.grant_id, 1))
 
 
 @refused("malformed-body")

@@ -220,7 +220,7 @@ def test_complete_exchange_fits_in_one_block(ledger: Ledger) -> None:
     asked = scenario.sign(CONSUMER, "grant.request", grant_request())
     scenario.accept(
         asked,
-        scenario.sign(PROVIDER, "grant.approve", GrantApprove(asked.record_id)),
+        scenario.sign(PROVIDER, "grant.approve", GrantApprove(asked.record_id, 1)),
         scenario.tag_key(asked.record_id),
         scenario.receipts(2, grant_id=asked.record_id),
         scenario.acknowledgements(grant_id=asked.record_id),

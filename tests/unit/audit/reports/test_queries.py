@@ -110,7 +110,7 @@ def test_grant_usage_is_compared_with_limits_of_active_version() -> None:
         "housing", "grant.request", limited(exchanges_max=10)
     )
     network.key("it", "health")
-    network.send("health", "grant.approve", GrantApprove(grant_id))
+    network.send("health", "grant.approve", GrantApprove(grant_id, 1))
     network.read("it", "health", 9)
     assert over_used() == [(9, 10, 18, 0, 180, 0)]
     again = GrantAmend(grant_id, limited(exchanges_max=10, size_bytes_max=10_000))

@@ -60,7 +60,7 @@ class ExchangeLedger:
 
     def approve(self) -> None:
         """Approve the grant as the provider and record its subject tag key."""
-        approval = self.record("health", "grant.approve", GrantApprove(self.grant), ())
+        approval = self.record("health", "grant.approve", GrantApprove(self.grant, 1), ())
         key = SubjectsKey(self.grant, 1, TAG_KEY.public_key)
         self.branch.block(approval, self.record("health", "subjects.key", key, ()))
 

@@ -160,7 +160,7 @@ def test_receipt_with_foreign_exchange_id_does_not_hide_subject() -> None:
         limits = Limits(subjects_max=5)
         wanted = msgspec.structs.replace(network.request(dataset, "id_number"), limits=limits)
         network.grants[name] = network.send(consumer, "grant.request", wanted)
-        network.send(wanted.provider, "grant.approve", GrantApprove(network.grants[name]))
+        network.send(wanted.provider, "grant.approve", GrantApprove(network.grants[name], 1))
         network.key(name, wanted.provider)
     item = encode(Receipt(b"X" * 32, NOTHING, NOTHING, NOTHING, 2, 20, 2, NOTHING))
     for name, provider in (("housing", "civil-affairs"), ("health", "tourism")):

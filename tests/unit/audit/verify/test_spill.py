@@ -87,7 +87,7 @@ def test_verification_result_is_same_with_minimal_memory(tmp_path: Path) -> None
         branch.block(dataset(consortium, "health", f"table-{number}"))
     asked = grant_request(consortium, "housing", "health", "table-0")
     branch.block(asked)
-    approval = GrantApprove(asked.record_id)
+    approval = GrantApprove(asked.record_id, 1)
     branch.block(consortium.record("health", "grant.approve", approval, created_ms=START_MS + 9))
     for start in range(10):
         branch.block(receipts(consortium, "health", asked.record_id, range(start, start + 1)))

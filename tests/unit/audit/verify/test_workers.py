@@ -34,7 +34,7 @@ def branch() -> Branch:
     made.block(dataset(consortium, "health", "table"))
     asked = grant_request(consortium, "housing", "health", "table")
     made.block(asked)
-    approval = GrantApprove(asked.record_id)
+    approval = GrantApprove(asked.record_id, 1)
     made.block(consortium.record("health", "grant.approve", approval, created_ms=START_MS + 9_000))
     for start in range(0, 80, 10):
         made.block(receipts(consortium, "health", asked.record_id, range(start, start + 10)))

@@ -49,7 +49,7 @@ def make_signer(identity: Identity, store: _Store, clock: _Clock) -> RecordSigne
 
 
 def draft(number: int) -> UnsignedRecord:
-    return UnsignedRecord("grant.approve", GrantApprove(bytes([number]) * 32), "clerk")
+    return UnsignedRecord("grant.approve", GrantApprove(bytes([number]) * 32, 1), "clerk")
 
 
 def test_idempotency_key_identifies_one_record(tmp_path: Path) -> None:
@@ -130,7 +130,7 @@ def test_record_validity_never_exceeds_ledger_window(tmp_path: Path) -> None:
 def test_idempotency_check_covers_documents_and_items(tmp_path: Path) -> None:
     identity, store, clock = create_identity(tmp_path / "keys"), _Store(), _Clock()
     signer = make_signer(identity, store, clock)
-    body = GrantApprove(bytes(32))
+    body = GrantApprove(bytes(32), 1)
     signer.build(UnsignedRecord("a.b", body, "x", document=b"1"), idempotency=("app", "d"))
     with pytest.raises(IdempotencyKeyReused):
         signer.build(UnsignedRecord("a.b", body, "x", document=b"2"), idempotency=("app", "d"))
@@ -145,7 +145,7 @@ def test_record_cache_is_limited_in_bytes(tmp_path: Path) -> None:
     most = CACHE_BYTES_MAX // DOCUMENT_BYTES_MAX
     for number in range(most + 5):
         given = UnsignedRecord(
-            "dataset.publish", GrantApprove(bytes(32)), "clerk", document=document
+            "dataset.publish", GrantApprove(bytes(32), 1), "clerk", document=document
         )
         signer.build(given, idempotency=("app", f"{number}"))
     assert len(signer._cache) == most and signer._cache.currsize == CACHE_BYTES_MAX

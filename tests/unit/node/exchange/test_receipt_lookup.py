@@ -31,7 +31,7 @@ def test_only_receipts_neither_acknowledged_nor_voided_are_voided(builder: Ledge
     builder.put(dataset(consortium, "health", "table"))
     request = grant_request(consortium, "housing", "health", "table")
     builder.put(request)
-    approve = grants.GrantApprove(request.record_id)
+    approve = grants.GrantApprove(request.record_id, 1)
     builder.put(consortium.record("health", "grant.approve", approve, created_ms=START_MS + 9_000))
     since = builder.replica.chain.tip.height
     batch = receipts(consortium, "health", request.record_id, range(5))
@@ -80,7 +80,7 @@ def two_grants(folder: Path) -> tuple[Consortium, LedgerBuilder, Record, Record]
     others = grant_request(consortium, "civil-affairs", "health", "table")
     for each in (request, others):
         builder.put(each)
-        approve = grants.GrantApprove(each.record_id)
+        approve = grants.GrantApprove(each.record_id, 1)
         builder.put(
             consortium.record("health", "grant.approve", approve, created_ms=START_MS + 9_000)
         )

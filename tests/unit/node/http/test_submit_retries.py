@@ -52,7 +52,7 @@ def test_expired_record_is_rebuilt(tmp_path: Path) -> None:
         )
         service: Any = SimpleNamespace(name="housing", signer=author, node=ledger)
         options = WriteOptions(wait="certified", dry_run=False, key=key)
-        body = GrantApprove(bytes(32))
+        body = GrantApprove(bytes(32), 1)
         written = asyncio.run(write(service, STEWARD, options, kind="grant.approve", body=body))
         assert isinstance(written, WriteResult) and len(ledger.refused) == 1
         assert written.record_id != ledger.refused[0].record_id.hex()

@@ -24,7 +24,7 @@ def test_block_sync_requires_items_of_any_age(tmp_path: Path, withheld: bool) ->
         source.put(dataset(consortium, "health", "flats"))
         request = grant_request(consortium, "housing", "health", "flats")
         source.put(request)
-        approval, now_ms = GrantApprove(request.record_id), source.clock.time_ms
+        approval, now_ms = GrantApprove(request.record_id, 1), source.clock.time_ms
         source.put(consortium.record("health", "grant.approve", approval, created_ms=now_ms))
         outcome = source.put(receipts(consortium, "health", request.record_id, range(3)))
         assert isinstance(outcome, ports.Accepted)

@@ -80,7 +80,7 @@ class UsageLedger:
 
     def grant(self, consumer: str) -> bytes:
         grant_id = self.put(consumer, "grant.request", self.grant_request("name"))
-        self.put("health", "grant.approve", GrantApprove(grant_id))
+        self.put("health", "grant.approve", GrantApprove(grant_id, 1))
         return grant_id
 
     def grant_request(self, *fields: str, description: str = "a test") -> GrantRequest:
@@ -212,9 +212,9 @@ def test_city_pages_match_auditors_named_queries(ledger: UsageLedger) -> None:
     unused = ledger.put(
         "housing", "grant.request", ledger.grant_request("name", description="spare")
     )
-    ledger.put("health", "grant.approve", GrantApprove(unused))
+    ledger.put("health", "grant.approve", GrantApprove(unused, 1))
     refused = ledger.put("tourism", "grant.request", ledger.grant_request("name"))
-    ledger.put("health", "grant.refuse", GrantReply(refused, "no law allows it"))
+    ledger.put("health", "grant.refuse", GrantReply(refused, "no law allows it", 1))
     reader, view = ledger.count(), StateView(ledger.recorder.store)
     tables = build_tables(ledger.recorder.store, ledger.consortium.genesis_file)
     until_ms = reader.last_counted().time_ms + 1

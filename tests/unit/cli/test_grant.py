@@ -1,0 +1,40 @@
+"""A decision on the command line applies to the version that the user has read."""
+
+from typing import Any
+from unittest.mock import Mock
+
+import click
+import pytest
+
+from cli.grant import _confirm_version
+from cli.output import CommandError
+from node.http.serializers import grant_view
+from unit.contracts.builders import amendment
+from unit.contracts.harness import Scenario
+
+
+@pytest.fixture
+def writer() -> Any:
+    """A writer whose node has a pending amendment that adds the field `insured`."""
+    scenario = Scenario()
+    scenario.accept(amendment(scenario, fields=("insured", "person")))
+    view = grant_view(scenario.state, scenario.grant(), time_ms=scenario.time_ms)  # type: ignore[arg-type]
+    return Mock(as_json=False, **{"client.get.return_value": view.model_dump(mode="json")})
+
+
+def test_version_is_required_without_terminal(writer: Any) -> None:
+    with pytest.raises(CommandError, match="--version is required"):
+        _confirm_version(writer, "ab", "approve", None)
+    assert _confirm_version(writer, "ab", "approve", 1) == "/v1/grants/ab/approve?version=1"
+
+
+def test_terms_are_shown_before_confirmation(
+    writer: Any, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    answers = iter(["n", "y"])
+    monkeypatch.setattr("cli.grant._is_interactive", lambda: True)
+    monkeypatch.setattr("click.termui.visible_prompt_func", lambda _: next(answers))
+    with pytest.raises(click.Abort):
+        _confirm_version(writer, "ab", "approve", None)
+    assert "fields: insured, person" in capsys.readouterr().out
+    assert _confirm_version(writer, "ab", "approve", None) == "/v1/grants/ab/approve?version=2"
