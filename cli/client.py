@@ -121,7 +121,8 @@ class Client:
             request = self._http.build_request(
                 method,
                 path,
-                params=_drop_none(parameters or {}),
+                # `params` replaces the query string of the path.
+                params={**httpx2.URL(path).params, **_drop_none(parameters or {})},
                 json=body,
                 content=content,
                 headers=headers,

@@ -4,8 +4,10 @@ from typing import Any
 from unittest.mock import Mock
 
 import click
+import httpx2
 import pytest
 
+from cli.client import connect
 from cli.grant import _confirm_version
 from cli.output import CommandError
 from node.http.serializers import grant_view
@@ -38,3 +40,10 @@ def test_terms_are_shown_before_confirmation(
         _confirm_version(writer, "ab", "approve", None)
     assert "fields: insured, person" in capsys.readouterr().out
     assert _confirm_version(writer, "ab", "approve", None) == "/v1/grants/ab/approve?version=2"
+
+
+def test_version_reaches_node_beside_other_parameters(monkeypatch: pytest.MonkeyPatch) -> None:
+    send = Mock(side_effect=lambda request, **_: httpx2.Response(200, json={}, request=request))
+    monkeypatch.setattr(httpx2.Client, "send", send)
+    connect("http://127.0.0.1:1", "cct_x").post("/v1/grants/ab/approve?version=2", dry_run=True)
+    assert send.call_args.args[0].url.query == b"version=2&dry_run=true"

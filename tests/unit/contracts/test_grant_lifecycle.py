@@ -280,12 +280,12 @@ def test_renewal_reactivates_exhausted_and_expired_grant(scenario: Scenario) -> 
     ]
 
 
-def test_closed_dataset_allows_renewals_but_no_new_grants(scenario: Scenario) -> None:
+def test_closed_dataset_allows_neither_renewals_nor_new_grants(scenario: Scenario) -> None:
     from unit.contracts.harness import description, offer
 
     body = offer(sharing="closed")
     scenario.accept(scenario.sign(PROVIDER, "dataset.change", body, document=description()))
-    scenario.accept(amendment(scenario))
+    assert scenario.codes(amendment(scenario)) == ["not-shared"]
     pending = scenario.grant().pending
     assert pending is not None
     assert pending.sharing == "closed"
