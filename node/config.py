@@ -46,8 +46,8 @@ class NodeSection:
     data: str = _setting("data", "directory of the ledger store")
     tokens: str = _setting("tokens.json", "file of hashed bearer tokens")
     spool: str = _setting("spool", "directory of the encrypted vault and of results in transit")
-    backup_recipient: str = _setting(
-        "", "age public key (`age1…`) that encrypts backups; `init` sets it to the recovery key"
+    host_backup_key: str = _setting(
+        "", "for a hosted department: the host's backup key; `concordat-node host` sets it"
     )
 
 

@@ -116,6 +116,16 @@ class BackupDamaged(BackupInvalid):
     )
 
 
+class BackupForged(BackupInvalid):
+    """The backup decrypts, but its content is not what a node of the department wrote."""
+
+    problem = "is not authentic"
+    remedy = (
+        "Do not use this file or anything in it. Use another backup, and find out who can write to "
+        "the place where this one was stored."
+    )
+
+
 class BackupNewer(BackupInvalid):
     """The backup was created by a newer version of Concordat."""
 

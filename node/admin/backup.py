@@ -9,9 +9,10 @@
 | `outside/PATH` | those of the above that are outside the configuration's directory            |
 | `vault/NAME`   | a point-in-time snapshot of the vault's LevelDB                              |
 
-A backup is a tar archive encrypted with age (`node.admin.age`). It never contains signing keys, so
-a restored node has a new identity. It also omits the ledger, which every member has, and the data
-in sources, which their owners back up.
+A backup is a tar archive followed by a MAC and encrypted with age (`node.admin.backup_key`).
+Nothing in it is parsed before the MAC is verified. It never contains signing keys, so a restored
+node has a new identity. It also omits the ledger, which every member has, and the data in sources,
+which their owners back up.
 
 The node may keep running during a backup. LevelDB tables are immutable, so the snapshot hard-links
 them and copies only the logs. It is verified by opening it, and retried if files were deleted in
@@ -34,14 +35,20 @@ from typing import IO, Annotated, BinaryIO, cast
 
 import msgspec
 from msgspec import Meta
-from pyrage import x25519
 
 from audit.sources.leveldb_files import delete_unreferenced_tables, read_live_files
 from contracts.consortium import genesis_state
 from ledger.genesis import EnrolmentFile, GenesisFile
-from node.admin.age import MAGIC, decrypt_stream, encrypt_stream
+from node.admin.age import MAGIC
+from node.admin.backup_key import (
+    BACKUP_KEY_FILE,
+    AuthenticatedFile,
+    BackupKey,
+    load_backup_key,
+    seal_stream,
+)
 from node.admin.init import check_host_port, check_names, enrol
-from node.admin.recovery_key import RecoveryKey, parse_recipient
+from node.admin.recovery_key import RecoveryKey
 from node.admin.replace_identity import (
     admission_proposal,
     find_title_and_address,
@@ -145,9 +152,8 @@ def create_backup(config_path: Path, target: Path) -> Backup:
     """
     _check_target(target)
     config = load_config(config_path)
-    recipient = parse_recipient(config.node.backup_recipient)
     keys = config.path(config.node.keys)
-    identity = load_identity(keys)
+    identity, key = load_identity(keys), load_backup_key(config)
     spool = config.path(config.node.spool)
     check_vault_exists(spool / "vault", keys=keys)
     with _locked_staging_directory(spool) as directory:
@@ -173,7 +179,7 @@ def create_backup(config_path: Path, target: Path) -> Backup:
         )
         remove_temporary_files(target)
         with atomic_writer(target, mode=0o600) as file:
-            _write_archive(file, backup, vault, recipient)
+            _write_archive(file, backup, vault, key)
     with suppress(Unavailable):  # the backup itself has succeeded
         write_atomically(spool / BACKUP_FILE, str(backup.created_ms).encode(), mode=0o600)
     return backup
@@ -192,9 +198,7 @@ def _check_target(target: Path) -> None:
         raise ConfigInvalid(f"{target} is not a backup", remedy="Choose another file name.")
 
 
-def _write_archive(
-    file: BinaryIO, backup: Backup, vault: Iterable[Path], recipient: x25519.Recipient
-) -> None:
+def _write_archive(file: BinaryIO, backup: Backup, vault: Iterable[Path], key: BackupKey) -> None:
     manifest = {
         "version": VERSION,
         "department": backup.department,
@@ -209,7 +213,7 @@ def _write_archive(
     for name, content in backup.files.items():
         members[f"outside{name}" if name.startswith("/") else f"files/{name}"] = content
     with (
-        encrypt_stream(file, recipient) as stream,
+        seal_stream(file, key) as stream,
         tarfile.open(fileobj=stream, mode="w|") as archive,
     ):
         for name, content in members.items():
@@ -390,14 +394,18 @@ def _verify_vault(vault: Path, identity: Identity, *, is_copy: bool = False) -> 
 
 
 def read_backup(file: BinaryIO, key: RecoveryKey) -> Backup:
-    """Read a backup to the end, which authenticates all of it.
+    """Authenticate a backup, and then read all of it.
 
     Raises:
-        BackupInvalid: It is truncated, damaged, too new or encrypted for another key.
+        BackupInvalid: It is forged, truncated, damaged, too new or encrypted for another key.
     """
+    return _parse_backup(AuthenticatedFile(file, key))
+
+
+def _parse_backup(file: AuthenticatedFile) -> Backup:
     contents: dict[str, bytes] = {}
     vault_bytes = 0
-    with closing(_iter_members(file, key)) as members:
+    with closing(_iter_members(file)) as members:
         for name, stream in members:
             if name.startswith(_VAULT_PREFIX):
                 while block := stream.read(FILES_BYTES_MAX):
@@ -467,12 +475,12 @@ class _LimitedReader:
         return self._stream.read(size)
 
 
-def _iter_members(file: BinaryIO, key: RecoveryKey) -> Generator[tuple[str, IO[bytes]], None, None]:
-    """Yield the name and content of each archive member, then authenticate the rest of the file."""
+def _iter_members(file: AuthenticatedFile) -> Generator[tuple[str, IO[bytes]], None, None]:
+    """Yield the name and content of each archive member."""
     files_bytes = 0
     try:
         with ExitStack() as stack:
-            reader = _LimitedReader(stack.enter_context(decrypt_stream(file, key.identity)))
+            reader = _LimitedReader(stack.enter_context(file.open()))
             archive = stack.enter_context(
                 tarfile.open(fileobj=cast("IO[bytes]", reader), mode="r|")
             )
@@ -543,7 +551,8 @@ def restore(
         ConfigInvalid: The configuration or the address is invalid.
         Unavailable: A file cannot be written.
     """
-    backup = read_backup(file, key)
+    authenticated = AuthenticatedFile(file, key)
+    backup = _parse_backup(authenticated)
     directory = directory.resolve()
     config = _load_backup_config(backup, directory)
     keys, spool = config.path(config.node.keys), config.path(config.node.spool)
@@ -554,12 +563,14 @@ def restore(
     new_paths = [*files, keys, spool / "vault", config.path(config.node.data)]
     _check_destinations(new_paths, directory, outside=outside)
     with _creating_paths(new_paths, directory):
-        _extract_vault(file, key, spool)
+        _extract_vault(authenticated, spool)
         for path, content in files.items():
             if path != config.file:
                 make_directory(path.parent)
                 write_atomically(path, content, mode=0o600)
         identity = create_identity(keys, keep={"secret": backup.secret})
+        if not is_hosted(config):  # otherwise `key` is the host's
+            BackupKey.derive(key).save(keys)
         if backup.vault_bytes:
             _verify_vault(spool / "vault", identity)
         genesis = load_genesis(config.path(config.node.genesis))
@@ -603,7 +614,7 @@ def _enrol_restored_node(
 def restore_vault(file: BinaryIO, key: RecoveryKey, config: Config) -> Backup:
     """Restore a lost vault, or its lost secret, from a backup of the same node.
 
-    Existing files are never overwritten.
+    A lost backup key is derived from `key` again. Existing files are never overwritten.
 
     Raises:
         BackupInvalid: See `read_backup`.
@@ -615,7 +626,8 @@ def restore_vault(file: BinaryIO, key: RecoveryKey, config: Config) -> Backup:
     if (data / "CURRENT").exists():
         with suppress(StoreCorrupt):
             LedgerStore(data).close()  # fails if the node is running: it would not see the vault
-    backup = read_backup(file, key)
+    authenticated = AuthenticatedFile(file, key)
+    backup = _parse_backup(authenticated)
     keys, spool = config.path(config.node.keys), config.path(config.node.spool)
     secret, vault = keys / "secret.key", spool / "vault"
     identity = identity_for_vault(backup.secret)
@@ -637,14 +649,16 @@ def restore_vault(file: BinaryIO, key: RecoveryKey, config: Config) -> Backup:
                 ),
             )
         _check_destinations([vault], spool, outside=False)
-    missing = [path for path in (vault, secret) if not path.exists()]
+    missing = [path for path in (vault, secret, keys / BACKUP_KEY_FILE) if not path.exists()]
     with _creating_paths(missing, keys if keys.exists() else config.base):
         if not vault.exists():
-            _extract_vault(file, key, spool)
+            _extract_vault(authenticated, spool)
         _verify_vault(vault, identity)
         if not secret.exists():
             make_private_directory(keys)
             write_secret(secret, backup.secret)
+        if not is_hosted(config) and not (keys / BACKUP_KEY_FILE).exists():
+            BackupKey.derive(key).save(keys)
     return backup
 
 
@@ -701,11 +715,11 @@ def _check_destinations(paths: Iterable[Path], directory: Path, *, outside: bool
             )
 
 
-def _extract_vault(file: BinaryIO, key: RecoveryKey, spool: Path) -> None:
+def _extract_vault(file: AuthenticatedFile, spool: Path) -> None:
     directory = spool / "vault"
     make_private_directory(directory)
     try:
-        with closing(_iter_members(file, key)) as members:
+        with closing(_iter_members(file)) as members:
             for name, stream in members:
                 if name.startswith(_VAULT_PREFIX):
                     with atomic_writer(directory / Path(name).name, mode=0o600) as target:

@@ -1,5 +1,7 @@
 """Creates a node's directory: keys, enrolment, genesis and configuration file."""
 
+import json
+import os
 import time
 from collections.abc import Callable
 from hashlib import sha256
@@ -22,6 +24,7 @@ from ledger.genesis import (
 from ledger.signatures import Signer
 from ledger.statements import NO_LEDGER, enrolment_statement
 from ledger.types import Identifier
+from node.admin.backup_key import BACKUP_KEY_FILE, BackupKey
 from node.admin.recovery_key import RecoveryKey
 from node.config import Config, HttpSection, RpcSection
 from node.credentials.identity import (
@@ -42,8 +45,7 @@ CONFIG_TEMPLATE = """\
 [node]
 department = "{department}"
 genesis = "genesis.json"
-backup_recipient = "{backup_recipient}"
-
+{node_settings}
 [rpc]
 listen = "{rpc_listen}"
 
@@ -79,7 +81,7 @@ def init_node(
         rpc_listen: Defaults to the port of `rpc_address`.
         join: The genesis of an existing ledger, which is saved next to the configuration.
         recovery: The department's recovery key, which also decrypts the node's backups. Only its
-            public keys are stored.
+            public keys and the backup key that derives from it are stored.
 
     Raises:
         IdentityInvalid: Keys already exist.
@@ -108,11 +110,12 @@ def init_node(
         write_atomically(enrolment_path(directory, department), enrolment.to_json())
         if join is not None:
             write_atomically(directory / "genesis.json", join.to_json())
-        backup_recipient = "" if recovery is None else recovery.recipient
+        if recovery is not None:
+            BackupKey.derive(recovery).save(directory / "keys")
         settings = {
             "rpc_listen": rpc_listen,
             "http_listen": http_listen,
-            "backup_recipient": backup_recipient,
+            "node_settings": "",
         }
         write_atomically(path, CONFIG_TEMPLATE.format(department=department, **settings).encode())
     except BaseException:
@@ -284,10 +287,13 @@ def init_hosted_department(directory: Path, enrolment: EnrolmentFile, *, host: C
     write_atomically(
         directory / "record-key.json", msgspec.json.format(msgspec.json.encode(key)) + b"\n"
     )
+    # A reference, not a copy: the department takes this directory along if it leaves its host.
+    host_key = (host.path(host.node.keys) / BACKUP_KEY_FILE).resolve()
+    host_backup_key = json.dumps(os.path.relpath(host_key, directory.resolve()), ensure_ascii=False)
     settings = {
         "rpc_listen": RpcSection().listen,
         "http_listen": HttpSection().listen,
-        "backup_recipient": host.node.backup_recipient,
+        "node_settings": f"host_backup_key = {host_backup_key}\n",
     }
     write_atomically(path, CONFIG_TEMPLATE.format(department=department, **settings).encode())
     return directory / "record-key.json"

@@ -1,14 +1,15 @@
 """A department's recovery key: a private key that is kept only on paper.
 
-`init` generates it, shows it once and stores only the public keys. As an age X25519 identity, it
-decrypts the node's backups. An Ed25519 key derived from it is listed in the department's enrolment
-and can authorize a new record key (`contracts.keys`).
+`init` generates it, shows it once and does not store it. As an age X25519 identity, it decrypts the
+node's backups. Two keys derive from it: one that authenticates backups (`node.admin.backup_key`),
+and an Ed25519 key that is listed in the department's enrolment and can authorize a new record key
+(`contracts.keys`).
 """
 
 import hmac
 from hashlib import sha256
 
-from pyrage import IdentityError, RecipientError, x25519
+from pyrage import IdentityError, x25519
 
 from ledger.signatures import Signer
 from node.errors import ConfigInvalid
@@ -65,25 +66,3 @@ class RecoveryKey:
             for offset in range(start, len(text), _GROUP_LENGTH)
         )
         return " ".join((text[:start], *groups))
-
-
-def parse_recipient(text: str) -> x25519.Recipient:
-    """Parse `node.backup_recipient`. Raises ConfigInvalid."""
-    try:
-        return x25519.Recipient.from_str("".join(text.split()).lower())
-    except RecipientError:
-        if not text:
-            raise ConfigInvalid(
-                "node.backup_recipient is not set, so there is no key to encrypt the backup for",
-                remedy=(
-                    "Run `age-keygen -o key.txt`, and set `backup_recipient` under [node] to the "
-                    "public key that it prints. Nodes from `concordat-node dev` start without one."
-                ),
-            ) from None
-        raise ConfigInvalid(
-            f"node.backup_recipient = {text!r} is not a public key of the form age1…",
-            remedy=(
-                "Under [node], set `backup_recipient` to the value that `concordat-node init` "
-                "wrote, or to a public key from `age-keygen`."
-            ),
-        ) from None

@@ -1,9 +1,9 @@
 """Replaces a node whose key is disabled or lost: new keys, an empty store and an enrolment.
 
 The old keys are marked as disabled and moved aside together with the old store, which is evidence.
-Nothing is deleted. Only the node's secret is carried over, because it decrypts the vault; if the
-secret is lost, the vault is moved aside too. The enrolment contains a new record key. The old one
-remains valid until the department revokes it.
+Nothing is deleted. Only the backup key and the node's secret, which decrypts the vault, are carried
+over; if the secret is lost, the vault is moved aside too. The enrolment contains a new record key.
+The old one remains valid until the department revokes it.
 """
 
 import json
@@ -17,6 +17,7 @@ from contracts.consortium import genesis_state, get_member, get_target_voters
 from contracts.state import View
 from ledger import store_keys
 from ledger.genesis import EnrolmentFile, Genesis, GenesisFile, parse_enrolment_file
+from node.admin.backup_key import BACKUP_KEY_FILE, BackupKey
 from node.admin.init import check_host_port, enrol
 from node.admin.recovery_key import RecoveryKey
 from node.config import Config
@@ -79,7 +80,7 @@ def replace_identity(
             `update_rpc_address` for the effect on node.toml.
         force: Proceed even if the old key is not known to be disabled, or the keys are lost.
         recovery: The department's new recovery key, or None to keep the current one. It also
-            becomes the backup recipient, if node.toml can be edited automatically.
+            replaces the backup key.
 
     Raises:
         KeysLost: The keys are lost, and `force` is not set.
@@ -103,15 +104,11 @@ def replace_identity(
     check_host_port("--rpc-address", address)
     old_toml = config.file.read_bytes()
     new_toml = update_rpc_address(config, old_toml, old_address=old_address, address=address)
-    if recovery is not None:
-        with suppress(ConfigInvalid):
-            decoded = new_toml.decode("utf-8")
-            new_toml = _set_toml_string(
-                decoded, "node", "backup_recipient", recovery.recipient
-            ).encode("utf-8")
     proposal = _proposal_from_store(config, genesis, node_id)
     vault = config.path(config.node.spool) / "vault"
     identity = _generate_identity(keys, vault)
+    if recovery is not None:
+        BackupKey.derive(recovery).save(_new_keys_path(keys))
     suffix = (
         f"before-{identity.node_id.hex()[:16]}" if node_id is None else _disabled_suffix(node_id)
     )
@@ -186,8 +183,8 @@ def _load_old_identity(keys: Path, data: Path, *, force: bool) -> Identity | Non
 def _generate_identity(keys: Path, vault: Path) -> Identity:
     """Generate new keys next to the old ones, or reuse those from an earlier attempt.
 
-    The old secret is copied if it is available, along with the marker file that says it has a
-    vault.
+    The old backup key and secret are copied if they are available, the secret along with the marker
+    file that says it has a vault.
     """
     new_keys = _new_keys_path(keys)
     if not (new_keys / "checkpoint.key").exists():
@@ -196,6 +193,9 @@ def _generate_identity(keys: Path, vault: Path) -> Identity:
         write_secret(new_keys / "secret.key", read_secret(keys / "secret.key"))
         if vault.is_dir() or (keys / MARKER_FILE).exists():
             write_atomically(new_keys / MARKER_FILE, b"", mode=0o600)
+    with suppress(FileNotFoundError):
+        backup_key = (keys / BACKUP_KEY_FILE).read_bytes()
+        write_atomically(new_keys / BACKUP_KEY_FILE, backup_key, mode=0o600)
     return load_identity(new_keys)
 
 

@@ -9,6 +9,7 @@
 | `tls.key`         | authenticates the node to its peers                            |
 | `publication.key` | signs the node's published transparency log checkpoints        |
 | `secret.key`      | derives nonces, and encrypts the node's private data           |
+| `backup.key`      | authenticates backups (`node.admin.backup_key`)                |
 
 Each file contains 32 bytes in hexadecimal: an Ed25519 seed (RFC 8032 §5.1.5), or the secret. When a
 key recovery generates another next record key, the earlier one is renamed to

@@ -238,7 +238,7 @@ def test_lost_or_stolen_recovery_key(city: City) -> None:
     city.housing.stop()
     with timed_recovery(page_section("Lost or stolen recovery key")) as commands:
         shown = city.run(commands)
-        assert "AGE-SECRET-KEY-1" in shown and "node.backup_recipient" in shown
+        assert "AGE-SECRET-KEY-1" in shown and "Future backups use it" in shown
         city.admit_new_node()
 
 

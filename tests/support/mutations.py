@@ -1,6 +1,6 @@
 """Single-field mutations of a decoded JSON or MessagePack document, for tests of verifiers.
 
-A verifier passes if, for every mutation, it either refuses the document or shows what it showed for the original.
+A verifier passes if it refuses each mutation, or shows for it what it showed for the original.
 """
 
 import base64
@@ -16,7 +16,7 @@ _BASE64_LENGTH_MIN = 16
 
 @dataclass(frozen=True)
 class Mutation:
-    """A copy of a document that differs from it in one field. Unchanged parts are shared with the original."""
+    """A document with one field changed. It shares its unchanged parts with the original."""
 
     description: str
     """The path of the field and what was done to it, such as `$.items[0].time: change to 1`."""
@@ -25,10 +25,10 @@ class Mutation:
 
 
 def mutate(document: Any, path: str = "$") -> Iterator[Mutation]:
-    """Yield every mutation that changes, deletes, duplicates, reorders or adds one field, at any depth.
+    """Yield every mutation that changes, deletes, duplicates, reorders or adds one field.
 
     Args:
-        document: Nested dictionaries and lists of strings, bytes, numbers, booleans and None. It is not modified.
+        document: Nested dictionaries and lists of strings, bytes, numbers, booleans and None.
         path: The name of `document` in the descriptions.
     """
     if isinstance(document, dict):
@@ -41,10 +41,10 @@ def mutate(document: Any, path: str = "$") -> Iterator[Mutation]:
 
 
 def find_misleading_mutations(document: Any, show: Callable[[Any], object | None]) -> list[str]:
-    """Return the descriptions of the mutations that a verifier accepts and shows differently from the original.
+    """Describe the mutations that a verifier accepts, and shows differently from the original.
 
     Args:
-        show: Verifies a document and returns everything that the user is shown, or None if it refuses the document.
+        show: Verifies a document, and returns all that the user is shown, or None if it is refused.
     """
     original = show(document)
     assert original is not None, "the verifier refuses the original document"
@@ -85,7 +85,7 @@ def _mutate_list(items: list[Any], path: str) -> Iterator[Mutation]:
 
 
 def _other_values(value: Any) -> list[Any]:
-    """Return replacements that keep the value's type and encoding, so that they get past a parser."""
+    """Return replacements of the same type and encoding, which get past a parser."""
     if isinstance(value, bool):
         return [not value]
     if isinstance(value, int | float):

@@ -39,6 +39,7 @@ COMMANDS = (
     recovery.replace_identity,
     recovery.recover_ledger,
     backup.backup,
+    backup.backup_key,
     backup.restore,
     backup.restore_vault,
 )

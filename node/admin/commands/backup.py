@@ -1,4 +1,4 @@
-"""`backup`, `restore` and `restore-vault`: create and restore encrypted backups."""
+"""`backup`, `backup-key`, `restore` and `restore-vault`: create and restore backups."""
 
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 import click
 
 from audit.click_types import ExistingFile
+from node.admin.backup_key import BackupKey
 from node.admin.commands.options import config_option, handle_errors
 from node.admin.commands.prompts import (
     print_admission_steps,
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 @click.option("--verify", is_flag=True, help="Verify an existing FILE with the recovery key.")
 @handle_errors
 def backup(config_path: Path, file: Path, verify: bool) -> None:
-    """Write a backup to FILE, encrypted for `node.backup_recipient`.
+    """Write a backup to FILE, encrypted for the recovery key and authenticated.
 
     It contains the configuration, tokens, source credentials, the vault and the vault's secret. It
     contains neither signing keys nor the ledger, which every member has. The node may keep running.
@@ -46,6 +47,22 @@ def backup(config_path: Path, file: Path, verify: bool) -> None:
     click.echo(f"backup:      {file}  of {contents.department}'s node, {contents.created_at}")
     click.echo(f"files:       {', '.join(contents.files)}")
     click.echo(f"vault:       {contents.vault_bytes} bytes")
+
+
+@click.command("backup-key")
+@config_option
+@handle_errors
+def backup_key(config_path: Path) -> None:
+    """Set the key that encrypts and authenticates future backups.
+
+    Prompts for the recovery key, or another key from `age-keygen`, which is then needed to verify
+    and restore the backups. That key is not stored. `init` has already done this for the recovery
+    key that it showed.
+    """
+    config = load_config(config_path)
+    key = BackupKey.derive(read_recovery_key())
+    key.save(config.path(config.node.keys))
+    click.echo(f"backup key:  future backups are encrypted for {key.recipient}")
 
 
 @click.command()
@@ -107,4 +124,5 @@ def restore_vault(config_path: Path, file: Path) -> None:
 
 
 def _print_backup_time(contents: "Backup") -> None:
-    click.echo(f"restored:    as of {contents.created_at}; later exchanges have no openings")
+    click.echo(f"restored:    {contents.department}'s node, as of {contents.created_at}")
+    click.echo("             later exchanges have no openings")

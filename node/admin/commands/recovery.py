@@ -6,6 +6,7 @@ import click
 
 from audit.click_types import ExistingFile
 from ledger.genesis import GenesisFile
+from node.admin.backup_key import BACKUP_KEY_FILE
 from node.admin.commands.options import config_option, handle_errors
 from node.admin.commands.prompts import (
     print_admission_steps,
@@ -15,7 +16,7 @@ from node.admin.commands.prompts import (
 )
 from node.admin.recovery_key import RecoveryKey
 from node.config import load_config
-from node.credentials.identity import enrolment_path, is_hosted
+from node.credentials.identity import enrolment_path
 from node.errors import ConfigInvalid
 
 
@@ -42,7 +43,6 @@ def replace_identity(
 
     config = load_config(config_path)
     recovery = RecoveryKey.generate() if new_recovery_key else None
-    was_hosted = is_hosted(config)
     result = replace_identity.replace_identity(
         config, rpc_address=rpc_address, force=force, recovery=recovery
     )
@@ -52,14 +52,9 @@ def replace_identity(
     click.echo(f"fingerprint: {result.enrolment.fingerprint}")
     if recovery is not None:
         print_recovery_key(recovery, is_first=False)
-        if load_config(config_path).node.backup_recipient == recovery.recipient:
-            click.echo("             Future backups are encrypted for it")
-            if not was_hosted:  # otherwise they were encrypted for the host's key
-                old_recipient = config.node.backup_recipient
-                click.echo("             If you used a separate key for backups, set")
-                click.echo(f'             node.backup_recipient = "{old_recipient}"')
-        else:
-            click.echo(f'             Set node.backup_recipient = "{recovery.recipient}"')
+        click.echo("             Future backups use it. Create one now.")
+    elif not (config.path(config.node.keys) / BACKUP_KEY_FILE).exists():
+        click.echo("backups:     the node has no key for them: run `concordat-node backup-key`")
     print_admission_steps(result.proposal, result.enrolment_path)
     print_revocation_steps(result.enrolment)
 

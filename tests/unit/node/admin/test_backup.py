@@ -1,6 +1,7 @@
 """`concordat-node backup`, `restore` and `restore-vault`."""
 
 import errno
+import hmac
 import os
 import secrets
 import shutil
@@ -14,6 +15,7 @@ from io import BytesIO
 from pathlib import Path
 from typing import Any
 
+import pyrage
 import pytest
 from click.testing import CliRunner, Result
 from faults.load import wait_for
@@ -22,8 +24,9 @@ from support.requirements import needs_root, needs_tool
 
 from node.admin import backup
 from node.admin.age import HEADER_BYTES_MAX, MAGIC, decrypt_stream, encrypt_stream
+from node.admin.backup_key import MAC_BYTES, AuthenticatedFile, BackupKey, seal_stream
 from node.admin.commands import main
-from node.admin.recovery_key import RecoveryKey, parse_recipient
+from node.admin.recovery_key import RecoveryKey
 from node.config import load_config
 from node.credentials.identity import Identity, identity_for_vault, load_identity
 from node.credentials.tokens import TokenStore
@@ -108,8 +111,9 @@ def test_backup_contains_everything_except_signing_keys(node_dir: Path, tmp_path
     assert "housing's node" in shown and "residents.password" in shown
     with file.open("rb") as opened:
         contents = backup.read_backup(opened, get_recovery_key("housing"))
-        names = [name for name, _ in backup._iter_members(opened, get_recovery_key("housing"))]
-    keys = [path.read_text().strip() for path in (node_dir / "keys").glob("*.key")]
+        members = backup._iter_members(AuthenticatedFile(opened, get_recovery_key("housing")))
+        names = [name for name, _ in members]
+    keys = [path.read_text().split()[-1] for path in (node_dir / "keys").glob("*.key")]
     everything = b"".join(contents.files.values()) + contents.secret.hex().encode()
     assert [key for key in keys if key.encode() in everything] == [contents.secret.hex()]
     assert not [name for name in names if name.endswith(".key") and name != "secret.key"]
@@ -122,6 +126,7 @@ def test_backup_contains_everything_except_signing_keys(node_dir: Path, tmp_path
     assert after.node_id != before.node_id and after.record_key != before.record_key
     assert f"Keep {after.record_key.hex()[:16]}, which is the new one" in shown
     assert TokenStore(new / "tokens.json").all() == tokens
+    run_ok("backup", "--verify", make_backup(new))
     assert (new / "residents.password").read_text() == "a password"
     restored = open_node_vault(new)
     assert restored.has_entry(entry(1)) and restored.get(entry(1)) is not None
@@ -145,6 +150,9 @@ def test_hosted_department_is_restored_without_address_and_gets_new_record_key(
     run_ok("backup", file, "--config", hosted_dir / "node.toml")
     shutil.rmtree(hosted_dir)
     shown = run_ok("restore", file, hosted_dir)
+    assert not (hosted_dir / "keys" / "backup.key").exists(), "the host's key stays with the host"
+    run_ok("backup", file, "--config", hosted_dir / "node.toml")
+    assert "transport's node" in run_ok("backup", "--verify", file)
     assert "propose" not in shown and "add-key record-key.json" in shown
     assert "record-key use --hosted-department transport" in shown
     with (node_dir / "node.toml").open("a", encoding="utf-8") as config:
@@ -191,6 +199,57 @@ def test_unreadable_backup_is_rejected_with_reason(node_dir: Path, tmp_path: Pat
     assert "header is too long" in error_for(MAGIC + b"v1\n-> " + b"a" * HEADER_BYTES_MAX)
 
 
+def test_forged_backup_is_rejected_before_it_is_parsed(
+    node_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The forger knows the recipient, and even the plaintext of two backups, but no secret key."""
+    key = get_recovery_key("housing")
+    old = pyrage.decrypt(make_backup(node_dir).read_bytes(), [key.identity])
+    (node_dir / "residents.password").write_text("b password")
+    new = pyrage.decrypt(make_backup(node_dir).read_bytes(), [key.identity])
+    other_key = BackupKey.derive(RecoveryKey.generate()).mac_key
+    forgeries = {
+        "no MAC": new[:-MAC_BYTES],
+        "another key": new[:-MAC_BYTES] + hmac.digest(other_key, new[:-MAC_BYTES], "sha256"),
+        "changed": new.replace(b"b password", b"c password"),
+        "truncated": new[:1024] + new[-MAC_BYTES:],
+        "extended": new + bytes(512),
+        "spliced": old[:1024] + new[1024:],
+        "empty": b"",
+    }
+    shutil.rmtree(node_dir / "spool" / "vault")
+    monkeypatch.delattr(tarfile, "open")
+    file = tmp_path / "forged"
+    file.touch()
+    before = set(tmp_path.rglob("*"))
+    for name, plaintext in forgeries.items():
+        file.write_bytes(pyrage.encrypt(plaintext, [key.identity.to_public()]))
+        for command in (
+            ("backup", "--verify", file),
+            ("restore", file, tmp_path / "new"),
+            ("restore-vault", file, "--config", node_dir / "node.toml"),
+        ):
+            assert "the backup is not authentic" in run_failing(*command), name
+    assert set(tmp_path.rglob("*")) == before
+
+
+def test_backup_replaced_during_restore_is_rejected(
+    node_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file, key = make_backup(node_dir), get_recovery_key("housing")
+    plaintext = pyrage.decrypt(file.read_bytes(), [key.identity])
+    forged = plaintext.replace(b"a password", b"b password")
+    extract = backup._extract_vault
+
+    def replace_and_extract(authenticated: AuthenticatedFile, spool: Path) -> None:
+        file.write_bytes(pyrage.encrypt(forged, [key.identity.to_public()]))
+        extract(authenticated, spool)
+
+    monkeypatch.setattr(backup, "_extract_vault", replace_and_extract)
+    assert "changed while it was being read" in run_failing("restore", file, tmp_path / "new")
+    assert not (tmp_path / "new").exists()
+
+
 def test_backup_format_is_compatible_with_age_cli(node_dir: Path, tmp_path: Path) -> None:
     needs_tool("age", "tar")
     identity = tmp_path / "key.txt"
@@ -209,7 +268,7 @@ def test_large_files_are_streamed_and_authenticated_to_the_end(tmp_path: Path) -
     with (tmp_path / "large").open("w+b") as file:
         tracemalloc.start()
         try:
-            with encrypt_stream(file, parse_recipient(key.recipient)) as stream:
+            with encrypt_stream(file, key.identity.to_public()) as stream:
                 for _ in range(32):
                     stream.write(block)
             with decrypt_stream(file, key.identity) as stream:
@@ -236,7 +295,7 @@ def test_failed_write_is_reported_with_errno(size: int, capacity: int) -> None:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             return super().write(data)
 
-    recipient = parse_recipient(get_recovery_key("housing").recipient)
+    recipient = get_recovery_key("housing").identity.to_public()
     with pytest.raises(OSError) as raised, encrypt_stream(FullDisk(), recipient) as stream:
         stream.write(bytes(size))
     assert raised.value.errno == errno.ENOSPC
@@ -287,7 +346,7 @@ def symlink_member(name: str) -> tuple[tarfile.TarInfo, bytes]:
 def test_backup_with_malicious_tar_member_is_rejected(
     node_dir: Path, tmp_path: Path, member: tarfile.TarInfo, content: bytes
 ) -> None:
-    """Anyone can forge a backup, because encryption needs only the public recipient key."""
+    """An intruder who has stolen the node's backup key can create an authentic backup."""
     file = forge_backup(node_dir, {}, (member, content))
     assert "the backup is damaged" in run_failing("restore", file, tmp_path / "new")
     assert not (tmp_path / "new").exists()
@@ -301,12 +360,12 @@ def forge_backup(
     with (
         make_backup(node_dir).open("rb") as genuine,
         file.open("wb") as target,
-        encrypt_stream(target, parse_recipient(key.recipient)) as stream,
+        seal_stream(target, BackupKey.derive(key)) as stream,
         tarfile.open(fileobj=stream, mode="w|") as archive,
     ):
         parts = [
             (tarfile.TarInfo(name), changed.get(name, part.read()))
-            for name, part in backup._iter_members(genuine, key)
+            for name, part in backup._iter_members(AuthenticatedFile(genuine, key))
         ]
         for member, content in [*parts, *more]:
             member.size = len(content)
@@ -345,7 +404,7 @@ def test_version_1_backup_is_readable(project: Path, tmp_path: Path) -> None:
         key = RecoveryKey.parse((project / "tests" / "vectors" / "housing.identity").read_text())
         contents = backup.read_backup(file, key)
         spool = tmp_path / "spool"
-        backup._extract_vault(file, key, spool)
+        backup._extract_vault(AuthenticatedFile(file, key), spool)
     assert (contents.department, contents.config) == ("housing", "node.toml")
     vault = Vault(spool / "vault", identity_for_vault(contents.secret))
     name = b"x" + bytes(32)
@@ -415,7 +474,7 @@ def test_restore_vault_recovers_secret_after_premature_identity_replacement(node
     put_and_close(open_node_vault(node_dir), 2)  # after the backup
     shutil.rmtree(node_dir / "keys")
     assert "`concordat-node restore-vault FILE`" in run_failing("key", *config)
-    run_ok("replace-identity", "--force", *config)
+    assert "`concordat-node backup-key`" in run_ok("replace-identity", "--force", *config)
     vault, secret = node_dir / "spool" / "vault", node_dir / "keys" / "secret.key"
     shown = run_failing("restore-vault", file, *config)
     assert f"`vault.before-…` back to {vault}" in shown
@@ -423,6 +482,7 @@ def test_restore_vault_recovers_secret_after_premature_identity_replacement(node
     [before] = vault.parent.glob("vault.before-*")
     before.rename(vault)
     run_ok("restore-vault", file, *config)
+    run_ok("backup", "--verify", make_backup(node_dir))
     opened = open_node_vault(node_dir)
     assert opened.get(entry(1)) is not None and opened.get(entry(2)) is not None
     opened.close()
@@ -552,13 +612,19 @@ def test_restored_node_does_not_void_exchanges_of_old_node(node_dir: Path, tmp_p
     restored.close()
 
 
-def test_missing_backup_recipient_setting_is_reported(node_dir: Path) -> None:
-    config = node_dir / "node.toml"
-    recipient = load_config(config).node.backup_recipient
-    config.write_text(config.read_text().replace(recipient, ""))
-    assert "node.backup_recipient" in run_failing(
-        "backup", node_dir.parent / "x", "--config", config
-    )
+@pytest.mark.parametrize("content", [None, "", "age1 00"])
+def test_missing_or_damaged_backup_key_can_be_set(node_dir: Path, content: str | None) -> None:
+    path, config = node_dir / "keys" / "backup.key", ("--config", node_dir / "node.toml")
+    if content is None:
+        path.unlink()
+    else:
+        path.write_text(content)
+    assert "`concordat-node backup-key`" in run_failing("backup", node_dir.parent / "x", *config)
+    other = RecoveryKey.generate().format_for_paper()
+    run_ok("backup-key", *config, stdin=other)
+    file = make_backup(node_dir)
+    run_ok("backup", "--verify", file, stdin=other)
+    assert "for another key" in run_failing("backup", "--verify", file)
 
 
 def test_directories_created_by_root_belong_to_node_user(node_dir: Path, tmp_path: Path) -> None:

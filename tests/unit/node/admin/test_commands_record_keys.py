@@ -12,6 +12,7 @@ from contracts.consortium import KeyState
 from contracts.state import record_key_key
 from ledger import store_keys
 from ledger.codec import encode
+from node.admin.backup_key import load_backup_key
 from node.admin.commands import main
 from node.admin.commands.options import handle_errors
 from node.admin.init import enrol_without_node, init_hosted_department
@@ -122,12 +123,13 @@ def test_department_without_node_recovers_key_in_new_directory(node_dir: Path) -
     assert bytes.fromhex(body.key) == load_identity(new / "keys").record_key
 
 
-def test_department_leaving_its_host_drops_hosts_backup_recipient(hosted_dir: Path) -> None:
+def test_department_leaving_its_host_gets_own_backup_key(hosted_dir: Path) -> None:
     command = ["replace-identity", "--force", "--new-recovery-key", "--rpc-address=a:1"]
-    hosts = load_config(hosted_dir / "node.toml").node.backup_recipient
+    hosts = load_backup_key(load_config(hosted_dir / "node.toml")).mac_key
+    assert not (hosted_dir / "keys" / "backup.key").exists()
     result = CliRunner().invoke(main, [*command, "--config", str(hosted_dir / "node.toml")])
-    assert result.exit_code == 0 and hosts and hosts not in result.output, result.output
-    assert load_config(hosted_dir / "node.toml").node.backup_recipient != hosts
+    assert result.exit_code == 0, result.output
+    assert load_backup_key(load_config(hosted_dir / "node.toml")).mac_key != hosts
 
 
 def test_department_enrolled_with_node_cannot_be_hosted(node_dir: Path) -> None:

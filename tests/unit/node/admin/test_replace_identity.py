@@ -16,6 +16,7 @@ from support.requirements import needs_root
 from cli.main import consortium
 from contracts.consortium import genesis_state
 from ledger.genesis import EnrolledDepartment, parse_genesis_file
+from node.admin.backup_key import BackupKey, load_backup_key
 from node.admin.commands import main
 from node.admin.init import init_node
 from node.admin.recovery_key import RecoveryKey
@@ -120,17 +121,13 @@ def test_replacement_node_listens_on_enrolled_address(
     assert after.http == before.http and "# [sources.residents]" in path.read_text()
 
 
-def test_new_recovery_key_becomes_backup_recipient(node_dir: Path) -> None:
-    path = node_dir / "node.toml"
-    before, recovery = load_config(path), RecoveryKey.generate()
-    replace_identity(before, rpc_address=None, force=True, recovery=recovery)
-    after = load_config(path)
-    assert after.node.backup_recipient == recovery.recipient != before.node.backup_recipient
-    assert (after.rpc, after.http) == (before.rpc, before.http)
-    path.write_text("node = {department = 'housing', backup_recipient = ''}\n")
-    command = ["replace-identity", "--force", "--new-recovery-key", "--config", str(path)]
-    result = CliRunner().invoke(main, command)
-    assert result.exit_code == 0 and 'Set node.backup_recipient = "age1' in result.output
+def test_backup_key_is_kept_unless_recovery_key_is_replaced(node_dir: Path) -> None:
+    config, recovery = load_config(node_dir / "node.toml"), RecoveryKey.generate()
+    for new_recovery in (recovery, None):
+        replace_identity(config, rpc_address=None, force=True, recovery=new_recovery)
+        key = load_backup_key(config)
+        assert str(key.recipient) == recovery.recipient
+        assert key.mac_key == BackupKey.derive(recovery).mac_key
 
 
 def test_admission_proposal_matches_nodes_and_voters_on_ledger(node_dir: Path) -> None:
