@@ -486,8 +486,13 @@ def test_dataset_with_field_missing_from_source_can_be_changed(city: City) -> No
 
 
 @pytest.mark.slow
-def test_catalogue_search_finds_dataset_among_5000(city: City) -> None:
-    offers = [build_offer(f"sheet-{number}", description="x" * 100) for number in range(5_000)]
+@pytest.mark.parametrize(
+    "numbers",
+    [range(500), pytest.param(range(500, 5_000), marks=pytest.mark.extended)],
+    ids=["500", "5000"],
+)
+def test_catalogue_search_finds_dataset_among_many(city: City, numbers: range) -> None:
+    offers = [build_offer(f"sheet-{number}", description="x" * 100) for number in numbers]
     headers = {"Authorization": "Bearer cct_dev-registry-steward"}
     url = city.url("registry")
     with httpx2.Client(base_url=url, headers=headers, trust_env=False, timeout=60) as client:
@@ -504,13 +509,13 @@ def test_catalogue_search_finds_dataset_among_5000(city: City) -> None:
     assert len(answer.body()) < PAGE_BYTES_MAX
     page.get_by_role("link", name="Next page").click()
     assert page.get_by_role("row").count() > 50
-    page.get_by_label("Search").fill("sheet 4999")
+    page.get_by_label("Search").fill(f"sheet {numbers[-1]}")
     page.keyboard.press("Enter")
-    page.get_by_role("link", name="Sheet 4999").click()
+    page.get_by_role("link", name=f"Sheet {numbers[-1]}").click()
     page.goto("/console/form-check")
     page.locator("textarea").fill("person's ID number")
     page.get_by_role("button", name="Check").click()
-    page.get_by_text("and 4").wait_for()
+    page.get_by_text(re.compile(r"and \d{3,} more")).wait_for()
 
 
 @pytest.mark.slow

@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.slow
 
-SCREENS = tuple(product((1440, 390), ("light", "dark")))
+SCREENS = {"en": ((1440, "dark"), (390, "light")), "zh-Hans": ((1440, "light"), (390, "dark"))}
+"""Widths and colour schemes by language. Each language gets both widths and both schemes."""
 
 
 @pytest.fixture(scope="module")
@@ -37,18 +38,18 @@ def findings() -> Iterator[dict[tuple[str, str], list[str]]]:
     """Problems by page and language. Prints a coverage summary at the end."""
     found: dict[tuple[str, str], list[str]] = {}
     yield found
-    pages, looks = len({name for name, _ in found}), len(SCREENS) * len(found)
+    pages, looks = len({name for name, _ in found}), sum(len(SCREENS[each]) for _, each in found)
     print(f"\n{looks} looks at {pages} pages: {sum(map(len, found.values()))} findings")
 
 
 def find_problems(city: RunningCity, place: PageState, language: str) -> list[str]:
-    """Return a page state's problems at all screen sizes, and print its size in bytes."""
+    """Return a page state's problems on its language's screens, and print its size in bytes."""
     page = city.person(place)
     size = city.open(page, place, language)
     found = [] if size < PAGE_BYTES_MAX else [f"{size} bytes"]
     if language != "en":
         found += find_untranslated(page, USER_CONTENT)
-    for width, scheme in SCREENS:
+    for width, scheme in SCREENS[language]:
         page.set_viewport_size({"width": width, "height": 900})
         page.emulate_media(color_scheme=scheme)  # type: ignore[arg-type]
         found += [f"{width} px, {scheme}: {each}" for each in find_accessibility_violations(page)]

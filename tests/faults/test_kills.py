@@ -13,10 +13,6 @@ from faults.load import WriteLoad, assert_consistent
 
 pytestmark = pytest.mark.faults
 
-KILLS = 50
-DURING_START = 12
-"""How many of the kills hit a node during startup."""
-
 WRITE_S = 0.1
 """Approximate duration of a write. Kills are spread over this interval."""
 
@@ -38,12 +34,15 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 @pytest.mark.timeout(900)
-def test_fifty_kills_lose_no_acknowledged_writes(cluster: Cluster) -> None:
+@pytest.mark.parametrize("kills", [12, pytest.param(50, marks=pytest.mark.extended)])
+def test_kills_lose_no_acknowledged_writes(cluster: Cluster, kills: int) -> None:
+    """A quarter of the kills hit a node during startup."""
+    during_start = kills // 4
     dice = Random(20261123)
     load = WriteLoad(cluster, clients=6)
     try:
         load.start()
-        for number in range(KILLS - DURING_START):
+        for number in range(kills - during_start):
             load.wait_for_more(dice.randrange(1, 12))
             by_leader = number % 2 == 0
             victim = cluster.leader() if by_leader else dice.choice([*cluster.departments.values()])
@@ -52,7 +51,7 @@ def test_fifty_kills_lose_no_acknowledged_writes(cluster: Cluster) -> None:
             if dice.random() < 0.5:
                 load.wait_for_more(1)
             victim.start()
-            if number < DURING_START:
+            if number < during_start:
                 threading.Event().wait(dice.uniform(0, START_S))
                 victim.kill()
                 victim.start()
@@ -60,6 +59,6 @@ def test_fifty_kills_lose_no_acknowledged_writes(cluster: Cluster) -> None:
         load.stop()
     finally:
         load.close()
-    assert len(load.acknowledged) > KILLS
+    assert len(load.acknowledged) > kills
     assert_consistent(cluster, load.acknowledged)
-    print(f"{KILLS} kills, {len(load.acknowledged)} acknowledged records, none lost")
+    print(f"{kills} kills, {len(load.acknowledged)} acknowledged records, none lost")

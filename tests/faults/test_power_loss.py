@@ -21,7 +21,6 @@ from faults.load import WriteLoad, assert_consistent
 
 pytestmark = pytest.mark.faults
 
-LOSSES = 10
 IMAGE_BYTES = 1 << 30
 SHUTDOWN = 0x8004587D
 WITHOUT_FLUSH = 2
@@ -82,7 +81,8 @@ def disk(tmp_path: Path) -> Iterator[Disk]:
 
 
 @pytest.mark.timeout(900)
-def test_ten_power_losses_lose_no_acknowledged_writes(disk: Disk) -> None:
+@pytest.mark.parametrize("losses", [3, pytest.param(10, marks=pytest.mark.extended)])
+def test_power_losses_lose_no_acknowledged_writes(disk: Disk, losses: int) -> None:
     dice = Random(20261124)
     cluster = Cluster(disk.path / "cluster", TITLES)
     load = WriteLoad(cluster, clients=6)
@@ -90,7 +90,7 @@ def test_ten_power_losses_lose_no_acknowledged_writes(disk: Disk) -> None:
         cluster.folder.mkdir()
         cluster.bootstrap()
         os.sync()
-        for _ in range(LOSSES):
+        for _ in range(losses):
             cluster.start()
             load.start()
             load.wait_for_more(dice.randrange(20, 80))
@@ -108,4 +108,4 @@ def test_ten_power_losses_lose_no_acknowledged_writes(disk: Disk) -> None:
     finally:
         load.close()
         cluster.close()
-    print(f"{LOSSES} power losses, {len(load.acknowledged)} acknowledged records, none lost")
+    print(f"{losses} power losses, {len(load.acknowledged)} acknowledged records, none lost")

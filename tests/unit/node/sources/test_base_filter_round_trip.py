@@ -364,7 +364,8 @@ def create_table(url: str, table: dict[str, list[Any]], *before: str) -> None:
 
 
 @pytest.mark.slow
-def test_postgresql() -> None:
+@DEPTHS
+def test_postgresql(in_depth: bool) -> None:
     before = (
         "CREATE COLLATION blind"
         " (provider = icu, locale = 'und-u-ks-level1', deterministic = false)",
@@ -373,7 +374,7 @@ def test_postgresql() -> None:
     )
     with postgres() as url:
         create_table(url, POSTGRES, *before)
-        assert_round_trip(SqlSource("PostgreSQL", url=url, table="t"), in_depth=True)
+        assert_round_trip(SqlSource("PostgreSQL", url=url, table="t"), in_depth=in_depth)
 
 
 @pytest.mark.slow
