@@ -314,7 +314,7 @@ def _snapshot_vault(vault: Path, directory: Path, identity: Identity) -> list[Pa
     Raises:
         StoreCorrupt: No attempt produced a valid snapshot.
     """
-    if not vault.is_dir():
+    if not vault.is_dir() or not any(vault.iterdir()):
         return []
     copy = directory / "vault"
     for remaining in reversed(range(ATTEMPTS_MAX)):
