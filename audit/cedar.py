@@ -36,6 +36,7 @@ action read appliesTo {
   principal: Department,
   resource: Dataset,
   context: {
+    applications: Set<String>,
     purpose: String, legal_basis: String, fields: Set<String>, days: Long, onward: Bool,
     exchanges_max: Long, rows_max: Long, size_bytes_max: Long, subjects_max: Long,
     modes: Set<String>
@@ -223,6 +224,7 @@ def evaluate_policy(
             "fields": list(request.fields),
             "days": -(-(request.valid_until_ms - request.valid_from_ms) // DAY_MS),  # rounded up
             "onward": request.onward,
+            "applications": list(request.applications),
             "exchanges_max": limits.exchanges_max,
             "rows_max": limits.rows_max,
             "size_bytes_max": limits.size_bytes_max,

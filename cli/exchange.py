@@ -121,7 +121,17 @@ def exchange_find(
             markup=False,
         )
         return
-    columns = ("exchange", "time", "outcome", "dataset", "actor", "fields", "query", "grant")
+    columns = (
+        "exchange",
+        "time",
+        "outcome",
+        "dataset",
+        "actor",
+        "application",
+        "fields",
+        "query",
+        "grant",
+    )
     rows = [
         (
             item["exchange_id"][:16],
@@ -129,6 +139,7 @@ def exchange_find(
             item["failure"]["code"] if item["failure"] else f"received, height {item['height']}",
             item["dataset"],
             item["actor"],
+            item["application"] or "",
             item["fields"],
             json.dumps(item["query"], ensure_ascii=False),
             item["grant_id"][:16],

@@ -61,6 +61,13 @@ def request_options(
             required=True,
             help="A vocabulary term, such as dpv:LegalObligation.",
         ),
+        click.option(
+            "--application",
+            "applications",
+            multiple=True,
+            help="An application that may use the grant; repeatable. Default: none, so that only "
+            "stewards can, or unchanged in an amendment.",
+        ),
         click.option("--legal-reference", default="", help="The law and its section."),
         click.option(
             "--days",
@@ -265,6 +272,7 @@ def _summarize_terms(terms: dict[str, Any]) -> dict[str, str]:
         "Legal basis": explain(terms["legal_basis"], terms["legal_reference"]),
         "Valid": f"{format_time(terms['valid_from_ms'])} to {format_time(terms['valid_until_ms'])}",
         "Limits": _format_limits(terms["limits"]) or "none",
+        "Applications": ", ".join(terms["applications"]) or "none (stewards only)",
         "Onward sharing": "allowed" if terms["onward"] else "not allowed",
     }
 
@@ -721,6 +729,7 @@ def _build_request_body(dataset_name: str, options: dict[str, Any]) -> dict[str,
         "provider": provider,
         "dataset": name,
         "fields": list(options["names"]),
+        "applications": list(options["applications"]) or None,
         "valid_for_ms": options["days"] * DAY_MS + options["hours"] * HOUR_MS,
         "limits": {key: options[key] for key in limit_keys},
         **{key: options[key] for key in plain_keys},

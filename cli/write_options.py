@@ -110,7 +110,7 @@ def governance_command(command: Callable[..., Any]) -> Callable[..., Any]:
         type=ExistingDirectory,
         help=(
             "Sign locally with record.key in this directory. Any member's node accepts the "
-            "record, with a token of role `app` or `steward`."
+            "record, with a token of role `operator`, `steward` or `delegate`."
         ),
     )
     decorated: Callable[..., Any] = option(write_command(command))

@@ -161,6 +161,8 @@ class Receipt(Format, frozen=True, tag=1):
             no subject field.
         actor: Commitment to the pseudonym of the consumer's official or application. None for
             externally delivered exchanges.
+        application: The consumer's application, which the grant names. None if a steward or My data
+            made the request, and for externally delivered exchanges.
     """
 
     exchange_id: Hash
@@ -172,6 +174,7 @@ class Receipt(Format, frozen=True, tag=1):
     subjects: Natural
     subjects_root: Hash
     actor: Hash | None = None
+    application: Identifier | None = None
 
 
 class Acknowledgement(Format, frozen=True, tag=2):
@@ -245,6 +248,7 @@ class ExchangeRequest(Format, frozen=True):
             minutes, with a new `created_ms`, to get the same response and receipt.
         sign_in: The data subject's ID token (`contracts.issuers`) for the dataset `access-log`,
             otherwise empty.
+        application: The requesting application, or None for a steward and for My data.
     """
 
     version: Literal[1]
@@ -262,6 +266,7 @@ class ExchangeRequest(Format, frozen=True):
     created_ms: Natural
     repeatable: bool = False
     sign_in: Annotated[str, Meta(max_length=ID_TOKEN_LENGTH_MAX)] = ""
+    application: Identifier | None = None
 
 
 class SignedRequest(Format, frozen=True):
@@ -321,6 +326,8 @@ def check_exchange_request(
     )
     if refusal is not None:
         return refusal
+    if request.application not in (None, *grant.request.applications):
+        return Refusal("application-not-granted", f"the grant does not name {request.application}")
     dataset = get_dataset(view, provider, grant.request.dataset)
     if dataset is not None and dataset.offer.delivery == "external":
         return Refusal(

@@ -534,6 +534,8 @@ def _validate_request(
         return Refusal("unknown-field", "a field is listed twice")
     if list(body.fields) != sorted(body.fields):
         return Refusal("unknown-field", "the fields are not sorted")
+    if list(body.applications) != sorted(set(body.applications)):
+        return Refusal("invalid-applications", ", ".join(body.applications))
     unknown = sorted(set(body.fields) - {name for name, _ in dataset.fields})
     if unknown:
         return Refusal("unknown-field", f"{dataset_name} has no {', '.join(unknown)}")

@@ -49,6 +49,11 @@ Reason = Annotated[str, Meta(min_length=1, max_length=500)]
 FieldNames = Annotated[tuple[FieldName, ...], Meta(min_length=1, max_length=FIELDS_MAX)]
 Departments = Annotated[tuple[Identifier, ...], Meta(max_length=CO_APPROVERS_MAX + 1)]
 Disclosure = Literal["open", "folded", "deferred"]
+APPLICATIONS_MAX = 32
+"""Maximum number of applications that one grant names."""
+
+Applications = Annotated[tuple[Identifier, ...], Meta(max_length=APPLICATIONS_MAX)]
+
 DISCLOSURE_FIELDS = ("disclosure", "deferred_until_ms")
 """The request fields that must be identical in all versions of a grant."""
 
@@ -72,7 +77,8 @@ class GrantRequest(Format, frozen=True):
         modes: The access modes that the grant allows, sorted and unique.
         row_filter: Conditions that the provider adds to every query, in canonical form
             (`contracts.row_filters`).
-        applications: The consumer's applications that may use the grant, sorted and unique.
+        applications: The consumer's applications that may use the grant, sorted and unique. Its
+            stewards can use the grant in any case.
     """
 
     provider: Identifier
@@ -90,7 +96,12 @@ class GrantRequest(Format, frozen=True):
     deferred_until_ms: Natural = 0
     modes: tuple[AccessMode, ...] = ("lookup",)
     row_filter: RowFilter = ()
-    applications: tuple[Identifier, ...] = ()
+    applications: Applications = ()
+
+    @property
+    def dataset_name(self) -> str:
+        """The dataset as "publisher/name"."""
+        return f"{self.provider}/{self.dataset}"
 
     @property
     def revealed_fields(self) -> tuple[str, ...]:

@@ -270,6 +270,10 @@ REFUSALS: dict[str, Explanation] = {
         "Request the grant on the legal basis that a law provides, such as dpv:LegalObligation or "
         "dpv:OfficialAuthorityOfController. If there is none, ask the person for the data.",
     ),
+    "invalid-applications": Explanation(
+        "The applications of a grant are not sorted, or one is listed twice.",
+        "Sort them, and list each one once.",
+    ),
     "invalid-limits": Explanation(
         "The limits are inconsistent or do not apply to this dataset.",
         "Correct the limit described in the detail.",
@@ -458,6 +462,10 @@ REFUSALS: dict[str, Explanation] = {
     "delivered-externally": Explanation(
         "The publisher delivers this dataset through its own system, not through the nodes.",
         "Request the data from that system. The publisher submits the receipts in bulk.",
+    ),
+    "application-not-granted": Explanation(
+        "The grant does not name the application that requested the exchange.",
+        "Use a grant that names it, or have a steward add it: concordat grant amend --application.",
     ),
     "field-not-granted": Explanation(
         "The exchange requests a field that the grant does not include.",

@@ -2,11 +2,11 @@
 
 from typing import Literal, get_args
 
-Role = Literal["app", "steward", "delegate", "auditor", "operator", "portal"]
+Role = Literal["app", "steward", "delegate", "auditor", "operator", "portal", "reporter"]
 
 
 ROLES: tuple[str, ...] = get_args(Role)
 
 
-READER_ROLES = tuple(role for role in ROLES if role != "portal")
-"""The roles that may read the ledger."""
+READER_ROLES = ("steward", "delegate", "auditor", "operator")
+"""The roles of a department's staff, which may read the ledger and use the console."""

@@ -317,11 +317,13 @@ def _verify_receipt(statement: ReceiptStatement, certified: _CertifiedView) -> D
         "response": item.response.hex(),
         "case": item.case.hex(),
         "actor": None if item.actor is None else item.actor.hex(),
+        "application": item.application,
     }
     return (
         f"Exchange {exchange_id} has a receipt by {record.header.department}: "
         f"up to {item.rows} rows, {item.size_bytes} bytes, {item.subjects} data subjects.",
         f"It was issued under grant {line.grant_id.hex()}, in record {record.record_id.hex()}.",
+        *([f"The application {item.application} requested it."] if item.application else []),
         "Whether it was voided or acknowledged later is not part of this proof.",
     ), facts
 

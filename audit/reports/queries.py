@@ -103,7 +103,7 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
         """SELECT *, CASE WHEN void_ms IS NOT NULL THEN 'voided'
                          WHEN acknowledged_ms IS NULL THEN 'not acknowledged'
                          ELSE 'complete' END AS outcome
-           FROM (SELECT exchange_id, r.rows, r.size_bytes, r.time_ms AS receipt_ms,
+           FROM (SELECT exchange_id, r.application, r.rows, r.size_bytes, r.time_ms AS receipt_ms,
                    min(o.time_ms) FILTER (WHERE kind = 'acknowledgement') AS acknowledged_ms,
                    min(o.time_ms) FILTER (WHERE kind = 'void') AS void_ms,
                    min(o.delivered_bytes) AS delivered_bytes,
@@ -112,6 +112,16 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
                  WHERE r.grant_id = $grant AND r.time_ms >= $from_ms AND r.time_ms < $to_ms
                  GROUP BY ALL) ORDER BY receipt_ms, exchange_id""",
         ("grant",),
+        has_period=True,
+        needs_items=True,
+    ),
+    "applications": NamedQuery(
+        "The applications that received data, with their numbers of grants and exchanges.",
+        """SELECT g.consumer, r.application, count(DISTINCT grant_id) AS grants,
+                  count(*) AS exchanges, max(r.time_ms) AS last_ms
+           FROM receipts r JOIN grants g USING (grant_id)
+           WHERE r.application IS NOT NULL AND r.time_ms >= $from_ms AND r.time_ms < $to_ms
+           GROUP BY ALL ORDER BY g.consumer, r.application""",
         has_period=True,
         needs_items=True,
     ),

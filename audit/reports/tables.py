@@ -83,6 +83,7 @@ SCHEMA: dict[str, tuple[tuple[str, str, str], ...]] = {
         ("denied", _INT, "denied requests"),
         ("disclosure", _TEXT, "how exchanges are disclosed to data subjects"),
         ("disclosed_from_ms", _INT, "start of disclosure, 0 if immediate"),
+        ("applications", _TEXT, "the consumer's applications that may use it, comma-separated"),
     ),
     "grant_versions": (
         ("grant_id", _ID, "grant id"),
@@ -119,6 +120,11 @@ SCHEMA: dict[str, tuple[tuple[str, str, str], ...]] = {
         ("rows", _INT, "rows released, rounded up"),
         ("size_bytes", _INT, "bytes of content, rounded up"),
         ("subjects", _INT, "number of data subjects, rounded up"),
+        (
+            "application",
+            _TEXT,
+            "the requesting application, or null if there was none",
+        ),
     ),
     "outcomes": (
         ("kind", _TEXT, "acknowledgement, void or denial"),
@@ -425,7 +431,7 @@ class TableWriter:
         match item:
             case Receipt():
                 counts = (item.rows, item.size_bytes, item.subjects)
-                self._rows["receipts"].append((*common, *counts))
+                self._rows["receipts"].append((*common, *counts, item.application))
             case Acknowledgement():
                 outcomes.append(("acknowledgement", *common, None, None, 1, None))
             case Void():
@@ -466,6 +472,7 @@ def _grant_row(grant: Grant) -> Row:
         grant.denied,
         request.disclosure,
         grant.disclosed_from_ms,
+        ",".join(request.applications),
     )
 
 

@@ -25,7 +25,7 @@ def propose() -> None:
 
     These commands, `vote`, `withdraw`, `add-key`, `recover-key` and `revoke-key` require a token
     with the role `delegate`. All except `recover-key` also accept --keys, in which case the role
-    `app` or `steward` is enough.
+    `operator` is enough.
 
     NODE is a node id, a prefix of at least 8 characters, or a department that has one node.
     """

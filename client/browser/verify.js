@@ -123,7 +123,7 @@ const RECEIPT_LINE = fields(
   "grant_id version purpose legal_basis count rows size_bytes items_root subjects_epoch mode",
 );
 const RECEIPT = fields(
-  "tag exchange_id request response case rows size_bytes subjects subjects_root actor",
+  "tag exchange_id request response case rows size_bytes subjects subjects_root actor application",
 );
 const EVENT = fields("height time_ms department actor");
 const COUNTS = fields("exchanges rows size_bytes");

@@ -167,6 +167,7 @@ RECEIPT = fields(
     subjects=natural,
     subjects_root=HASH,
     actor=optional(HASH),
+    application=optional(NAME),
 )
 
 # Part 10: state values.

@@ -104,6 +104,7 @@ class Grant(TypedDict):
     dataset: str
     version: int
     fields: list[str]
+    applications: list[str]
     purpose: str
     description: str
     legal_basis: str
@@ -148,6 +149,7 @@ class GrantRequest(TypedDict, total=False):
     valid_for_ms: int
     limits: dict[str, Any]
     onward: bool
+    applications: list[str]
     disclosure: str
     deferred_until_ms: int
     modes: list[str]

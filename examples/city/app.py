@@ -1,7 +1,7 @@
 """The citizen portal: apply for a public service, plan a journey or show a health code.
 
-    URL=… TOKEN=… DEPARTMENT=city-services DATABASE=app.db OPERATORS=http://… \\
-        uvicorn city.app:app
+    URL=… TOKEN=… JOURNEYS_TOKEN=… DEPARTMENT=city-services DATABASE=app.db \\
+        OPERATORS=http://… uvicorn city.app:app
 
 `make city` sets these variables. URL and TOKEN refer to the department's own node, through which
 `sharing.py` requests other departments' data. The node only returns data that a certified receipt
@@ -48,7 +48,13 @@ PRINTABLE = r"^[^\x00-\x1f]*$"
 @asynccontextmanager
 async def _lifespan(app: FastAPI) -> AsyncIterator[None]:
     node = AsyncClient(os.environ["URL"], os.environ["TOKEN"])
-    async with node, httpx2.AsyncClient(trust_env=False, timeout=30) as http:
+    # An application sees only the grants that name it. This token reads those on our own dataset.
+    app.state.journey_grants = AsyncClient(os.environ["URL"], os.environ["JOURNEYS_TOKEN"])
+    async with (
+        node,
+        app.state.journey_grants,
+        httpx2.AsyncClient(trust_env=False, timeout=30) as http,
+    ):
         app.state.sharing, app.state.http = Sharing(node, DEPARTMENT), http
         app.state.store = Store(os.environ["DATABASE"])
         yield
@@ -383,7 +389,7 @@ async def plan_journey(
 async def show_journey(request: Request, person: Person, number: str) -> Response:
     """Show the itinerary, and which fields each operator can see."""
     journey = get_journey(request, number, person)
-    visible_fields = await journeys.get_visible_fields(request.app.state.sharing, DEPARTMENT)
+    visible_fields = await journeys.get_visible_fields(request.app.state.journey_grants, DEPARTMENT)
     prices = [journeys.total_price(journey, offer) for offer in journey["plan"]]
     return render(
         request,

@@ -7,6 +7,7 @@ from itertools import chain
 from typing import Any
 
 import httpx2
+from concordat_client import AsyncClient
 
 from city.sharing import NoGrant, Sharing
 
@@ -119,10 +120,10 @@ async def book(http: httpx2.AsyncClient, url: str, journey: dict[str, Any]) -> l
     return [offer | {"booked": booked[offer["operator"]]} for offer in journey["plan"]]
 
 
-async def get_visible_fields(sharing: Sharing, department: str) -> dict[str, list[str]]:
+async def get_visible_fields(node: AsyncClient, department: str) -> dict[str, list[str]]:
     """Return the journey fields that each operator's grant covers."""
     return {
         grant["consumer"]: grant["fields"]
-        async for grant in sharing.node.list_grants(provider=department, status="approved")
+        async for grant in node.list_grants(provider=department, status="approved")
         if grant["dataset"] == "journeys"
     }

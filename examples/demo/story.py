@@ -439,6 +439,7 @@ def _create_grant(
                 "description": purpose,
                 "legal_basis": "dpv:OfficialAuthorityOfController",
                 "legal_reference": basis,
+                "applications": ["demo-app"],
                 "valid_from_ms": now_ms - 60_000,
                 "valid_until_ms": now_ms + 30 * DAY_MS,
             },

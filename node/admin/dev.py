@@ -25,7 +25,7 @@ import click
 import structlog
 
 from contracts.access_modes import ALL_MODES
-from contracts.catalogue import DatasetOffer, Description, Field
+from contracts.catalogue import DatasetOffer, Delivery, Description, Field
 from contracts.grants import GrantApprove, GrantRequest, check_grant_valid, parse_grant
 from contracts.limits import Limits
 from contracts.policies import PolicyPublish
@@ -288,7 +288,9 @@ def _create_consortium(
         )
 
 
-async def _set_up_sample_grant(departments: list[DepartmentContext]) -> str:
+async def _set_up_sample_grant(
+    departments: list[DepartmentContext], delivery: Delivery = "nodes"
+) -> str:
     """Publish the residents dataset, and return the id of a valid grant for it.
 
     The grant from the previous run is reused if it is still valid.
@@ -305,7 +307,7 @@ async def _set_up_sample_grant(departments: list[DepartmentContext]) -> str:
         ),
         subject_field="id_number",
     )
-    offer = DatasetOffer("residents", "personal", "conditional", True)
+    offer = DatasetOffer("residents", "personal", "conditional", True, delivery=delivery)
     await _submit(registry, "dataset.publish", offer, "dataset", document=encode(description))
     now_ms = time.time_ns() // 1_000_000
     request = GrantRequest(
@@ -320,6 +322,7 @@ async def _set_up_sample_grant(departments: list[DepartmentContext]) -> str:
         valid_until_ms=now_ms + YEAR_MS,
         limits=Limits(),
         onward=False,
+        applications=("developer-app",),
         modes=ALL_MODES,
     )
     grant_id = _find_valid_grant(desk, request)

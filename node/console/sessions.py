@@ -118,12 +118,13 @@ class Sessions:
     def start_with_token(self, secret: str) -> Session | None:
         """Start a session with an API token.
 
-        Returns None if the token is invalid or may not read the ledger.
+        Returns None if the token is invalid or may not read the whole ledger: pages are not
+        filtered by application or dataset.
         """
         now_ms = self._department.node.clock.now_ms()
         for department in self._department.departments:
             token = department.tokens.find(secret)
-            if token is None or token.role not in READER_ROLES:
+            if token is None or token.role not in READER_ROLES or token.is_restricted:
                 continue
             if token.expires_at_ms > now_ms:
                 until_ms = min(token.expires_at_ms, now_ms + SESSION_LIFETIME_MS)

@@ -2,15 +2,16 @@
 
 | role       | permissions                                                              |
 |------------|--------------------------------------------------------------------------|
-| `app`      | exchange data, read the catalogue and grants                             |
-| `steward`  | those of `app`; publish datasets, request and decide grants              |
+| `app`      | read the catalogue; see and use the grants that name its application     |
+| `steward`  | publish datasets; request, decide and use grants                         |
 | `delegate` | propose, vote and change record keys on the department's behalf          |
 | `auditor`  | read everything on the ledger                                            |
 | `operator` | read the node's status and metrics                                       |
 | `portal`   | show signed-in data subjects the access log of their data                |
+| `reporter` | report exchanges of datasets that are delivered outside the nodes        |
 
-Every role except `portal` may read the ledger. `node.http.admission` authenticates each request,
-and `node.http.authorization` checks its role.
+Stewards, delegates, auditors and operators may read the ledger. `node.http.admission` authenticates
+each request, `node.http.authorization` checks its role, and `node.http.scope` what it refers to.
 
 A token is 32 random bytes. The token file contains its SHA-256 hash, so reading the file grants no
 access. If the file becomes unreadable, a running node keeps using the tokens that it last loaded.
@@ -29,8 +30,10 @@ from hashlib import sha256
 from pathlib import Path
 from shlex import quote
 
+import msgspec
 import structlog
 
+from ledger.types import Identifier
 from node.errors import ConfigInvalid
 from node.roles import Role
 from node.system.files import unavailable, write_atomically
@@ -47,7 +50,9 @@ class Token:
     Attributes:
         name: A human-readable name, which is also the actor of the token's records.
         expires_at_ms: Unix time of expiry.
-        datasets: The datasets that its exchanges may use, as "publisher/name". Empty for all.
+        datasets: The datasets that it is limited to, as "publisher/name". Empty for all.
+        application: The application that a token of the role `app` belongs to, by default the
+            token's name. None for all other roles.
     """
 
     name: str
@@ -55,6 +60,20 @@ class Token:
     sha256: str
     expires_at_ms: int
     datasets: tuple[str, ...] = ()
+    application: str | None = None
+
+    def __post_init__(self) -> None:
+        if self.role == "app" and self.application is None:
+            object.__setattr__(self, "application", self.name)
+
+    @property
+    def is_restricted(self) -> bool:
+        """Whether the token is limited to some datasets or to one application."""
+        return bool(self.datasets) or self.application is not None
+
+    def covers(self, dataset: str) -> bool:
+        """Return whether a dataset ("publisher/name") is within the token's scope."""
+        return not self.datasets or dataset in self.datasets
 
 
 class TokenStore:
@@ -107,19 +126,23 @@ class TokenStore:
         return tuple(sorted(self._tokens.values(), key=lambda token: token.name))
 
     def add(
-        self, *, name: str, role: Role, expires_at_ms: int, datasets: tuple[str, ...] = ()
+        self,
+        *,
+        name: str,
+        role: Role,
+        expires_at_ms: int,
+        datasets: tuple[str, ...] = (),
+        application: str | None = None,
     ) -> str:
         """Create a token and return its secret, which is not stored.
 
         Raises:
-            ConfigInvalid: The name is taken, or a dataset is not of the form "publisher/name".
+            ConfigInvalid: The name is taken, or a dataset or the application is invalid or does not
+                apply to the role.
         """
-        for dataset in datasets:
-            if re.fullmatch("[a-z0-9-]+/[a-z0-9-]+", dataset) is None:
-                raise ConfigInvalid(
-                    f"{dataset!r} is not a valid dataset name",
-                    remedy="Use the form publisher/name, as in --dataset civil-affairs/residents",
-                )
+        secret = PREFIX + secrets.token_urlsafe(32)
+        new_token = Token(name, role, _digest(secret), expires_at_ms, datasets, application)
+        _validate_restrictions(new_token)
         with self._locked():
             if any(token.name == name for token in self._tokens.values()):
                 command = f"concordat-node token revoke {quote(name)}"
@@ -127,9 +150,7 @@ class TokenStore:
                     f"a token named {name} already exists",
                     remedy=f"Choose another name, or first run `{command}`.",
                 )
-            secret = PREFIX + secrets.token_urlsafe(32)
-            token = Token(name, role, _digest(secret), expires_at_ms, datasets)
-            self._write([*self._tokens.values(), token])
+            self._write([*self._tokens.values(), new_token])
             return secret
 
     def revoke(self, name: str) -> bool:
@@ -179,6 +200,7 @@ class TokenStore:
                     sha256=str(entry["sha256"]),
                     expires_at_ms=int(entry["expires_at_ms"]),
                     datasets=tuple(entry["datasets"]),
+                    application=entry.get("application"),
                 )
                 for entry in entries
             ]
@@ -195,6 +217,34 @@ class TokenStore:
         write_atomically(self.path, content.encode(), mode=0o600)
         self._file_version = None
         self._refresh()
+
+
+def _validate_restrictions(token: Token) -> None:
+    for dataset in token.datasets:
+        if re.fullmatch("[a-z0-9-]+/[a-z0-9-]+", dataset) is None:
+            raise ConfigInvalid(
+                f"{dataset!r} is not a valid dataset name",
+                remedy="Use the form publisher/name, as in --dataset civil-affairs/residents",
+            )
+    if token.datasets and token.role == "portal":
+        raise ConfigInvalid(
+            "a portal token cannot be limited to datasets, because access logs must be complete",
+            remedy="Omit --dataset.",
+        )
+    if token.application is None:
+        return
+    if token.role != "app":
+        raise ConfigInvalid(
+            f"a token of the role {token.role} belongs to no application",
+            remedy="Omit --application, or use --role app.",
+        )
+    try:
+        msgspec.convert(token.application, Identifier)
+    except msgspec.ValidationError:
+        raise ConfigInvalid(
+            f"{token.application!r} is not a valid application name",
+            remedy="Use up to 64 lower-case letters, digits and hyphens: --application bus-passes",
+        ) from None
 
 
 def principal_key(department: str, name: str) -> str:

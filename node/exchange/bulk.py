@@ -72,6 +72,10 @@ CODES: dict[str, Explanation] = {
         "The token of the bulk stream is restricted to datasets other than the grant's.",
         "Request a token that includes this dataset and resend the stream.",
     ),
+    "delivered-by-nodes": Explanation(
+        "A bulk stream reports an exchange of a dataset that is delivered through the nodes.",
+        "Only datasets that are published with external delivery accept reported exchanges.",
+    ),
     "no-receipt": Explanation(
         "A bulk stream acknowledges an exchange for which the provider has recorded no receipt.",
         "Wait for the provider's receipts and resend the stream.",

@@ -72,6 +72,7 @@ class DataRequest:
         actor: Name of the application's token.
         official: Pseudonym of the person or service that acts; empty for the application itself.
         sign_in: ID token of a data subject who requests their access log; otherwise empty.
+        application: The token's application, or None for a steward and for My data.
     """
 
     grant_id: bytes
@@ -82,6 +83,7 @@ class DataRequest:
     actor: str
     official: str = ""
     sign_in: str = ""
+    application: str | None = None
 
 
 @dataclass(slots=True)
@@ -415,6 +417,7 @@ class Consumer:
             created_ms=self._node.clock.now_ms(),
             repeatable=repeatable,
             sign_in=data_request.sign_in,
+            application=data_request.application,
         )
         if dataset is not None:
             parse_request_query(request, grant, dataset)  # keeps malformed queries off the ledger
@@ -467,4 +470,5 @@ def _build_vault_entry(attempt: Attempt, data_request: DataRequest) -> ConsumerE
         actor_blinding=attempt.actor_blinding,
         query=request.query,
         fields=request.fields,
+        application=request.application,
     )

@@ -68,7 +68,10 @@ class IdempotentExchanges:
             ExchangeRefused: The exchange was refused or failed.
             IdempotencyConflict: The key was used for a different request.
         """
-        name = self._store.derive_name(data_request.actor, key)
+        # An application's tokens share their keys, so that a retry survives a token rotation.
+        application = data_request.application
+        owner = f"token {data_request.actor}" if application is None else f"app {application}"
+        name = self._store.derive_name(owner, key)
         digest = _digest(data_request)
         while (running := self._running.get(name)) is not None:
             if running.request_digest != digest:

@@ -14,7 +14,12 @@ from node.exchange.vault import Entry, ProviderEntry, Vault
 
 
 def export_openings(
-    vault: Vault, view: View, *, grant_id: bytes | None, queries: bool
+    vault: Vault,
+    view: View,
+    *,
+    grant_id: bytes | None,
+    queries: bool,
+    datasets: tuple[str, ...] = (),
 ) -> Iterator[Opening | None]:
     """Yield the openings of the exchanges that this node served as provider. Blocking.
 
@@ -22,6 +27,7 @@ def export_openings(
         grant_id: Only exchanges under this grant, or None for all.
         queries: Include each request and the tag proofs of the data subjects that it names. This
             reveals personal identifiers.
+        datasets: Only exchanges of these datasets ("publisher/name"). Empty for all.
 
     Yields:
         An opening, or None for each skipped exchange, so that the caller can pause there.
@@ -30,6 +36,11 @@ def export_openings(
         if not isinstance(entry, ProviderEntry) or grant_id not in (None, entry.grant_id):
             yield None
             continue
+        if datasets:
+            grant = get_grant(view, entry.grant_id)
+            if grant is None or grant.request.dataset_name not in datasets:
+                yield None
+                continue
         yield Opening(
             exchange_id=exchange_id.hex(),
             grant_id=entry.grant_id.hex(),

@@ -72,7 +72,10 @@ class ReceiptVerifier:
         ledger_id = self._node.ledger_id
         expected_commitment = request_commitment(ledger_id, request)
         commitments = (receipt.request, receipt.case, receipt.actor)
-        if commitments != (expected_commitment, request.case, request.actor):
+        if (
+            commitments != (expected_commitment, request.case, request.actor)
+            or receipt.application != request.application
+        ):
             raise ExchangeRefused("receipt-mismatch", "the receipt belongs to another request")
         if not verify_opening(
             receipt.response,

@@ -571,6 +571,7 @@ class ResponseBuilder:
             subjects=subject_count,
             subjects_root=root,
             actor=request.actor,
+            application=request.application,
         )
 
 

@@ -128,6 +128,7 @@ class ConsumerEntry(msgspec.Struct, array_like=True, tag="consumer"):
         actor: The same name, or an official's pseudonym.
         tag_proofs: Proofs for the data subjects that the query names. With `subjects_blinding` they
             open the receipt's subject tags. They are stored as evidence; no command exports them.
+        application: The token's application, or None for a steward.
     """
 
     grant_id: bytes
@@ -144,6 +145,7 @@ class ConsumerEntry(msgspec.Struct, array_like=True, tag="consumer"):
     subjects_blinding: bytes | None = None
     tag_proofs: bytes | None = None
     failed: StoredFailure | None = None
+    application: str | None = None
 
 
 Entry = ProviderEntry | ConsumerEntry

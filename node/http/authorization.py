@@ -54,14 +54,17 @@ def require_role(*roles: str) -> Callable[[Request], Awaitable[Token]]:
     return check
 
 
-APP_ROLES = ("app", "steward")
-
 Reader = Annotated[Token, Depends(require_role(*READER_ROLES))]
+ReaderOrApp = Annotated[Token, Depends(require_role(*READER_ROLES, "app"))]
+ReaderOrReporter = Annotated[Token, Depends(require_role(*READER_ROLES, "reporter"))]
+Verifier = Annotated[Token, Depends(require_role(*READER_ROLES, "app", "portal"))]
 AnyRole = Annotated[Token, Depends(require_role(*ROLES))]
 Portal = Annotated[Token, Depends(require_role("portal"))]
 Steward = Annotated[Token, Depends(require_role("steward"))]
 Delegate = Annotated[Token, Depends(require_role("delegate"))]
-App = Annotated[Token, Depends(require_role(*APP_ROLES))]
+App = Annotated[Token, Depends(require_role("app", "steward"))]
+Reporter = Annotated[Token, Depends(require_role("reporter"))]
+Submitter = Annotated[Token, Depends(require_role("steward", "delegate", "operator"))]
 Auditor = Annotated[Token, Depends(require_role("auditor", "steward"))]
 AppOrAuditor = Annotated[Token, Depends(require_role("app", "steward", "auditor"))]
 Operator = Annotated[Token, Depends(require_role("operator"))]

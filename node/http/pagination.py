@@ -12,7 +12,7 @@ from contracts.catalogue import Dataset, parse_dataset
 from contracts.state_machine import parse_tip
 from ledger import store_keys
 from ledger.store_keys import find_header
-from node.http.authorization import Reader, get_department
+from node.http.authorization import AnyRole, get_department
 from node.http.problems import Problem, blocks_missing
 from node.replica.ports import StoreReader
 from node.storage.leveldb import StateView
@@ -62,7 +62,9 @@ def iter_offered_datasets(view: StateView, *, after: str = "") -> Iterator[Datas
             yield dataset
 
 
-async def consistent_read(request: Request, _: Reader, consistent: ConsistentQuery = False) -> None:
+async def consistent_read(
+    request: Request, _: AnyRole, consistent: ConsistentQuery = False
+) -> None:
     """Wait for a read barrier if the request has `consistent=true`.
 
     Raises:

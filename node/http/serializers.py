@@ -76,6 +76,7 @@ def grant_view(view: StateView, grant: Grant, *, time_ms: int) -> GrantView:
         valid_until_ms=request.valid_until_ms,
         limits=to_jsonable(request.limits),
         onward=request.onward,
+        applications=list(request.applications),
         disclosure=request.disclosure,
         deferred_until_ms=grant.disclosed_from_ms,
         original_request=to_jsonable(grant.original_request),

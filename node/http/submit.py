@@ -23,6 +23,7 @@ from node.credentials.tokens import Token, principal_key
 from node.errors import Unavailable
 from node.http.problems import Problem
 from node.http.schemas.sharing import DryRunResult, WriteResult
+from node.http.scope import check_write_scope
 from node.replica import ports
 from node.runtime.node import OutcomeUnknown, Wait
 from node.tasks.department import DepartmentContext
@@ -101,14 +102,14 @@ async def write(
         return UnsignedRecord(kind=kind, body=content, actor=token.name, document=document)
 
     try:
-        return await _build_and_submit(department, draft(), options)
+        return await _build_and_submit(department, token, draft(), options)
     except Problem as problem:
         if problem.code != "expired" and (problem.code != "replayed" or options.key is None):
             raise
     # "expired": the retry came late, or this node's clock was behind the last block, so rebuild the
     # record. "replayed": an attempt from before a restart has since reached the ledger, so return
     # its result.
-    return await _build_and_submit(department, draft(), options)
+    return await _build_and_submit(department, token, draft(), options)
 
 
 def _first_attempt_body(
@@ -213,7 +214,7 @@ def _normalize(text: str) -> str:
 
 
 async def _build_and_submit(
-    department: DepartmentContext, draft: UnsignedRecord, options: WriteOptions
+    department: DepartmentContext, token: Token, draft: UnsignedRecord, options: WriteOptions
 ) -> WriteResult | DryRunResult:
     key = None if options.dry_run else options.key
     idempotency = None if key is None else (draft.actor, key)
@@ -225,6 +226,7 @@ async def _build_and_submit(
         ) from None
     except (Malformed, ValueError) as error:
         raise Problem("invalid-request", str(error)) from None
+    check_write_scope(department, token, record)
     return await submit(department, record, draft.actor, wait=options.wait, dry_run=options.dry_run)
 
 
@@ -249,6 +251,7 @@ async def submit_signed(
     is_own = record.header.department == department.name
     if not is_own and (contract is None or contract.by_host):
         raise Problem("wrong-role", f"this node only accepts records of {department.name}")
+    check_write_scope(department, token, record)
     return await submit(department, record, token.name, wait=wait, dry_run=dry_run)
 
 

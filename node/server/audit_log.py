@@ -145,7 +145,12 @@ class AuditLog:
         """Return a keyed digest of each current token, source, setting and backup, by name."""
         config = self._department.config
         items: dict[str, Any] = {
-            _token_label(token): (token.sha256, token.expires_at_ms, token.datasets)
+            _token_label(token): (
+                token.sha256,
+                token.expires_at_ms,
+                token.datasets,
+                token.application,
+            )
             for token in self._department.tokens.all()
         }
         for name, source in config.sources.items():

@@ -137,7 +137,7 @@ def create_grant(cluster: BenchCluster) -> str:
 
 async def post_receipts(cluster: BenchCluster, grant_id: str, count: int) -> None:
     """Post `count` bulk receipts in consecutive streams."""
-    connection = cluster.connection(PROVIDER)
+    connection = cluster.connection(PROVIDER, "reporter")
     for start in range(0, count, STREAM_RECEIPTS):
         part = min(STREAM_RECEIPTS, count - start)
         await post_stream(connection, build_stream(grant_id, part), part)
@@ -147,7 +147,7 @@ async def post_receipts(cluster: BenchCluster, grant_id: str, count: int) -> Non
 async def _measure_streams(
     cluster: BenchCluster, settings: Settings, primitives: Primitives, grant_id: str
 ) -> Result:
-    connection = cluster.connection(PROVIDER)
+    connection = cluster.connection(PROVIDER, "reporter")
     streams: deque[bytes] = deque()
 
     async def operation(_number: int) -> int:

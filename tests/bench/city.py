@@ -322,7 +322,7 @@ class LargeCity:
         _, records = self.activity.block(time.time_ns() // 1_000_000, 0)
         for name, department in self.cluster.departments.items():
             authored = [each for each in records if parse_record(each).header.department == name]
-            department.client("app").request(
+            department.client("steward").request(
                 "POST",
                 "/v1/records/batch",
                 content=msgspec.msgpack.encode(authored),

@@ -74,6 +74,7 @@ async def request_grant(steward: Connection, description: str) -> str:
         "purpose": PURPOSE,
         "description": description,
         "legal_basis": "dpv:LegalObligation",
+        "applications": ["demo-app"],
         "valid_from_ms": now_ms - 60_000,
         "valid_until_ms": now_ms + DAY_MS,
     }

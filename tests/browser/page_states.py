@@ -140,6 +140,7 @@ def _create_requests(demo: story.Story) -> dict[str, str]:
             "purpose": "dpv:RequestedServiceProvision",
             "description": description,
             "legal_basis": "dpv:OfficialAuthorityOfController",
+            "applications": ["demo-app"],
             "legal_reference": law,
             "valid_until_ms": time.time_ns() // 1_000_000 + days * DAY_MS,
         }
@@ -255,7 +256,7 @@ MAIN_PAGES = (
     PageState("catalogue", "/console/catalogue"),
     PageState("dataset", "/console/catalogue/housing/tenancies"),
     PageState("readers", "/console/access-log"),
-    PageState("exchange", "/console/exchange", "app", then=fill_and_submit("search", CASE)),
+    PageState("exchange", "/console/exchange", "steward", then=fill_and_submit("search", CASE)),
     PageState("city", "/console/city"),
     PageState("operation", "/console/city/service-levels"),
     PageState("assets", "/console/city/dataset-usage"),

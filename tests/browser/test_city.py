@@ -47,6 +47,7 @@ def test_city_pages_show_traffic_service_levels_and_dataset_usage(
             "fields": ["name"],
             "purpose": "dpv:ServiceProvision",
             "legal_basis": "dpv:LegalObligation",
+            "applications": ["demo-app"],
         },
     )
     assert asked.ok, asked.text()

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 ASKED = {
     "purpose": "dpv:ServiceProvision",
     "legal_basis": "dpv:LegalObligation",
+    "applications": ["demo-app"],
     "description": "free bus passes",
 }
 ATTACK = "<script>document.title = 'owned'</script>"

@@ -209,6 +209,7 @@ def start_with_grant(cluster: Cluster) -> str:
         "fields": ["id_number", "name"],
         "purpose": PURPOSE,
         "legal_basis": "dpv:PublicInterest",
+        "applications": ["demo-app"],
         "valid_from_ms": now_ms - 1_000,
         "valid_until_ms": now_ms + 86_400_000,
     }

@@ -76,6 +76,7 @@ def create_grant(cluster: Cluster, dataset: str) -> str:
         "purpose": PURPOSE,
         "description": "a test",
         "legal_basis": LEGAL_BASIS,
+        "applications": ["demo-app"],
         "valid_from_ms": now_ms - 60_000,
         "valid_until_ms": now_ms + DAY_MS,
     }

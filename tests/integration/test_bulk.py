@@ -61,7 +61,7 @@ class BulkPair:
         department.tokens.revoke(name)
         secret = department.tokens.add(
             name=name,
-            role="app",
+            role="reporter",
             expires_at_ms=department.node.clock.now_ms() + YEAR_MS,
             datasets=datasets,
         )
@@ -124,7 +124,9 @@ def run(folder: Path, scenario: Callable[[BulkPair], Awaitable[None]]) -> None:
                 await stack.enter_async_context(run_node(load_config(folder / name / "node.toml")))
                 for name in names
             ]
-            await scenario(BulkPair(services[0], services[1], await _set_up_sample_grant(services)))
+            await scenario(
+                BulkPair(services[0], services[1], await _set_up_sample_grant(services, "external"))
+            )
 
     if not (folder / names[0]).exists():
         _create_consortium(folder, names, f"127.0.0.1:{port}")
@@ -171,7 +173,7 @@ def test_stream_can_be_resent_to_another_node_of_department(
                 await stack.enter_async_context(run_node(load_config(each.folder / "node.toml")))
                 for each in map(cluster.__getitem__, titles)
             ]
-            grant_id = await _set_up_sample_grant([one, desk])
+            grant_id = await _set_up_sample_grant([one, desk], "external")
             first, second = (BulkPair(each, desk, grant_id) for each in (one, other))
             submit_all = one.node.submit_all
 

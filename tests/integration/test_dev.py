@@ -30,7 +30,7 @@ def test_dev_consortium_keeps_tokens_across_restarts(tmp_path: Path) -> None:
         )
 
     def grants() -> dict[str, str]:
-        items = ask("tax-office", "app", "GET", "grants").json()["items"]
+        items = ask("tax-office", "steward", "GET", "grants").json()["items"]
         return {item["grant_id"]: item["status"] for item in items}
 
     for start in range(2):
@@ -57,7 +57,7 @@ def test_dev_consortium_keeps_tokens_across_restarts(tmp_path: Path) -> None:
                 )
                 assert again.returncode == 1 and "--http-listen" in again.stderr, again.stderr
                 assert not other.exists()
-                [known] = ask("tax-office", "app", "GET", "grants").json()["items"]
+                [known] = ask("tax-office", "steward", "GET", "grants").json()["items"]
                 names = ("provider", "dataset", "fields", "purpose", "legal_basis")
                 wanted = {name: known[name] for name in (*names, "valid_from_ms", "valid_until_ms")}
                 wanted["limits"] = {"rows_max": 10}

@@ -35,7 +35,7 @@ def test_search_for_exchange_outcome_is_bounded(
         )
         received = await department.consumer.exchange(wanted, timeout_s=20)
         received.close()
-        token = Token("app", "app", "", 0)
+        token = Token("app", "steward", "", 0)
         page = await asyncio.to_thread(
             search_exchanges, department, token, "C-1", None, after=b"", limit=20
         )
@@ -61,14 +61,15 @@ def test_search_for_exchange_outcome_is_bounded(
 def test_application_sees_only_its_own_exchanges_for_case(tmp_path: Path) -> None:
     async def scenario(harness: Harness) -> None:
         department = harness.consumer
-        for app in ("permits", "taxes"):
+        for application in ("developer-app", None):
             wanted = DataRequest(
                 grant_id=harness.sample_grant_id,
                 purpose=harness.sample_request.purpose,
                 case="C-1",
                 query={"where": {"id_number": "SYN-0001"}},
                 fields=None,
-                actor=app,
+                actor="permits",
+                application=application,
             )
             (await department.consumer.exchange(wanted, timeout_s=20)).close()
         plain = f"{harness.sample_request.provider}/{harness.sample_request.dataset}"
@@ -80,10 +81,10 @@ def test_application_sees_only_its_own_exchanges_for_case(tmp_path: Path) -> Non
             )
             return len(page.items)
 
-        assert await seen("permits", "app") == 1
-        assert await seen("permits", "app", plain) == 1
-        assert await seen("permits", "app", "registry/others") == 0
-        assert await seen("roads", "app") == 0
+        assert await seen("developer-app", "app") == 1
+        assert await seen("developer-app", "app", plain) == 1
+        assert await seen("developer-app", "app", "registry/others") == 0
+        assert await seen("permits", "app") == 0
         assert await seen("permits", "auditor") == 2
         assert await seen("permits", "auditor", "registry/others") == 0
 

@@ -661,7 +661,7 @@ def test_revocation_blocks_exchanges_only_if_record_is_valid(tmp_path: Path) -> 
 
     async def stopped_by(pair: Pair, raw: bytes) -> tuple[bool, str]:
         """Submit a record. Returns whether it blocked exchanges while pending, and its outcome."""
-        stopped, app = False, Token("an app", "app", "", expires_at_ms=2**62)
+        stopped, app = False, Token("desk", "steward", "", expires_at_ms=2**62)
         taking = asyncio.ensure_future(
             submit_signed(pair.provider, raw, app, wait="committed", dry_run=False)
         )

@@ -134,7 +134,7 @@ def run_with_own_key(cluster: Cluster, name: str, *arguments: str) -> str:
 def other_node_options(cluster: Cluster) -> tuple[str, ...]:
     """Return the CLI options for a node that hosts no department."""
     health = cluster["health"]
-    return ("--url", health.url, "--token", health.tokens["app"])
+    return ("--url", health.url, "--token", health.tokens["operator"])
 
 
 def create_grant(cluster: Cluster, provider: str, consumer: str, name: str) -> str:
@@ -161,6 +161,7 @@ def create_grant(cluster: Cluster, provider: str, consumer: str, name: str) -> s
         "purpose": PURPOSE,
         "description": "a test",
         "legal_basis": "dpv:LegalObligation",
+        "applications": ["demo-app", "timetable"],
         "valid_from_ms": now_ms - 60_000,
         "valid_until_ms": now_ms + DAY_MS,
     }
@@ -278,7 +279,7 @@ def test_hosted_department_votes_with_own_key_and_host_cannot(cluster: Cluster) 
     assert shown["proposer"] == PROVIDER and shown["approvals"] == 2
     with pytest.raises(DemoFailed, match="no department on the ledger holds the key"):
         stolen = str(cluster[PROVIDER].folder / "keys")
-        node = ("--url", cluster[HOST].url, "--token", cluster[HOST].tokens["app"])
+        node = ("--url", cluster[HOST].url, "--token", cluster[HOST].tokens["operator"])
         run(
             build_command(
                 "concordat", "consortium", "vote", proposal, "no", "--keys", stolen, *node

@@ -131,7 +131,7 @@ MANY_VALUES = "Content-Length: 200001\r\n\r\n[" + "1," * 100_000
     ],
 )
 def test_every_response_has_security_headers(node: Department, status: int, request_: str) -> None:
-    with send_raw(request_, node) as response:
+    with send_raw(request_, node, "steward") as response:
         assert response.status == status
         for name, value in SECURITY_HEADERS:
             assert response.headers[name.decode()] == value.decode()
@@ -145,7 +145,8 @@ def test_truncated_body_is_not_logged(node: Department, path: str) -> None:
     headers = f"{TOKEN}Content-Type: application/x-ndjson\r\nContent-Length: 99\r\n\r\n"
     with connect(node) as connection:
         text = f"POST {path} HTTP/1.1\r\n{headers}{{"
-        connection.sendall(text.replace("{token}", node.tokens["app"]).encode())
+        role = "reporter" if "bulk" in path else "steward"
+        connection.sendall(text.replace("{token}", node.tokens[role]).encode())
     assert is_ready(node) and log.read_text() == before
 
 

@@ -190,7 +190,9 @@ def test_exchange_beyond_concurrency_limit_is_refused(
     async def scenario(pair: Pair) -> None:
         department = pair.consumer
         expires_at_ms = department.node.clock.now_ms() + LONG_WINDOW_MS
-        secret = department.tokens.add(name="many", role="app", expires_at_ms=expires_at_ms)
+        secret = department.tokens.add(
+            name="many", role="app", application="developer-app", expires_at_ms=expires_at_ms
+        )
         wanted = {"grant_id": pair.grant_id.hex(), "purpose": PURPOSE, "case": "case"}
         async with httpx2.AsyncClient(
             transport=httpx2.ASGITransport(app=make_app(department)),
@@ -280,7 +282,9 @@ def test_application_verifies_paged_rows_against_receipt(
     async def scenario(pair: Pair) -> None:
         department = pair.consumer
         expires_at_ms = department.node.clock.now_ms() + LONG_WINDOW_MS
-        secret = department.tokens.add(name="app", role="app", expires_at_ms=expires_at_ms)
+        secret = department.tokens.add(
+            name="app", role="app", application="developer-app", expires_at_ms=expires_at_ms
+        )
         genesis = tmp_path / "genesis.json"
         genesis.write_bytes(department.node.genesis.to_json())
         transport = httpx2.ASGITransport(app=make_app(department))
@@ -309,7 +313,9 @@ def test_last_page_of_rows_can_be_read_again(
     async def scenario(pair: Pair) -> None:
         department = pair.consumer
         expires_at_ms = department.node.clock.now_ms() + LONG_WINDOW_MS
-        secret = department.tokens.add(name="app", role="app", expires_at_ms=expires_at_ms)
+        secret = department.tokens.add(
+            name="app", role="app", application="developer-app", expires_at_ms=expires_at_ms
+        )
         wanted = {"grant_id": pair.grant_id.hex(), "purpose": PURPOSE, "case": "A"}
         async with httpx2.AsyncClient(
             transport=httpx2.ASGITransport(app=make_app(department)),

@@ -115,6 +115,7 @@ def run_exchange(city: City) -> None:
         "purpose": PURPOSE,
         "description": "a test",
         "legal_basis": "dpv:LegalObligation",
+        "applications": ["demo-app"],
         "valid_from_ms": now_ms - 60_000,
         "valid_until_ms": now_ms + 86_400_000,
     }

@@ -198,7 +198,7 @@ class Harness:
             query=make_query(row.where),
             fields=None if row.fields is None else list(row.fields),
         )
-        token = Token("tester", "app", "", 0)
+        token = Token("tester", "steward", "", 0)
         verdict = await create_exchange(self.consumer, token, request, dry_run=True)
         assert isinstance(verdict, DryRunResult)
         assert verdict.allowed == (verdict.code is None)

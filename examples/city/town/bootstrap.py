@@ -120,6 +120,10 @@ class Town(Cluster):
         settings = {
             "URL": portal.url,
             "TOKEN": portal.tokens["app"],
+            "JOURNEYS_TOKEN": run_command(
+                *("concordat-node", "token", "add", "journey-grants", "--role", "operator"),
+                *("--dataset", f"{PORTAL}/journeys", "--config", str(portal.folder / "node.toml")),
+            ).strip(),
             "DEPARTMENT": PORTAL,
             "DATABASE": str(portal.folder / "app.db"),
             "OPERATORS": systems,
@@ -307,7 +311,7 @@ class Town(Cluster):
 
     def _run_as_hosted(self, name: str, *arguments: str) -> None:
         """Run a `concordat consortium` command with a hosted department's own keys."""
-        node = ("--url", self[PORTAL].url, "--token", self[PORTAL].tokens["app"])
+        node = ("--url", self[PORTAL].url, "--token", self[PORTAL].tokens["operator"])
         keys = ("--keys", str(self.folder / f"{name}-keys" / "keys"))
         run_command("concordat", "consortium", *arguments, *keys, *node)
 
@@ -356,5 +360,6 @@ class Town(Cluster):
             "description": spec.description,
             "legal_basis": "dpv:LegalObligation",
             "legal_reference": spec.legal_reference,
+            "applications": ["city-app"],
         }
         return self._get_steward_client(spec.consumer).request_grant(request).record_id

@@ -220,6 +220,7 @@ class SimulatedDay:
                 "description": GRANT_DESCRIPTION,
                 "legal_basis": "dpv:VitalInterest",
                 "legal_reference": "Infection Control Act §3",
+                "applications": ["city-app"],
                 "valid_for_ms": round(seconds * 1_000),
                 "limits": {"exchanges_max": 100 * len(self._people)},
             }

@@ -38,11 +38,23 @@ def token() -> None:
     help="Validity period, in days.",
 )
 @click.option(
-    "--dataset", "datasets", multiple=True, help="Restrict exchanges to this publisher/name."
+    "--dataset",
+    "datasets",
+    multiple=True,
+    help="Limit what the token can read and write to this publisher/name; repeatable.",
+)
+@click.option(
+    "--application",
+    help="For the role app: the application's name, as grants list it. Default: NAME.",
 )
 @handle_errors
 def token_add(
-    config_path: Path, name: str, role: Any, days: int, datasets: tuple[str, ...]
+    config_path: Path,
+    name: str,
+    role: Any,
+    days: int,
+    datasets: tuple[str, ...],
+    application: str | None,
 ) -> None:
     """Create a token named NAME and print it. It cannot be shown again.
 
@@ -53,7 +65,14 @@ def token_add(
     config = load_config(config_path)
     expires_at_ms = time.time_ns() // 1_000_000 + days * DAY_MS
     tokens = TokenStore(config.path(config.node.tokens))
-    click.echo(tokens.add(name=name, role=role, expires_at_ms=expires_at_ms, datasets=datasets))
+    secret = tokens.add(
+        name=name,
+        role=role,
+        expires_at_ms=expires_at_ms,
+        datasets=datasets,
+        application=application,
+    )
+    click.echo(secret)
 
 
 @token.command("list")
@@ -70,11 +89,14 @@ def token_list(config_path: Path, as_json: bool) -> None:
             "role": entry.role,
             "expires": expires,
             "datasets": list(entry.datasets),
+            "application": entry.application,
         }
         if as_json:
             click.echo(json.dumps(row))
         else:
             scope = ", ".join(entry.datasets) or "all"
+            if entry.application is not None:
+                scope += f"  application: {entry.application}"
             click.echo(f"{entry.name:24} {entry.role:9} until {expires} UTC  datasets: {scope}")
 
 

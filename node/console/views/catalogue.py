@@ -4,12 +4,13 @@ import re
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+import msgspec
 from anyio.to_thread import run_sync
 from pydantic import ValidationError
 
 from contracts.access_modes import ALL_MODES
 from contracts.catalogue import Dataset, get_dataset, parse_description
-from contracts.grants import check_grant_usable
+from contracts.grants import APPLICATIONS_MAX, Applications, check_grant_usable
 from contracts.limits import ROWS_MIN
 from contracts.vocabularies import get_current_terms
 from ledger.store_keys import read_document
@@ -117,6 +118,7 @@ async def _submit_request(ctx: PageContext) -> str:
     if not re.fullmatch("[0-9]{1,15}", rows_max) or 0 < int(rows_max) < ROWS_MIN:
         field_errors["rows"] = ctx._(N_("Enter a whole number, %(least)s or more."), least=ROWS_MIN)
     until_ms = parse_end_date(ctx, field_errors)
+    applications = _parse_applications(ctx, field_errors)
     if field_errors:
         raise invalid_form(field_errors)
     try:
@@ -129,6 +131,7 @@ async def _submit_request(ctx: PageContext) -> str:
                 "description": str(form.get("description", "")).strip(),
                 "legal_basis": str(form.get("basis", "")),
                 "legal_reference": str(form.get("reference", "")).strip(),
+                "applications": applications,
                 "valid_until_ms": until_ms,
                 "limits": {"rows_max": int(rows_max)},
                 "modes": ["lookup"] if "named" in form else list(ALL_MODES),
@@ -142,6 +145,19 @@ async def _submit_request(ctx: PageContext) -> str:
     result = await request_grant(ctx.department, ctx.token, body, options)
     assert isinstance(result, WriteResult), "this is not a dry run"
     return result.record_id
+
+
+def _parse_applications(ctx: PageContext, field_errors: dict[str, str]) -> list[str]:
+    """Return the form's application names. If they are invalid, add an error to `field_errors`."""
+    names = [name.strip() for name in re.split("[,，、]", str(ctx.form.get("applications", "")))]
+    try:
+        return list(msgspec.convert([name for name in names if name], Applications))
+    except msgspec.ValidationError:
+        field_errors["applications"] = ctx._(
+            N_("Enter up to %(most)s names of lower-case letters, digits and hyphens."),
+            most=APPLICATIONS_MAX,
+        )
+        return []
 
 
 def _render_dataset(ctx: PageContext, problem: Problem | None) -> PageResponse:

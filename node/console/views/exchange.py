@@ -199,7 +199,7 @@ PAGES = (
     WebPage(
         "/console/exchange",
         _show_exchanges,
-        roles=("app", "steward", "auditor"),
+        roles=("steward", "auditor"),
         menu_label=N_("Exchanges"),
     ),
 )

@@ -4,6 +4,8 @@ A body is NDJSON (`application/x-ndjson`, one object per line) or a sequence of 
 (`application/msgpack`), of any length. The node applies backpressure: it reads only as fast as its
 records are certified. The software that performed the exchange knows the content, so it computes
 the commitments with its own blindings.
+
+Only a `reporter` may send them, and only for datasets that are published with external delivery.
 """
 
 import asyncio
@@ -21,6 +23,7 @@ from fastapi import APIRouter, Request
 from msgspec import Meta
 from pydantic import BaseModel
 
+from contracts.catalogue import get_dataset
 from contracts.exchanges import Acknowledgement, Receipt
 from contracts.grants import get_grant
 from contracts.limits import round_up_bytes, round_up_count
@@ -35,11 +38,11 @@ from node.exchange.bulk import (
     StreamEntry,
 )
 from node.exchange.response_builder import NO_SUBJECTS
-from node.http.authorization import App, DepartmentDep
+from node.http.authorization import DepartmentDep, Reporter
 from node.http.openapi_bodies import BYTES_TYPE, consumes
 from node.http.problems import Problem
-from node.http.routes.exchanges import check_scope
 from node.http.routing import StrictRoute
+from node.http.scope import check_scope
 from node.tasks.department import DepartmentContext
 
 router = APIRouter(prefix="/bulk", tags=["exchanges"], route_class=StrictRoute)
@@ -120,7 +123,9 @@ _Frames: TypeAlias = AsyncIterator[tuple[list[bytes], str]]
 
 
 @router.post("/receipts", openapi_extra=consumes(NDJSON, MSGPACK, BYTES_TYPE))
-async def import_receipts(department: DepartmentDep, token: App, request: Request) -> BulkResult:
+async def import_receipts(
+    department: DepartmentDep, token: Reporter, request: Request
+) -> BulkResult:
     """Record a stream of receipts for exchanges that this provider performed itself.
 
     If the stream is interrupted, send it again: immediately to this node, or after two minutes to
@@ -132,7 +137,7 @@ async def import_receipts(department: DepartmentDep, token: App, request: Reques
 
 @router.post("/acknowledgements", openapi_extra=consumes(NDJSON, MSGPACK, BYTES_TYPE))
 async def import_acknowledgements(
-    department: DepartmentDep, token: App, request: Request
+    department: DepartmentDep, token: Reporter, request: Request
 ) -> BulkResult:
     """Record this consumer's acknowledgements of exchanges that have a receipt on the ledger."""
     build = partial(_build_acknowledgements, department)
@@ -173,9 +178,7 @@ async def _ingest(
     batches = entries()
     first_batch = await anext(batches, None)  # an idle stream must not lock out others
     if importer.is_busy(token.name):
-        raise Problem(
-            "busy", "this application already has a stream in progress", retry_after_ms=5_000
-        )
+        raise Problem("busy", "this token already has a stream in progress", retry_after_ms=5_000)
 
     async def all_batches() -> AsyncIterator[list[StreamEntry | RefusedStreamEntry]]:
         if first_batch is not None:
@@ -205,9 +208,7 @@ async def _ingest(
 def _enforce_scope(
     department: DepartmentContext, token: Token, entries: list[StreamEntry | RefusedStreamEntry]
 ) -> list[StreamEntry | RefusedStreamEntry]:
-    """Replace entries whose grant is outside the token's scope with refusals, preserving order."""
-    if not token.datasets:
-        return entries
+    """Replace entries whose grant the token may not report under with refusals, in order."""
     view = department.node.view()
     grants = dict.fromkeys(entry.grant_id for entry in entries if isinstance(entry, StreamEntry))
     refusals = {grant_id: _scope_error(view, token, grant_id) for grant_id in grants}
@@ -219,17 +220,21 @@ def _enforce_scope(
 
 
 def _scope_error(view: View, token: Token, grant_id: bytes) -> tuple[str, str] | None:
-    """Return the error code and detail if a scoped token may not use a grant, else None.
+    """Return the error code and detail if a token may not report under a grant, else None.
 
     An unknown grant is also refused, because it could appear before the record is built.
     """
     grant_state = get_grant(view, grant_id)
     if grant_state is None:
         return "unknown-grant", grant_id.hex()
+    request = grant_state.request
     try:
-        check_scope(token, f"{grant_state.request.provider}/{grant_state.request.dataset}")
+        check_scope(token, request.dataset_name)
     except Problem as problem:
         return "outside-scope", problem.detail
+    dataset = get_dataset(view, request.provider, request.dataset)
+    if dataset is None or dataset.offer.delivery != "external":
+        return "delivered-by-nodes", f"the nodes deliver {request.dataset_name}"
     return None
 
 

@@ -15,7 +15,7 @@ from ledger import store_keys
 from ledger.codec import Format, encode
 from ledger.store_keys import read_document
 from node.credentials.tokens import Token
-from node.http.authorization import DepartmentDep, Reader, Steward
+from node.http.authorization import DepartmentDep, Reader, ReaderOrApp, Steward
 from node.http.pagination import Consistent, CursorQuery, LimitQuery, open_snapshot, paginate
 from node.http.parameters import check_departments
 from node.http.problems import Problem
@@ -34,6 +34,7 @@ from node.http.schemas.sharing import (
     VocabularyBody,
     WriteResult,
 )
+from node.http.scope import check_scope
 from node.http.serializers import dataset_view, to_jsonable
 from node.http.submit import Options, WriteOptions, write
 from node.sources.base import SourceDataError, SourceUnavailable
@@ -111,7 +112,7 @@ def get_vocabulary(department: DepartmentDep, _: Reader) -> dict[str, Any]:
 @router.get("/datasets", dependencies=[Consistent])
 def list_datasets(
     department: DepartmentDep,
-    _: Reader,
+    token: ReaderOrApp,
     publisher: Annotated[Name | None, Query()] = None,
     cursor: CursorQuery = None,
     limit: LimitQuery = 100,
@@ -121,11 +122,11 @@ def list_datasets(
     with open_snapshot(department) as view:
         check_departments(view, publisher)
 
-        def parse(key: bytes, _: bytes) -> DatasetView:
+        def parse(key: bytes, _: bytes) -> DatasetView | None:
             owner, name = key.removeprefix(_PREFIX).decode("ascii").split("/")
             entry = dataset(view, owner, name)
             assert entry is not None
-            return dataset_view(entry)
+            return dataset_view(entry) if token.covers(f"{owner}/{name}") else None
 
         items, next_cursor = paginate(department, view, prefix, cursor, limit, parse)
     return DatasetPage(items=items, next=next_cursor)
@@ -133,9 +134,10 @@ def list_datasets(
 
 @router.get("/datasets/{publisher}/{name}", dependencies=[Consistent])
 def get_dataset(
-    department: DepartmentDep, _: Reader, publisher: NamePath, name: NamePath
+    department: DepartmentDep, token: ReaderOrApp, publisher: NamePath, name: NamePath
 ) -> DatasetView:
     """Get one dataset."""
+    check_scope(token, f"{publisher}/{name}")
     entry = dataset(department.node.view(), publisher, name)
     if entry is None:
         raise Problem("not-found", f"there is no dataset {publisher}/{name}")
@@ -144,9 +146,10 @@ def get_dataset(
 
 @router.get("/datasets/{publisher}/{name}/description", dependencies=[Consistent])
 def get_dataset_description(
-    department: DepartmentDep, _: Reader, publisher: NamePath, name: NamePath
+    department: DepartmentDep, token: ReaderOrApp, publisher: NamePath, name: NamePath
 ) -> dict[str, Any]:
     """Get a dataset's description: its title, and each field's type and meaning."""
+    check_scope(token, f"{publisher}/{name}")
     entry = dataset(department.node.view(), publisher, name)
     if entry is None:
         raise Problem("not-found", f"there is no dataset {publisher}/{name}")
@@ -163,8 +166,9 @@ def get_dataset_description(
 
 
 @router.get("/sources/{name}")
-async def draft_dataset(department: DepartmentDep, _: Steward, name: NamePath) -> DatasetDraft:
+async def draft_dataset(department: DepartmentDep, token: Steward, name: NamePath) -> DatasetDraft:
     """Draft a dataset definition from its configured source, without publishing it."""
+    check_scope(token, f"{department.name}/{name}")
     sources = await department.sources_after_reload()
     source = sources.for_dataset(name)
     if source is None:

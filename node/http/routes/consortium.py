@@ -24,7 +24,14 @@ from contracts.membership import ACTIONS, Action, action_from_json
 from ledger import store_keys
 from ledger.errors import LedgerError
 from ledger.genesis import RecordKey, SignedEnrolment, open_enrolment
-from node.http.authorization import Delegate, DepartmentDep, KeyPath, ProposalPath, Reader
+from node.http.authorization import (
+    Delegate,
+    DepartmentDep,
+    KeyPath,
+    ProposalPath,
+    Reader,
+    ReaderOrReporter,
+)
 from node.http.pagination import Consistent, CursorQuery, LimitQuery, open_snapshot, paginate
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
@@ -40,7 +47,7 @@ _DEPARTMENTS = store_keys.STATE_VALUE + b"department/"
 
 
 @router.get("/consortium", dependencies=[Consistent])
-def get_consortium(department: DepartmentDep, _: Reader) -> models.Consortium:
+def get_consortium(department: DepartmentDep, _: ReaderOrReporter) -> models.Consortium:
     """Get the consortium: departments, nodes, keys, voters and settings."""
     local_node = department.node
     with open_snapshot(department) as view:

@@ -21,6 +21,7 @@ from node.http.authorization import DepartmentDep
 from node.http.openapi_bodies import produces
 from node.http.pagination import iter_offered_datasets, open_snapshot
 from node.http.problems import Problem
+from node.roles import READER_ROLES
 from node.tasks.department import DepartmentContext
 
 router = APIRouter(tags=["catalogue"])
@@ -93,14 +94,17 @@ async def get_dcat_catalogue(
 ) -> Response:
     """Get the catalogue in DCAT-AP 3.0.1, for open-data portals.
 
-    Without a token, it contains only datasets classified as `public`.
+    It contains only datasets classified as `public`, unless the token may list all datasets.
     """
     host = request.headers.get("host", "")
     if _HOST.fullmatch(host) is None:
         raise Problem("invalid-request", "the Host header is invalid")
     wants_turtle = TURTLE in request.headers.get("accept", "")
     rdf_format = format or ("turtle" if wants_turtle else "json-ld")
-    include_private = hasattr(request.state, "token")
+    token = getattr(request.state, "token", None)
+    include_private = (
+        token is not None and token.role in (*READER_ROLES, "app") and not token.datasets
+    )
     cache: DcatCache = request.app.state.dcat_cache
     base = f"{request.url.scheme}://{host}".encode()
     data = await cache.get(department, rdf_format, include_private=include_private)

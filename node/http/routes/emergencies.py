@@ -49,7 +49,7 @@ async def declare_emergency(
 
 @router.get("", dependencies=[Consistent])
 def list_emergencies(
-    department: DepartmentDep, _: Reader, cursor: CursorQuery = None, limit: LimitQuery = 100
+    department: DepartmentDep, token: Reader, cursor: CursorQuery = None, limit: LimitQuery = 100
 ) -> GrantPage:
     """List all emergency grants in ledger order."""
     now_ms = department.node.ledger_clock.now_ms()
@@ -58,6 +58,8 @@ def list_emergencies(
         def parse(_: bytes, grant_id: bytes) -> object:
             grant_state = get_grant(view, grant_id)
             assert grant_state is not None, "a listed grant is in the state"
+            if not token.covers(grant_state.request.dataset_name):
+                return None
             return grant_view(view, grant_state, time_ms=now_ms)
 
         prefix = store_keys.LIST_ITEM + hash_key(emergencies_list())

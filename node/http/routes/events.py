@@ -7,9 +7,10 @@ periodic heartbeats, which lets the node detect disconnected clients.
 
 import asyncio
 import json
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
 from dataclasses import dataclass
+from functools import partial
 from typing import Annotated
 
 import anyio
@@ -23,11 +24,13 @@ from ledger.blocks import parse_any_leaf
 from ledger.records import RecordLeaf, parse_leaf
 from ledger.types import LeafIndex
 from node.credentials.tokens import Token
-from node.http.authorization import DepartmentDep, Reader
+from node.http.authorization import DepartmentDep, ReaderOrApp
 from node.http.openapi_bodies import UNBUFFERED, produces
 from node.http.parameters import KindQuery
 from node.http.problems import Problem, blocks_missing
 from node.http.routing import StrictRoute
+from node.http.schemas.sharing import RecordView
+from node.http.scope import may_see_grant_id, may_see_record
 from node.http.serializers import record_view
 from node.replica.ports import StoreReader
 from node.runtime.node import Node
@@ -71,35 +74,51 @@ class EventFeed:
     def __init__(self, department: DepartmentContext) -> None:
         self._department = department
         self._limiter = anyio.CapacityLimiter(1)
-        self._cache: LRUCache[tuple[Position, str | None], asyncio.Task[EventBatch]] = LRUCache(
-            BATCHES_CACHED
-        )
+        self._cache: LRUCache[tuple[Position, str | None, Token | None], asyncio.Task[EventBatch]]
+        self._cache = LRUCache(BATCHES_CACHED)
 
-    async def read(self, position: Position, kind: str | None) -> EventBatch:
+    async def read(self, position: Position, kind: str | None, token: Token) -> EventBatch:
         """Read the batch that starts at `position`, which must be in a certified block."""
-        task = self._cache.get((position, kind))
+        key = (position, kind, token if token.is_restricted else None)
+        task = self._cache.get(key)
         if task is None or (task.done() and (task.cancelled() or task.exception() is not None)):
-            task = asyncio.create_task(self._read(position, kind))
-            self._cache[position, kind] = task
+            task = asyncio.create_task(self._read(position, kind, token))
+            self._cache[key] = task
         return await asyncio.shield(task)
 
-    async def _read(self, position: Position, kind: str | None) -> EventBatch:
+    async def _read(self, position: Position, kind: str | None, token: Token) -> EventBatch:
         node = self._department.node
+        render = partial(self._render, token)
         return await anyio.to_thread.run_sync(
             read_batch,
             node.store,
             position,
             node.events.certified_height,
             kind,
+            render,
             limiter=self._limiter,
         )
+
+    def _render(self, token: Token, leaf: bytes, index: int, height: int) -> RecordView | None:
+        """Return the record with only the lines that the token may see, or None if it is hidden."""
+        name, state = self._department.name, self._department.node.view()
+        if not may_see_record(token, name, state, leaf):
+            return None
+        record = record_view(leaf, leaf_index=index, height=height, raw=None)
+        if token.is_restricted and "lines" in record.body:
+            record.body["lines"] = [
+                line
+                for line in record.body["lines"]
+                if may_see_grant_id(token, name, state, bytes.fromhex(line["grant_id"]))
+            ]
+        return record
 
 
 @router.get("/events", **produces("text/event-stream"))
 async def stream_events(
     department: DepartmentDep,
     request: Request,
-    token: Reader,
+    token: ReaderOrApp,
     kind: KindQuery,
     after_height: Annotated[int, Query(ge=0, lt=2**63)] = 0,
     last_event_id: Annotated[str | None, Header(alias="Last-Event-ID", max_length=64)] = None,
@@ -107,7 +126,7 @@ async def stream_events(
     """Stream certified records as Server-Sent Events, starting with the block after `after_height`.
 
     An event's ID is "height/index". To resume after a lost connection without gaps or duplicates,
-    send the last ID as `Last-Event-ID`.
+    send the last ID as `Last-Event-ID`. An application receives only the records of its own grants.
     """
     position = Position(after_height + 1, 0)
     if last_event_id is not None:
@@ -142,7 +161,7 @@ async def _stream(
             if not await _wait_for_block(node, position.height):
                 return
         else:
-            batch = await feed.read(position, kind)
+            batch = await feed.read(position, kind, token)
             position = batch.next_position
             if batch.text:
                 yield batch.text
@@ -163,9 +182,17 @@ async def _wait_for_block(node: Node, height: int) -> bool:
 
 
 def read_batch(
-    reader: StoreReader, position: Position, certified_height: int, kind: str | None
+    reader: StoreReader,
+    position: Position,
+    certified_height: int,
+    kind: str | None,
+    render: Callable[[bytes, int, int], RecordView | None],
 ) -> EventBatch:
-    """Read the next batch of certified records, optionally filtered by kind. Blocks."""
+    """Read the next batch of certified records, optionally filtered by kind. Blocks.
+
+    Args:
+        render: Converts a leaf, its index and its height to an event, or to None to omit it.
+    """
     height, offset = position.height, position.index
     first = _end_of_block(reader, height - 1)
     start = store_keys.leaf_key(LeafIndex(min(first + offset, _end_of_block(reader, height) - 1)))
@@ -180,8 +207,8 @@ def read_batch(
             height, offset, first = height + 1, 0, index + 1
             continue
         offset = index - first + 1
-        if kind in (None, parse_leaf(leaf).header.kind):
-            view = record_view(leaf, leaf_index=index, height=height, raw=None)
+        view = render(leaf, index, height) if kind in (None, parse_leaf(leaf).header.kind) else None
+        if view is not None:
             data = json.dumps(view.model_dump(), ensure_ascii=False)
             encoded.append(f"id: {height}/{offset - 1}\nevent: record\ndata: {data}\n\n")
             size += len(data)

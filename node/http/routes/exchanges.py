@@ -11,7 +11,7 @@ from fastapi import APIRouter, Header, Path, Query
 from contracts.access_modes import check_query
 from contracts.catalogue import QueryRefused, get_dataset
 from contracts.exchanges import ExchangeRequest, check_exchange_request
-from contracts.grants import get_grant
+from contracts.grants import Grant, get_grant
 from contracts.refusals import REFUSALS
 from ledger.records import parse_leaf
 from ledger.store_keys import find_record, read_leaf
@@ -36,6 +36,7 @@ from node.http.schemas.sharing import (
     ExchangeSummary,
     Hex32,
 )
+from node.http.scope import check_scope
 from node.http.submit import DryRunQuery, ReasonQuery, log_data_access
 from node.storage.leveldb import StateView
 from node.tasks.department import DepartmentContext
@@ -61,14 +62,6 @@ ExchangeKey = Annotated[
 ]
 
 
-def check_scope(token: Token, dataset: str) -> None:
-    """Raise Problem if the dataset ("publisher/name") is outside the token's scope."""
-    if token.datasets and dataset not in token.datasets:
-        raise Problem(
-            "outside-scope", f"token {token.name} is limited to {', '.join(token.datasets)}"
-        )
-
-
 @router.post("")
 async def create_exchange(
     department: DepartmentDep,
@@ -84,10 +77,10 @@ async def create_exchange(
     grant_state = get_grant(department.node.executed_view(), bytes.fromhex(payload.grant_id))
     if grant_state is None:
         raise Problem("not-found", f"there is no grant {payload.grant_id}")
-    check_scope(token, f"{grant_state.request.provider}/{grant_state.request.dataset}")
+    _check_may_use(token, grant_state)
     if dry_run:
         try:
-            return _dry_run(department, payload)
+            return _dry_run(department, token, payload)
         except QueryRefused as error:
             return DryRunResult(
                 allowed=False, code="query-refused", detail=str(error), remedy=error.remedy
@@ -100,6 +93,7 @@ async def create_exchange(
         fields=None if payload.fields is None else tuple(payload.fields),
         actor=token.name,
         official=payload.actor or "",
+        application=token.application,
     )
     timeout_s = (timeout_ms or department.node.config.http.wait_timeout_ms) / 1000
     try:
@@ -118,6 +112,18 @@ async def create_exchange(
     page = await _first_page(department, received, token.name)
     _check_token(department, token, received)
     return page
+
+
+def _check_may_use(token: Token, grant: Grant) -> None:
+    """Raise Problem unless the grant names the token's application and is within its scope.
+
+    The provider checks the application too. Checking it here keeps an application from learning
+    about other grants through their errors, and from adding denials to them.
+    """
+    check_scope(token, grant.request.dataset_name)
+    if token.application not in (None, *grant.request.applications):
+        detail = f"the grant does not name {token.application}"
+        raise Problem("denied", detail, code="application-not-granted")
 
 
 def _check_token(department: DepartmentContext, token: Token, received: DataResponse) -> None:
@@ -192,7 +198,7 @@ def search_exchanges(
                 return ExchangePage(items=items, next=last.hex())
             if actor in (None, entry.actor) and _may_see(token, entry):
                 summary = _summarize(view, exchange_id, entry)
-                if not token.datasets or summary.dataset in token.datasets:
+                if token.covers(summary.dataset):
                     if len(items) >= limit:
                         return ExchangePage(items=items, next=last.hex())
                     items.append(summary)
@@ -202,7 +208,7 @@ def search_exchanges(
 
 def _may_see(token: Token, entry: ConsumerEntry) -> bool:
     """Return whether the token's role may see an exchange. An application sees only its own."""
-    return token.role != "app" or entry.app == token.name
+    return token.application in (None, entry.application)
 
 
 def _summarize(view: StateView, exchange_id: bytes, entry: ConsumerEntry) -> ExchangeSummary:
@@ -220,6 +226,7 @@ def _summarize(view: StateView, exchange_id: bytes, entry: ConsumerEntry) -> Exc
         time_ms=parse_leaf(leaf).header.created_ms if leaf else failed.time_ms if failed else 0,
         case=entry.case,
         actor=entry.actor,
+        application=entry.application,
         fields=list(entry.fields),
         query=json.loads(entry.query),
         blindings={
@@ -251,7 +258,7 @@ async def get_exchange(
 ) -> ExchangeSummary:
     """Get one exchange that this node requested, with the blindings that open its receipt.
 
-    An application sees only its own exchanges. Access to another token's exchange is first logged
+    An application sees only its own exchanges. Access to someone else's exchange is first logged
     in a certified audit record.
     """
     summary, is_own = await run_sync(_load_exchange, department, token, exchange_id)
@@ -271,14 +278,15 @@ def _sensitive_values(summary: ExchangeSummary) -> tuple[object, ...]:
 def _load_exchange(
     department: DepartmentContext, token: Token, exchange_id: str
 ) -> tuple[ExchangeSummary, bool]:
-    """Return an exchange, and whether this token requested it. Raises Problem if not visible."""
+    """Return an exchange, and whether it is the caller's own. Raises Problem if not visible."""
     entry = department.vault.get(bytes.fromhex(exchange_id))
     if not isinstance(entry, ConsumerEntry) or not _may_see(token, entry):
         raise Problem("not-found", f"there is no exchange {exchange_id} that {token.name} may see")
     with open_snapshot(department) as view:
         summary = _summarize(view, bytes.fromhex(exchange_id), entry)
     check_scope(token, summary.dataset)
-    return summary, entry.app == token.name
+    is_own_token = entry.application is None and entry.app == token.name
+    return summary, token.application is not None or is_own_token
 
 
 @router.get("/{exchange_id}/rows")
@@ -299,7 +307,7 @@ async def get_exchange_rows(
         raise Problem("not-found", detail)
     grant_state = get_grant(department.node.executed_view(), received.grant_id)
     assert grant_state is not None, "every received result has a grant"
-    check_scope(token, f"{grant_state.request.provider}/{grant_state.request.dataset}")
+    _check_may_use(token, grant_state)
     timeout_s = department.node.config.http.wait_timeout_ms / 1000
     try:
         await department.consumer.check_grant_valid(
@@ -371,7 +379,9 @@ def _problem(error: ExchangeRefused) -> Problem:
     return Problem("exchange-failed", error.detail, code=error.code)
 
 
-def _dry_run(department: DepartmentContext, payload: ExchangeRequestBody) -> DryRunResult:
+def _dry_run(
+    department: DepartmentContext, token: Token, payload: ExchangeRequestBody
+) -> DryRunResult:
     """Predict the provider's decision from the query and this node's copy of the ledger.
 
     Raises:
@@ -395,6 +405,7 @@ def _dry_run(department: DepartmentContext, payload: ExchangeRequestBody) -> Dry
         request_blinding=bytes(32),
         case=bytes(32),
         created_ms=now_ms,
+        application=token.application,
     )
     refusal = check_exchange_request(
         view, grant_state, request, provider=grant_state.request.provider, time_ms=now_ms

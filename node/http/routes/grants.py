@@ -18,7 +18,7 @@ from contracts.state import grant_events_list, receipts_list
 from contracts.vocabularies import get_current_terms
 from ledger import store_keys
 from ledger.store_keys import find_record, hash_key, read_leaf
-from node.http.authorization import DepartmentDep, GrantPath, Reader, Steward
+from node.http.authorization import DepartmentDep, GrantPath, Reader, ReaderOrApp, Steward
 from node.http.pagination import Consistent, CursorQuery, LimitQuery, open_snapshot, paginate
 from node.http.parameters import check_departments
 from node.http.problems import Problem
@@ -36,6 +36,7 @@ from node.http.schemas.sharing import (
     RecordPage,
     WriteResult,
 )
+from node.http.scope import get_visible_grant, may_see_grant
 from node.http.serializers import grant_view, record_view
 from node.http.submit import Options, write
 from node.tasks.department import DepartmentContext
@@ -71,7 +72,7 @@ async def request_grant(
 @router.get("", dependencies=[Consistent])
 def list_grants(
     department: DepartmentDep,
-    _: Reader,
+    token: ReaderOrApp,
     consumer: Annotated[Name | None, Query()] = None,
     provider: Annotated[Name | None, Query()] = None,
     status: Annotated[
@@ -88,7 +89,7 @@ def list_grants(
     cursor: CursorQuery = None,
     limit: LimitQuery = 100,
 ) -> GrantPage:
-    """List grants, with optional filters."""
+    """List grants, with optional filters. An application sees only the grants that name it."""
     now_ms = department.node.ledger_clock.now_ms()
     if awaiting == "me":
         awaiting = department.name
@@ -98,7 +99,8 @@ def list_grants(
         def parse(_: bytes, value: bytes) -> GrantView | None:
             grant_state = parse_grant(value)
             matches = (
-                consumer in (None, grant_state.consumer)
+                may_see_grant(token, department.name, grant_state)
+                and consumer in (None, grant_state.consumer)
                 and provider in (None, grant_state.request.provider)
                 and status in (None, grant_state.status)
             )
@@ -115,48 +117,43 @@ def list_grants(
 
 
 @router.get("/{grant_id}", dependencies=[Consistent])
-def get_grant(department: DepartmentDep, _: Reader, grant_id: GrantPath) -> GrantView:
+def get_grant(department: DepartmentDep, token: ReaderOrApp, grant_id: GrantPath) -> GrantView:
     """Get one grant. `allows_exchange` says whether an exchange is possible now."""
-    view = department.node.view()
-    grant_state = grant(view, bytes.fromhex(grant_id))
-    if grant_state is None:
-        raise Problem("not-found", f"there is no grant {grant_id}")
+    grant_state, view = get_visible_grant(department, token, grant_id), department.node.view()
     return grant_view(view, grant_state, time_ms=department.node.ledger_clock.now_ms())
 
 
 @router.get("/{grant_id}/receipts", dependencies=[Consistent])
 def list_receipts(
     department: DepartmentDep,
-    _: Reader,
+    token: Reader,
     grant_id: GrantPath,
     cursor: CursorQuery = None,
     limit: LimitQuery = 100,
 ) -> RecordPage:
     """List the receipt records under a grant, in ledger order."""
-    return _record_page(department, grant_id, receipts_list(bytes.fromhex(grant_id)), cursor, limit)
+    get_visible_grant(department, token, grant_id)
+    return _record_page(department, receipts_list(bytes.fromhex(grant_id)), cursor, limit)
 
 
 @router.get("/{grant_id}/history", dependencies=[Consistent])
 def list_grant_history(
     department: DepartmentDep,
-    _: Reader,
+    token: Reader,
     grant_id: GrantPath,
     cursor: CursorQuery = None,
     limit: LimitQuery = 100,
 ) -> RecordPage:
     """List every action on a grant, and who took it, in ledger order."""
-    return _record_page(
-        department, grant_id, grant_events_list(bytes.fromhex(grant_id)), cursor, limit
-    )
+    get_visible_grant(department, token, grant_id)
+    return _record_page(department, grant_events_list(bytes.fromhex(grant_id)), cursor, limit)
 
 
 def _record_page(
-    department: DepartmentContext, grant_id: str, list_key: bytes, cursor: str | None, limit: int
+    department: DepartmentContext, list_key: bytes, cursor: str | None, limit: int
 ) -> RecordPage:
     """Return a page of records from one of the grant's lists."""
     with open_snapshot(department) as view:
-        if grant(view, bytes.fromhex(grant_id)) is None:
-            raise Problem("not-found", f"there is no grant {grant_id}")
         reader = view.reader
 
         def parse(_: bytes, item: bytes) -> object:
@@ -199,6 +196,9 @@ async def amend_grant(
             request = msgspec.structs.replace(request, **unchanged)
         if grant_state is not None and payload.modes is None:
             request = msgspec.structs.replace(request, modes=grant_state.request.modes)
+        if grant_state is not None and payload.applications is None:
+            applications = grant_state.request.applications
+            request = msgspec.structs.replace(request, applications=applications)
         return contract.GrantAmend(bytes.fromhex(grant_id), request)
 
     return await write(department, token, options, kind="grant.amend", body=body)
@@ -347,6 +347,7 @@ def build_grant_request(
         valid_until_ms=until_ms,
         limits=_convert_limits(payload.limits),
         onward=payload.onward,
+        applications=tuple(sorted(set(payload.applications or ()))),
         disclosure=payload.disclosure or "open",
         deferred_until_ms=payload.deferred_until_ms,
         modes=tuple(sorted(set(modes))),

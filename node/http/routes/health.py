@@ -12,7 +12,7 @@ from starlette.responses import JSONResponse
 from consensus.leader import PeerProgress
 from contracts import consortium
 from ledger.types import NodeId
-from node.http.authorization import DepartmentDep, Operator, Reader
+from node.http.authorization import DepartmentDep, Operator, ReaderOrApp
 from node.http.metrics import render_metrics
 from node.http.openapi_bodies import produces
 from node.http.problems import Problem
@@ -50,7 +50,7 @@ async def check_readiness(department: DepartmentDep) -> JSONResponse:
 
 
 @router.get("/status")
-async def get_status(department: DepartmentDep, _: Reader) -> NodeStatus:
+async def get_status(department: DepartmentDep, _: ReaderOrApp) -> NodeStatus:
     """Get this node's status: health, checks, height, leader, peers and alarms.
 
     `checks` are those of `concordat-node doctor`. `not_ready_reason` says what blocks writes. A

@@ -8,7 +8,6 @@ from fastapi import APIRouter, Query
 from starlette.concurrency import iterate_in_threadpool
 from starlette.responses import StreamingResponse
 
-from contracts.grants import get_grant
 from node.credentials.tokens import Token
 from node.exchange.openings import export_openings
 from node.http.authorization import Auditor, DepartmentDep, resolve_id
@@ -17,6 +16,7 @@ from node.http.pagination import open_snapshot
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import ShortId
+from node.http.scope import get_visible_grant
 from node.http.submit import ReasonQuery, log_data_access
 from node.tasks.department import DepartmentContext
 
@@ -45,12 +45,11 @@ async def stream_openings(
     """
     grant_filter = None
     if grant_id is not None:
-        grant_filter = bytes.fromhex(resolve_id(department, grant_id, what="grant"))
-    if grant_filter is not None and get_grant(department.node.view(), grant_filter) is None:
-        raise Problem("not-found", f"there is no grant {grant_id}")
+        grant_id = resolve_id(department, grant_id, what="grant")
+        grant_filter = get_visible_grant(department, token, grant_id).grant_id
     act = "queries-shown" if queries else "openings-shown"
     await log_data_access(department, token, reason, act=act, about=grant_filter)
-    chunks = _iter_chunks(department, grant_filter, queries=queries)
+    chunks = _iter_chunks(department, token, grant_filter, queries=queries)
     return StreamingResponse(
         _stream_while_authorized(department, token, chunks), media_type=NDJSON, headers=UNBUFFERED
     )
@@ -72,13 +71,15 @@ async def _stream_while_authorized(
 
 
 def _iter_chunks(
-    department: DepartmentContext, grant_id: bytes | None, *, queries: bool
+    department: DepartmentContext, token: Token, grant_id: bytes | None, *, queries: bool
 ) -> Iterator[bytes]:
     """Yield response chunks, including empty ones, so that other requests can use the thread."""
     with open_snapshot(department) as view:
         chunk = bytearray()
         started_s = time.monotonic()
-        for opening in export_openings(department.vault, view, grant_id=grant_id, queries=queries):
+        for opening in export_openings(
+            department.vault, view, grant_id=grant_id, datasets=token.datasets, queries=queries
+        ):
             chunk += b"" if opening is None else opening.to_line()
             if len(chunk) >= FLUSH_BYTES or time.monotonic() - started_s > FLUSH_INTERVAL_S:
                 yield bytes(chunk)

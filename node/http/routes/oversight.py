@@ -36,6 +36,7 @@ from node.http.schemas.sharing import (
     ShortId,
     WriteResult,
 )
+from node.http.scope import may_see_grant_id
 from node.http.submit import Options, write
 from node.privacy.inquiries import TOPIC, extract_commitment
 from node.storage.leveldb import StateView
@@ -132,17 +133,17 @@ class InquiryPage(BaseModel):
 
 
 @router.get("/alerts")
-def list_alerts(department: DepartmentDep, _: Auditor) -> list[AlertView]:
+def list_alerts(department: DepartmentDep, token: Auditor) -> list[AlertView]:
     """List the anomalies of the last seven days, newest first."""
     with open_snapshot(department) as view:
         anomalies = find_alerts(department, view)
-    return [_alert_view(alert) for alert in anomalies]
+    return [_alert_view(alert) for alert in anomalies if token.covers(alert.grant.dataset)]
 
 
 @router.get("/inquiries", dependencies=[Consistent])
 def list_inquiries(
     department: DepartmentDep,
-    _: Reader,
+    token: Reader,
     answered: Annotated[
         bool | None, Query(description="filter by whether there is a reply")
     ] = None,
@@ -154,6 +155,13 @@ def list_inquiries(
 
         def parse(_: bytes, inquiry_id: bytes) -> InquiryView | None:
             state = _get_listed_inquiry(view, inquiry_id)
+            grant_id = state.body.grant_id
+            if (
+                token.datasets
+                and grant_id
+                and not may_see_grant_id(token, department.name, view, grant_id)
+            ):
+                return None
             return _inquiry_view(state) if answered in (None, state.reply is not None) else None
 
         items, next_cursor = paginate(department, view, _INQUIRIES, cursor, limit, parse)

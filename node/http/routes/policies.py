@@ -21,6 +21,7 @@ from node.http.pagination import Consistent, open_snapshot
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import Decision, DryRunResult, Hex32, Name, RequestModel, WriteResult
+from node.http.scope import check_scope
 from node.http.submit import Options, write
 from node.replica.ports import StoreReader
 
@@ -56,8 +57,11 @@ def get_policy_schema(_: Reader) -> str:
 
 
 @router.get("/{publisher}/{name}", response_class=PlainTextResponse, dependencies=[Consistent])
-def get_policy(department: DepartmentDep, _: Reader, publisher: NamePath, name: NamePath) -> str:
+def get_policy(
+    department: DepartmentDep, token: Reader, publisher: NamePath, name: NamePath
+) -> str:
     """Get a dataset's current policy."""
+    check_scope(token, f"{publisher}/{name}")
     state = policy(department.node.view(), publisher, name)
     if state is None or state.document is None:
         raise Problem("not-found", f"{publisher}/{name} has no policy")
@@ -82,11 +86,12 @@ async def publish_policy(
 
 @router.post("/{name}/simulate")
 def simulate_policy(
-    department: DepartmentDep, _: Steward, name: NamePath, payload: PolicyBody
+    department: DepartmentDep, token: Steward, name: NamePath, payload: PolicyBody
 ) -> list[PolicySimulationResult]:
     """Simulate a policy on the latest 1,000 requests for the dataset, without writing anything."""
     _validate(payload)
     publisher = department.name
+    check_scope(token, f"{publisher}/{name}")
     with open_snapshot(department) as view:
         offered = get_dataset(view, publisher, name)
         if offered is None:

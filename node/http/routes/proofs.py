@@ -13,13 +13,20 @@ from anyio.to_thread import run_sync
 from fastapi import APIRouter, Query, Request, Response
 
 from audit.proofs.build import Prover, Unprovable
-from node.http.authorization import AnyRole, DepartmentDep, GrantPath, Reader, RecordPath
+from node.http.authorization import (
+    DepartmentDep,
+    GrantPath,
+    ReaderOrApp,
+    RecordPath,
+    Verifier,
+)
 from node.http.openapi_bodies import BYTES_TYPE, produces
 from node.http.pagination import open_snapshot
 from node.http.problems import Problem
 from node.http.routes.tlog import require_certificate
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import Hex32
+from node.http.scope import check_record_visible, get_visible_grant
 from node.runtime.node import Node
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 from node.tasks.department import DepartmentContext
@@ -36,13 +43,14 @@ ProofBuilder = Callable[[Prover], bytes]
 async def prove_record(
     department: DepartmentDep,
     request: Request,
-    _: AnyRole,
+    token: Verifier,
     record_id: RecordPath,
     exchange_id: Annotated[
         Hex32 | None, Query(description="prove only this exchange's receipt")
     ] = None,
 ) -> Response:
     """Get the proof file of a record, or of one exchange's receipt in it."""
+    await run_sync(check_record_visible, department, token, record_id)
     record = bytes.fromhex(record_id)
 
     def build(prover: Prover) -> bytes:
@@ -55,9 +63,11 @@ async def prove_record(
 
 @router.get("/grants/{grant_id}/proof", **produces(BYTES_TYPE))
 async def prove_grant(
-    department: DepartmentDep, request: Request, _: Reader, grant_id: GrantPath
+    department: DepartmentDep, request: Request, token: ReaderOrApp, grant_id: GrantPath
 ) -> Response:
     """Get the proof file of a grant's state: its terms and its status."""
+    if token.is_restricted:
+        get_visible_grant(department, token, grant_id)
     grant = bytes.fromhex(grant_id)
     await wait_until_certified(department.node)
     return await _proof_response(
@@ -66,7 +76,7 @@ async def prove_grant(
 
 
 @router.get("/ledger/voters", **produces(BYTES_TYPE))
-async def get_voter_chain(department: DepartmentDep, request: Request, _: AnyRole) -> Response:
+async def get_voter_chain(department: DepartmentDep, request: Request, _: Verifier) -> Response:
     """Get the voter chain, which is needed to verify proofs once the voters have changed."""
     return await _proof_response(
         request, lambda: _prove_from_tree(department, lambda prover: prover.voters())

@@ -9,11 +9,12 @@ from pydantic import BaseModel
 from ledger.errors import Malformed
 from ledger.records import Record, parse_record
 from node.credentials.tokens import principal_key
-from node.http.authorization import App, DepartmentDep
+from node.http.authorization import DepartmentDep, Steward
 from node.http.openapi_bodies import BYTES_TYPE, consumes
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import Hex32
+from node.http.scope import check_write_scope
 from node.http.submit import GRANT_STOPPING_KINDS, WaitQuery
 from node.replica import ports
 from node.runtime.node import OutcomeUnknown
@@ -58,7 +59,7 @@ class BatchResult(BaseModel):
     openapi_extra=consumes(MSGPACK, BYTES_TYPE),
 )
 async def submit_batch(
-    department: DepartmentDep, request: Request, token: App, wait: WaitQuery = "certified"
+    department: DepartmentDep, request: Request, token: Steward, wait: WaitQuery = "certified"
 ) -> Response:
     """Submit up to 1,000 signed records of this department, as a MessagePack array of byte strings.
 
@@ -67,6 +68,8 @@ async def submit_batch(
     individually to `POST /v1/records`, so that the node stops the grant's exchanges immediately.
     """
     submitted = _parse_batch(department, await request.body())
+    for record in submitted:
+        check_write_scope(department, token, record)
     timeout_s = department.node.config.http.wait_timeout_ms / 1000
     sender = principal_key(department.name, token.name)
     outcomes = await department.node.submit_all(

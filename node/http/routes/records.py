@@ -10,7 +10,14 @@ from ledger.codec import encode
 from ledger.records import RecordLeaf, parse_leaf
 from ledger.store_keys import find_header, find_record, read_leaf
 from ledger.types import LeafIndex
-from node.http.authorization import App, Auditor, DepartmentDep, Reader, RecordPath
+from node.http.authorization import (
+    Auditor,
+    DepartmentDep,
+    Reader,
+    ReaderOrApp,
+    RecordPath,
+    Submitter,
+)
 from node.http.openapi_bodies import BYTES_TYPE, consumes, produces
 from node.http.pagination import (
     Consistent,
@@ -33,6 +40,7 @@ from node.http.schemas.sharing import (
     RecordView,
     WriteResult,
 )
+from node.http.scope import check_record_visible, check_unscoped, may_see_record
 from node.http.serializers import record_view
 from node.http.submit import DryRunQuery, WaitQuery, submit_signed
 
@@ -45,7 +53,7 @@ PAGE_BYTES_MAX = 8 * 1024 * 1024
 async def submit_record(
     department: DepartmentDep,
     request: Request,
-    token: App,
+    token: Submitter,
     wait: WaitQuery = "certified",
     dry_run: DryRunQuery = False,
 ) -> WriteResult | DryRunResult:
@@ -60,7 +68,7 @@ async def submit_record(
 @router.get("/records", dependencies=[Consistent])
 def list_records(
     own_department: DepartmentDep,
-    _: Auditor,
+    token: Auditor,
     kind: KindQuery,
     department: Annotated[Name | None, Query()] = None,
     cursor: CursorQuery = None,
@@ -76,6 +84,8 @@ def list_records(
             header = parse_leaf(leaf).header
             if kind not in (None, header.kind) or department not in (None, header.department):
                 return None
+            if not may_see_record(token, own_department.name, view, leaf):
+                return None
             index = store_keys.read_number(key[1:])
             height = height_of_leaf(view.reader, index)
             return record_view(leaf, leaf_index=index, height=height, raw=None)
@@ -85,8 +95,9 @@ def list_records(
 
 
 @router.get("/records/{record_id}", dependencies=[Consistent])
-def get_record(department: DepartmentDep, _: Reader, record_id: RecordPath) -> RecordView:
+def get_record(department: DepartmentDep, token: ReaderOrApp, record_id: RecordPath) -> RecordView:
     """Get one record. `raw` contains its signed bytes."""
+    check_record_visible(department, token, record_id)
     with open_snapshot(department) as view:
         store = view.reader
         location = find_record(store.get, bytes.fromhex(record_id))
@@ -123,7 +134,7 @@ def get_block(
 
 
 @router.get("/checkpoint", **produces("text/plain"))
-def get_checkpoint(department: DepartmentDep, _: Reader) -> Response:
+def get_checkpoint(department: DepartmentDep, _: ReaderOrApp) -> Response:
     """Get the latest certificate as a signed note (C2SP tlog-checkpoint, tlog-cosignature)."""
     return Response(
         require_certificate(department).to_note().to_bytes(), media_type="text/plain; charset=utf-8"
@@ -133,7 +144,7 @@ def get_checkpoint(department: DepartmentDep, _: Reader) -> Response:
 @router.get("/ledger/entries", **produces(BYTES_TYPE))
 def get_raw_entries(
     department: DepartmentDep,
-    _: Auditor,
+    token: Auditor,
     start: Annotated[int, Query(ge=0, lt=2**63)] = 0,
     count: Annotated[int, Query(ge=1, le=10_000)] = 1_000,
 ) -> Response:
@@ -143,6 +154,7 @@ def get_raw_entries(
     Each leaf comes with its attachment. The first page (`start=0`) also has all certificates. The
     `Concordat-Next` header gives the next `start`.
     """
+    check_unscoped(token)
     with open_snapshot(department) as view:
         pairs: list[tuple[bytes, bytes]] = []
         size = 0

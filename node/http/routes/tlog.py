@@ -26,12 +26,13 @@ from ledger.tree import (
     parse_index_path,
 )
 from ledger.types import TreeSize
-from node.http.authorization import Auditor, DepartmentDep, Reader, RecordPath
+from node.http.authorization import Auditor, DepartmentDep, Reader, ReaderOrApp, RecordPath
 from node.http.openapi_bodies import BYTES_TYPE, produces
 from node.http.pagination import check_leaf_backfilled, open_snapshot
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import ConsistencyView, InclusionView
+from node.http.scope import check_record_visible, check_unscoped
 from node.storage.leveldb import tree_node_reader
 from node.tasks.department import DepartmentContext
 
@@ -62,8 +63,9 @@ IndexPath = Annotated[str, Path(max_length=100, description="<index>[.p/<width>]
 
 
 @tlog_router.get("/tile/entries/{index:path}", **produces(BYTES_TYPE))
-def get_entry_tile(department: DepartmentDep, _: Reader, index: IndexPath) -> Response:
+def get_entry_tile(department: DepartmentDep, token: Reader, index: IndexPath) -> Response:
     """Get a tile of length-prefixed leaves. A full tile has 256."""
+    check_unscoped(token)
     first, width = _parse_tile_path(department, 0, index)
     with open_snapshot(department) as view:
         leaves = [read_leaf(view.reader.get, position) for position in range(first, first + width)]
@@ -112,7 +114,7 @@ def _parse_tile_path(department: DepartmentContext, level: int, path: str) -> tu
 @router.get("/ledger/consistency")
 def get_consistency_proof(
     department: DepartmentDep,
-    _: Reader,
+    _: ReaderOrApp,
     old: Annotated[int, Query(ge=1, lt=2**63)],
     new: Annotated[int, Query(ge=1, lt=2**63)],
 ) -> ConsistencyView:
@@ -133,7 +135,7 @@ def get_consistency_proof(
 @router.get("/ledger/statements", **produces(BYTES_TYPE))
 def get_statements(
     department: DepartmentDep,
-    _: Auditor,
+    token: Auditor,
     after: Annotated[str, Query(pattern=r"^([0-9a-f]{2}){0,64}$")] = "",
 ) -> Response:
     """Get signed statements other than certificates, as MessagePack key-value pairs.
@@ -142,6 +144,7 @@ def get_statements(
     its Raft log without their entries. The `Concordat-Next` header gives the next `after`, and is
     empty on the last page.
     """
+    check_unscoped(token)
     pairs: list[tuple[bytes, bytes]] = []
     size = 0
     start = bytes.fromhex(after)
@@ -168,9 +171,10 @@ def _statements_response(pairs: list[tuple[bytes, bytes]], next_cursor: str) -> 
 
 @router.get("/records/{record_id}/inclusion")
 def get_inclusion_proof(
-    department: DepartmentDep, _: Reader, record_id: RecordPath
+    department: DepartmentDep, token: ReaderOrApp, record_id: RecordPath
 ) -> InclusionView:
     """Get a record's inclusion proof in the latest certified tree (RFC 9162 §2.1.3)."""
+    check_record_visible(department, token, record_id)
     certificate = require_certificate(department)
     with open_snapshot(department) as view:
         location = find_record(view.reader.get, bytes.fromhex(record_id))

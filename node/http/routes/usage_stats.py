@@ -13,6 +13,7 @@ from node.http.parameters import check_departments
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import Name
+from node.http.scope import check_unscoped
 from node.tasks.department import DepartmentContext
 from node.tasks.usage_stats import UsageStats
 
@@ -101,7 +102,7 @@ class UsageInterval(BaseModel):
 @router.get("/summary")
 def get_usage_summary(
     department: DepartmentDep,
-    _: Reader,
+    token: Reader,
     from_ms: FromQuery = ALL_TIME[0],
     to_ms: ToQuery = ALL_TIME[1],
     provider: Annotated[Name | None, Query()] = None,
@@ -118,14 +119,14 @@ def get_usage_summary(
     return UsageSummary(
         height=progress.height,
         time_ms=progress.time_ms,
-        grants=[_grant_usage_view(usage) for usage in usages],
+        grants=[_grant_usage_view(usage) for usage in usages if token.covers(usage.grant.dataset)],
     )
 
 
 @router.get("/timeseries")
 def get_usage_timeseries(
     department: DepartmentDep,
-    _: Reader,
+    token: Reader,
     from_ms: FromQuery = ALL_TIME[0],
     to_ms: ToQuery = ALL_TIME[1],
     provider: Annotated[Name | None, Query()] = None,
@@ -135,6 +136,7 @@ def get_usage_timeseries(
 
     Intervals without activity are omitted.
     """
+    check_unscoped(token)
     stats = _get_stats(department, from_ms, to_ms, provider, consumer)
     return [
         _interval_view(interval)

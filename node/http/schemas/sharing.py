@@ -8,7 +8,7 @@ from typing import Annotated, Any, Literal, Self
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from contracts.catalogue import AccessMode
-from contracts.grants import Disclosure
+from contracts.grants import APPLICATIONS_MAX, Disclosure
 from contracts.limits import BYTES_MIN, ROWS_MIN
 
 PATTERN_DESCRIPTIONS = {
@@ -182,6 +182,8 @@ class GrantRequestBody(RequestModel):
     Attributes:
         purpose, legal_basis: Vocabulary terms, which this node validates first.
         description, legal_reference: Free text.
+        applications: The department's applications that may use the grant. Without any, only its
+            stewards can. Null means none, or unchanged in an amendment.
         valid_from_ms: Null means now.
         valid_for_ms: An alternative to `valid_until_ms`. The default is 365 days.
         disclosure: What data subjects see: each exchange (`open`), one entry per day (`folded`), or
@@ -204,6 +206,7 @@ class GrantRequestBody(RequestModel):
     valid_for_ms: int | None = Field(None, ge=1, lt=2**53)
     limits: GrantLimits = Field(default_factory=lambda: GrantLimits.model_validate({}))
     onward: bool = False
+    applications: list[Name] | None = Field(None, max_length=APPLICATIONS_MAX)
     disclosure: Disclosure | None = None
     deferred_until_ms: int = Field(0, ge=0, lt=2**63)
     modes: list[AccessMode] | None = Field(None, min_length=1, max_length=3)
@@ -413,6 +416,7 @@ class GrantView(BaseModel):
     valid_until_ms: int
     limits: dict[str, Any]
     onward: bool
+    applications: list[str]
     disclosure: Disclosure
     deferred_until_ms: int
     original_request: dict[str, Any] | None
@@ -473,6 +477,7 @@ class ExchangeSummary(BaseModel):
         receipt_record: Null if the exchange was denied without a receipt.
         height: The receipt's block, or 0.
         time_ms: Time of the receipt's record, or else of the request.
+        application: The requesting application, or null for a steward.
         blindings: Open the receipt's commitments to the request, response, case and actor.
         failure: Null if the data was received.
     """
@@ -485,6 +490,7 @@ class ExchangeSummary(BaseModel):
     time_ms: int
     case: str
     actor: str
+    application: str | None
     fields: list[str]
     query: dict[str, Any]
     blindings: dict[str, Hex32]

@@ -374,6 +374,12 @@ def request_for_exports_with_subject_limit(scenario: Scenario) -> Submission:
     return scenario.sign(CONSUMER, "grant.request", terms)
 
 
+@refused("invalid-applications")
+def request_with_unsorted_applications(scenario: Scenario) -> Submission:
+    terms = msgspec.structs.replace(grant_request(), applications=("permits", "parking"))
+    return scenario.sign(CONSUMER, "grant.request", terms)
+
+
 @refused("invalid-limits")
 def request_with_empty_hours(scenario: Scenario) -> Submission:
     hours = Hours(600, 600, "+00:00")

@@ -125,6 +125,7 @@ GATEWAY_CASES = {
     "not-the-consumer": {"consumer": THIRD_PARTY},
     "version-mismatch": {"grant_version": 2},
     "purpose-mismatch": {"purpose": "dpv:ScientificResearch"},
+    "application-not-granted": {"application": "parking"},
     "field-not-granted": {"fields": ("insured", "person")},
 }
 

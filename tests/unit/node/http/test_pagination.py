@@ -80,7 +80,10 @@ def test_exchange_search_scans_bounded_entries_per_page(monkeypatch: pytest.Monk
     def entries(_: str, __: str, *, after: bytes) -> Iterator[tuple[bytes, Any]]:
         for each in ids[bisect_right(ids, after) :]:
             read.append(each)
-            yield each, SimpleNamespace(app="ours" if each == ids[-1] else "other", actor="P")
+            yield (
+                each,
+                SimpleNamespace(application="ours" if each == ids[-1] else "other", actor="P"),
+            )
 
     def shown(_: object, exchange_id: bytes, __: object) -> ExchangeSummary:
         return ExchangeSummary.model_construct(exchange_id=exchange_id.hex())

@@ -1,0 +1,137 @@
+"""Object-level authorization: the datasets, grants and records that a token may see or change.
+
+`node.http.authorization` decides which routes a role may call. Within a route, two limits apply:
+
+- A token with `datasets` is limited to these datasets and their grants, whatever its role.
+- An application's token is limited to the grants of its department that name its application.
+"""
+
+from contracts.catalogue import DatasetOffer, DatasetWithdraw
+from contracts.emergencies import EmergencyStart
+from contracts.grants import Grant, GrantRequest, get_grant
+from contracts.inquiries import InquiryReply, get_inquiry
+from contracts.policies import PolicyPublish, PolicyWithdraw
+from contracts.registry import CONTRACTS
+from contracts.state import View
+from ledger.codec import Format
+from ledger.errors import Malformed
+from ledger.records import Record, parse_leaf
+from ledger.store_keys import find_record, read_leaf
+from node.credentials.tokens import Token
+from node.http.problems import Problem
+from node.tasks.department import DepartmentContext
+
+
+def check_scope(token: Token, dataset: str) -> None:
+    """Raise Problem if the dataset ("publisher/name") is outside the token's scope."""
+    if not token.covers(dataset):
+        raise _outside_scope(token)
+
+
+def check_unscoped(token: Token) -> None:
+    """Raise Problem if the token has a scope. For responses that cannot be filtered by dataset."""
+    if token.datasets:
+        raise _outside_scope(token)
+
+
+def _outside_scope(token: Token) -> Problem:
+    return Problem("outside-scope", f"token {token.name} is limited to {', '.join(token.datasets)}")
+
+
+def may_see_grant(token: Token, department: str, grant: Grant) -> bool:
+    """Return whether a token of `department` may see a grant."""
+    return token.covers(grant.request.dataset_name) and (
+        token.application is None
+        or (grant.consumer == department and token.application in grant.request.applications)
+    )
+
+
+def get_visible_grant(department: DepartmentContext, token: Token, grant_id: str) -> Grant:
+    """Return a grant. Raises the same Problem if it does not exist and if it is hidden."""
+    grant = get_grant(department.node.view(), bytes.fromhex(grant_id))
+    if grant is not None and may_see_grant(token, department.name, grant):
+        return grant
+    raise Problem("not-found", f"there is no grant {grant_id}{_describe_limits(token)}")
+
+
+def check_record_visible(department: DepartmentContext, token: Token, record_id: str) -> None:
+    """Raise Problem if the token is restricted, and the record is hidden or missing. Blocks."""
+    if not token.is_restricted:
+        return
+    get = department.node.store.get
+    location = find_record(get, bytes.fromhex(record_id))
+    if location is None or not may_see_record(
+        token, department.name, department.node.view(), read_leaf(get, location.leaf_index)
+    ):
+        raise Problem("not-found", f"there is no record {record_id}{_describe_limits(token)}")
+
+
+def _describe_limits(token: Token) -> str:
+    application = "" if token.application is None else f" for the application {token.application}"
+    return application + (f" on {', '.join(token.datasets)}" if token.datasets else "")
+
+
+def may_see_record(token: Token, department: str, view: View, leaf: bytes) -> bool:
+    """Return whether a token of `department` may see the record in a leaf.
+
+    A batch of receipts is visible if one of its grants is, because it can only be verified whole.
+    Records about no dataset, such as ballots, are hidden only from applications.
+    """
+    if not token.is_restricted:
+        return True
+    record = parse_leaf(leaf)
+    body = CONTRACTS[record.header.kind].body.decode(bytes(record.header.body))
+    if token.application is None:
+        datasets = _list_datasets(view, record.header.department, body)
+        return not datasets or any(map(token.covers, datasets))
+    creates_grant = isinstance(body, GrantRequest | EmergencyStart)
+    if not record.header.kind.startswith(("grant.", "emergency.", "exchange.")):
+        return False
+    grant_ids = [record.record_id] if creates_grant else _list_grant_ids(view, body)
+    return any(may_see_grant_id(token, department, view, grant_id) for grant_id in grant_ids)
+
+
+def may_see_grant_id(token: Token, department: str, view: View, grant_id: bytes) -> bool:
+    """Return whether a grant exists and a token of `department` may see it."""
+    grant = get_grant(view, grant_id)
+    return grant is not None and may_see_grant(token, department, grant)
+
+
+def check_write_scope(department: DepartmentContext, token: Token, record: Record) -> None:
+    """Raise Problem if a record concerns a dataset outside the token's scope.
+
+    An unknown grant is outside every scope, because it could appear before the record is executed.
+    """
+    contract = CONTRACTS.get(record.header.kind)
+    if not token.datasets or contract is None:
+        return
+    try:
+        body = contract.body.decode(bytes(record.header.body))
+    except Malformed as error:
+        raise Problem("refused", str(error), code="malformed-record") from None
+    for dataset in _list_datasets(department.node.executed_view(), record.header.department, body):
+        check_scope(token, dataset)
+
+
+def _list_datasets(view: View, author: str, body: Format) -> list[str]:
+    """List the datasets that a record body concerns, with "" for each unknown grant."""
+    match body:
+        case GrantRequest():
+            return [body.dataset_name]
+        case EmergencyStart():
+            return [body.request.dataset_name]
+        case DatasetOffer() | DatasetWithdraw():
+            return [f"{author}/{body.name}"]
+        case PolicyPublish() | PolicyWithdraw():
+            return [f"{author}/{body.dataset}"]
+    grants = (get_grant(view, grant_id) for grant_id in _list_grant_ids(view, body))
+    return ["" if grant is None else grant.request.dataset_name for grant in grants]
+
+
+def _list_grant_ids(view: View, body: Format) -> list[bytes]:
+    """List the grants that a record body refers to, directly or in its lines."""
+    if isinstance(body, InquiryReply):
+        inquiry = get_inquiry(view, body.inquiry_id)
+        return [] if inquiry is None else _list_grant_ids(view, inquiry.body)
+    grant_ids = (getattr(part, "grant_id", None) for part in getattr(body, "lines", (body,)))
+    return [grant_id for grant_id in grant_ids if grant_id is not None]
