@@ -180,7 +180,7 @@ def route_roles() -> dict[str, str]:
         if isinstance(route.original_route, APIRoute):
             allowed = _allowed_roles(route.original_route.dependant)
             if set(READER_ROLES) <= set(allowed):
-                allowed = ("any", *(role for role in allowed if role not in READER_ROLES))
+                allowed = ("staff", *(role for role in allowed if role not in READER_ROLES))
             for method in route.methods or ():
                 roles[f"{method} {route.path_format}"] = ", ".join(allowed) or "public"
     return roles

@@ -508,6 +508,7 @@ class ResponseBuilder:
                 groups,
                 subjects_blinding,
                 epoch,
+                request.application,
             ),
             request.created_ms,
         )

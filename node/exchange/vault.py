@@ -100,6 +100,7 @@ class ProviderEntry(msgspec.Struct, frozen=True, array_like=True, tag="provider"
         query: The query as the consumer sent it.
         subjects: Tags of the response's data subjects, with the fields about them.
         subjects_epoch: Epoch of the tag key, or 0 if the dataset has no subject field.
+        application: The consumer's application, as in the receipt.
     """
 
     grant_id: bytes
@@ -110,6 +111,7 @@ class ProviderEntry(msgspec.Struct, frozen=True, array_like=True, tag="provider"
     subjects: tuple[TagGroup, ...]
     subjects_blinding: bytes
     subjects_epoch: int
+    application: str | None = None
 
 
 class StoredFailure(msgspec.Struct, frozen=True, array_like=True):

@@ -61,6 +61,7 @@ def publish(cluster: BenchCluster) -> None:
                 "title": "Benchmarked",
                 "fields": [{"name": "id_number", "type": "text", "meaning": "number"}],
                 "classification": "internal",
+                "delivery": "external",
                 "sharing": "conditional",
             },
         )

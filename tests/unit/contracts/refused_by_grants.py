@@ -2,6 +2,7 @@
 
 from itertools import pairwise
 
+import msgspec
 from support.factories import START_MS
 
 from contracts.calendars import DEFAULT_CALENDAR

@@ -46,7 +46,7 @@ def test_revocation_is_visible_to_running_node(tmp_path: Path) -> None:
 
 def test_names_are_unique(tmp_path: Path) -> None:
     tokens = TokenStore(tmp_path / "tokens.json")
-    tokens.add(name="front desk", role="app", expires_at_ms=5)
+    tokens.add(name="front desk", role="steward", expires_at_ms=5)
     with pytest.raises(ConfigInvalid, match="named front desk already") as raised:
         tokens.add(name="front desk", role="auditor", expires_at_ms=5)
     assert "`concordat-node token revoke 'front desk'`" in raised.value.remedy

@@ -21,7 +21,8 @@ from node.http.pagination import PAGE_ROWS_MAX, paginate
 from node.http.routes import events as streams
 from node.http.routes import exchanges
 from node.http.routes.events import BATCH_LEAVES, HEARTBEAT, EventBatch, Position, read_batch
-from node.http.schemas.sharing import ExchangeSummary
+from node.http.schemas.sharing import ExchangeSummary, RecordView
+from node.http.serializers import record_view
 from node.runtime.notifier import Notifier
 from node.storage.leveldb import StateView
 
@@ -86,7 +87,7 @@ def test_exchange_search_scans_bounded_entries_per_page(monkeypatch: pytest.Monk
             )
 
     def shown(_: object, exchange_id: bytes, __: object) -> ExchangeSummary:
-        return ExchangeSummary.model_construct(exchange_id=exchange_id.hex())
+        return ExchangeSummary.model_construct(exchange_id=exchange_id.hex(), dataset="a/b")
 
     monkeypatch.setattr(exchanges, "_summarize", shown)
     service: Any = SimpleNamespace(vault=SimpleNamespace(find_requests=entries), node=MagicMock())
@@ -138,13 +139,17 @@ def ledger() -> CountingStore:
     return store
 
 
+def render_record(leaf: bytes, index: int, height: int) -> RecordView:
+    return record_view(leaf, leaf_index=index, height=height, raw=None)
+
+
 def iter_batches(
     store: CountingStore, position: Position, kind: str | None = None
 ) -> Iterator[EventBatch]:
     """Yield event batches up to block 39, the last certified block."""
     while position.height <= 39:
         before = store.rows_scanned
-        step = read_batch(store, position, 39, kind)
+        step = read_batch(store, position, 39, kind, render_record)
         assert store.rows_scanned - before <= BATCH_LEAVES + 1
         yield step
         position = step.next_position
@@ -180,11 +185,11 @@ def test_failed_batch_read_is_not_cached(monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setattr(streams, "read_batch", reading)
 
     async def scenario() -> None:
-        steps = streams.EventFeed(MagicMock())
+        steps, token = streams.EventFeed(MagicMock()), Token("desk", "auditor", "", 0)
         with pytest.raises(OSError, match="the disk"):
-            await steps.read(Position(1, 0), None)
-        assert await steps.read(Position(1, 0), None) is step
-        assert await steps.read(Position(1, 0), None) is step
+            await steps.read(Position(1, 0), None, token)
+        assert await steps.read(Position(1, 0), None, token) is step
+        assert await steps.read(Position(1, 0), None, token) is step
 
     asyncio.run(scenario())
     assert reading.call_count == 2
