@@ -33,6 +33,7 @@ from unit.contracts.refused_by_governance import ALL_CASES
 from unit.contracts.refused_by_state_machine import Case
 
 PROVIDER_SIDE = (
+    "application-not-granted",
     "delivered-externally",
     "field-not-granted",
     "subjects-exhausted",

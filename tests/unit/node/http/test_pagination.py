@@ -116,7 +116,7 @@ def ledger() -> CountingStore:
             kind = "grant.approve" if place < height - 2 else "grant.accept"
             nonce = index.to_bytes(16, "big")
             form = GrantApprove if kind == "grant.approve" else GrantAccept
-            record = consortium.record("health", kind, form(bytes(32)), nonce=nonce)
+            record = consortium.record("health", kind, form(bytes(32), 1), nonce=nonce)
             store[store_keys.leaf_key(LeafIndex(index))] = record.leaf_bytes
             index += 1
         header = BlockHeader(
