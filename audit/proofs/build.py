@@ -184,10 +184,15 @@ class Prover:
         """Prove that a record is in the ledger, as a C2SP tlog-proof that includes its leaf."""
         try:
             part = self._record_part(record_id)
+            # Deleting a spare signature would change the signers and the time that are shown.
+            quorum = {entry.node_id for entry in self._certificate_part(self._certificate).signers}
+            signers = [
+                entry for entry in self._certificate.signers if entry.node_id.hex() in quorum
+            ]
             data = TlogProof(
                 part.leaf_index,
                 tuple(hashes_of(part.path)),
-                self._certificate.to_note(),
+                Certificate.of(self._certificate.checkpoint, signers).to_note(),
                 part.leaf,
             ).to_bytes()
             check_tlog_proof(data, TrustRoot(self._genesis, self.voters()))

@@ -240,7 +240,7 @@ def print_evidence(evidence: VerifiedEvidence) -> None:
         line = f"accused (vouched for by founders): {', '.join(evidence.vouched_departments)}"
         console.print(line, markup=False)
     for entry in evidence.accused:
-        role = "a voter" if entry.voter else "not a voter"
+        role = "a voter at genesis" if entry.voter else "not a voter at genesis"
         console.print(f"\n{entry.department}, {role}:", markup=False)
         for sentence in entry.sentences:
             console.print(f"  {sentence}", markup=False)

@@ -292,6 +292,11 @@ class AsyncClient:
             raise NodeBehind(latest.tree_size, tree[0])
         if not await self._is_consistent(tree, (latest.tree_size, latest.root)):
             raise InvalidProof("the receipt is not on the certified ledger")
+        if (receipt["record_id"], receipt["exchange_id"]) != (
+            result.receipt_record,
+            result.exchange_id,
+        ):
+            raise InvalidProof("the receipt has different IDs on the ledger")
         verify_response_commitment(result, receipt)
         return receipt
 
@@ -721,6 +726,10 @@ def _parse_problem(response: httpx2.Response) -> Problem:
 def _parse_exchange_result(content: dict[str, Any]) -> ExchangeResult:
     names = [name for name in ExchangeResult.__slots__ if name != "receipt"]  # set locally
     values: dict[str, Any] = {name: content.get(name) for name in names}
+    rows, ids = values["rows"], (values["exchange_id"], values["receipt_record"])
+    has_rows = isinstance(rows, list) and all(isinstance(row, list) for row in rows)
+    if not has_rows or not all(re.fullmatch("[0-9a-f]{64}", str(each)) for each in ids):
+        raise ResponseMismatch("it is not the result of an exchange")
     return ExchangeResult(**values)
 
 

@@ -254,7 +254,7 @@ async def apply(request: Request, person: Person, name: str) -> Response:
             "field": field,
             "value": first_row(result).get(field),
             "department": dataset.partition("/")[0],
-            "height": result.height,
+            "leaf_index": result.leaf_index,
         }
         for dataset, result in zip(service.datasets, results, strict=True)
         for field in services.FIELDS
@@ -300,7 +300,7 @@ async def submit_application(
             "rules": rules,
             "correction": correction[:500],
             "departments": sorted({fact["department"] for fact in application["facts"]}),
-            "height": max(fact["height"] for fact in application["facts"]),
+            "leaf_index": max(fact["leaf_index"] for fact in application["facts"]),
         }
         retained = application["facts"] if status == "pending" else []  # data minimization
         store = request.app.state.store

@@ -21,13 +21,13 @@ class HealthCode:
         colour: "green", "amber" or "red".
         since: The ISO date of the positive test or the exposure, or empty for a green code.
         until_ms: When the emergency grants expire.
-        height: The height of the latest block with a receipt for this code.
+        leaf_index: The position on the ledger of the latest receipt for this code.
     """
 
     colour: str
     since: str
     until_ms: int
-    height: int
+    leaf_index: int
 
 
 async def compute_code(sharing: Sharing, person: str, case: str) -> HealthCode:
@@ -49,7 +49,7 @@ async def compute_code(sharing: Sharing, person: str, case: str) -> HealthCode:
         ]
     )
     since = max(infected or exposed or [""])
-    return HealthCode(colour, since, until_ms, max(tests.height, exposures.height))
+    return HealthCode(colour, since, until_ms, max(tests.leaf_index, exposures.leaf_index))
 
 
 async def list_emergencies(sharing: Sharing, department: str) -> list[Grant]:

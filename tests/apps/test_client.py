@@ -29,6 +29,7 @@ from concordat_client import (
 )
 from concordat_client.checkpoint_store import CheckpointStore
 from concordat_client.trust import Checkpoint
+from support.mutations import find_misleading_mutations
 
 from apps.dev_consortium import (
     ADA,
@@ -432,6 +433,43 @@ def test_forged_rows_that_claim_a_further_page_are_rejected(
         client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
 
 
+def test_changed_exchange_response_is_refused_or_returned_unchanged(
+    node: DevConsortium, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(synchronous, "LAG_DELAY_S", 0)
+
+    class ReplayingTransport(httpx2.HTTPTransport):
+        page: object = None
+
+        def handle_request(self, request: httpx2.Request) -> httpx2.Response:
+            if request.url.path != "/v1/exchanges":
+                return super().handle_request(request)
+            if self.page is None:
+                self.page = json.loads(super().handle_request(request).read())
+            headers = {"X-Request-ID": request.headers["X-Request-ID"]}
+            return httpx2.Response(200, headers=headers, json=self.page)
+
+    transport = ReplayingTransport()
+    with create_client(node, tmp_path / "seen", transport) as client:
+
+        def show(page: object) -> object:
+            transport.page = page
+            try:
+                result = client.exchange(
+                    node.grant_id, purpose=PURPOSE, case="A-1", query=ADA, idempotency_key="mutated"
+                )
+            except ConcordatError:
+                return None
+            return (
+                replace(result, next_offset=None),
+                result.receipt,
+                result.next_offset or len(result.rows),
+            )
+
+        show(None)
+        assert find_misleading_mutations(transport.page, show) == []
+
+
 def test_replayed_response_is_rejected(node: DevConsortium, tmp_path: Path) -> None:
     answers: list[bytes] = []
 
@@ -511,7 +549,7 @@ def test_files_are_accepted_as_paths_or_bytes(node: DevConsortium, tmp_path: Pat
     for genesis in (content, folder, str(folder)):
         with Client(node.url, node.token, genesis=genesis, voters=voters) as client:
             assert client.verify_receipt(answer)["exchange_id"] == answer.exchange_id
-            assert client.get_checkpoint().height >= answer.height
+            assert client.get_checkpoint().tree_size > answer.leaf_index
         for given in (proof, tmp_path / "proof", str(tmp_path / "proof")):
             assert check_proof(given, genesis) == check_proof(given, TrustRoot(genesis, voters))
     assert sorted(each.name for each in tmp_path.glob("*.seen")) == ["genesis.seen"]

@@ -101,6 +101,7 @@ def test_generated_typescript_types_compile_and_exchange_data(
     assert done.returncode == 0, done.stderr
     page = json.loads(done.stdout)
     assert page.pop("next") is None
+    del page["height"]
     answer = ExchangeResult(**page)
     assert answer.rows == [["SYN-0001", "Ada Example", True]]
     with Client(node.url, node.token, genesis=node.genesis) as client:
