@@ -68,6 +68,7 @@ def request_options(
             help="An application that may use the grant; repeatable. Default: none, so that only "
             "stewards can, or unchanged in an amendment.",
         ),
+        click.option("--no-applications", is_flag=True, help="Remove all applications."),
         click.option("--legal-reference", default="", help="The law and its section."),
         click.option(
             "--days",
@@ -718,6 +719,8 @@ def _build_request_body(dataset_name: str, options: dict[str, Any]) -> dict[str,
     plain_keys = ("purpose", "description", "legal_basis", "legal_reference", "onward")
     limit_keys = ("exchanges_max", "rows_max", "size_bytes_max", "subjects_max")
     disclosure: dict[str, Any] = {}
+    if options["applications"] and options["no_applications"]:
+        raise click.UsageError("--application and --no-applications are mutually exclusive")
     if options["folded"] and options["deferred_until_ms"]:
         raise click.UsageError("--folded and --deferred-until are mutually exclusive")
     if options["folded"]:
@@ -729,7 +732,8 @@ def _build_request_body(dataset_name: str, options: dict[str, Any]) -> dict[str,
         "provider": provider,
         "dataset": name,
         "fields": list(options["names"]),
-        "applications": list(options["applications"]) or None,
+        "applications": list(options["applications"])
+        or ([] if options["no_applications"] else None),
         "valid_for_ms": options["days"] * DAY_MS + options["hours"] * HOUR_MS,
         "limits": {key: options[key] for key in limit_keys},
         **{key: options[key] for key in plain_keys},

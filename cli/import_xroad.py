@@ -61,7 +61,8 @@ def import_xroad(
     reports why it skipped any record. The import is idempotent.
 
     The ledger stores commitments to the message id, parties and sizes, blinded with the shared
-    secret. X-Road's records contain neither content nor row counts.
+    secret. X-Road's records contain neither content nor row counts. The command needs a token of
+    the role `reporter`, and the datasets must be published with external delivery.
 
     \b
     concordat exchange import-xroad monitoring.json --side producer \\

@@ -404,7 +404,7 @@ def _print_instructions(base: Path, addresses: dict[str, str], grant_id: str) ->
     click.echo(f"open {urls['tax-office']}/console in a browser, and sign in with {steward_token}")
     click.echo(f"ready {desk_url}")
     click.echo(f"grant {grant_id} (the service desk may read registry/residents)")
-    click.echo("\nfor an application of the service desk:")
+    click.echo("\nfor an application of the service desk (grants name it developer-app):")
     click.echo(f"  export URL={desk_url} TOKEN={app_token}")
     click.echo(f"  export GRANT={grant_id}")
     click.echo(f"  export GENESIS={genesis}")

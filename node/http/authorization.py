@@ -74,11 +74,18 @@ Operator = Annotated[Token, Depends(require_role("operator"))]
 # first 16 characters and users copy them.
 
 
-def resolve_id(department: DepartmentContext, prefix: str, *, what: str) -> str:
+RESTRICTED_PREFIX_LENGTH_MIN = 16
+"""Shortest prefix for a restricted token, which could otherwise enumerate hidden IDs."""
+
+
+def resolve_id(
+    department: DepartmentContext, prefix: str, *, what: str, token: Token | None = None
+) -> str:
     """Expand an ID prefix using this node's store. A full ID is returned without a lookup.
 
     Args:
         what: "grant", "proposal", "record key" or "record".
+        token: The caller, if it may be restricted.
 
     Raises:
         Problem: The prefix is malformed, or does not match exactly one ID.
@@ -87,6 +94,9 @@ def resolve_id(department: DepartmentContext, prefix: str, *, what: str) -> str:
         raise Problem("invalid-request", f"a {what} ID has up to 64 hexadecimal digits")
     if len(prefix) == 64:
         return prefix
+    if token is not None and token.is_restricted and len(prefix) < RESTRICTED_PREFIX_LENGTH_MIN:
+        detail = f"give at least {RESTRICTED_PREFIX_LENGTH_MIN} digits of the {what} ID"
+        raise Problem("invalid-request", detail)
     ids = find_ids(department.node.store, prefix, kind=what)
     if not ids:
         raise Problem("not-found", f"there is no {what} {prefix}…")
@@ -98,7 +108,7 @@ def resolve_id(department: DepartmentContext, prefix: str, *, what: str) -> str:
 
 
 async def _resolve_grant_id(request: Request, grant_id: Annotated[ShortId, Path()]) -> str:
-    return resolve_id(get_department(request), grant_id, what="grant")
+    return resolve_id(get_department(request), grant_id, what="grant", token=request.state.token)
 
 
 async def _resolve_proposal_id(request: Request, proposal_id: Annotated[ShortId, Path()]) -> str:
@@ -110,7 +120,7 @@ async def _resolve_key(request: Request, key: Annotated[ShortId, Path()]) -> str
 
 
 async def _resolve_record_id(request: Request, record_id: Annotated[ShortId, Path()]) -> str:
-    return resolve_id(get_department(request), record_id, what="record")
+    return resolve_id(get_department(request), record_id, what="record", token=request.state.token)
 
 
 GrantPath = Annotated[str, Depends(_resolve_grant_id)]

@@ -73,7 +73,7 @@ async def create_exchange(
 ) -> ExchangeResult | DryRunResult:
     """Fetch data under a grant. This node verifies the data against its certified receipt."""
     if len(payload.grant_id) < 64:
-        payload.grant_id = resolve_id(department, payload.grant_id, what="grant")
+        payload.grant_id = resolve_id(department, payload.grant_id, what="grant", token=token)
     grant_state = get_grant(department.node.executed_view(), bytes.fromhex(payload.grant_id))
     if grant_state is None:
         raise Problem("not-found", f"there is no grant {payload.grant_id}")

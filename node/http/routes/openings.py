@@ -45,7 +45,7 @@ async def stream_openings(
     """
     grant_filter = None
     if grant_id is not None:
-        grant_id = resolve_id(department, grant_id, what="grant")
+        grant_id = resolve_id(department, grant_id, what="grant", token=token)
         grant_filter = get_visible_grant(department, token, grant_id).grant_id
     act = "queries-shown" if queries else "openings-shown"
     await log_data_access(department, token, reason, act=act, about=grant_filter)

@@ -20,6 +20,7 @@ from node.credentials.tokens import TokenStore
 from node.errors import ConfigInvalid
 from node.http.problems import Problem
 from node.http.routes import openings
+from node.roles import Role
 from node.system.files import copy_owner
 
 
@@ -42,6 +43,32 @@ def test_revocation_is_visible_to_running_node(tmp_path: Path) -> None:
     assert running.find(secret) is None
     path.unlink()
     assert running.all() == ()
+
+
+def test_app_token_belongs_to_the_named_application_or_else_to_its_name(tmp_path: Path) -> None:
+    tokens = TokenStore(tmp_path / "tokens.json")
+    tokens.add(name="parking", role="app", expires_at_ms=5)
+    tokens.add(name="parking 2027", role="app", expires_at_ms=5, application="parking")
+    tokens.add(name="staff", role="steward", expires_at_ms=5)
+    applications = [token.application for token in TokenStore(tokens.path).all()]
+    assert applications == ["parking", "parking", None]
+
+
+@pytest.mark.parametrize(
+    ("role", "restrictions", "error"),
+    [
+        ("app", {}, "not a valid application name"),
+        ("steward", {"application": "parking"}, "belongs to no application"),
+        ("portal", {"datasets": ("a/b",)}, "cannot be limited"),
+    ],
+)
+def test_invalid_restrictions_are_rejected(
+    tmp_path: Path, role: Role, restrictions: dict[str, Any], error: str
+) -> None:
+    tokens = TokenStore(tmp_path / "tokens.json")
+    with pytest.raises(ConfigInvalid, match=error):
+        tokens.add(name="Front Desk", role=role, expires_at_ms=5, **restrictions)
+    assert tokens.all() == ()
 
 
 def test_names_are_unique(tmp_path: Path) -> None:

@@ -1,0 +1,102 @@
+"""`node.http.authorization`: which roles reach which routes.
+
+The table lists every route, so a new route fails these tests until someone decides who may call it.
+"""
+
+import asyncio
+import re
+
+import httpx2
+import pytest
+from fastapi.routing import iter_route_contexts
+from starlette.types import Receive, Scope, Send
+from support.openapi import APP
+
+from node.credentials.tokens import Token
+from node.http.problems import TYPE_PREFIX
+from node.roles import ROLES, Role
+
+STAFF = "steward delegate auditor operator"
+
+ROUTES_BY_ROLES = {
+    " ".join(ROLES): "GET /healthz, GET /readyz, GET /catalogue, GET /v1/openapi.json",
+    f"{STAFF} app portal": "GET /v1/records/{record_id}/proof, GET /v1/ledger/voters",
+    f"{STAFF} app": """
+        GET /v1/status, GET /v1/events, GET /v1/checkpoint, GET /v1/ledger/consistency,
+        GET /v1/records/{record_id}, GET /v1/records/{record_id}/inclusion,
+        GET /v1/grants, GET /v1/grants/{grant_id}, GET /v1/grants/{grant_id}/proof,
+        GET /v1/datasets, GET /v1/datasets/{publisher}/{name},
+        GET /v1/datasets/{publisher}/{name}/description""",
+    "steward app": "POST /v1/exchanges, GET /v1/exchanges/{exchange_id}/rows",
+    "steward auditor app": "GET /v1/exchanges/{exchange_id}",
+    "reporter": "POST /v1/bulk/receipts, POST /v1/bulk/acknowledgements",
+    f"{STAFF} reporter": "GET /v1/consortium",
+    STAFF: """
+        GET /v1/blocks/{height}, GET /checkpoint, GET /tile/entries/{index},
+        GET /tile/{level}/{index}, GET /v1/grants/{grant_id}/receipts,
+        GET /v1/grants/{grant_id}/history, GET /v1/emergencies, GET /v1/proposals,
+        GET /v1/proposals/{proposal_id}, GET /v1/calendar, GET /v1/vocabulary,
+        GET /v1/policies/schema, GET /v1/policies/{publisher}/{name}, GET /v1/usage/summary,
+        GET /v1/usage/timeseries, GET /v1/inquiries""",
+    "steward auditor": """
+        GET /v1/exchanges, GET /v1/records, GET /v1/ledger/entries, GET /v1/ledger/statements,
+        GET /v1/alerts, GET /v1/openings, POST /v1/inquiries""",
+    "steward delegate operator": "POST /v1/records",
+    "steward": """
+        POST /v1/records/batch, POST /v1/grants, POST /v1/grants/{grant_id}/amend,
+        POST /v1/grants/{grant_id}/accept, POST /v1/grants/{grant_id}/approve,
+        POST /v1/grants/{grant_id}/defer, POST /v1/grants/{grant_id}/ask,
+        POST /v1/grants/{grant_id}/answer, POST /v1/grants/{grant_id}/refuse,
+        POST /v1/grants/{grant_id}/retract, POST /v1/grants/{grant_id}/suspend,
+        POST /v1/grants/{grant_id}/resume, POST /v1/grants/{grant_id}/revoke,
+        POST /v1/grants/{grant_id}/withdraw, POST /v1/documents/calendar,
+        POST /v1/documents/vocabulary, GET /v1/sources/{name}, POST /v1/datasets,
+        PUT /v1/datasets/{name}, POST /v1/datasets/{name}/withdraw, POST /v1/policies/{name},
+        POST /v1/policies/{name}/simulate, POST /v1/policies/{name}/withdraw,
+        POST /v1/emergencies, POST /v1/emergencies/{grant_id}/confirm,
+        POST /v1/emergencies/{grant_id}/review, POST /v1/inquiries/{inquiry_id}/reply""",
+    "delegate": """
+        POST /v1/proposals, POST /v1/proposals/{proposal_id}/ballot,
+        POST /v1/proposals/{proposal_id}/withdraw, POST /v1/keys, POST /v1/keys/recover,
+        POST /v1/keys/{key}/revoke""",
+    "operator": "GET /v1/metrics",
+    "portal": """
+        POST /v1/my-data/access-log, GET /v2/findUsage, GET /v2/usagePeriod, GET /v2/heartbeat""",
+}
+
+ROLES_BY_ROUTE = {
+    route.strip(): roles.split()
+    for roles, routes in ROUTES_BY_ROLES.items()
+    for route in routes.split(",")
+}
+
+
+def test_every_route_is_assigned_to_roles() -> None:
+    routes = {
+        f"{method} {route.path_format}"
+        for route in iter_route_contexts(APP.routes)
+        for method in route.methods or ()
+    }
+    assert routes == set(ROLES_BY_ROUTE)
+
+
+@pytest.mark.parametrize("role", ROLES)
+def test_each_role_reaches_only_its_routes(role: Role) -> None:
+    """The application has no node, so a request that passes the role check fails later."""
+
+    async def with_token(scope: Scope, receive: Receive, send: Send) -> None:
+        await APP({**scope, "state": {"token": Token("tester", role, "", 0)}}, receive, send)
+
+    async def list_forbidden() -> set[str]:
+        transport = httpx2.ASGITransport(app=with_token, raise_app_exceptions=False)
+        forbidden = set()
+        async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
+            for route in ROLES_BY_ROUTE:
+                method, path = re.sub(r"\{\w+\}", "1" * 64, route).split()
+                response = await client.request(method, path)
+                if f"{TYPE_PREFIX}wrong-role" in response.text and response.status_code == 403:
+                    forbidden.add(route)
+        return forbidden
+
+    expected = {route for route, roles in ROLES_BY_ROUTE.items() if role not in roles}
+    assert asyncio.run(list_forbidden()) == expected
