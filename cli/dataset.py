@@ -69,6 +69,8 @@ def dataset_show(url: str, token: str | None, name: str, as_json: bool) -> None:
         "Delivery": value["delivery"],
         "Authoritative": "yes" if value["authoritative"] else None,
         "Subject field": value["subject_field"],
+        "Normalization": ", ".join(value["normalization"]),
+        "Further persons": [f"{field} is about {of}" for field, of in value["about"].items()],
         "Co-approvers": ", ".join(value["co_approvers"]),
         "Derived from": [f"grant {grant_id}" for grant_id in value["derived_from"]],
     }
@@ -134,7 +136,8 @@ def dataset_propose(
     for line in (
         f"next: complete {file_name}. Remove the fields that must not be shared, describe the "
         "others,",
-        "and set classification, sharing and subject_field. Then run:",
+        "and set classification, sharing and subject_field. If a row names further persons, set about",
+        "in their fields. If identifiers vary in case or spacing, set normalization. Then run:",
         f"concordat dataset publish {output or 'FILE'}",
     ):
         console.print(line, markup=False)

@@ -15,7 +15,9 @@ The provider, the consumer and auditors all classify a query with `classify_quer
 states the mode, so contracts enforce the grant's modes and count searches and exports.
 """
 
-from contracts.catalogue import AccessMode, Condition, Dataset, Query
+from collections.abc import Iterable
+
+from contracts.catalogue import AccessMode, Condition, Dataset, Description, Query
 from contracts.grants import GrantRequest
 from contracts.refusals import Refusal
 
@@ -48,6 +50,30 @@ def named_identifiers(condition: Condition) -> list[str]:
 def named_subjects(query: Query) -> frozenset[str]:
     """Return the normalized identifiers of all persons whom a query names."""
     return frozenset(name for each in naming_conditions(query) for name in named_identifiers(each))
+
+
+def accessed_fields(
+    dataset: Dataset | Description, terms: GrantRequest, fields: Iterable[str], query: Query
+) -> dict[str, frozenset[str]]:
+    """Group the fields that a request returns or filters on by the person whom they are about.
+
+    The fields of the grant's row filter count too: a row's absence reveals something about them.
+
+    Returns:
+        The field names by subject field. Empty if the dataset has no subject field.
+    """
+    if dataset.subject_field is None:
+        return {}
+    names = {
+        *fields,
+        *(c.field.name for c in query.conditions),
+        *(c.field for c in terms.row_filter),
+    }
+    about = dict(dataset.about)
+    grouped: dict[str, set[str]] = {}
+    for name in sorted(names):
+        grouped.setdefault(about.get(name, dataset.subject_field), set()).add(name)
+    return {subject_field: frozenset(group) for subject_field, group in grouped.items()}
 
 
 def check_mode(terms: GrantRequest, mode: AccessMode) -> Refusal | None:

@@ -195,10 +195,6 @@ class Dataset(Format, frozen=True):
         """All fields that identify a data subject, the primary one first."""
         return tuple(dict.fromkeys(filter(None, (self.subject_field, *dict(self.about).values()))))
 
-    def subject_field_of(self, name: str) -> str | None:
-        """Return the subject field of the person whom a field is about, or None if it has none."""
-        return dict(self.about).get(name, self.subject_field)
-
     @property
     def needs_tags(self) -> bool:
         """Whether receipts need subject tags: it has a subject field and nodes deliver it."""

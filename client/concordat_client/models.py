@@ -80,6 +80,8 @@ class Dataset(TypedDict):
     title: str
     fields: list[dict[str, str]]
     subject_field: str | None
+    about: dict[str, str]
+    normalization: list[str]
     classification: str
     sharing: str
     authoritative: bool

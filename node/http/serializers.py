@@ -39,6 +39,8 @@ def dataset_view(dataset: Dataset) -> DatasetView:
         title=dataset.title,
         fields=[{"name": name, "type": kind} for name, kind in dataset.fields],
         subject_field=dataset.subject_field,
+        about=dict(dataset.about),
+        normalization=list(dataset.normalization),
         classification=dataset.offer.classification,
         sharing=dataset.offer.sharing,
         authoritative=dataset.offer.authoritative,

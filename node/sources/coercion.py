@@ -22,7 +22,15 @@ from operator import eq, ge, gt, le, lt
 from typing import Any
 from uuid import UUID
 
-from contracts.catalogue import Condition, Query, QueryRefused, SourceField, Value, canonicalize
+from contracts.catalogue import (
+    TRIMMED_CHARACTERS,
+    Condition,
+    Query,
+    QueryRefused,
+    SourceField,
+    Value,
+    canonicalize,
+)
 from node.sources import locale_formats
 from node.sources.locale_formats import Notation, NotationDetector
 
@@ -40,6 +48,9 @@ ROUNDED_DIGITS = 12
 
 DAY = timedelta(days=1)
 """Local times less than this far apart may be the same instant in different time zones."""
+
+ASCII_WHITESPACE = "".join(filter(str.isascii, TRIMMED_CHARACTERS))
+"""The trimmed characters that every database encoding has."""
 
 _NUMBER = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,4})?")
 _SCIENTIFIC = re.compile(r"[+-]?[0-9]([.,][0-9]+)?[eE]\+0?([1-9][0-9])")
@@ -263,6 +274,18 @@ def float_bounds(number: Decimal) -> tuple[float, float]:
     middle = max(-largest, min(largest, float(number)))
     width = abs(middle) * FLOAT_TOLERANCE + 1e-44
     return max(-largest, middle - width), min(largest, middle + width)
+
+
+def fold_identifiers(identifiers: Iterable[str]) -> tuple[str, ...]:
+    """Return the ASCII identifiers in lowercase and without whitespace, or `("",)` if none.
+
+    A stored identifier that normalizes to one of `identifiers` either folds to one of the results
+    or is not ASCII. That is a test which every database can evaluate.
+    """
+    deletions = str.maketrans("", "", ASCII_WHITESPACE)
+    return tuple(text.translate(deletions).lower() for text in identifiers if text.isascii()) or (
+        "",
+    )
 
 
 def unicode_variants(texts: Iterable[str]) -> tuple[list[str], bool]:

@@ -32,7 +32,13 @@ from node.sources.base import (
     fetch_pages,
     not_found_error,
 )
-from node.sources.coercion import DAY, float_bounds, unicode_variants
+from node.sources.coercion import (
+    ASCII_WHITESPACE,
+    DAY,
+    float_bounds,
+    fold_identifiers,
+    unicode_variants,
+)
 from node.sources.deadline_client import HostResolver
 
 # Connections: read-only, with timeouts and translated errors.
@@ -660,7 +666,8 @@ class Predicate(NamedTuple):
 
     Attributes:
         operator: A comparison, `in`, or `between` for pairs of values. The suffix `+` also accepts
-            all non-ASCII strings. The prefix `text` compares the column as a string.
+            all non-ASCII strings. The prefix `text` compares the column as a string. `folded` is
+            `in` on the column in lowercase and without whitespace.
         is_exact: Whether it accepts only rows that match the original condition.
     """
 
@@ -687,6 +694,8 @@ def push_down(
                 operator, column, [float_bounds(Decimal(value)) for value in values]
             )
         case "text" if kind not in (*_NUMBERS, *_FLOATS, *_TIMESTAMPS, "date", "boolean"):
+            if condition.field.normalization:
+                return _identifier_predicate(dialect, operator, column, kind, values)
             return _text_predicate(dialect, operator, column, kind, values, codec)
         case _ if dialect == "sqlite":  # other values are stored in whatever form was inserted
             return None
@@ -728,6 +737,17 @@ def _text_predicate(
     if is_complete:
         return Predicate(column, f"{prefix}in", tuple(encodable))
     return Predicate(column, f"{prefix}in+", tuple(encodable)) if is_supported else None
+
+
+def _identifier_predicate(
+    dialect: str, operator: str, column: str, kind: ColumnKind, values: Sequence[str]
+) -> Predicate | None:
+    """Build a predicate that accepts every spelling of normalized identifiers."""
+    is_text = kind in ("text", "padded") or dialect == "postgresql"
+    is_supported = dialect == "sqlite" or (dialect in ("postgresql", "mysql") and is_text)
+    if operator not in ("=", "in") or not is_supported:
+        return None
+    return Predicate(column, "text folded+", fold_identifiers(values))
 
 
 def _is_encodable(text: str, codec: str) -> bool:
@@ -881,13 +901,15 @@ def _where_clause(
         left = _without_index(column)
     elif kind == "padded" and dialect != "postgresql":  # Oracle would compare the padding
         left = sqlalchemy.func.rtrim(column)
-    if predicate_operator.startswith("text "):
-        left = _binary_collated(dialect, left, kind)
     operator = predicate_operator.removeprefix("text ").removesuffix("+")
+    if operator == "folded":
+        left = _folded(dialect, left, kind)
+    elif predicate_operator.startswith("text "):
+        left = _binary_collated(dialect, left, kind)
     if operator == "between":
         pairs = zip(binds[::2], binds[1::2], strict=True)
         clause = sqlalchemy.or_(*(left.between(low, high) for low, high in pairs))
-    elif operator == "in":
+    elif operator in ("in", "folded"):
         clause = left.in_(binds)
     else:
         clause = left.op(operator, is_comparison=True)(binds[0])
@@ -897,6 +919,14 @@ def _where_clause(
         is_text = kind == "text" or predicate_operator.startswith("text ")
         clause = sqlalchemy.or_(clause, _has_wrong_type(column, kind, is_text=is_text))
     return clause
+
+
+def _folded(dialect: str, column: Any, kind: ColumnKind) -> Any:
+    """Return the column as `fold_identifiers` would, whatever the database's locale."""
+    text = _utf8(column) if dialect == "mysql" else _binary_collated(dialect, column, kind)
+    for character in ASCII_WHITESPACE:
+        text = sqlalchemy.func.replace(text, character, "")
+    return sqlalchemy.func.lower(text)
 
 
 def _without_index(column: Any) -> Any:

@@ -45,7 +45,13 @@ from node.sources.base import (
     get_codec,
     required_fields,
 )
-from node.sources.coercion import DAY, float_bounds, unicode_variants
+from node.sources.coercion import (
+    ASCII_WHITESPACE,
+    DAY,
+    float_bounds,
+    fold_identifiers,
+    unicode_variants,
+)
 from node.sources.locale_formats import Notation
 
 LINE_BYTES_MAX = 16 * 1024 * 1024
@@ -704,6 +710,8 @@ def _push_down(
     operands = condition.value if operator == "in" else (condition.value,)
     if condition.field.type == "text" and declared == "VARCHAR":
         non_ascii = f"strlen({column}) <> length({column})"
+        if condition.field.normalization:
+            return _identifier_clause(column, operator, operands, f"{non_ascii}{rounded}")
         if operator not in ("=", "in"):
             return _Clause(f"{column} {operator} ? OR {non_ascii}{rounded}", operands)
         variants, is_complete = unicode_variants(operands)
@@ -736,6 +744,18 @@ def _push_down(
             parsed = f"try_strptime({column}, {_DATE_FORMATS[notation]})"
             return _range_clause(parsed, operator, bounds, column, notation)
     return None
+
+
+def _identifier_clause(
+    column: str, operator: str, identifiers: Sequence[str], also_accepted: str
+) -> _Clause | None:
+    """Build a clause that accepts every spelling of normalized identifiers."""
+    if operator not in ("=", "in"):
+        return None
+    folded = fold_identifiers(identifiers)
+    placeholders = ", ".join("?" * len(folded))
+    clause = f"lower(translate({column}, ?, '')) IN ({placeholders}) OR {also_accepted}"
+    return _Clause(clause, [ASCII_WHITESPACE, *folded])
 
 
 def _range_clause(

@@ -334,6 +334,7 @@ class HttpSource(Source):
             is_sent = is_sent and self._habits.finds.get(name, True)
             is_sent = is_sent or (is_trusted and operator in ("=", "in"))
             is_sent = is_sent and unicode_variants(values) == (list(values), True)
+            is_sent = is_sent and not field.normalization  # it may store another spelling
         else:
             is_sent = field.type == "integer" and is_trusted
         key = name if operator == "=" else f"{name}[{operator}]"

@@ -11,8 +11,22 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 
-from contracts.catalogue import FIELDS_MAX, FieldType, SourceField
-from node.sources.base import Column, Source
+from contracts.catalogue import (
+    FIELDS_MAX,
+    TRIMMED_CHARACTERS,
+    FieldType,
+    Query,
+    QueryRefused,
+    SourceField,
+)
+from node.sources.base import (
+    PROBE_TIMEOUT_S,
+    SAMPLE_BYTES,
+    SAMPLE_ROWS,
+    Column,
+    Source,
+    SourceDataError,
+)
 
 SAMPLING_BUDGET_S = 10.0
 """Time budget for sampling columns with vague types. Columns that remain after it are omitted."""
@@ -108,12 +122,46 @@ def infer_draft(source: Source, dataset: str, columns: Mapping[str, str]) -> Dat
         "name": dataset,
         "title": dataset.replace("-", " ").capitalize(),
         "description": "",
-        "fields": [{"name": name, "type": kind, "meaning": ""} for name, kind in types.items()],
+        "fields": [
+            {"name": name, "type": kind, "meaning": "", "about": None}
+            for name, kind in types.items()
+        ],
         "subject_field": None,
+        "normalization": [],
         "classification": None,
         "sharing": None,
     }
     return DatasetDraft(offer, renamed, list(dict.fromkeys(left_out)))
+
+
+def find_spelling_problems(source: Source, field: SourceField) -> list[str]:
+    """Sample a subject field, and describe spellings that a lookup would miss. This call blocks.
+
+    The messages contain no identifier. `Source.sample` reports fields that cannot be read at all.
+
+    Raises:
+        SourceUnavailable: The source is down or timed out.
+    """
+    try:
+        sample = source.read(
+            fields=[field],
+            query=Query(limit=SAMPLE_ROWS),
+            rows_max=SAMPLE_ROWS,
+            bytes_max=SAMPLE_BYTES,
+            timeout_s=PROBE_TIMEOUT_S,
+        )
+    except (QueryRefused, SourceDataError):
+        return []
+    texts = [value for (value,) in sample.rows if isinstance(value, str)]
+    problems = []
+    if any(text != text.strip(TRIMMED_CHARACTERS) for text in texts):
+        problems.append("some identifiers have surrounding whitespace; declare normalization trim")
+    ascii_texts = [text for text in texts if text.isascii()]
+    if any(map(str.islower, ascii_texts)) and any(map(str.isupper, ascii_texts)):
+        problems.append("identifiers occur in both cases; declare normalization uppercase")
+    if any(text.startswith("'") for text in texts):
+        problems.append("some identifiers start with an apostrophe; remove it in the source")
+    return problems
 
 
 def _infer_type(source: Source, name: str, column: Column) -> tuple[FieldType | None, str]:

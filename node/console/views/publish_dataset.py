@@ -34,6 +34,7 @@ class ColumnRow(NamedTuple):
     meaning: str
     is_selected: bool
     is_published: bool
+    about: str
 
 
 async def _handle_publish(ctx: PageContext) -> PageResponse:
@@ -151,10 +152,12 @@ def _parse_dataset(ctx: PageContext, name: str, dataset: Dataset | None) -> Data
                         "name": field,
                         "type": str(form.get(f"type.{field}", "")),
                         "meaning": str(form.get(f"meaning.{field}", "")).strip(),
+                        "about": str(form.get(f"about.{field}", "")) or None,
                     }
                     for field in selected
                 ],
                 "subject_field": subject or None,
+                "normalization": [str(step) for step in form.getlist("normalization") if step],
                 "classification": str(form.get("classification", "")),
                 "sharing": str(form.get("sharing", "")),
                 "authoritative": "authoritative" in form,
@@ -189,6 +192,7 @@ def _build_context(ctx: PageContext, name: str, draft: DatasetDraft) -> dict[str
             "title": description.title,
             "description": description.description,
             "subject_field": description.subject_field,
+            "normalization": description.normalization,
             "classification": dataset.offer.classification,
             "sharing": dataset.offer.sharing,
             "authoritative": dataset.offer.authoritative,
@@ -200,6 +204,7 @@ def _build_context(ctx: PageContext, name: str, draft: DatasetDraft) -> dict[str
             "title": form.get("title", ""),
             "description": form.get("description", ""),
             "subject_field": form.get("subject", ""),
+            "normalization": form.getlist("normalization"),
             "classification": form.get("classification"),
             "sharing": form.get("sharing"),
             "authoritative": "authoritative" in form,
@@ -218,8 +223,10 @@ def _build_context(ctx: PageContext, name: str, draft: DatasetDraft) -> dict[str
         published_field = published.get(field)
         selected = field in form.getlist("field") if form else published_field is not None
         meaning = form.get(f"meaning.{field}", published_field.meaning if published_field else "")
+        about = (published_field.about if published_field else form.get(f"about.{field}")) or ""
+        is_published = published_field is not None
         columns.append(
-            ColumnRow(field, field_type, str(meaning), selected, published_field is not None)
+            ColumnRow(field, field_type, str(meaning), selected, is_published, str(about))
         )
     return {
         "name": name,

@@ -7,8 +7,8 @@ from fastapi import APIRouter, Path, Query
 from contracts import catalogue
 from contracts.calendars import Calendar
 from contracts.calendars import get_calendar as calendar_in_force
-from contracts.catalogue import SourceField, parse_description
 from contracts.catalogue import get_dataset as dataset
+from contracts.catalogue import parse_description
 from contracts.shared_documents import DocumentKind, DocumentPublish
 from contracts.vocabularies import Term, Vocabulary, get_current_terms
 from ledger import store_keys
@@ -38,7 +38,7 @@ from node.http.scope import check_scope
 from node.http.serializers import dataset_view, to_jsonable
 from node.http.submit import Options, WriteOptions, write
 from node.sources.base import SourceDataError, SourceUnavailable
-from node.sources.schema_inference import infer_draft
+from node.sources.schema_inference import find_spelling_problems, infer_draft
 from node.tasks.department import DepartmentContext
 
 router = APIRouter(tags=["catalogue"], route_class=StrictRoute)
@@ -158,8 +158,9 @@ def get_dataset_description(
         "title": description.title,
         "description": description.description,
         "subject_field": description.subject_field,
+        "normalization": list(description.normalization),
         "fields": [
-            {"name": field.name, "type": field.type, "meaning": field.meaning}
+            {"name": field.name, "type": field.type, "meaning": field.meaning, "about": field.about}
             for field in description.fields
         ],
     }
@@ -192,7 +193,8 @@ async def publish_dataset(
 ) -> PublishResult | PublishDryRunResult:
     """Publish a new dataset of this department.
 
-    `warnings` lists the fields that its source cannot supply.
+    `warnings` lists the fields that its source cannot supply, and identifiers that lookups would
+    miss.
     """
     return await _write_dataset(department, token, options, "dataset.publish", offer)
 
@@ -226,22 +228,29 @@ async def withdraw_dataset(
     return await write(department, token, options, kind="dataset.withdraw", body=body)
 
 
-async def _source_warnings(department: DepartmentContext, offer: DatasetBody) -> list[str]:
+async def _source_warnings(
+    department: DepartmentContext, name: str, description: catalogue.Description
+) -> list[str]:
     """Sample the source, and return a warning for each field that it cannot supply as described.
 
     Returns nothing if this node has no source for the dataset, or if the source is down (an alarm
     reports that).
     """
     sources = await department.sources_after_reload()
-    source = sources.for_dataset(offer.name)
+    source = sources.for_dataset(name)
     if source is None:
         return []
-    fields = [SourceField(field.name, field.type) for field in offer.fields]
+    fields = catalogue.source_fields(description)
     try:
         errors = await sources.run_in_thread(source.sample, fields)
+        warnings = [f"{field_name}: {error}" for field_name, error in errors.items()]
+        for field in fields:
+            if field.is_subject:
+                problems = await sources.run_in_thread(find_spelling_problems, source, field)
+                warnings += [f"{field.name}: {problem}" for problem in problems]
     except SourceUnavailable:
         return []
-    return [f"{name}: {error}" for name, error in errors.items()]
+    return warnings
 
 
 async def _write_dataset(
@@ -255,9 +264,11 @@ async def _write_dataset(
         title=offer.title,
         description=offer.description,
         fields=tuple(
-            catalogue.Field(field.name, field.type, field.meaning) for field in offer.fields
+            catalogue.Field(field.name, field.type, field.meaning, field.about)
+            for field in offer.fields
         ),
         subject_field=offer.subject_field,
+        normalization=tuple(sorted(set(offer.normalization))),
     )
     body = catalogue.DatasetOffer(
         name=offer.name,
@@ -272,4 +283,5 @@ async def _write_dataset(
         department, token, options, kind=kind, body=body, document=encode(description)
     )
     result_type = PublishDryRunResult if isinstance(result, DryRunResult) else PublishResult
-    return result_type(**result.model_dump(), warnings=await _source_warnings(department, offer))
+    warnings = await _source_warnings(department, offer.name, description)
+    return result_type(**result.model_dump(), warnings=warnings)

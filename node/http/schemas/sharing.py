@@ -7,7 +7,7 @@ from typing import Annotated, Any, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
-from contracts.catalogue import AccessMode
+from contracts.catalogue import AccessMode, NormalizationStep
 from contracts.grants import APPLICATIONS_MAX, Disclosure
 from contracts.limits import BYTES_MIN, ROWS_MIN
 
@@ -72,21 +72,34 @@ class RequestModel(BaseModel):
 
 
 class DatasetField(RequestModel):
-    """One field of a dataset."""
+    """One field of a dataset.
+
+    Attributes:
+        about: The field that identifies the person whom this field is about. Null means the
+            dataset's `subject_field`. A field that identifies a further person, such as `spouse`,
+            names itself.
+    """
 
     name: FieldName
     type: Literal["text", "integer", "decimal", "date", "boolean", "timestamp"]
     meaning: str = Field(max_length=2000)
+    about: FieldName | None = None
 
 
 class DatasetBody(RequestModel):
-    """A dataset to publish or change."""
+    """A dataset to publish or change.
+
+    Attributes:
+        normalization: Applied to identifiers in source rows, queries and sign-in tokens before they
+            are compared. It cannot be changed later.
+    """
 
     name: Name
     title: str = Field(min_length=1, max_length=200)
     description: str = Field("", max_length=2000)
     fields: list[DatasetField] = Field(min_length=1, max_length=256)
     subject_field: FieldName | None = None
+    normalization: list[NormalizationStep] = Field(default_factory=list, max_length=2)
     classification: Literal["public", "internal", "personal", "sensitive"]
     sharing: Literal["open", "conditional", "closed"]
     authoritative: bool = False
@@ -316,13 +329,19 @@ class PublishDryRunResult(DryRunResult):
 
 
 class DatasetView(BaseModel):
-    """A dataset on the ledger."""
+    """A dataset on the ledger.
+
+    Attributes:
+        about: For each field that is about a further person, the field that identifies her.
+    """
 
     publisher: str
     name: str
     title: str
     fields: list[dict[str, str]]
     subject_field: str | None
+    about: dict[str, str]
+    normalization: list[NormalizationStep]
     classification: str
     sharing: str
     authoritative: bool

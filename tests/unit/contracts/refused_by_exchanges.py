@@ -122,6 +122,11 @@ def receipt_for_pending_version(scenario: Scenario) -> Submission:
     return scenario.receipts(version=2)
 
 
+@refused("mode-not-granted")
+def search_under_lookup_only_grant(scenario: Scenario) -> Submission:
+    return scenario.receipts(mode="search")
+
+
 @refused("purpose-mismatch")
 def receipt_for_other_purpose(scenario: Scenario) -> Submission:
     return scenario.receipts(purpose="dpv:ScientificResearch")

@@ -195,6 +195,12 @@ def approval_with_different_rate_window(scenario: Scenario) -> Submission:
     return scenario.approve_part(PROVIDER, grant_id, rate=Rate(5, 120_000))
 
 
+@refused("invalid-modes")
+def approval_that_limits_subjects_of_exports(scenario: Scenario) -> Submission:
+    grant_id = scenario.add_request(modes=("export", "lookup"))
+    return scenario.approve_part(PROVIDER, grant_id, subjects_max=3)
+
+
 @refused("invalid-limits")
 def approval_with_empty_hours(scenario: Scenario) -> Submission:
     hours = Hours(480, 480, "+00:00")

@@ -41,7 +41,7 @@ PROVIDER_SIDE = (
 )
 """Codes that no contract returns, because contracts never see the query.
 
-The last three come from the gateway (see `tests/integration/test_refused_exchanges.py`).
+The last two come from the gateway (see `tests/integration/test_refused_exchanges.py`).
 """
 
 SMALL_BLOCKS = Consortium(settings=(("records-per-block", 2),))

@@ -1,0 +1,94 @@
+"""Identifies the data subjects of an exchange, and the fields about each of them.
+
+A field is *accessed* if the request returns it or filters on it. The access mode decides who is
+tagged (`contracts.access_modes`):
+
+- A lookup tags every person whom it names, found or not. It also tags the other persons in their
+  rows if an accessed field is about them. Whether such a row passes the remaining conditions, the
+  row filter and the limits reveals something about everybody in it, so these apply afterwards.
+- A search tags the persons in the returned rows whom an accessed field is about.
+- An export tags nobody.
+"""
+
+import sys
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from itertools import islice
+
+from contracts.access_modes import named_identifiers, naming_conditions
+from contracts.catalogue import AccessMode, Query, SourceField
+from node.sources.base import Row, SourceDataError, required_fields
+from node.sources.coercion import build_matchers
+
+
+class SubjectCollector:
+    """Decides what to read from the source, and collects the data subjects of the rows.
+
+    Args:
+        fields: The requested fields.
+        query: The request's query, including the grant's row filter.
+        accessed: The result of `contracts.access_modes.accessed_fields`.
+
+    Attributes:
+        subjects: The accessed fields about each data subject found so far, by identifier.
+        named: The identifiers that the query names.
+        columns: The fields to read. The requested ones come first.
+        widened_query: If a lookup can tag persons whom it does not name, the query for all rows of
+            the named persons. Pass those rows through `collect` and then `narrow`. Otherwise None.
+    """
+
+    def __init__(
+        self,
+        fields: Sequence[SourceField],
+        query: Query,
+        mode: AccessMode,
+        accessed: Mapping[str, frozenset[str]],
+    ) -> None:
+        self._accessed = {} if mode == "export" else accessed
+        self.subjects: dict[str, frozenset[str]] = {}
+        naming = naming_conditions(query)
+        for condition in naming:
+            for identifier in named_identifiers(condition):
+                self._add(identifier, accessed[condition.field.name])
+        self.named = frozenset(self.subjects)
+        identifying = [field for field in query.published if field.name in self._accessed]
+        self.columns = list(dict.fromkeys([*fields, *identifying]))
+        self.widened_query = None
+        if naming and len(accessed) > 1:
+            self.widened_query = replace(query, conditions=(naming[0],), limit=None, offset=None)
+            self.columns = required_fields(self.columns, query)
+
+    def collect(self, rows: Iterable[Row]) -> Iterator[Row]:
+        """Yield rows of `columns` unchanged, and add their data subjects to `subjects`.
+
+        Raises:
+            SourceDataError: A lookup returned a row without any named person.
+        """
+        indexes = [
+            (index, self._accessed[field.name])
+            for index, field in enumerate(self.columns)
+            if field.name in self._accessed
+        ]
+        for row in rows:
+            if self.named and self.named.isdisjoint(str(row[index]) for index, _ in indexes):
+                raise SourceDataError("the source returned subjects that were not requested")
+            for index, fields in indexes:
+                if row[index] not in (None, ""):
+                    self._add(str(row[index]), fields)
+            yield row
+
+    def narrow(self, rows: Iterable[Row], query: Query) -> Iterator[Row]:
+        """Apply a query's conditions, offset and limit to the rows of `widened_query`.
+
+        Raises:
+            QueryRefused: A condition depends on an unspecified time zone.
+        """
+        names = [field.name for field in self.columns]
+        matchers = [(names.index(name), matches) for name, matches in build_matchers(query)]
+        matching = (row for row in rows if all(matches(row[index]) for index, matches in matchers))
+        remaining = islice(matching, query.offset, None)
+        return islice(remaining, None if query.limit is None else min(query.limit, sys.maxsize))
+
+    def _add(self, identifier: str, fields: frozenset[str]) -> None:
+        known = self.subjects.get(identifier, fields)
+        self.subjects[identifier] = known if fields <= known else known | fields
