@@ -1,8 +1,8 @@
 """Recounts the data subjects of each grant from the provider's openings.
 
-Record headers identify no one, so the contracts cannot enforce limits that depend on content: the
-number of data subjects over a grant's lifetime, and the requirement that queries name their
-subjects. The provider's node enforces both and commits to the facts in its receipts. An auditor
+Record headers identify no one, so the contracts cannot check what depends on content: the number of
+data subjects over a grant's lifetime, and whether a query has the access mode that its receipt
+states. The provider's node enforces both and commits to the facts in its receipts. An auditor
 checks them from the openings (`audit.openings`), accepting an opening only if a receipt on the
 ledger commits to it. Receipts without an opening are reported.
 """
@@ -22,7 +22,7 @@ from audit.ledger_reader import (
     read_items_by_line,
 )
 from audit.openings import Opening, RequestOpening
-from contracts.access_modes import check_query, classify_query, named_subjects
+from contracts.access_modes import accessed_fields, check_query, classify_query, named_subjects
 from contracts.catalogue import (
     DatasetOffer,
     Description,
@@ -34,6 +34,7 @@ from contracts.catalogue import (
 from contracts.exchanges import (
     Receipt,
     ReceiptLine,
+    Void,
     commitment,
     list_tags,
     subjects_root,
@@ -159,6 +160,7 @@ class _TrackedReceipt:
     Attributes:
         tag_key: The public key for its subject tags.
         sequence: Its sequence number among all such receipts in the ledger.
+        is_unreleased: Whether the provider voided it without having sent any data.
         has_no_subjects: Whether its opening has no tags, for example because the query names no one
             and matched no row, or the request was denied because of the data.
     """
@@ -171,6 +173,7 @@ class _TrackedReceipt:
     terms: GrantRequest
     description: Description | None
     sequence: int
+    is_unreleased: bool = False
     has_opening: bool = False
     has_no_subjects: bool = False
 
@@ -213,6 +216,9 @@ def recount(source: KeyValueReader, openings: Iterable[Opening]) -> Recount:
         (tracked.location.grant_id, tracked.receipt.exchange_id): tracked
         for tracked in _iter_limited_receipts(source, grants, result)
     }
+    for key in _iter_unreleased(source):
+        if key in receipts:
+            receipts[key].is_unreleased = True
     counts: dict[bytes, GrantCounts] = {}
     for tracked in receipts.values():
         grant_id = tracked.location.grant_id
@@ -289,6 +295,18 @@ def _iter_limited_receipts(
                         )
 
 
+def _iter_unreleased(source: KeyValueReader) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the grant id and exchange id of each receipt voided before any data was sent."""
+    for _, records in iter_blocks(source):
+        for index, record in records:
+            if record.header.kind != "exchange.voids":
+                continue
+            for line, items in read_items_by_line(source, index, record) or ():
+                for void in map(read_item, items):
+                    if isinstance(void, Void) and not void.delivered_bytes:
+                        yield line.grant_id, void.exchange_id
+
+
 def _check_opening(
     result: Recount,
     counts: GrantCounts,
@@ -309,12 +327,14 @@ def _check_opening(
         _report(result, counts, entry, "subjects-mismatch", f"{len(tags)} tags were opened")
         return
     counts.opened += 1
-    entry.has_no_subjects = not tags
+    # A refused lookup also tags the further persons in its rows, who may be beyond the limit.
+    is_uncounted = entry.is_unreleased and bool(entry.description and entry.description.about)
+    entry.has_no_subjects = is_uncounted or not tags
     distinct = set(tags)
     if len(tags) != len(distinct) or receipt.subjects != expected_count:
         detail = f"{receipt.subjects} reported, {len(distinct)} distinct tags of {len(tags)}"
         _report(result, counts, entry, "subjects-miscounted", detail)
-    for tag in tags:
+    for tag in () if is_uncounted else tags:
         first_seen[tag] = min(entry.sequence, first_seen.get(tag, entry.sequence))
     if opening.request is None:
         return
@@ -335,7 +355,7 @@ def _check_named_subjects(
     description: Description,
     tags: set[bytes],
 ) -> None:
-    """Check that a query names its data subjects and that the receipt covers exactly those."""
+    """Check a query's access mode, and that the receipt covers the persons whom it names."""
     fields = source_fields(description)
     try:
         query = parse_query(request.query.encode(), fields, published=fields)
@@ -352,12 +372,12 @@ def _check_named_subjects(
     if not named:
         return
     allowed = _verify_named_tags(entry, request, named)
-    extra = len(tags - allowed)
-    if extra:
+    has_further_persons = len(accessed_fields(description, entry.terms, request.fields, query)) > 1
+    extra, omitted = len(tags - allowed), len(named) - len(tags & allowed)
+    if extra and not has_further_persons:
         _report(result, counts, entry, "subjects-outside-query", f"{extra} of {len(tags)}")
-    elif len(tags) < len(named):
-        detail = f"{len(named) - len(tags)} of {len(named)}"
-        _report(result, counts, entry, "subjects-omitted", detail)
+    elif omitted:
+        _report(result, counts, entry, "subjects-omitted", f"{omitted} of {len(named)}")
 
 
 def _verify_named_tags(

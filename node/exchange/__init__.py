@@ -21,7 +21,7 @@ Start with `provider` and `consumer`, which lead an exchange through these steps
 | send the request       | `release_fetcher`; `idempotency`, `idempotency_store`    |
 | authorize              | `authorizer`, `reservations`, `denials`                  |
 | fetch                  | `response_builder`, `source_pool`, `node.sources`        |
-| identify data subjects | `response_builder`, `subject_tags`                       |
+| identify data subjects | `subject_collector`, `subject_tags`                      |
 | spool                  | `spool`                                                  |
 | certify the receipt    | `receipt_certifier`, `batcher`, `vault`                  |
 | release                | `release_gate`, `exchange_table`, `revocations`, `voids` |

@@ -4,7 +4,7 @@
 
     authorize                  `RequestAuthorizer`, `Reservations`
     fetch                      `ResponseBuilder`, in a thread of a `SourcePool`
-    identify data subjects     `ResponseBuilder`, with `TagKeys`
+    identify data subjects     `SubjectCollector`, with `TagKeys`
     spool                      `ResponseBuilder`, into the `Spool`
     certify receipt            `ReceiptCertifier`
     release                    chunk by chunk through the `ReleaseGate`

@@ -38,6 +38,8 @@ AMOUNT_REJECTIONS = ("rows-exhausted", "bytes-exhausted")
 
 TIMED_OUT = ports.Rejected("not-certified", "the receipt was not certified in time")
 
+NO_REFUSAL_RECEIPT = ports.Rejected("busy", "the node could not prepare a receipt")
+
 NODE_FAILURES = ("busy", "disk-unavailable", "internal-error", TIMED_OUT.code)
 """Rejections that are not the request's fault, and so are not recorded as denials."""
 
@@ -133,6 +135,8 @@ class ReceiptCertifier:
             outcome = TIMED_OUT
         else:
             self._vault.end(request.exchange_id)
+            if outcome.code in AMOUNT_REJECTIONS and prepared.denied is None:
+                outcome = NO_REFUSAL_RECEIPT  # the rejection would reveal the size of the result
             if outcome.code not in NODE_FAILURES:
                 self._denials.record_denial(request, outcome.code)
         self._table.fail(exchange, RpcError(outcome.code, outcome.detail))

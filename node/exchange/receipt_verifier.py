@@ -4,9 +4,10 @@ The receipt is read from the consumer's own copy of the ledger, so the provider 
 """
 
 import json
+from collections.abc import Mapping
 
-from contracts.access_modes import named_subjects
-from contracts.catalogue import get_dataset
+from contracts.access_modes import accessed_fields, classify_query, named_subjects
+from contracts.catalogue import Dataset, Query, QueryRefused, get_dataset
 from contracts.exchanges import (
     ExchangeRequest,
     Receipt,
@@ -68,7 +69,7 @@ class ReceiptVerifier:
         )
         if location is None:
             raise ExchangeRefused("receipt-missing", "the receipt is not certified at this node")
-        receipt, epoch = self._find_receipt(request, grant, header, location.leaf_index)
+        receipt, line = self._find_receipt(request, grant, header, location.leaf_index)
         ledger_id = self._node.ledger_id
         expected_commitment = request_commitment(ledger_id, request)
         commitments = (receipt.request, receipt.case, receipt.actor)
@@ -85,45 +86,56 @@ class ReceiptVerifier:
             content=root_of(header.hashes),
         ):
             raise ExchangeRefused("receipt-mismatch", "the content does not match the receipt")
-        if not await self._has_expected_subjects(request, grant, header, receipt, epoch):
+        dataset, query = self._parse_query(request, grant)
+        if line.mode != classify_query(query):
+            raise ExchangeRefused("receipt-mismatch", "the receipt states another access mode")
+        accessed = accessed_fields(dataset, grant.request, request.fields, query)
+        if not await self._has_expected_subjects(query, accessed, header, receipt, line):
             detail = "the receipt's data subjects differ from those in the query"
             raise ExchangeRefused("receipt-mismatch", detail)
         return receipt, location.height, location.leaf_index
 
+    def _parse_query(self, request: ExchangeRequest, grant: Grant) -> tuple[Dataset, Query]:
+        terms = grant.request
+        dataset = get_dataset(self._node.executed_view(), terms.provider, terms.dataset)
+        assert dataset is not None, "the dataset of a grant exists"
+        try:
+            return dataset, parse_request_query(request, grant, dataset)
+        except QueryRefused as error:
+            raise ExchangeRefused("query-refused", str(error)) from None
+
     async def _has_expected_subjects(
         self,
-        request: ExchangeRequest,
-        grant: Grant,
+        query: Query,
+        accessed: Mapping[str, frozenset[str]],
         header: ReleaseHeader,
         receipt: Receipt,
-        epoch: int,
+        line: ReceiptLine,
     ) -> bool:
-        """Return True if the receipt has the tags of exactly the data subjects in the query.
+        """Return True if the receipt has exactly the named data subjects, with the accessed fields.
 
-        Also True if the query names no subjects. `epoch` is that of the tag key.
+        Also True if the query alone does not determine the subjects: it names nobody, or it
+        accesses fields about further persons in a row.
         """
+        subjects = named_subjects(query)
+        if not subjects or len(accessed) > 1:
+            return True
         view = self._node.executed_view()
-        dataset = get_dataset(view, grant.request.provider, grant.request.dataset)
-        if dataset is None or dataset.subject_field is None:
-            return True
-        subjects = named_subjects(parse_request_query(request, grant, dataset))
-        if not subjects:
-            return True
-        key, proofs = get_subject_tag_key(view, request.grant_id, epoch), header.subjects
+        key, proofs = get_subject_tag_key(view, line.grant_id, line.subjects_epoch), header.subjects
         count = round_up_count(len(subjects))
         if key is None or proofs is None or receipt.subjects != count:
             return False
-        tags = await self._tags.verify(key, request.grant_id, sorted(subjects), proofs.proofs)
+        tags = await self._tags.verify(key, line.grant_id, sorted(subjects), proofs.proofs)
         if tags is None:
             return False
-        groups = group_tags(dict.fromkeys(tags, request.fields))
+        groups = group_tags(dict.fromkeys(tags, *accessed.values()))
         root = subjects_root(self._node.ledger_id, proofs.blinding, groups, count=count)
         return root == receipt.subjects_root
 
     def _find_receipt(
         self, request: ExchangeRequest, grant: Grant, header: ReleaseHeader, index: int
-    ) -> tuple[Receipt, int]:
-        """Return the receipt from the grant's line of its record, and the epoch of its tags."""
+    ) -> tuple[Receipt, ReceiptLine]:
+        """Return the receipt, and the grant's line of its record."""
         line = self._lines.find_line(
             index, header.item, department=grant.request.provider, grant_id=request.grant_id
         )
@@ -138,7 +150,7 @@ class ReceiptVerifier:
             if not isinstance(item, Receipt) or item.exchange_id != request.exchange_id:
                 raise ExchangeRefused("receipt-mismatch", "the receipt belongs to another exchange")
             if terms == expected_terms:
-                return item, line.subjects_epoch
+                return item, line
         raise ExchangeRefused("receipt-mismatch", "the specified record contains no such receipt")
 
 

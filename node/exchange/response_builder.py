@@ -7,6 +7,7 @@ the ledger records for an exchange without data depends on the cause:
 |---------------------------------------|----------------------------------------------------|
 | refused before the source is read     | a denial                                           |
 | refused because of the data           | a denial, and a receipt that counts and is voided  |
+| any failure after the first row       | the same, because it reveals that a row exists     |
 | source down or broken, or node busy   | no receipt; only an aggregated count of failures   |
 
 So every response that depends on the data has a receipt and counts against the grant's limits. A
@@ -18,21 +19,21 @@ import contextlib
 import secrets
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Protocol
 
 import structlog
 
-from contracts.access_modes import check_query, classify_query, named_subjects
+from contracts.access_modes import accessed_fields, check_query, classify_query
 from contracts.catalogue import (
     ACCESS_LOG_DATASET,
+    AccessMode,
     Condition,
     Dataset,
     Query,
     QueryRefused,
-    SourceField,
     get_dataset,
     parse_query,
     source_fields,
@@ -65,6 +66,7 @@ from node.exchange.spool import (
     SubjectProofs,
     encode_chunks,
 )
+from node.exchange.subject_collector import SubjectCollector
 from node.exchange.subject_tags import TagKeys
 from node.exchange.vault import (
     PendingEntry,
@@ -157,9 +159,9 @@ class _ReadJob:
     """A query to run against a source, and its progress.
 
     Attributes:
-        named: The data subjects that the query names individually, if any.
         row_filter: The conditions of the grant, which apply in addition to the query.
         subjects: The tagged subjects, or None until they are tagged.
+        has_rows: Whether the source has returned a row.
         claim: Acquired once: by the reading thread before it counts subjects, or by the caller on
             timeout. So no subject is counted for an exchange that has already timed out.
         started_s: Monotonic time at which a thread started reading.
@@ -167,11 +169,12 @@ class _ReadJob:
     """
 
     source: Source
-    fields: tuple[SourceField, ...]
     query: Query
-    named: frozenset[str] | None
     row_filter: tuple[Condition, ...]
+    mode: AccessMode
+    collector: SubjectCollector
     subjects: "_Subjects | None" = None
+    has_rows: bool = False
     claim: threading.Lock = field(default_factory=threading.Lock)
     started_s: float | None = None
     finished_s: float | None = None
@@ -183,45 +186,20 @@ class _Subjects:
 
     Attributes:
         epoch: Epoch of the tag key.
-        named: Whether the query names the subjects. If so, the tags have proofs.
+        tagged: Each subject's tag, with the accessed fields about her, sorted by identifier.
+        is_verifiable: Whether the query alone determines the subjects. Only then does the consumer
+            get the opening, with which it could otherwise identify persons whom it did not name.
     """
 
     epoch: int
-    tagged: Sequence[SubjectTag] = ()
-    named: bool = False
-
-
-class _SubjectCollector:
-    """Collects the identifiers of a response's data subjects.
-
-    If the query names subjects, all of them count, found or not, because the response reveals
-    something about each. Otherwise the subjects are those in the rows, in row order.
-    """
-
-    def __init__(self, dataset: Dataset, job: _ReadJob) -> None:
-        self._named = job.named
-        self._column: int | None = None
-        if dataset.subject_field is not None:
-            names = [field.name for field in job.fields]
-            self._column = names.index(dataset.subject_field)
-        self.identifiers = dict.fromkeys(sorted(job.named or ()))
-
-    def collect(self, rows: Iterator[Row], *, width: int) -> Iterator[Row]:
-        """Yield the rows truncated to `width` values, and collect their subjects."""
-        for row in rows:
-            if self._column is not None and row[self._column] is not None:
-                identifier = str(row[self._column])
-                if self._named is None:
-                    self.identifiers[identifier] = None
-                elif identifier not in self._named:
-                    raise SourceDataError("the source returned subjects that were not requested")
-            yield row[:width]
+    tagged: Sequence[tuple[SubjectTag, frozenset[str]]] = ()
+    is_verifiable: bool = False
 
 
 class AccessLogSource(Protocol):
     """Supplies the built-in dataset that holds each data subject's access log."""
 
-    def source(self, request: ExchangeRequest, named: frozenset[str] | None) -> Source:
+    def source(self, request: ExchangeRequest, named: frozenset[str]) -> Source:
         """Return a source that serves only this request, or raise `SignInRefused`."""
 
 
@@ -264,9 +242,9 @@ class ResponseBuilder:
         result = self._spool.begin(owner=(request.consumer,))
         timeout_s = self._limits.source_timeout_ms / 1000 + 1.0
         metrics, name, started_s = self._node.metrics, dataset.offer.name, time.monotonic()
-        is_short = job.named is not None and len(job.named) <= SHORT_QUERY_SUBJECTS_MAX
+        is_short = 0 < len(job.collector.named) <= SHORT_QUERY_SUBJECTS_MAX
         future = (self._short_pool if is_short else self._long_pool).read(
-            partial(self._run_job, request, grant, dataset, job, key, result),
+            partial(self._run_job, request, grant, job, key, result),
             consumer=request.consumer,
             source=name,
             timeout_s=timeout_s,
@@ -289,10 +267,14 @@ class ResponseBuilder:
             if isinstance(error, SourceUnavailable | SourceDataError | TimeoutError):
                 metrics.source_errors.labels(name).inc()
             failure = _translate_error(error, name)
-            if not isinstance(failure, Denied) or (job.named and job.subjects is None):
+            if job.has_rows and not timed_out and isinstance(failure, RpcError):
+                failure = Denied(failure.code, failure.detail)
+            if not isinstance(failure, Denied) or (job.collector.named and job.subjects is None):
                 raise failure from None
+            result.discard()  # makes room for the refusal
             no_subjects = None if key is None else _Subjects(key.epoch)
-            return self.prepare_refusal(request, grant, failure, job.subjects or no_subjects)
+            subjects = job.subjects or no_subjects
+            return self._prepare_refusal(request, grant, job.mode, failure, subjects)
         finally:
             finished_s = job.finished_s or time.monotonic()
             metrics.source_read.labels(name).observe(finished_s - started_s)
@@ -304,26 +286,22 @@ class ResponseBuilder:
         timeout_s = self._limits.source_timeout_ms / 1000
         return job.started_s is not None and time.monotonic() >= job.started_s + timeout_s
 
-    def prepare_refusal(
+    def _prepare_refusal(
         self,
         request: ExchangeRequest,
         grant: Grant,
+        mode: AccessMode,
         denied: Denied,
         subjects: "_Subjects | None",
     ) -> PreparedResponse:
         """Prepare an empty response for a refusal that the data caused.
 
-        Its receipt counts like any other, so refused requests cannot be used to probe the data. It
-        has the tags of the subjects that the query names, because the refusal reveals something
-        about them.
+        Its receipt counts like any other, so refused requests cannot be used to probe the data. A
+        refused lookup keeps its tags, because the refusal reveals something about these persons.
 
         Raises:
             RpcError: The spool is full or its disk is unavailable.
         """
-        dataset = get_dataset(
-            self._node.executed_view(), grant.request.provider, grant.request.dataset
-        )
-        assert dataset is not None, "the dataset of an approved grant exists"
         result = self._spool.begin(owner=(request.consumer,))
         try:
             for chunk in encode_chunks(request.fields, ()):
@@ -331,10 +309,10 @@ class ResponseBuilder:
             result.finish()
         except (SpoolFull, Unavailable) as error:
             result.discard()
-            raise _translate_error(error, dataset.offer.name) from None
-        if subjects is not None and not subjects.named:
+            raise _translate_error(error, grant.request.dataset) from None
+        if subjects is not None and mode != "lookup":
             subjects = _Subjects(subjects.epoch)
-        prepared = self._build_response(request, grant, result, EXCHANGE_USAGE_MIN, subjects)
+        prepared = self._build_response(request, grant, mode, result, EXCHANGE_USAGE_MIN, subjects)
         prepared.denied = denied
         return prepared
 
@@ -348,7 +326,8 @@ class ResponseBuilder:
         """
         prepared.result.discard()
         denied = Denied(refusal.code, refusal.detail)
-        return self.prepare_refusal(prepared.request, prepared.grant, denied, prepared.subjects)
+        request, grant, mode = prepared.request, prepared.grant, prepared.terms.mode
+        return self._prepare_refusal(request, grant, mode, denied, prepared.subjects)
 
     def _plan_read(self, request: ExchangeRequest, grant: Grant, dataset: Dataset) -> _ReadJob:
         """Select the source, the requested and subject columns, and parse the query."""
@@ -356,10 +335,6 @@ class ResponseBuilder:
         source = self._sources.for_dataset(name)
         if source is None and name != ACCESS_LOG_DATASET:
             raise RpcError("no-source", f"{name} has no source at this node")
-        fields = {field.name: field for field in source_fields(dataset)}
-        names = list(request.fields)
-        if dataset.subject_field is not None and dataset.subject_field not in names:
-            names.append(dataset.subject_field)
         try:
             query = parse_request_query(request, grant, dataset)
             row_filter = to_query_conditions(grant.request.row_filter, dataset)
@@ -370,26 +345,25 @@ class ResponseBuilder:
         refusal = check_query(grant.request, query)
         if refusal is not None:
             raise Denied(refusal.code, refusal.detail)
-        named = named_subjects(query) or None
+        mode, published = classify_query(query), {field.name: field for field in query.published}
+        collector = SubjectCollector(
+            [published[field_name] for field_name in request.fields],
+            replace(query, conditions=row_filter + query.conditions),
+            mode,
+            accessed_fields(dataset, grant.request, request.fields, query),
+        )
         if name == ACCESS_LOG_DATASET:
             try:
-                source = self._access_log.source(request, named)
+                source = self._access_log.source(request, collector.named)
             except SignInRefused as error:
                 raise Denied(error.code, error.detail) from None
         assert source is not None, "checked above"
-        return _ReadJob(
-            source,
-            tuple(fields[name] for name in names),
-            query,
-            named,
-            row_filter,
-        )
+        return _ReadJob(source, query, row_filter, mode, collector)
 
     def _run_job(
         self,
         request: ExchangeRequest,
         grant: Grant,
-        dataset: Dataset,
         job: _ReadJob,
         key: TagKey | None,
         result: SpooledResult,
@@ -404,61 +378,71 @@ class ResponseBuilder:
             SubjectLimitExceeded: The response has more data subjects than the grant allows.
         """
         job.started_s = time.monotonic()
-        if key is not None and job.named is not None:
-            self._vault.check_subject_limit(key, job.named, grant.request.limits.subjects_max)
-        collector = _SubjectCollector(dataset, job)
+        named = job.collector.named
+        if key is not None and named:
+            self._vault.check_subject_limit(key, named, grant.request.limits.subjects_max)
         try:
-            limited_rows = self._spool_rows(request, job, collector, result)
-        except (QueryRefused, SourceDataError) as error:
-            self._unresponsive.discard(dataset.offer.name)
-            if job.named and not isinstance(error, SourceConfigError):
-                self._tag_subjects(grant, key, job, collector)
+            limited_rows = self._spool_rows(request, job, result)
+        except (QueryRefused, SourceDataError, SourceUnavailable, SpoolFull, Unavailable) as error:
+            if not isinstance(error, SourceUnavailable):
+                self._unresponsive.discard(grant.request.dataset)
+            if named and (job.has_rows or _may_depend_on_data(error)):
+                self._tag_subjects(grant, key, job)
             raise
-        self._unresponsive.discard(dataset.offer.name)
-        self._tag_subjects(grant, key, job, collector)
+        self._unresponsive.discard(grant.request.dataset)
+        self._tag_subjects(grant, key, job)
         amount = Counts(1, round_up_count(limited_rows.count), round_up_bytes(result.size_bytes))
-        prepared = self._build_response(request, grant, result, amount, job.subjects)
+        prepared = self._build_response(request, grant, job.mode, result, amount, job.subjects)
         if limited_rows.more:
             prepared.next_offset = (job.query.offset or 0) + limited_rows.count
         return prepared
 
     def _spool_rows(
-        self,
-        request: ExchangeRequest,
-        job: _ReadJob,
-        collector: _SubjectCollector,
-        result: SpooledResult,
+        self, request: ExchangeRequest, job: _ReadJob, result: SpooledResult
     ) -> RowLimiter:
         """Stream the rows into the result, and collect their subjects. Blocking."""
-        limits, query, rows_max = self._limits, job.query, self._limits.result_rows_max
+        query, collector, rows_max = job.query, job.collector, self._limits.result_rows_max
+        limit_rows = partial(RowLimiter, bytes_max=self._limits.result_bytes_max)
         if query.offset is not None and query.limit is not None:  # an extra row detects more data
             rows_max = min(rows_max, query.limit)
             query = replace(query, limit=query.limit + 1)
+        widened = collector.widened_query
+        if widened is None:
+            with contextlib.closing(self._fetch(job, query, job.row_filter, rows_max)) as rows:
+                released = limit_rows(rows, query, rows_max=rows_max)
+                _write_chunks(request.fields, collector.collect(released), result)
+        else:
+            scanned_max = self._limits.result_rows_max
+            with contextlib.closing(self._fetch(job, widened, (), scanned_max)) as rows:
+                scanned = iter(limit_rows(collector.collect(rows), widened, rows_max=scanned_max))
+                filtered = replace(query, conditions=job.row_filter + query.conditions)
+                released = limit_rows(collector.narrow(scanned, filtered), query, rows_max=rows_max)
+                _write_chunks(request.fields, released, result)
+                for _ in scanned:  # the rows beyond the query's limit have subjects too
+                    pass
+        job.finished_s = time.monotonic()
+        return released
+
+    def _fetch(
+        self, job: _ReadJob, query: Query, row_filter: tuple[Condition, ...], rows_max: int
+    ) -> Generator[Row, None, None]:
+        """Yield the source's rows. The caller must close the generator. Blocking."""
         rows = stream_filtered(
             job.source,
-            job.row_filter,
-            fields=job.fields,
+            row_filter,
+            fields=job.collector.columns,
             query=query,
             rows_max=rows_max,
-            bytes_max=limits.result_bytes_max,
-            timeout_s=limits.source_timeout_ms / 1000,
+            bytes_max=self._limits.result_bytes_max,
+            timeout_s=self._limits.source_timeout_ms / 1000,
         )
-        limited_rows = RowLimiter(rows, query, rows_max=rows_max, bytes_max=limits.result_bytes_max)
-        with contextlib.closing(rows):  # otherwise a traceback would keep it open
-            for chunk in encode_chunks(
-                request.fields, collector.collect(iter(limited_rows), width=len(request.fields))
-            ):
-                if len(chunk) > CHUNK_BYTES_MAX:
-                    raise QueryRefused(f"a row has more than {CHUNK_BYTES_MAX} bytes")
-                result.add(chunk)
-        result.finish()
-        job.finished_s = time.monotonic()
-        return limited_rows
+        with contextlib.closing(rows):
+            for row in rows:
+                job.has_rows = True
+                yield row
 
-    def _tag_subjects(
-        self, grant: Grant, key: TagKey | None, job: _ReadJob, collector: _SubjectCollector
-    ) -> None:
-        """Tag the response's data subjects and count them against the grant. Blocking.
+    def _tag_subjects(self, grant: Grant, key: TagKey | None, job: _ReadJob) -> None:
+        """Tag the exchange's data subjects and count them against the grant. Blocking.
 
         Raises:
             SubjectLimitExceeded: The grant's limit on subjects would be exceeded.
@@ -468,19 +452,28 @@ class ResponseBuilder:
             raise TimeoutError
         if key is None:
             return
-        named = job.named is not None
-        tagged = self._vault.tag_subjects(
-            key,
-            tuple(collector.identifiers),
-            proofs=named,
-            subjects_max=grant.request.limits.subjects_max,
-        )
-        job.subjects = _Subjects(key.epoch, tagged, named)
+        collector, subjects_max = job.collector, grant.request.limits.subjects_max
+        identifiers = tuple(sorted(collector.subjects))
+        fields = [collector.subjects[identifier] for identifier in identifiers]
+        tag = partial(self._vault.tag_subjects, key, subjects_max=subjects_max)
+        try:
+            tags = tag(identifiers, proofs=bool(collector.named))
+        except SubjectLimitExceeded:
+            if collector.widened_query is not None:
+                # The refusal reveals that the rows have further persons. They are tagged, but only
+                # the named ones count.
+                tags = [key.compute_tag(identifier, proof=False) for identifier in identifiers]
+                job.subjects = _Subjects(key.epoch, list(zip(tags, fields, strict=True)))
+                tag(sorted(collector.named), proofs=True)
+            raise
+        is_verifiable = bool(collector.named) and collector.widened_query is None
+        job.subjects = _Subjects(key.epoch, list(zip(tags, fields, strict=True)), is_verifiable)
 
     def _build_response(
         self,
         request: ExchangeRequest,
         grant: Grant,
+        mode: AccessMode,
         result: SpooledResult,
         amount: Counts,
         subjects: _Subjects | None,
@@ -493,7 +486,7 @@ class ResponseBuilder:
         """
         blinding, subjects_blinding = secrets.token_bytes(32), secrets.token_bytes(32)
         tagged, epoch = ((), 0) if subjects is None else (subjects.tagged, subjects.epoch)
-        groups = group_tags({subject.tag: request.fields for subject in tagged})
+        groups = group_tags({subject.tag: fields for subject, fields in tagged})
         subjects_opening = None if subjects is None else (subjects_blinding, groups)
         receipt = self._build_receipt(request, result, amount, subjects_opening, blinding)
         vault_entry = PendingEntry(
@@ -514,14 +507,9 @@ class ResponseBuilder:
         )
 
         subject_proofs = None
-        if subjects is not None and subjects.named:
-            proofs = b"".join([subject.proof for subject in tagged])
+        if subjects is not None and subjects.is_verifiable:
+            proofs = b"".join([subject.proof for subject, _ in tagged])
             subject_proofs = SubjectProofs(subjects_blinding, proofs)
-        dataset = get_dataset(
-            self._node.executed_view(), grant.request.provider, grant.request.dataset
-        )
-        assert dataset is not None, "the dataset of an approved grant exists"
-        mode = classify_query(parse_request_query(request, grant, dataset))
         terms = ReceiptTerms(
             grant.version, grant.request.purpose, grant.request.legal_basis, epoch, mode
         )
@@ -574,6 +562,21 @@ class ResponseBuilder:
             actor=request.actor,
             application=request.application,
         )
+
+
+def _write_chunks(fields: tuple[str, ...], rows: Iterable[Row], result: SpooledResult) -> None:
+    """Spool the requested fields, with which each row starts, and finish the result. Blocking."""
+    for chunk in encode_chunks(fields, (row[: len(fields)] for row in rows)):
+        if len(chunk) > CHUNK_BYTES_MAX:
+            raise QueryRefused(f"a row has more than {CHUNK_BYTES_MAX} bytes")
+        result.add(chunk)
+    result.finish()
+
+
+def _may_depend_on_data(error: Exception) -> bool:
+    """Return True if a row may have caused an error, even though none was returned."""
+    is_refusal = isinstance(error, QueryRefused | SourceDataError)
+    return is_refusal and not isinstance(error, SourceConfigError)
 
 
 def _translate_error(error: Exception, dataset_name: str) -> Exception:

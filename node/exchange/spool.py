@@ -74,7 +74,7 @@ class SubjectProofs(Format, frozen=True):
     """
 
     blinding: Hash
-    proofs: Annotated[bytes, Meta(max_length=PROOF_BYTES * VALUES_MAX)]
+    proofs: Annotated[bytes, Meta(max_length=PROOF_BYTES * (VALUES_MAX + 1))]
 
 
 class ReleaseHeader(Format, frozen=True):
@@ -87,7 +87,7 @@ class ReleaseHeader(Format, frozen=True):
         hashes: Leaf hashes of all chunks, in order.
         next_offset: Offset of the next window of rows, which is a separate exchange; None if there
             are no more rows.
-        subjects: None if the query names no data subjects.
+        subjects: None unless the query alone determines the data subjects.
     """
 
     receipt_record: Hash

@@ -144,7 +144,7 @@ class AccessLogService:
         self.portal_rate_limiter = LookupRateLimiter()
         self.proofs = CapacityLimiter(1)
 
-    def source(self, request: ExchangeRequest, named: frozenset[str] | None) -> Source:
+    def source(self, request: ExchangeRequest, named: frozenset[str]) -> Source:
         """Return a source that serves only this request.
 
         Args:

@@ -293,7 +293,7 @@ def test_data_dependent_refusal_counts_towards_limits(tmp_path: Path) -> None:
     async def scenario(harness: Harness) -> None:
         limits = Limits(subjects_max=1, rate=Rate(3, 31 * 86_400_000))
         grant_id = await harness.create_grant(Row("", limits=limits))
-        others = {"id_number": {">": "S"}}
+        others = {"name": {">": ""}}
         refused = (Row("subjects-exhausted", where=others), Row("source-invalid-data"))
         assert await harness.ask(refused[0], grant_id) == refused[0].code
         assert await harness.ask(Row(""), grant_id) is None

@@ -1,10 +1,9 @@
 """Subject tags between real nodes: dishonest providers, and key sharing within a department."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import Any
 
 import pytest
 from demo.cluster import Cluster
@@ -23,7 +22,8 @@ from ledger.codec import encode
 from node.admin.dev import _submit
 from node.config import load_config
 from node.exchange import subject_tags
-from node.exchange.vault import ConsumerEntry, ProviderEntry, SubjectTag, TagKey
+from node.exchange.subject_collector import SubjectCollector
+from node.exchange.vault import ConsumerEntry, ProviderEntry, TagKey
 from node.peers.rpc import RpcError
 from node.server.wiring import run_node
 from node.tasks.department import DepartmentContext
@@ -45,16 +45,27 @@ def test_consumer_rejects_response_whose_receipt_tags_other_subjects(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, people: list[str]
 ) -> None:
     async def scenario(pair: Pair) -> None:
-        honest = pair.provider.vault.tag_subjects
+        def lying(collector: SubjectCollector, rows: Iterable[Any]) -> Iterable[Any]:
+            collector.subjects = dict.fromkeys(people, collector.subjects[ADA])
+            return rows
 
-        def lying(key: TagKey, asked: Sequence[str], **more: Any) -> list[SubjectTag]:
-            assert asked == (ADA,)
-            return honest(key, people, **more)
-
-        monkeypatch.setattr(pair.provider.vault, "tag_subjects", lying)
+        monkeypatch.setattr(SubjectCollector, "collect", lying)
         assert await pair.refused({"id_number": ADA}) == "receipt-mismatch"
         monkeypatch.undo()
         (await pair.exchange({"id_number": ADA})).close()
+
+    run(tmp_path, scenario)
+
+
+def test_consumer_rejects_search_whose_receipt_states_a_lookup(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        search = {"name": "Nobody"}
+        (await pair.exchange(search)).close()
+        assert grant_seen_by(pair.provider, pair.grant_id).searches == 1
+        monkeypatch.setattr("node.exchange.response_builder.classify_query", lambda _: "lookup")
+        assert await pair.refused(search) == "receipt-mismatch"
 
     run(tmp_path, scenario)
 

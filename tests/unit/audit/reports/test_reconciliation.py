@@ -349,7 +349,8 @@ def request_grant(hours: Hours | None = None, **limits: Any) -> GrantRequest:
         Consortium(("health", "housing"), voter_count=1), "housing", "health", "table"
     )
     body = CONTRACTS["grant.request"].body.decode(bytes(asked.header.body))
-    return msgspec.structs.replace(body, limits=Limits(hours=hours, **limits))
+    modes = limits.pop("modes", body.modes)
+    return msgspec.structs.replace(body, limits=Limits(hours=hours, **limits), modes=modes)
 
 
 @pytest.mark.parametrize(

@@ -221,13 +221,18 @@ def test_response_about_subjects_not_in_query_is_reported(query: str, code: str 
     assert reported(provider.counted()) == ([] if code is None else [(code, number(1))])
 
 
-def test_query_that_identifies_subjects_is_checked_even_if_optional() -> None:
+def test_named_subjects_are_checked_under_limit_on_subjects() -> None:
     provider = Provider(subjects_max=9)
     provider.answer(1, people(1, 2), query='{"where": {"id_number": "S1"}}')
-    provider.answer(2, people(1, 2), query="{}")
     provider.answer(3, [], query='{"where": {"id_number": "S1"}}')
     found = [("subjects-outside-query", number(1)), ("subjects-omitted", number(3))]
     assert reported(provider.counted()) == found
+
+
+def test_search_that_is_reported_as_lookup_is_found() -> None:
+    provider = Provider(modes=("lookup", "search"))
+    provider.answer(1, [], query='{"where": {"name": "Ada"}}')
+    assert reported(provider.counted()) == [("mode-misreported", number(1))]
 
 
 def test_tags_without_valid_proof_count_as_other_subjects() -> None:
@@ -266,7 +271,7 @@ def test_openings_without_queries_count_only_tags() -> None:
 
 
 def test_unlimited_grants_and_unrelated_openings_are_ignored() -> None:
-    provider = Provider(rows_max=100)
+    provider = Provider(rows_max=100, modes=("export", "lookup", "search"))
     provider.answer(1, people(1, 2))
     found = provider.counted()
     assert (found.grants, found.violations, found.ignored) == ([], [], 1)

@@ -1,0 +1,97 @@
+"""Access modes, and the declarations on which they rest: subject fields and normalization."""
+
+import json
+from typing import Any
+
+import msgspec
+import pytest
+from support.provider_pipeline import MARRIAGES
+
+from contracts.access_modes import ALL_MODES, check_query, classify_query, named_subjects
+from contracts.catalogue import Description, Field, Query, parse_query, source_fields
+from ledger.codec import encode
+from unit.contracts.harness import PROVIDER, Scenario, grant_request, offer
+
+IMPERSONAL = Description("Trees", "", (Field("number", "integer", ""),), None)
+
+
+def parse(where: Any, description: Description = MARRIAGES) -> Query:
+    fields = source_fields(description)
+    return parse_query(json.dumps({"where": where}).encode(), fields, published=fields)
+
+
+@pytest.mark.parametrize(
+    ("query", "mode"),
+    [
+        (parse({"person": "A", "income": {">": 1}}), "lookup"),
+        (parse({"spouse": {"in": ["A"]}}), "lookup"),
+        (parse({"person": {">=": "A", "<=": "A"}}), "search"),
+        (parse({"income": 1}), "search"),
+        (parse({}), "export"),
+        (parse({"number": 1}, IMPERSONAL), "lookup"),
+        (parse({"number": {">": 1}}, IMPERSONAL), "search"),
+    ],
+)
+def test_query_is_classified_by_its_conditions(query: Query, mode: str) -> None:
+    assert classify_query(query) == mode
+
+
+def test_all_named_identifiers_are_normalized() -> None:
+    query = parse({"person": {"=": " 1x", "in": ["1X", "é\t"]}, "spouse": "b", "district": "c"})
+    assert named_subjects(query) == {"1X", "é", "B"}
+
+
+@pytest.mark.parametrize(
+    ("modes", "where", "is_allowed"),
+    [
+        (("search",), {"income": 1}, True),
+        (("search",), {"person": "A"}, False),
+        (("export", "search"), {"spouse": {">": "A"}}, False),
+        (("lookup",), {"person": "A", "spouse": {">": "A"}}, False),
+        (("lookup", "search"), {"person": {">": "A"}}, True),
+        (("lookup", "search"), {}, False),
+    ],
+)
+def test_grant_restricts_modes_and_identifiers(modes: Any, where: Any, is_allowed: bool) -> None:
+    assert (check_query(grant_request(modes=modes), parse(where)) is None) == is_allowed
+
+
+def test_grant_counts_searches_and_exports() -> None:
+    scenario = Scenario()
+    grant_id = scenario.add_grant(modes=ALL_MODES, exchanges_max=0, rows_max=0)
+    scenario.accept(scenario.receipts(2, grant_id=grant_id, mode="export"))
+    exported_ms = scenario.time_ms
+    scenario.accept(scenario.receipts(3, grant_id=grant_id, mode="search"))
+    scenario.accept(scenario.receipts(4, grant_id=grant_id))
+    grant = scenario.grant(grant_id)
+    assert (grant.exchanges, grant.searches, grant.exports) == (9, 3, 2)
+    assert grant.exported_ms == exported_ms
+
+
+def with_field(field: Field) -> dict[str, Any]:
+    return {"fields": (*(each for each in MARRIAGES.fields if each.name != field.name), field)}
+
+
+@pytest.mark.parametrize(
+    ("changes", "code"),
+    [
+        (with_field(Field("child", "text", "", "child")), None),
+        (with_field(Field("age", "integer", "", "nobody")), "invalid-dataset"),
+        (with_field(Field("age", "integer", "", "district")), "invalid-dataset"),
+        (with_field(Field("born", "date", "", "born")), "invalid-dataset"),
+        (with_field(Field("person", "text", "", "spouse")), "invalid-dataset"),
+        ({"normalization": ("lowercase", "uppercase")}, "invalid-dataset"),
+        (with_field(Field("income", "integer", "", "spouse")), "incompatible-change"),
+        (with_field(Field("spouse_income", "integer", "")), "incompatible-change"),
+        ({"normalization": ("trim",)}, "incompatible-change"),
+    ],
+)
+def test_subject_declarations_are_valid_and_immutable(changes: Any, code: str | None) -> None:
+    scenario, body = Scenario(), offer("marriages")
+    scenario.accept(scenario.sign(PROVIDER, "dataset.publish", body, document=encode(MARRIAGES)))
+    document = encode(msgspec.structs.replace(MARRIAGES, **changes))
+    change = scenario.sign(PROVIDER, "dataset.change", body, document=document)
+    if code is None:
+        scenario.accept(change)
+    else:
+        assert scenario.codes(change) == [code]
