@@ -120,6 +120,7 @@ class Pipeline:
 
     def close(self) -> None:
         """Close the event loop and the vault."""
+        self._sources.replace_all(SourceRegistry({}))
         self._runner.close()
         self._vault.close()
 

@@ -4,10 +4,11 @@ from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing
 from itertools import count
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given, note, settings
 from hypothesis import strategies as st
 from support.provider_pipeline import FIELDS, Outcome, Pipeline, write_source
 
@@ -157,125 +158,118 @@ def test_result_that_overflows_spool_has_receipt(
     assert (error_code(outcome), set(outcome.tagged)) == ("busy", {"AX"})
 
 
-# Non-interference. The domains are small, so that conditions often separate the two tables.
+# Non-interference. The domains are small, so that conditions often separate the two tables. Values
+# are drawn uniformly: Hypothesis prefers the simplest ones, which rarely make a difference visible.
 
-IDENTIFIERS = st.sampled_from(PEOPLE).flatmap(
-    lambda name: st.sampled_from([name, f"{name} ".lower()])
-)
-VALUES: dict[str, st.SearchStrategy[Any]] = {
-    "person": IDENTIFIERS,
-    "district": st.sampled_from(["Hill", "Lake"]),
-    "income": st.integers(0, 2),
-    "spouse": IDENTIFIERS,
-    "spouse_income": st.integers(0, 2),
+VALUES: dict[str, Sequence[Any]] = {
+    "person": [*PEOPLE, "ax ", "bx "],
+    "district": ["Hill", "Lake"],
+    "income": [0, 1],
+    "spouse": [*PEOPLE, "cx ", "dx "],
+    "spouse_income": [0, 1],
 }
-MARRIED = st.tuples(*VALUES.values())
-ROWS = st.one_of(MARRIED, MARRIED, MARRIED.map(lambda row: (*row[:3], None, None)))
 ROW_FILTERS = [
-    (),
     (),
     (RowCondition("district", "=", ("Hill",)),),
     (RowCondition("spouse_income", ">=", ("1",)),),
 ]
+WINDOWS: list[dict[str, int]] = [{}, {}, {"limit": 1}, {"offset": 1}, {"limit": 1, "offset": 0}]
+REQUESTS_PER_EXAMPLE = 30
 
 
 def normalized(*identifiers: Any) -> set[str]:
     return {identifier.strip().upper() for identifier in identifiers if identifier is not None}
 
 
-@st.composite
-def neighbouring_tables(draw: st.DrawFn) -> tuple[list[Any], list[Any], set[str]]:
-    """Draw two tables that differ in one value or one row, and whom the difference is about."""
-    rows, row = draw(st.lists(ROWS, max_size=3)), draw(ROWS)
-    index = draw(st.integers(0, len(rows)))
+def random_row(rng: Random) -> tuple[Any, ...]:
+    row = tuple(rng.choice(values) for values in VALUES.values())
+    return row if rng.random() < 0.85 else (*row[:3], None, None)
+
+
+def neighbouring_tables(rng: Random) -> tuple[list[Any], list[Any], set[str]]:
+    """Return two tables that differ in one value or one row, and whom the difference is about."""
+    rows, row = [random_row(rng) for _ in range(rng.randrange(5))], random_row(rng)
+    index = rng.randint(0, len(rows))
     first = [*rows[:index], row, *rows[index:]]
-    name = draw(st.sampled_from([None, *(FIELDS if row[3] else FIELDS[:3])]))
+    name = rng.choice([None, *(FIELDS if row[3] else FIELDS[:3])])
     if name is None:
         return first, rows, normalized(row[0], row[3])
     column = FIELDS.index(name)
-    value = draw(VALUES[name].filter(lambda value: value != row[column]))
+    value = rng.choice([value for value in VALUES[name] if value != row[column]])
     changed = (*row[:column], value, *row[column + 1 :])
     owner = 3 if name.startswith("spouse") else 0
     return first, [*rows[:index], changed, *rows[index:]], normalized(row[owner], changed[owner])
 
 
-@st.composite
-def grant_terms(draw: st.DrawFn, modes: st.SearchStrategy[Any]) -> dict[str, Any]:
-    """Draw a grant's terms and the node's limit on rows."""
-    granted = draw(modes)
-    limits = Limits(
-        rows_max=draw(st.sampled_from([0, 0, 0, 2, 30])),
-        subjects_max=0 if "export" in granted else draw(st.sampled_from([0, 0, 1, 2, 3])),
-    )
-    withheld = draw(st.sets(st.sampled_from(FIELDS), max_size=2))
+def random_terms(rng: Random, modes: tuple[str, ...]) -> dict[str, Any]:
+    """Return a grant's terms and the node's limit on rows."""
+    limits = [Limits(), Limits(), Limits(), Limits(rows_max=rng.choice([2, 100]))]
+    if "export" not in modes:
+        limits.append(Limits(subjects_max=rng.randint(1, 3)))
     return {
-        "modes": granted,
-        "fields": tuple(sorted(set(FIELDS) - withheld)),
-        "limits": limits,
-        "row_filter": draw(st.sampled_from(ROW_FILTERS)),
-        "rows_max": draw(st.sampled_from([100, 100, 1, 2])),
+        "modes": modes,
+        "fields": tuple(sorted(rng.sample(FIELDS, rng.choice([3, 5, 5])))),
+        "limits": rng.choice(limits),
+        "row_filter": rng.choice(ROW_FILTERS),
+        "rows_max": rng.choice([100, 100, 1, 2]),
     }
 
 
-@st.composite
-def requests(draw: st.DrawFn, granted: Sequence[str]) -> tuple[list[str], dict[str, Any]]:
-    """Draw fields and a query. Most queries name somebody."""
+def random_request(rng: Random, granted: Sequence[str]) -> tuple[list[str], dict[str, Any]]:
+    """Return fields and a query. Most queries name somebody."""
     where: dict[str, Any] = {}
-    naming = draw(st.sampled_from(["person", "person", "spouse", None]))
+    naming = rng.choice(["person", "person", "person", "spouse", None])
     if naming is not None:
-        where[naming] = {"in": draw(st.lists(IDENTIFIERS, min_size=1, max_size=3))}
-    for name in draw(st.lists(st.sampled_from(granted), max_size=2)):
-        operator = draw(st.sampled_from(["=", "<", "<=", ">", ">="]))
-        where.setdefault(name, {})[operator] = draw(VALUES[name])
+        where[naming] = {"in": rng.sample(VALUES[naming], rng.randint(1, 2))}
+    for name in rng.sample(granted, rng.choice([0, 0, 1, 1, 2])):
+        operator = rng.choice(["=", "=", "<", "<=", ">", ">="])
+        where.setdefault(name, {})[operator] = rng.choice(VALUES[name])
     query: dict[str, Any] = {"where": where} if where else {"all": True}
-    query |= draw(st.sampled_from([{}, {}, {"limit": 1}, {"offset": 1}, {"limit": 1, "offset": 0}]))
-    return draw(st.lists(st.sampled_from(granted), min_size=1, max_size=3, unique=True)), query
+    return rng.sample(granted, rng.choice([1, 1, 2, 3])), query | rng.choice(WINDOWS)
 
 
-def find_traces(
-    pipeline: Pipeline, directory: Path, data: st.DataObject, modes: st.SearchStrategy[Any]
-) -> tuple[bool, set[str | None]] | None:
-    """Run the same random requests on two neighbouring tables.
+def find_differences(
+    pipeline: Pipeline, directory: Path, rng: Random, modes: tuple[str, ...]
+) -> Iterator[tuple[bool, set[str | None]]]:
+    """Run the same random requests on two neighbouring tables, under a random grant.
 
-    Returns:
-        None if the consumer sees no difference. Otherwise, for the requests up to the first
-        difference, whether either run tags the person concerned, and the modes of their receipts.
+    Yields:
+        For each request on which the consumer sees a difference: whether either run tags the person
+        concerned, and the modes of the receipts. Under a grant with quotas an earlier request can
+        cause the difference, so the earlier receipts count too.
     """
-    *tables, concerned = data.draw(neighbouring_tables())
-    terms = data.draw(grant_terms(modes))
-    sent = data.draw(st.lists(requests(terms["fields"]), min_size=4, max_size=6))
-    suffix = data.draw(st.sampled_from(["db", "db", "db", "csv"]))
+    first_table, second_table, concerned = neighbouring_tables(rng)
+    terms, suffix = random_terms(rng, modes), rng.choice(["db"] * 9 + ["csv"])
+    sent = [random_request(rng, terms["fields"]) for _ in range(REQUESTS_PER_EXAMPLE)]
+    note(f"{first_table=}\n{second_table=}\n{terms=}\n{suffix=}")
     runs = []
-    for table in tables:
+    for table in (first_table, second_table):
         with pipeline.session(new_source(directory, table, suffix), **terms) as session:
             runs.append([session.request(*request) for request in sent])
-    outcomes: list[Outcome] = []
-    for first, second in zip(*runs, strict=True):
-        outcomes += [first, second]
+    earlier: list[Outcome] = []
+    for request, first, second in zip(sent, *runs, strict=True):
+        outcomes = [*earlier, first, second]
         if first.seen_by_consumer != second.seen_by_consumer:
+            note(f"{request=}\n{first=}\n{second=}")
             is_tagged = any(concerned & outcome.tagged.keys() for outcome in outcomes)
-            return is_tagged, {outcome.mode for outcome in outcomes}
-    return None
+            yield is_tagged, {outcome.mode for outcome in outcomes}
+        if terms["limits"] != Limits():
+            earlier = outcomes
 
 
-@settings(max_examples=100, deadline=None)
-@given(data=st.data())
+@settings(max_examples=max(25, settings().max_examples))
+@given(rng=st.randoms(use_true_random=True), modes=st.sets(st.sampled_from(ALL_MODES), min_size=1))
 def test_no_difference_is_visible_without_tag_search_or_export(
-    pipeline: Pipeline, directory: Path, data: st.DataObject
+    pipeline: Pipeline, directory: Path, rng: Random, modes: set[str]
 ) -> None:
-    modes = st.sets(st.sampled_from(ALL_MODES), min_size=1).map(lambda each: tuple(sorted(each)))
-    traces = find_traces(pipeline, directory, data, modes)
-    if traces is not None:
-        is_tagged, receipt_modes = traces
-        assert is_tagged or receipt_modes & {"search", "export"}
+    for is_tagged, reported in find_differences(pipeline, directory, rng, tuple(sorted(modes))):
+        assert is_tagged or reported & {"search", "export"}
 
 
-@settings(max_examples=200, deadline=None)
-@given(data=st.data())
+@settings(max_examples=max(80, settings().max_examples))
+@given(rng=st.randoms(use_true_random=True))
 def test_no_difference_is_visible_under_lookup_only_grant_without_tag(
-    pipeline: Pipeline, directory: Path, data: st.DataObject
+    pipeline: Pipeline, directory: Path, rng: Random
 ) -> None:
-    traces = find_traces(pipeline, directory, data, st.just(("lookup",)))
-    if traces is not None:
-        is_tagged, receipt_modes = traces
-        assert is_tagged and receipt_modes <= {"lookup", None}
+    for is_tagged, reported in find_differences(pipeline, directory, rng, ("lookup",)):
+        assert is_tagged and reported <= {"lookup", None}
