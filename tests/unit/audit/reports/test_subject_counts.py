@@ -10,6 +10,7 @@ import pytest
 from click.testing import CliRunner
 from support.forged_ledgers import write_store
 from support.leveldb_ledger import GRANT_TERMS
+from support.mutations import find_misleading_mutations
 
 from audit.openings import (
     OPENING_BYTES_MAX,
@@ -126,6 +127,21 @@ def test_distinct_subjects_are_counted_once_across_exchanges() -> None:
     (grant,) = found.grants
     assert (grant.receipts, grant.opened, grant.queries, grant.subjects) == (20, 20, 20, 5)
     assert (grant.provider, grant.consumer, grant.subjects_max) == ("health", "housing", 5)
+
+
+def test_changed_opening_is_refused_or_counted_unchanged() -> None:
+    provider = Provider(subjects_max=5)
+    provider.answer(0, people(0, 1))
+
+    def show(document: Any) -> object:
+        try:
+            found = recount(provider.book.branch, [parse_opening(json.dumps(document).encode())])
+        except Malformed:
+            return None
+        (grant,) = found.grants
+        return found if grant.queries and not found.violations else None
+
+    assert find_misleading_mutations(json.loads(provider.shown[0].to_line()), show) == []
 
 
 def test_first_exchange_over_limit_is_reported_in_any_opening_order() -> None:
