@@ -8,5 +8,6 @@ Start at `main`, which maps each command to its module. The shared modules are:
     errors          conversion of other exceptions to `CommandError`
     lazy_group      lazy loading of command modules
 
-Exit codes: 0 success; 1 refusal, failure or audit finding; 2 usage error; 3 node unreachable.
+Exit codes: 0 success; 1 refusal, failure or audit finding; 2 usage error; 3 node unreachable;
+4 unconfirmed: the signatures are valid, but they may have been made with discarded keys.
 """

@@ -49,6 +49,10 @@ def collapse_whitespace(text: str) -> str:
     return " ".join(text.split())
 
 
+EXIT_UNCONFIRMED = 4
+"""The exit code for input that is correctly signed, but that no trust anchor confirms."""
+
+
 class CommandError(click.ClickException):
     """An error that ends a command.
 

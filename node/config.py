@@ -42,6 +42,9 @@ class NodeSection:
 
     department: str = _setting("", "short name of the department, as in the genesis file; required")
     genesis: str = _setting("genesis.json", "path of the genesis file")
+    voters: str = _setting(
+        "voters.json", "path of a member's recent voter chain, the trust anchor for state sync"
+    )
     keys: str = _setting("keys", "directory of the private keys; never included in a backup")
     data: str = _setting("data", "directory of the ledger store")
     tokens: str = _setting("tokens.json", "file of hashed bearer tokens")

@@ -4,6 +4,7 @@ import gc
 import os
 import sys
 import threading
+import uuid
 from collections.abc import Generator
 from pathlib import Path
 
@@ -106,3 +107,12 @@ def shared() -> Path:
 def project() -> Path:
     """Provide the root of this checkout."""
     return PROJECT
+
+
+@pytest.fixture(autouse=True)
+def _isolate_audit_state(
+    monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    """Keep trusted checkpoints apart: many tests build different ledgers from one genesis."""
+    directory = tmp_path_factory.getbasetemp() / "audit-state" / uuid.uuid4().hex
+    monkeypatch.setenv("XDG_STATE_HOME", str(directory))

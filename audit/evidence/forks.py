@@ -12,6 +12,7 @@ from itertools import zip_longest
 from typing import Literal, Protocol
 
 from ledger import store_keys
+from ledger.anchors import Anchor
 from ledger.blocks import BlockHeader, parse_any_leaf
 from ledger.checkpoints import Checkpoint
 from ledger.errors import Malformed
@@ -84,11 +85,13 @@ class _HeadTracker:
     def __init__(self) -> None:
         self._tree = CompactRange()
         self.head = LedgerHead(0, 0, self._tree.root())
+        self.header: BlockHeader | None = None
 
     def append(self, leaf: bytes) -> None:
         self._tree = self._tree.append(leaf_hash(leaf))
         header = _try_parse_header(leaf)
         if header is not None:
+            self.header = header
             self.head = LedgerHead(header.height, self._tree.size, self._tree.root())
 
 
@@ -129,6 +132,18 @@ def read_ledger_id(store: KeyValueReader) -> bytes | None:
         if header is not None:
             return header.ledger_id
     return None
+
+
+def read_head_anchor(store: KeyValueReader) -> Anchor | None:
+    """Return a store's last complete block with its voters, unverified, or None if it has none."""
+    tracker = _HeadTracker()
+    for leaf in iter_contiguous_leaves(store):
+        tracker.append(leaf)
+    head, header = tracker.head, tracker.header
+    if header is None:
+        return None
+    checkpoint = Checkpoint(header.ledger_id, head.height, head.tree_size, head.root)
+    return Anchor(checkpoint, header.voters, header.time_ms)
 
 
 def compare_ledgers(one: KeyValueReader, other: KeyValueReader) -> Comparison:

@@ -3,10 +3,13 @@
 The format is canonical JSON, as in `audit.proofs.format`. Verification needs only the genesis,
 which determines the department responsible for each node. One invalid accusation invalidates the
 whole file, so a false accusation cannot hide among true ones.
+
+Signatures do not show when they were made, so anyone who finds a retired node's keys can produce
+evidence against it. `VerifiedEvidence.confirm` sets such accusations aside.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated, Any, Literal, TypeAlias
 
 from msgspec import Meta
@@ -28,6 +31,7 @@ from audit.proofs.format import (
     encode_canonical_json,
 )
 from contracts.consortium import check_genesis
+from ledger.anchors import Anchor
 from ledger.checkpoints import Checkpoint, Cosignature, are_conflicting
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile
@@ -165,11 +169,35 @@ class AccusedNode:
 
 @dataclass(frozen=True, slots=True)
 class VerifiedEvidence:
-    """What a verified evidence file establishes."""
+    """What a verified evidence file establishes.
+
+    Attributes:
+        unconfirmed: Nodes whose keys signed conflicting statements, but may have been discarded.
+        anchor: The highest trust anchor, once `confirm` has been called.
+    """
 
     ledger_id: bytes
     fingerprint: str
     accused: tuple[AccusedNode, ...]
+    unconfirmed: tuple[AccusedNode, ...] = ()
+    anchor: Anchor | None = None
+
+    def confirm(self, anchors: Sequence[Anchor]) -> "VerifiedEvidence":
+        """Return a copy that accuses only nodes that are voters at each of these anchors.
+
+        A genesis excludes nobody, because nodes may have been admitted since.
+        """
+        accused = self.accused
+        for anchor in anchors:
+            if anchor.checkpoint is not None and anchor.voters is not None:
+                nodes = {*anchor.voters.voters, *anchor.voters.incoming}
+                accused = tuple(entry for entry in accused if entry.node_id in nodes)
+        return replace(
+            self,
+            accused=accused,
+            unconfirmed=tuple(entry for entry in self.accused if entry not in accused),
+            anchor=max(anchors, key=lambda anchor: anchor.height),
+        )
 
     @property
     def departments(self) -> tuple[str, ...]:

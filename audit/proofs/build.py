@@ -15,8 +15,10 @@ from audit.evidence.forks import KeyValueReader
 from audit.proofs.format import (
     PROOF_BYTES_MAX,
     AbsenceStatement,
+    AnchorPart,
     BlockPart,
     CertificatePart,
+    ConsistencyPart,
     DatasetsStatement,
     EmergenciesStatement,
     GrantsStatement,
@@ -83,6 +85,7 @@ from ledger.tree import (
     ListHead,
     NodeReader,
     TileRoots,
+    consistency_proof,
     hashes_of,
     inclusion_proof,
     leaf_hash,
@@ -202,22 +205,40 @@ class Prover:
             ) from None
         return data
 
-    def voters(self) -> bytes:
-        """Build the voter chain file, which verification needs once the voters have changed."""
+    def voters(self, tree_size: int = 0) -> bytes:
+        """Build the voter chain file, whose trust anchor is this prover's certificate.
+
+        Args:
+            tree_size: If this is the size of an earlier tree, include its consistency proof.
+        """
+        if tree_size:
+            return self._build_voter_chain(TreeSize(tree_size))
         if self._cached_voter_chain is None:
-            try:
-                chain = VoterChain(
-                    format="concordat/voters/1",
-                    ledger_id=self._genesis.ledger_id.hex(),
-                    changes=tuple(self._voter_changes()),
-                ).to_json()
-                TrustRoot(self._genesis, chain)
-            except LedgerError as error:
-                raise Unprovable(
-                    f"the store does not yield a valid proof: {error}", _CORRUPT_REMEDY
-                ) from None
-            self._cached_voter_chain = chain
+            self._cached_voter_chain = self._build_voter_chain(TreeSize(0))
         return self._cached_voter_chain
+
+    def _build_voter_chain(self, old_size: TreeSize) -> bytes:
+        try:
+            consistency = None
+            if 0 < old_size < self._size:
+                path = consistency_proof(self._nodes, old_size=old_size, new_size=self._size)
+                consistency = ConsistencyPart(old_size, b"".join(path))
+            chain = VoterChain(
+                format="concordat/voters/1",
+                ledger_id=self._genesis.ledger_id.hex(),
+                changes=tuple(self._voter_changes()),
+                anchor=AnchorPart(self._certificate_part(self._certificate), self._block_part()),
+                consistency=consistency,
+            ).to_json()
+            TrustRoot(self._genesis, chain)
+        except LedgerError as error:
+            raise Unprovable(
+                f"the store does not yield a valid proof: {error}", _CORRUPT_REMEDY
+            ) from None
+        return chain
+
+    def _block_part(self) -> BlockPart:
+        return BlockPart(self._read_leaf(self._size - 1), self._inclusion_path(self._size - 1))
 
     def _build_proof(self, build_statement: Callable[[], Statement]) -> bytes:
         certificate = self._certificate
@@ -227,9 +248,7 @@ class Prover:
                 format="concordat/proof/1",
                 ledger_id=certificate.ledger_id.hex(),
                 certificate=self._certificate_part(certificate),
-                block=BlockPart(
-                    self._read_leaf(self._size - 1), self._inclusion_path(self._size - 1)
-                ),
+                block=self._block_part(),
                 statement=statement,
             ).to_json()
             if len(data) > PROOF_BYTES_MAX:

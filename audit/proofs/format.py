@@ -141,12 +141,32 @@ class VoterChange(JsonObject, frozen=True):
     nodes: tuple[NodePart, ...]
 
 
+class AnchorPart(JsonObject, frozen=True):
+    """The newest certified block when a voter chain was created."""
+
+    certificate: CertificatePart
+    block: BlockPart
+
+
+class ConsistencyPart(JsonObject, frozen=True):
+    """A consistency proof (RFC 9162 §2.1.4) from the tree of `tree_size` leaves to the anchor."""
+
+    tree_size: Natural
+    path: Annotated[bytes, Meta(max_length=2 * PATH_HASHES_MAX * HASH_BYTES)]
+
+
 class VoterChain(JsonObject, frozen=True):
-    """A voter chain file: every voter change since genesis, in order (`audit.proofs.trust`)."""
+    """A voter chain file: every voter change from genesis to a trust anchor (`ledger.anchors`).
+
+    Attributes:
+        consistency: Confirms one checkpoint that former voters signed, if that was requested.
+    """
 
     format: Literal["concordat/voters/1"]
     ledger_id: HexId
     changes: tuple[VoterChange, ...]
+    anchor: AnchorPart
+    consistency: ConsistencyPart | None
 
     def to_json(self) -> bytes:
         """Encode the file as canonical JSON."""

@@ -5,22 +5,27 @@ certificates. If there were no changes, it is empty and can be omitted. A block 
 quorum of the voters before it signed it; if it changes the voters, a quorum of the new ones must
 have signed too (`ledger.checkpoints`). Each change is verified against the voters after the
 previous one. So if two chains diverge, the voters at that point certified both, and those who
-signed both are Byzantine.
+signed both are Byzantine, or their keys were used after they had left. The chain therefore ends at
+a trust anchor (`ledger.anchors`), and must not come from whoever supplied the proof.
 """
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from audit.evidence.forks import KeyValueReader, compute_roots
 from audit.proofs.format import (
     BlockPart,
     CertificatePart,
+    ConsistencyPart,
     InvalidProof,
     StatePart,
     VoterChain,
     decode_canonical_json,
 )
 from contracts.consortium import check_genesis, parse_node
+from contracts.refusals import format_time
 from contracts.state import node_key
+from ledger.anchors import Anchor
 from ledger.blocks import BlockHeader, VoterSets, parse_block_header
 from ledger.checkpoints import (
     Certificate,
@@ -29,9 +34,9 @@ from ledger.checkpoints import (
     check_certificate,
     required_sets,
 )
-from ledger.errors import CertificateRefused, LedgerError
+from ledger.errors import CertificateRefused, LedgerError, ProofMismatch
 from ledger.genesis import GenesisFile
-from ledger.proofs import check_inclusion
+from ledger.proofs import check_consistency, check_inclusion
 from ledger.state_tree import NeighbourLeaf, StateProof, check_absence, check_presence
 from ledger.tree import hashes_of, leaf_hash
 from ledger.types import LeafIndex, NodeId, TreeSize
@@ -45,6 +50,29 @@ _VOTER_CHAIN_REMEDY = (
 )
 
 
+class UnconfirmedProof(LedgerError):
+    """A proof is correctly signed, but not by the voters of `anchor`. It may be genuine or not."""
+
+    remedy = (
+        "Do not rely on this file yet. Run `concordat audit check` with --ledger and a node or "
+        "ledger export that you trust, which confirms the file if it is genuine."
+    )
+
+    def __init__(self, anchor: Anchor) -> None:
+        super().__init__(
+            "checkpoint",
+            f"its signers are not the voters of the trust anchor ({describe_anchor(anchor)}), and "
+            "nothing proves that it is part of the anchor's history",
+        )
+        self.anchor = anchor
+
+
+def describe_anchor(anchor: Anchor) -> str:
+    """Return an anchor's position and date in plain English."""
+    position = "genesis" if anchor.checkpoint is None else f"height {anchor.height}"
+    return f"{position}, {format_time(anchor.time_ms)}"
+
+
 @dataclass(frozen=True, slots=True)
 class CertifiedBlock:
     """A block with a valid certificate. `voters` is the number of nodes eligible to sign it."""
@@ -55,10 +83,26 @@ class CertifiedBlock:
 
 
 class TrustRoot:
-    """A verified genesis, and the known voter changes since then."""
+    """A verified genesis, the known voter changes since then, and the trust anchors.
 
-    def __init__(self, genesis: GenesisFile, chain: bytes | None = None) -> None:
-        """Verify the genesis and, if given, a voter chain file. Raises InvalidProof if invalid."""
+    Attributes:
+        anchor: The end of the voter chain, or the genesis if there is no chain.
+    """
+
+    def __init__(
+        self,
+        genesis: GenesisFile,
+        chain: bytes | None = None,
+        *,
+        trusted: Sequence[Anchor] = (),
+        ledger: KeyValueReader | None = None,
+    ) -> None:
+        """Verify the genesis and, if given, a voter chain file. Raises InvalidProof if invalid.
+
+        Args:
+            trusted: Further anchors of this ledger, such as a saved checkpoint.
+            ledger: A source of leaves from which to prove prefixes. It need not be trusted.
+        """
         try:
             genesis.check()
             check_genesis(genesis.genesis)
@@ -71,6 +115,10 @@ class TrustRoot:
             for entry in genesis.genesis.departments
             for node in entry.nodes
         }
+        self.anchor = Anchor(None, VoterSets(genesis.genesis.voters), genesis.genesis.created_ms)
+        self._consistency: ConsistencyPart | None = None
+        self._trusted = tuple(trusted)
+        self._ledger = ledger
         if chain is not None:
             self._apply_chain(chain)
 
@@ -112,6 +160,58 @@ class TrustRoot:
             raise InvalidProof(error.what, error.why, remedy=_VOTER_CHAIN_REMEDY) from None
         return len({node for voters in sets for node in voters})
 
+    @property
+    def anchors(self) -> tuple[Anchor, ...]:
+        """All anchors, the highest first."""
+        return tuple(sorted((*self._trusted, self.anchor), key=lambda anchor: -anchor.height))
+
+    def confirm(self, checkpoint: Checkpoint) -> Anchor:
+        """Confirm a checkpoint with a valid certificate against all anchors. Returns the highest.
+
+        Raises:
+            UnconfirmedProof: It neither follows from an anchor nor is a proven prefix of it.
+            InvalidProof: An anchor's history contains a different checkpoint.
+        """
+        extension = self._find_extension(checkpoint)
+        for anchor in self.anchors:
+            if not (
+                self._is_ledger_prefix(checkpoint, anchor)
+                or anchor.is_followed_by(checkpoint, self._voter_history)
+                or anchor.is_followed_by(extension, self._voter_history)
+            ):
+                raise UnconfirmedProof(anchor)
+        return self.anchors[0]
+
+    def _find_extension(self, checkpoint: Checkpoint) -> Checkpoint:
+        """Return the chain's last checkpoint if it provably extends this one, or else this one."""
+        part, end = self._consistency, self.anchor.checkpoint
+        if part is None or end is None or part.tree_size != checkpoint.tree_size:
+            return checkpoint
+        try:
+            check_consistency(
+                old_size=TreeSize(checkpoint.tree_size),
+                old_root=checkpoint.root,
+                new_size=TreeSize(end.tree_size),
+                new_root=end.root,
+                proof=hashes_of(part.path),
+            )
+        except ProofMismatch:
+            return checkpoint
+        return end
+
+    def _is_ledger_prefix(self, checkpoint: Checkpoint, anchor: Anchor) -> bool:
+        end = anchor.checkpoint
+        if self._ledger is None or end is None or checkpoint.tree_size > end.tree_size:
+            return False
+        roots = compute_roots(self._ledger, [checkpoint.tree_size, end.tree_size])
+        if roots.get(end.tree_size) != end.root:
+            return False
+        if roots[checkpoint.tree_size] != checkpoint.root:
+            raise InvalidProof(
+                "checkpoint", f"it is not in the ledger's history ({describe_anchor(anchor)})"
+            )
+        return True
+
     def _check_quorum(self, certificate: Certificate, sets: Sequence[Sequence[NodeId]]) -> None:
         check_certificate(
             certificate,
@@ -143,8 +243,14 @@ class TrustRoot:
                     node_state = parse_node(value)
                     self._departments.setdefault(bytes.fromhex(part.node_id), node_state.department)
                 self._voter_history.append((block.header.height, block.header.voters))
+            end = self.verify_block(parsed.anchor.certificate, parsed.anchor.block)
         except LedgerError as error:
             raise InvalidProof(error.what, error.why, remedy=error.remedy) from None
+        height, voters = self._voter_history[-1]
+        if end.header.height < height or end.header.voters != voters:
+            raise InvalidProof("voter chain", "its changes do not lead to its anchor")
+        self.anchor = Anchor(end.certificate.checkpoint, voters, end.header.time_ms)
+        self._consistency = parsed.consistency
 
     def _voters_before(self, height: int) -> VoterSets:
         """Return the known voter sets that were active before the block at `height`."""

@@ -1,4 +1,4 @@
-"""Offline verification of proof files, trusting only the genesis. Performs no I/O.
+"""Offline verification of proof files against a genesis and trust anchors. Performs no I/O.
 
     1  genesis      every founder signed it, and its keys and settings are valid
     2  voters       every later voter change is certified (`audit.proofs.trust`)
@@ -6,6 +6,7 @@
     4  block        its header is the certified tree's last leaf, which certifies its state root
     5  certificate  a quorum of the voters signed the checkpoint
     6  statement    its records hash to the tree root, and its state values to the state root
+    7  anchor       the checkpoint is confirmed by the trust anchors (`ledger.anchors`)
 
 The authors' signatures on records are verified too. The voters are trusted on two points: that a
 key belonged to its department, and that the contracts accepted a record. `concordat audit verify`
@@ -13,12 +14,13 @@ checks both from the whole ledger.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any
 
 import msgspec
 
+from audit.evidence.forks import KeyValueReader
 from audit.proofs.format import (
     AbsenceStatement,
     DatasetsStatement,
@@ -39,7 +41,7 @@ from audit.proofs.format import (
 )
 from audit.proofs.omission import check_covered, check_omitted
 from audit.proofs.timelines import check_timeline
-from audit.proofs.trust import TrustRoot, verify_state_value
+from audit.proofs.trust import TrustRoot, UnconfirmedProof, verify_state_value
 from contracts.catalogue import get_dataset
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, parse_item
 from contracts.grants import Grant, check_grant_usable, parse_grant
@@ -57,6 +59,7 @@ from contracts.state import (
     latest_index_key,
 )
 from contracts.usage_index import parse_index
+from ledger.anchors import Anchor
 from ledger.blocks import BlockHeader, parse_block_header
 from ledger.checkpoints import Checkpoint, certificate_from_note
 from ledger.codec import Decoder
@@ -85,6 +88,7 @@ class VerifiedProof:
         voters: The number of nodes that were eligible to sign it.
         sentences: The statement in plain English, one line per sentence.
         facts: The statement as JSON values.
+        anchor: The highest trust anchor that confirms the checkpoint.
     """
 
     ledger_id: bytes
@@ -96,17 +100,29 @@ class VerifiedProof:
     kind: str
     sentences: tuple[str, ...]
     facts: dict[str, Any]
+    anchor: Anchor = field(compare=False)
 
 
-def check_proof(data: bytes, genesis: GenesisFile, voters: bytes | None = None) -> VerifiedProof:
+def check_proof(
+    data: bytes,
+    genesis: GenesisFile,
+    voters: bytes | None = None,
+    *,
+    trusted: Sequence[Anchor] = (),
+    ledger: KeyValueReader | None = None,
+) -> VerifiedProof:
     """Verify a proof file, and return what it proves.
 
     The proof may also be about a predecessor ledger, up to the height where its successor starts.
+    The successor's genesis is then the trust anchor.
 
     Args:
         voters: The content of the voter chain file, required once the voters have changed.
+        trusted: Further anchors of the genesis file's ledger, such as a saved checkpoint.
+        ledger: A source of leaves from which to prove that the proof precedes an anchor.
 
     Raises:
+        UnconfirmedProof: Former voters signed the file, which may be genuine or forged.
         InvalidProof: The file does not prove its statement.
     """
     proof = parse_proof(data)
@@ -120,13 +136,22 @@ def check_proof(data: bytes, genesis: GenesisFile, voters: bytes | None = None) 
                     remedy="Get a new proof from a node of the current ledger.",
                 )
             TrustRoot(genesis)
-            genesis = predecessor
+            genesis, trusted = predecessor, [get_final_anchor(successor)]
             break
-    trust = TrustRoot(genesis, voters)
+    trust = TrustRoot(genesis, voters, trusted=trusted, ledger=ledger)
     try:
         return _verify_proof(proof, trust)
+    except UnconfirmedProof:
+        raise
     except LedgerError as error:
         raise InvalidProof(error.what, error.why, remedy=error.remedy) from None
+
+
+def get_final_anchor(successor: GenesisFile) -> Anchor:
+    """Return the anchor that a successor ledger's genesis sets for its predecessor."""
+    continues = successor.genesis.continues
+    assert continues is not None, "a successor names its predecessor"
+    return Anchor(continues.certificate.checkpoint, None, successor.genesis.created_ms)
 
 
 def _verify_proof(proof: Proof, trust: TrustRoot) -> VerifiedProof:
@@ -151,6 +176,7 @@ def _verify_proof(proof: Proof, trust: TrustRoot) -> VerifiedProof:
         kind=str(proof.statement.__struct_config__.tag),
         sentences=tuple(" ".join(sentence.split()) for sentence in sentences),
         facts=facts,
+        anchor=trust.confirm(certificate.checkpoint),
     )
 
 
@@ -161,6 +187,7 @@ def check_tlog_proof(data: bytes, trust: TrustRoot) -> VerifiedProof:
     timestamps.
 
     Raises:
+        UnconfirmedProof: Former voters signed the file, which may be genuine or forged.
         InvalidProof: The file does not prove that the record is in the ledger.
     """
     try:
@@ -187,6 +214,7 @@ def check_tlog_proof(data: bytes, trust: TrustRoot) -> VerifiedProof:
         kind="record",
         sentences=tuple(" ".join(sentence.split()) for sentence in sentences),
         facts=facts,
+        anchor=trust.confirm(certificate.checkpoint),
     )
 
 

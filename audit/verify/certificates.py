@@ -59,13 +59,14 @@ class VoterHistory:
 
     def config_change_at(self, height: int) -> ConfigChange | None:
         """Return the configuration change that the block at `height` applied, if any."""
-        return config_change_between(self._voters_after(height - 1), self._voters_after(height))
+        return config_change_between(self.voters_after(height - 1), self.voters_after(height))
 
     def required_sets(self, height: int) -> tuple[tuple[NodeId, ...], ...]:
         """Return the voter sets that must each certify the block at `height` (at least 1)."""
-        return required_sets(self._voters_after(height - 1), self._voters_after(height))
+        return required_sets(self.voters_after(height - 1), self.voters_after(height))
 
-    def _voters_after(self, height: int) -> VoterSets:
+    def voters_after(self, height: int) -> VoterSets:
+        """Return the voter sets in force after the block at `height`."""
         return self._sets[bisect_right(self._heights, height) - 1]
 
 

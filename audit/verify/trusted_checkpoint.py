@@ -1,7 +1,8 @@
 """Persistent storage of the newest checkpoint that this auditor has verified for each ledger.
 
-A stored checkpoint only moves forward, which lets a later audit detect a rollback or a fork. The
-same directory holds the auditor's MAC key for saved progress (`audit.verify.resume`).
+A stored checkpoint only moves forward, which lets a later audit detect a rollback or a fork. It is
+stored with its voters, so it is also the auditor's trust anchor (`ledger.anchors`). The same
+directory holds the auditor's MAC key for saved progress (`audit.verify.resume`).
 """
 
 import json
@@ -10,6 +11,8 @@ import secrets
 from pathlib import Path
 from typing import Any, BinaryIO
 
+from ledger.anchors import Anchor
+from ledger.blocks import VoterSets
 from ledger.checkpoints import Checkpoint
 from ledger.genesis import GenesisFile
 
@@ -56,10 +59,17 @@ class TrustedCheckpointStore:
 
     def load(self, ledger_id: bytes) -> Checkpoint | None:
         """Return the highest certified checkpoint seen for a ledger, or None."""
+        anchor = self.load_anchor(ledger_id)
+        return None if anchor is None else anchor.checkpoint
+
+    def load_anchor(self, ledger_id: bytes) -> Anchor | None:
+        """Return that checkpoint with its voters and time, or None."""
         path = self._path(ledger_id)
         try:
             content = json.loads(path.read_text(encoding="utf-8"))
-            return parse_trusted_checkpoint(ledger_id, content)
+            sets = (tuple(map(bytes.fromhex, nodes)) for nodes in content["voters"])
+            checkpoint = parse_trusted_checkpoint(ledger_id, content)
+            return Anchor(checkpoint, VoterSets(*sets), int(content["time_ms"]))
         except FileNotFoundError:
             return None
         except (OSError, ValueError, KeyError, TypeError) as error:
@@ -70,8 +80,10 @@ class TrustedCheckpointStore:
         checkpoints = (self.load(file.ledger_id) for file in reversed(genesis.lineage))
         return next(filter(None, checkpoints), None)
 
-    def save(self, checkpoint: Checkpoint) -> None:
-        """Store a checkpoint if it is higher than the stored one."""
+    def save(self, anchor: Anchor) -> None:
+        """Store a checkpoint with its voters, if it is higher than the stored one."""
+        checkpoint, voters = anchor.checkpoint, anchor.voters
+        assert checkpoint is not None and voters is not None, "an audit ends at a certified block"
         stored = self.load(checkpoint.ledger_id)
         if stored is not None and stored.height >= checkpoint.height:
             return
@@ -81,6 +93,8 @@ class TrustedCheckpointStore:
             "height": checkpoint.height,
             "tree_size": checkpoint.tree_size,
             "root": checkpoint.root.hex(),
+            "voters": [[node.hex() for node in nodes] for nodes in voters.sets()],
+            "time_ms": anchor.time_ms,
         }
         temporary = path.with_suffix(".new")
         with temporary.open("wb") as file:

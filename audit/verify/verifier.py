@@ -39,9 +39,11 @@ from audit.verify.segment_reader import verify_segments
 from audit.verify.segments import Leaf, SegmentSubmitter, parse_verified_leaves, verify_inline
 from audit.verify.spill import ScratchStore, ScratchTable
 from contracts.consortium import check_genesis, get_node, next_config_change
+from contracts.refusals import format_time
 from contracts.state_machine import Candidate, parse_tip, successor_tip, tip_after
 from contracts.successor_ledger import check_predecessor_end
 from ledger import store_keys
+from ledger.anchors import Anchor
 from ledger.blocks import ENTRY_RECORDS_MAX, BlockHeader, ConfigChange, block_hash
 from ledger.checkpoints import Certificate, Checkpoint, Cosignature, check_cosignature
 from ledger.errors import LedgerError, Malformed
@@ -147,6 +149,7 @@ class Report:
         height: The height of the last complete block, which `tree_size` and `root` also describe.
         resumed_height: The height from which an earlier audit was resumed, or 0.
         certified: The checkpoint of the newest valid certificate.
+        anchor: That checkpoint with its voters, for later audits to trust.
         signers: The departments whose nodes signed that certificate.
         steps: A one-line summary of each completed step, by step name.
     """
@@ -160,6 +163,7 @@ class Report:
     time_ms: int = 0
     resumed_height: int = 0
     certified: Checkpoint | None = None
+    anchor: Anchor | None = None
     signers: tuple[str, ...] = ()
     steps: dict[str, str] = field(default_factory=dict)
     findings: list[Finding] = field(default_factory=list)
@@ -673,6 +677,9 @@ class Verifier:
             self._add_finding("certificate-missing", "certificates", "no certificate is valid")
             return
         self.report.certified = newest.checkpoint
+        self.report.anchor = Anchor(
+            newest.checkpoint, self._voters.voters_after(newest.height), 1000 * newest.median_s
+        )
         self.report.signers = self._get_signing_departments(newest)
         voters = {node_id for sets in self._voters.required_sets(newest.height) for node_id in sets}
         self.report.steps["certificates"] = (
@@ -693,7 +700,10 @@ class Verifier:
     def _verify_consistency(self) -> None:
         trusted = self._trusted_checkpoint
         if trusted is None:
-            self.report.steps["consistency"] = "no trusted checkpoint from an earlier audit"
+            self.report.steps["consistency"] = (
+                "no trusted checkpoint from an earlier audit; the only anchor is the genesis of "
+                + format_time(self._genesis.genesis.created_ms)
+            )
             return
         if trusted.ledger_id not in [file.ledger_id for file in self._genesis.lineage]:
             detail = f"its successor was verified up to height {trusted.height}"

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import click
 
@@ -16,28 +16,34 @@ from audit.evidence.forks import (
     Relation,
     compare_checkpoint,
     compare_ledgers,
+    read_head_anchor,
     read_ledger_id,
 )
-from audit.evidence.format import build_evidence_file, check_evidence
+from audit.evidence.format import VerifiedEvidence, build_evidence_file, check_evidence
 from audit.evidence.statements import (
     CheckpointSignature,
     ProposalSignature,
     Statements,
     parse_served_proposal,
 )
+from audit.proofs.trust import TrustRoot
 from audit.sources.live_source import LiveSource
 from audit.sources.loader import CheckpointFile, check_ledger, is_live, open_ledger, read_checkpoint
 from audit.verify.verifier import SourceUnreadable
 from cli.audit.prove import (
     GenesisOption,
+    VotersOption,
     check_path_is_free,
+    evidence_as_json,
+    load_saved_anchors,
     print_evidence,
     read_genesis,
     write_new_file,
 )
 from cli.audit.target import unreadable_error
 from cli.client import target_options
-from cli.output import CommandError, JsonOption, console, emit_json
+from cli.output import EXIT_UNCONFIRMED, CommandError, JsonOption, console, emit_json
+from ledger.anchors import Anchor
 from ledger.checkpoints import are_conflicting
 from ledger.errors import Malformed
 from ledger.genesis import GenesisFile
@@ -226,6 +232,7 @@ def _collect_statements(
 @click.command(name="blame")
 @click.argument("targets", nargs=-1, required=True)
 @GenesisOption
+@VotersOption
 @click.option(
     "-o",
     "--output",
@@ -241,6 +248,7 @@ def _collect_statements(
 def blame_command(
     targets: tuple[str, ...],
     genesis_path: Path,
+    voters_path: Path | None,
     output: Path | None,
     other_tokens: tuple[str, ...],
     token: str | None,
@@ -250,7 +258,8 @@ def blame_command(
 
     TARGETS are data directories or copies, running nodes' URLs, and signed checkpoint files. One
     directory or node is enough if that node stored evidence. Exits with 1 if a department is
-    accused.
+    accused. A node that is not a voter in every target, in --voters and at the saved checkpoint may
+    have discarded its keys: evidence against it alone is unconfirmed, and the exit code is 4.
 
     Conflicting statements are two checkpoints that cannot belong to the same ledger, or two
     conflicting proposals by one leader in one term. Ledgers of different lengths, lost messages and
@@ -268,6 +277,8 @@ def blame_command(
     genesis = read_genesis(genesis_path)
     if output is not None:
         check_path_is_free(output)
+    voters = None if voters_path is None else voters_path.read_bytes()
+    anchors = [TrustRoot(genesis, voters).anchor, *load_saved_anchors(genesis.ledger_id)]
     with ExitStack() as stack:
         ledgers = _open_targets(targets, token, other_tokens, stack, genesis)
         stores = [ledger for ledger in ledgers if not isinstance(ledger, CheckpointFile)]
@@ -280,21 +291,29 @@ def blame_command(
             )
             if equivocations:
                 evidence.append(build_evidence_file(equivocations, file, signatories))
+        if evidence:
+            anchors += filter(None, map(read_head_anchor, stores))
     if not evidence:
         if as_json:
             emit_json({"departments": [], "vouched": [], "accused": []})
         else:
             console.print("No conflicting signatures were found.")
         return
-    verified_files = [check_evidence(data, genesis) for data in evidence]
     if output is not None:
         for number, data in enumerate(evidence, 1):
             name = output.stem if number == 1 else f"{output.stem}-{number}"
             write_new_file(output.with_stem(name), data)
+    _report_evidence([check_evidence(data, genesis) for data in evidence], anchors, as_json=as_json)
+
+
+def _report_evidence(
+    files: Sequence[VerifiedEvidence], anchors: Sequence[Anchor], *, as_json: bool
+) -> NoReturn:
+    accused = tuple(entry for verified in files for entry in verified.accused)
+    combined = replace(files[0], accused=accused).confirm(anchors)
     if as_json:
-        accused = tuple(entry for verified in verified_files for entry in verified.accused)
-        emit_json(replace(verified_files[0], accused=accused).facts())
+        emit_json(evidence_as_json(combined))
     else:
-        for verified in verified_files:
-            print_evidence(verified)
-    raise SystemExit(1)
+        for verified in files:
+            print_evidence(verified.confirm(anchors))
+    raise SystemExit(1 if combined.accused else EXIT_UNCONFIRMED)

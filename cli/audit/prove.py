@@ -3,8 +3,9 @@
 import inspect
 import re
 from collections.abc import Iterator, Sequence
+from contextlib import nullcontext
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import click
 
@@ -13,14 +14,21 @@ from audit.evidence.forks import KeyValueReader
 from audit.evidence.format import EVIDENCE_PREFIX, VerifiedEvidence, check_evidence
 from audit.id_prefix import PREFIX_LENGTH_MIN, find_ids
 from audit.proofs.build import Prover, Unprovable
-from audit.proofs.format import PROOF_BYTES_MAX, InvalidProof
-from audit.proofs.trust import TrustRoot
+from audit.proofs.format import PROOF_BYTES_MAX, InvalidProof, parse_proof
+from audit.proofs.trust import TrustRoot, UnconfirmedProof, describe_anchor
 from audit.proofs.verify import VerifiedProof, check_proof, check_tlog_proof
 from audit.sources.loader import open_ledger
 from audit.sources.replayed_source import ReplayedSource
+from audit.verify.trusted_checkpoint import (
+    CheckpointStoreCorrupt,
+    TrustedCheckpointStore,
+    default_directory,
+)
+from audit.verify.verifier import LedgerSource
 from cli.client import parse_dataset_name, target_options, validate_short_name
-from cli.output import ROUNDING_NOTE, CommandError, JsonOption, console, emit_json
+from cli.output import EXIT_UNCONFIRMED, ROUNDING_NOTE, CommandError, JsonOption, console, emit_json
 from contracts.refusals import format_time
+from ledger.anchors import Anchor
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile, parse_genesis_file
 from ledger.signatures import self_test
@@ -31,7 +39,7 @@ GenesisOption = click.option(
     "genesis_path",
     required=True,
     type=ExistingFile,
-    help="The genesis file, which is the only trust anchor.",
+    help="The genesis file, from which all trust derives.",
 )
 
 KINDS = {
@@ -44,7 +52,7 @@ KINDS = {
     "datasets": (("DEPARTMENT",), "all datasets of the department"),
     "timeline": (("GRANT_ID",), "all records about the grant"),
     "emergencies": ((), "all grants that began as an emergency"),
-    "voters": ((), "the voters since genesis; many proofs share this file"),
+    "voters": ((), "the voters since genesis, up to a trust anchor"),
 }
 """Arguments and description of each proof kind, keyed by the name of its `Prover` method."""
 
@@ -52,7 +60,7 @@ VotersOption = click.option(
     "--voters",
     "voters_path",
     type=ExistingFile,
-    help="The ledger's voter chain; required once the voters have changed.",
+    help="A recent voter chain from a source that you trust. It ends at the trust anchor.",
 )
 
 
@@ -167,12 +175,34 @@ def _resolve_id(source: KeyValueReader, text: str, *, kind: str) -> bytes:
 @click.argument("file", type=ExistingFile)
 @GenesisOption
 @VotersOption
+@click.option(
+    "--ledger",
+    "target",
+    metavar="TARGET",
+    help=(
+        "A node's URL, an export or a data directory that you trust. It supplies the voter chain, "
+        "and confirms genuine proofs that former voters signed."
+    ),
+)
+@target_options
 @JsonOption
-def check(file: Path, genesis_path: Path, voters_path: Path | None, as_json: bool) -> None:
-    """Verify the proof or evidence in FILE offline, and print what it proves.
+def check(
+    file: Path,
+    genesis_path: Path,
+    voters_path: Path | None,
+    target: str | None,
+    token: str | None,
+    as_json: bool,
+) -> None:
+    """Verify the proof or evidence in FILE, and print what it proves.
 
-    Exits with 0 only if the file is valid. A proof applies to the height that it states. Evidence
-    identifies the departments that signed two conflicting statements.
+    A proof applies to the height that it states. Evidence identifies the departments that signed
+    two conflicting statements.
+
+    The keys of former voters can forge both, so FILE must be confirmed by every trust anchor at
+    hand: --voters or --ledger, and the checkpoint that `audit verify` saved. Without any, the
+    anchor is the genesis. Exits with 0 if FILE is confirmed, 4 if it is unconfirmed, and 1 if it is
+    invalid.
 
     \b
     concordat audit check record.json --genesis genesis.json \\
@@ -180,41 +210,87 @@ def check(file: Path, genesis_path: Path, voters_path: Path | None, as_json: boo
     """
     self_test()
     genesis = read_genesis(genesis_path)
+    with file.open("rb") as opened:
+        data = opened.read(PROOF_BYTES_MAX + 1)
+    voters = None if voters_path is None else voters_path.read_bytes()
+    trusted = load_saved_anchors(genesis.ledger_id)
+    source = nullcontext() if target is None else open_ledger(target, token, genesis=genesis)
     try:
-        with file.open("rb") as opened:
-            data = opened.read(PROOF_BYTES_MAX + 1)
-        voters = None if voters_path is None else voters_path.read_bytes()
-        verified = check_file(data, genesis, voters)
-    except InvalidProof as error:
-        if not as_json:
-            raise CommandError(f"{file} proves nothing: {error}", error.remedy) from None
-        emit_json({"file": str(file), "proved": False, "why": str(error), "remedy": error.remedy})
-        raise SystemExit(1) from None
+        with source as ledger:
+            if ledger is not None and voters is None and not _is_about_predecessor(data, genesis):
+                voters = _build_voter_chain(genesis, ledger)
+            verified = check_file(data, genesis, voters, trusted=trusted, ledger=ledger)
+    except (InvalidProof, UnconfirmedProof) as error:
+        _reject(file, error, as_json=as_json)
     if as_json:
         emit_json(_as_json(file, verified))
     elif isinstance(verified, VerifiedEvidence):
         print_evidence(verified)
     else:
         _print_proof(file, verified)
+    if isinstance(verified, VerifiedEvidence) and not verified.accused:
+        raise SystemExit(EXIT_UNCONFIRMED)
+
+
+def _reject(file: Path, error: InvalidProof | UnconfirmedProof, *, as_json: bool) -> NoReturn:
+    verdict, text, exit_code = "invalid", "proves nothing", 1
+    if isinstance(error, UnconfirmedProof):
+        verdict, text, exit_code = "unconfirmed", "is unconfirmed", EXIT_UNCONFIRMED
+    if not as_json:
+        raise CommandError(f"{file} {text}: {error}", error.remedy, exit_code=exit_code) from None
+    reasons = {"why": str(error), "remedy": error.remedy}
+    emit_json({"file": str(file), "proved": False, "verdict": verdict, **reasons})
+    raise SystemExit(exit_code) from None
+
+
+def _is_about_predecessor(data: bytes, genesis: GenesisFile) -> bool:
+    predecessors = {file.ledger_id.hex() for file in genesis.lineage[:-1]}
+    return data.startswith(_PROOF_PREFIX) and parse_proof(data).ledger_id in predecessors
+
+
+def _build_voter_chain(genesis: GenesisFile, source: LedgerSource) -> bytes:
+    try:
+        store = source if source.is_full_store else ReplayedSource(genesis, source)
+        return Prover(genesis, store).voters()
+    except Unprovable as error:
+        raise CommandError(str(error), error.remedy) from None
+
+
+def load_saved_anchors(ledger_id: bytes) -> list[Anchor]:
+    """Return the trust anchor that `audit verify` saved for a ledger, or an empty list."""
+    try:
+        saved = TrustedCheckpointStore(default_directory()).load_anchor(ledger_id)
+    except CheckpointStoreCorrupt as error:
+        raise CommandError(str(error), error.remedy) from None
+    return [] if saved is None else [saved]
 
 
 def check_file(
-    data: bytes, genesis: GenesisFile, voters: bytes | None = None
+    data: bytes,
+    genesis: GenesisFile,
+    voters: bytes | None = None,
+    *,
+    trusted: Sequence[Anchor] = (),
+    ledger: KeyValueReader | None = None,
 ) -> VerifiedProof | VerifiedEvidence:
-    """Verify a proof or evidence file and return what it proves.
+    """Verify a proof or evidence file and return what it proves. Arguments as in `check_proof`.
 
     Raises:
         InvalidProof: The file is invalid or is not a proof.
+        UnconfirmedProof: Former voters signed the proof.
     """
     if data.startswith(FIRST_LINE.encode()):
-        return check_tlog_proof(data, TrustRoot(genesis, voters))
+        return check_tlog_proof(data, TrustRoot(genesis, voters, trusted=trusted, ledger=ledger))
     if data.startswith(EVIDENCE_PREFIX):
-        return check_evidence(data, genesis)
+        trust = TrustRoot(genesis, voters, trusted=trusted)
+        return check_evidence(data, genesis).confirm(trust.anchors)
     for prefix, description, remedy in _NON_PROOF_FILES:
         if data.startswith(prefix):
             raise InvalidProof("file", f"it is {description}, not a proof", remedy=remedy)
-    return check_proof(data, genesis, voters)
+    return check_proof(data, genesis, voters, trusted=trusted, ledger=ledger)
 
+
+_PROOF_PREFIX = b'{\n "format": "concordat/proof/'
 
 _NON_PROOF_FILES = (
     (
@@ -235,6 +311,7 @@ def print_evidence(evidence: VerifiedEvidence) -> None:
     """Print the departments that an evidence file accuses."""
     console.print(f"ledger      {evidence.ledger_id.hex()}", markup=False)
     console.print(f"fingerprint {evidence.fingerprint}  (compare it by telephone)", markup=False)
+    console.print(_format_anchor(evidence.anchor), markup=False)
     console.print(f"\naccused: {', '.join(evidence.departments) or 'nobody'}", markup=False)
     if evidence.vouched_departments:
         line = f"accused (vouched for by founders): {', '.join(evidence.vouched_departments)}"
@@ -244,6 +321,36 @@ def print_evidence(evidence: VerifiedEvidence) -> None:
         console.print(f"\n{entry.department}, {role}:", markup=False)
         for sentence in entry.sentences:
             console.print(f"  {sentence}", markup=False)
+    for node_id in sorted({entry.node_id for entry in evidence.unconfirmed}):
+        console.print(
+            f"\nunconfirmed: the keys of node {node_id.hex()} signed conflicting statements, "
+            "but it is not a voter at the anchor. Anyone who found its discarded keys could have "
+            "signed them.",
+            markup=False,
+        )
+
+
+def _format_anchor(anchor: Anchor | None) -> str:
+    if anchor is not None and anchor.checkpoint is not None:
+        return f"anchor      {describe_anchor(anchor)}"
+    return (
+        f"anchor      {'genesis' if anchor is None else describe_anchor(anchor)}\n"
+        "            Keys that were discarded since then could have forged this. To rule that out, "
+        "pass a recent voter chain with --voters."
+    )
+
+
+def evidence_as_json(evidence: VerifiedEvidence) -> dict[str, Any]:
+    """Return what evidence establishes, with its verdict, as JSON values."""
+    return evidence.facts() | {
+        "verdict": "confirmed" if evidence.accused else "unconfirmed",
+        "anchor": _anchor_as_json(evidence.anchor),
+        "unconfirmed_nodes": sorted({entry.node_id.hex() for entry in evidence.unconfirmed}),
+    }
+
+
+def _anchor_as_json(anchor: Anchor | None) -> dict[str, int] | None:
+    return None if anchor is None else {"height": anchor.height, "time_ms": anchor.time_ms}
 
 
 def check_path_is_free(path: Path) -> None:
@@ -288,6 +395,7 @@ def _print_proof(file: Path, proof: VerifiedProof) -> None:
         f"as of       height {checkpoint.height}, {format_time(proof.time_ms)}",
         f"checkpoint  {checkpoint.tree_size} leaves, root {checkpoint.root.hex()}",
         f"signed by   {', '.join(proof.signers)} ({count})",
+        _format_anchor(proof.anchor),
         "",
         f"{file} proves:",
         *(f"  {sentence}" for sentence in proof.sentences),
@@ -313,10 +421,17 @@ def _as_json(file: Path, verified: VerifiedProof | VerifiedEvidence) -> dict[str
         "fingerprint": verified.fingerprint,
     }
     if isinstance(verified, VerifiedEvidence):
-        return {**common, "kind": "evidence", **verified.facts()}
+        return {
+            **common,
+            "kind": "evidence",
+            "proved": bool(verified.accused),
+            **evidence_as_json(verified),
+        }
     checkpoint = verified.checkpoint
     return {
         **common,
+        "verdict": "confirmed",
+        "anchor": _anchor_as_json(verified.anchor),
         "height": checkpoint.height,
         "tree_size": checkpoint.tree_size,
         "root": checkpoint.root.hex(),

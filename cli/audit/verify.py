@@ -9,7 +9,8 @@ from typing import Any
 import click
 from rich.progress import Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
 
-from audit.evidence.forks import KeyValueReader, TruncatedLedger
+from audit.evidence.forks import KeyValueReader, TruncatedLedger, compare_checkpoint
+from audit.proofs.trust import describe_anchor
 from audit.sources.loader import open_ledger
 from audit.sources.spill_store import LevelDbScratchStore
 from audit.verify.resume import ProgressRefused, count_verified_leaves
@@ -22,10 +23,11 @@ from audit.verify.trusted_checkpoint import (
 )
 from audit.verify.verifier import STEPS, LedgerSource, Level, Report, Verifier
 from audit.verify.workers import DaskCluster, LocalWorkerPool
-from cli.audit.prove import GenesisOption, read_genesis
+from cli.audit.prove import GenesisOption, load_saved_anchors, read_genesis
 from cli.audit.target import open_target
 from cli.client import target_options
-from cli.output import CommandError, JsonOption, console, emit_json
+from cli.output import EXIT_UNCONFIRMED, CommandError, JsonOption, console, emit_json
+from ledger.anchors import Anchor
 from ledger.checkpoints import Checkpoint
 from ledger.genesis import GenesisFile
 from ledger.signatures import self_test
@@ -92,7 +94,10 @@ def verify(
     """Verify the ledger in TARGET: a stopped or copied data directory, or a running node's URL.
 
     Exits with 0 only if the ledger is valid. The command saves the last verified checkpoint of each
-    ledger and rejects a ledger that does not extend it. If GENESIS belongs to a successor of the
+    ledger and rejects a ledger that does not extend it. The first audit trusts only the genesis,
+    so run it on a node that you trust: the keys of former voters can forge a whole ledger.
+
+    If GENESIS belongs to a successor of the
     ledger in TARGET, the command lists the records that were certified in TARGET after the
     successor branched off.
 
@@ -124,8 +129,8 @@ def verify(
                 orphaned = find_orphaned_records(source, genesis, report.certified)
     except (CheckpointStoreCorrupt, ProgressRefused) as error:
         raise CommandError(str(error), error.remedy) from None
-    if report.is_valid and report.certified is not None and level == "full" and not no_state:
-        checkpoint_store.save(report.certified)
+    if report.is_valid and report.anchor is not None and level == "full" and not no_state:
+        checkpoint_store.save(report.anchor)
     if as_json:
         emit_json(
             _as_json(target, report) | {"certified_later": [asdict(record) for record in orphaned]}
@@ -171,10 +176,10 @@ def verify_fully(
     Args:
         source_genesis: The genesis of the source's ledger, if that may be a predecessor of
             `genesis`. The trusted checkpoint then shows whether the successor has been seen. Older
-            copies of the same ledger are accepted.
+            copies of the same ledger are accepted if they end with the same voters.
 
     Raises:
-        CommandError: The ledger is invalid or has no certificate.
+        CommandError: The ledger is invalid, has no certificate or is unconfirmed.
     """
     self_test()
     source_genesis, trusted = source_genesis or genesis, None
@@ -195,7 +200,27 @@ def verify_fully(
             f"{target} is invalid or has no certificate, so a result would prove nothing",
             "Run `concordat audit verify` on it for details.",
         )
+    for saved in load_saved_anchors(report.ledger_id):
+        _confirm_ledger(target, source, report, saved)
     return report.certified
+
+
+def _confirm_ledger(target: str, source: LedgerSource, report: Report, saved: Anchor) -> None:
+    """Raise `CommandError` unless a valid ledger contains `saved` or ends with its voters."""
+    assert saved.checkpoint is not None and report.anchor is not None, "both are certified"
+    relation = compare_checkpoint(saved.checkpoint, source)
+    if relation == "fork":
+        raise CommandError(
+            f"{target} conflicts with the trusted checkpoint ({describe_anchor(saved)})",
+            "Run `concordat audit verify` on it for details.",
+        )
+    if relation == "unknown" and report.anchor.voters != saved.voters:
+        raise CommandError(
+            f"{target} is unconfirmed: it ends before the trusted checkpoint "
+            f"({describe_anchor(saved)}), and former voters signed it",
+            "Use a current node or ledger export.",
+            exit_code=EXIT_UNCONFIRMED,
+        )
 
 
 def _run_verifier(

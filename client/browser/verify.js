@@ -1,10 +1,11 @@
-// Verifies a proof in a browser or Node.js, offline, trusting only the genesis file.
+// Verifies a proof in a browser or Node.js, offline, against a genesis file and a trust anchor.
 //
 //     import { verify } from "./verify.js";
 //     const result = await verify(proof, genesis, voters);
 //
 // The arguments are file contents: a record, receipt or grant proof, the genesis file, and the voter
-// chain if the voters have changed. Web Crypto needs HTTPS, localhost or a file URL.
+// chain. The chain ends at the trust anchor, so get it from a node that you trust, never with the
+// proof. Without it the anchor is the genesis. Web Crypto needs HTTPS, localhost or a file URL.
 //
 // "Part N" refers to docs/reference/formats.md. The contracts have already validated signed fields.
 
@@ -22,6 +23,9 @@ export class InvalidProof extends CodedError {}
 
 /** The file could not be checked here. It may still be valid. */
 export class Unchecked extends CodedError {}
+
+/** Former voters signed the file. `values` has its `tree_size`, and the `anchor` that was used. */
+export class Unconfirmed extends Unchecked {}
 
 export const require = (condition, code, values) => {
   if (!condition) throw new InvalidProof(code, values);
@@ -195,6 +199,8 @@ const VOTERS = members({
   format: literal("concordat/voters/1"),
   ledger_id: id,
   changes: arrayOf(members({ ...CHANGE, nodes: arrayOf(members({ node_id: id, state: STATE_PART })) })),
+  anchor: members(CHANGE),
+  consistency: optional(members({ tree_size: number, path: bytes })),
 });
 
 function readFile(text, parse) {
@@ -225,6 +231,24 @@ async function verifyLeaf(leaf, index, size, path, root) {
     [pos, last] = [pos / 2n, last / 2n];
   }
   require(!last && equal(hash, root), "not-in-ledger");
+}
+
+/** Returns whether `path` proves that one tree is a prefix of a larger one (RFC 9162 §2.1.4.2). */
+async function isPrefix(old, current, path) {
+  if (old.tree_size >= current.tree_size) return false;
+  let [pos, last] = [BigInt(old.tree_size) - 1n, BigInt(current.tree_size) - 1n];
+  while (pos % 2n) [pos, last] = [pos / 2n, last / 2n];
+  const [first, ...siblings] = pos ? split(path) : [old.root, ...split(path)];
+  let [oldHash, hash] = [first, first];
+  for (const sibling of siblings) {
+    if (!last) return false;
+    if (pos % 2n || pos === last) {
+      [oldHash, hash] = [await sha([1], sibling, oldHash), await sha([1], sibling, hash)];
+      while (pos && pos % 2n === 0n) [pos, last] = [pos / 2n, last / 2n];
+    } else hash = await sha([1], hash, sibling);
+    [pos, last] = [pos / 2n, last / 2n];
+  }
+  return !last && equal(oldHash, old.root) && equal(hash, current.root);
 }
 
 /** Returns a key's position in the state tree. A key ending in "/" (47) and an ID keeps two ID bytes. */
@@ -294,6 +318,7 @@ async function loadTrust(genesis, voters) {
     byzantine: new Map(config.settings).get("byzantine-voters") ?? 0,
     changes: [{ height: 0, sets: [config.voters.map(hex)] }],
     departments: new Map(),
+    anchor: { height: 0, time_ms: config.created_ms },
   };
   const message = join(utf8.encode("concordat/genesis/v1\0"), ledgerId);
   let valid = 0;
@@ -338,6 +363,22 @@ async function applyChain(trust, chain) {
     }
     trust.changes.push({ height: header.height, sets: after });
   }
+  const { header, after } = await verifyBlock(trust, chain.anchor.certificate, chain.anchor.block);
+  const last = trust.changes.at(-1);
+  require(header.height >= last.height && `${after}` === `${last.sets}`, "unordered-voter-chain");
+  trust.anchor = { ...chain.anchor.certificate, time_ms: header.time_ms, consistency: chain.consistency };
+}
+
+/** Returns the anchor if its voters signed the checkpoint or it extends it (part 15), or throws. */
+async function confirmCheckpoint({ anchor, changes }, checkpoint) {
+  const { height, time_ms, consistency } = anchor;
+  const { tree_size, root } = checkpoint;
+  const isConfirmed =
+    checkpoint.height > changes.at(-1).height ||
+    (tree_size === anchor.tree_size && equal(root, anchor.root)) ||
+    (tree_size === consistency?.tree_size && (await isPrefix(checkpoint, anchor, consistency.path)));
+  if (!isConfirmed) throw new Unconfirmed("unconfirmed", { tree_size, anchor: { height, time_ms } });
+  return { height, time_ms };
 }
 
 /** Verifies a block. Returns its header, the voters after it, and its eligible signers. */
@@ -406,7 +447,8 @@ export const CHECKS = {
 };
 
 /**
- * Verifies a proof and returns its facts, with IDs in hex, or throws InvalidProof.
+ * Verifies a proof and returns its facts, with IDs in hex, and the `anchor` that confirms it, whose
+ * height is 0 for the genesis. Throws InvalidProof, Unconfirmed or Unchecked.
  * Strings in the result are untrusted: never render them as HTML.
  */
 export async function verify(proof, genesis, voters = null) {
@@ -423,6 +465,7 @@ export async function verify(proof, genesis, voters = null) {
     const facts = await CHECKS[content.statement.kind](trust, content, block.header);
     const signed = new Set(content.certificate.signers.map((signer) => signer.node_id));
     return {
+      anchor: await confirmCheckpoint(trust, content.certificate),
       fingerprint: trust.fingerprint,
       kind: content.statement.kind,
       height: content.certificate.height,
@@ -434,7 +477,7 @@ export async function verify(proof, genesis, voters = null) {
       facts: toJson(facts),
     };
   } catch (error) {
-    throw error instanceof InvalidProof ? error : new InvalidProof("damaged", {}, { cause: error });
+    throw error instanceof CodedError ? error : new InvalidProof("damaged", {}, { cause: error });
   }
 }
 

@@ -31,6 +31,7 @@ from concordat_client.errors import (
     NodeUnreachable,
     Problem,
     ResponseMismatch,
+    UnconfirmedProof,
 )
 from concordat_client.models import (
     Dataset,
@@ -43,9 +44,10 @@ from concordat_client.models import (
 )
 from concordat_client.proofs import VerifiedProof, check_proof
 from concordat_client.synchronous import Client
-from concordat_client.trust import Checkpoint, TrustRoot
+from concordat_client.trust import Anchor, Checkpoint, TrustRoot
 
 __all__ = [
+    "Anchor",
     "AsyncClient",
     "Checkpoint",
     "Client",
@@ -63,6 +65,7 @@ __all__ = [
     "Problem",
     "ResponseMismatch",
     "TrustRoot",
+    "UnconfirmedProof",
     "VerifiedProof",
     "WriteResult",
     "check_proof",

@@ -4,9 +4,10 @@ import os
 import re
 import secrets
 import ssl
+import time
 from asyncio import Lock, sleep
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -27,6 +28,7 @@ from concordat_client.errors import (
     NodeUnreachable,
     Problem,
     ResponseMismatch,
+    UnconfirmedProof,
 )
 from concordat_client.hashing import is_consistent
 from concordat_client.models import (
@@ -39,11 +41,14 @@ from concordat_client.models import (
     PartialApproval,
     WriteResult,
 )
-from concordat_client.proofs import check_proof
+from concordat_client.proofs import VerifiedProof, check_proof
 from concordat_client.receipts import find_receipt, parse_inclusion_proof, verify_checkpoint
-from concordat_client.trust import Checkpoint, TrustRoot, VoterMismatch
+from concordat_client.trust import Anchor, Checkpoint, TrustRoot, VoterMismatch
 
 Result = TypeVar("Result")
+
+ANCHOR_AGE_MAX_S = 600
+"""Seconds after which the client fetches a new trust anchor from its node."""
 
 ATTEMPTS_MAX = 7
 """Maximum attempts per request. With exponential backoff, this covers a node restart of 15 s."""
@@ -131,8 +136,8 @@ class AsyncClient:
             url: The node's base URL, such as `http://127.0.0.1:8400`.
             token: A bearer token. Surrounding whitespace is ignored.
             genesis: The ledger's genesis file, as a path or bytes. Enables verification.
-            voters: The ledger's voter chain, as a path or bytes. If omitted, it is fetched from the
-                node once the voters have changed.
+            voters: The ledger's voter chain, as a path or bytes. The node's own chain must
+                follow from its trust anchor. If omitted, the node's first chain is trusted.
             checkpoint_file: Where to persist the latest verified checkpoint. Defaults to the
                 genesis path plus `.seen`, or to memory only if `genesis` is bytes.
             http_factory: Creates an HTTP client with custom timeouts or certificates. It is called
@@ -162,6 +167,7 @@ class AsyncClient:
         if genesis is not None:
             self._genesis = read_bytes(genesis)
             self._trust = TrustRoot(self._genesis, voters)
+            self._anchor_expiry_s = 0.0
             if checkpoint_file is None and not isinstance(genesis, bytes):
                 checkpoint_file = f"{genesis}.seen"
             path = None if checkpoint_file is None else Path(checkpoint_file)
@@ -305,6 +311,7 @@ class AsyncClient:
 
         Raises:
             InvalidProof: The checkpoint is not signed by a quorum of voters.
+            UnconfirmedProof: Former voters signed it.
             LedgerForked: It conflicts with the stored checkpoint.
             NodeBehind: It is older than the stored checkpoint.
         """
@@ -317,7 +324,7 @@ class AsyncClient:
             while True:
                 old = self._checkpoints.read()
                 note = await self._get("/v1/checkpoint")
-                new = await self._verify(partial(verify_checkpoint, note.content))
+                new, anchor = await self._verify(partial(_confirm_checkpoint, note.content, old))
                 if needs_consistency_proof(old, new) and old is not None:
                     before, after = (old.tree_size, old.root), (new.tree_size, new.root)
                     if not await self._is_consistent(before, after):
@@ -325,7 +332,7 @@ class AsyncClient:
                             f"the tree of {after[0]} leaves does not extend the stored one of "
                             f"{before[0]}"
                         )
-                if self._checkpoints.compare_and_swap(new, expected=old):
+                if self._checkpoints.compare_and_swap(new, expected=old, anchor=anchor):
                     return new
 
     def _require_trust(self) -> TrustRoot:
@@ -336,14 +343,27 @@ class AsyncClient:
             )
         return self._trust
 
-    async def _verify(self, check: Callable[[TrustRoot], Result]) -> Result:
-        """Run a verification. On a voter mismatch, fetch the node's voter chain and retry once."""
+    async def _verify(self, check: Callable[[TrustRoot, list[Anchor]], Result]) -> Result:
+        """Run a verification against the node's voter chain and the anchors known before it.
+
+        The chain is fetched again if it is old, lacks a voter change or lacks a consistency proof.
+        """
+        trust = self._require_trust()
+        trusted = [trust.anchor]
+        if stored := self._checkpoints.read_anchor():
+            trusted.append(stored)
+        with suppress(VoterMismatch, UnconfirmedProof):
+            result = check(trust, trusted)
+            if time.monotonic() < self._anchor_expiry_s:
+                return result
+        trust = TrustRoot(self._genesis, await self.get_voter_chain())
         try:
-            return check(self._require_trust())
-        except VoterMismatch:
-            trust = TrustRoot(self._genesis, await self.get_voter_chain())
-            result = check(trust)
-        self._trust = trust
+            result = check(trust, trusted)
+        except UnconfirmedProof as error:
+            trust = TrustRoot(self._genesis, await self.get_voter_chain(error.tree_size))
+            result = check(trust, trusted)
+        if trust.anchor.height >= self._require_trust().anchor.height:
+            self._trust, self._anchor_expiry_s = trust, time.monotonic() + ANCHOR_AGE_MAX_S
         return result
 
     async def _retry_on_lag(self, request: Callable[[], Awaitable[Result]]) -> Result:
@@ -374,9 +394,23 @@ class AsyncClient:
         await self.get_grant(grant_id)  # fail fast if unknown
         return await self._fetch_proof(f"/v1/grants/{grant_id}/proof", "grant", grant_id)
 
-    async def get_voter_chain(self) -> bytes:
-        """Fetch the voter chain, which is needed to verify proofs once the voters have changed."""
-        return (await self._get("/v1/ledger/voters")).content
+    async def get_voter_chain(self, tree_size: int = 0) -> bytes:
+        """Fetch the voter chain, which ends at the node's latest certified block, its trust anchor.
+
+        Args:
+            tree_size: That of an `UnconfirmedProof`. The chain then confirms it, if it is genuine.
+        """
+        return (await self._get("/v1/ledger/voters", tree_size=tree_size)).content
+
+    async def check_proof(self, proof: File) -> VerifiedProof:
+        """Verify a proof file from anywhere against the node's current trust anchor.
+
+        Raises:
+            InvalidProof: The proof fails verification.
+            UnconfirmedProof: Former voters signed it, and the node cannot prove it genuine.
+        """
+        self._anchor_expiry_s = 0.0
+        return await self._verify(partial(check_proof, read_bytes(proof)))
 
     async def _fetch_proof(self, path: str, kind: str, id_prefix: str, **parameters: str) -> bytes:
         """Fetch a proof file. With a genesis file, verify that it proves the requested ID."""
@@ -736,3 +770,13 @@ def _parse_exchange_result(content: dict[str, Any]) -> ExchangeResult:
 def _parse_write_result(content: dict[str, Any]) -> WriteResult:
     values: dict[str, Any] = {name: content.get(name) for name in WriteResult.__slots__}
     return WriteResult(**values)
+
+
+def _confirm_checkpoint(
+    note: bytes, stored: Checkpoint | None, trust: TrustRoot, trusted: list[Anchor]
+) -> tuple[Checkpoint, Anchor]:
+    """Verify a node's signed checkpoint, and return it with the anchor that confirms it."""
+    checkpoint = verify_checkpoint(note, trust)
+    if stored is not None and checkpoint.tree_size < stored.tree_size:
+        raise NodeBehind(checkpoint.tree_size, stored.tree_size)
+    return checkpoint, trust.confirm(checkpoint, trusted)

@@ -1,4 +1,7 @@
-"""Persists the latest verified checkpoint, so that the client detects a fork or a rollback."""
+"""Persists the latest verified checkpoint, so that the client detects a fork or a rollback.
+
+The newest trust anchor is stored with it, so that former voters cannot extend that checkpoint.
+"""
 
 import json
 import os
@@ -6,18 +9,25 @@ import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
-from concordat_client.encoding import members, natural, parse_json
+from concordat_client.encoding import array, members, natural, optional, parse_json
 from concordat_client.errors import ConcordatError, InvalidProof, LedgerForked, NodeBehind
 from concordat_client.formats import HEX_ID
-from concordat_client.trust import Checkpoint
+from concordat_client.trust import Anchor, Checkpoint
 
 try:
     import fcntl
 except ImportError:  # Windows: processes cannot safely share a checkpoint file
     fcntl = None  # type: ignore[assignment]
 
-_FILE_FORMAT = members(ledger_id=HEX_ID, height=natural, tree_size=natural, root=HEX_ID)
+_FILE_FORMAT = members(
+    ledger_id=HEX_ID,
+    height=natural,
+    tree_size=natural,
+    root=HEX_ID,
+    anchor=optional(members(height=natural, voters=array(array(HEX_ID)), time_ms=natural)),
+)
 
 
 class CheckpointStore:
@@ -34,17 +44,31 @@ class CheckpointStore:
             ConcordatError: The file is corrupt or belongs to another ledger.
         """
         self._path = path
-        self._latest: Checkpoint | None = None
+        self._content: Any = None
         self._ledger_id = ledger_id.hex()
         self._predecessor_ids = [predecessor_id.hex() for predecessor_id in predecessor_ids]
         self.read()
 
     def read(self) -> Checkpoint | None:
         """Return the stored checkpoint, if any. Raises `ConcordatError` for an unusable file."""
+        stored = self._load()
+        if stored is None:
+            return None
+        return Checkpoint(stored["height"], stored["tree_size"], bytes.fromhex(stored["root"]))
+
+    def read_anchor(self) -> Anchor | None:
+        """Return the stored trust anchor, if any. Raises `ConcordatError` for an unusable file."""
+        stored = self._load()
+        if stored is None or (anchor := stored["anchor"]) is None:
+            return None
+        voters = tuple(tuple(map(bytes.fromhex, nodes)) for nodes in anchor["voters"])
+        return Anchor(anchor["height"], voters, anchor["time_ms"])
+
+    def _load(self) -> Any:
         if self._path is None:
-            return self._latest
+            return self._content
         try:
-            stored = _FILE_FORMAT(parse_json(self._path.read_bytes(), bytes_max=4096))
+            stored = _FILE_FORMAT(parse_json(self._path.read_bytes(), bytes_max=16_384))
         except FileNotFoundError:
             return None
         except InvalidProof:
@@ -57,10 +81,12 @@ class CheckpointStore:
                 code="checkpoint-file-unusable",
                 remedy="Set `checkpoint_file` to another path, or ask an auditor to investigate.",
             )
-        return Checkpoint(stored["height"], stored["tree_size"], bytes.fromhex(stored["root"]))
+        return stored
 
-    def compare_and_swap(self, new: Checkpoint, *, expected: Checkpoint | None) -> bool:
-        """Store `new` if the stored checkpoint is still `expected`.
+    def compare_and_swap(
+        self, new: Checkpoint, *, expected: Checkpoint | None, anchor: Anchor | None = None
+    ) -> bool:
+        """Store `new` and its trust anchor, if the stored checkpoint is still `expected`.
 
         Returns:
             False if another process has stored a different checkpoint in the meantime.
@@ -68,17 +94,18 @@ class CheckpointStore:
         Raises:
             ConcordatError: The file cannot be written.
         """
-        if new == expected:
-            return True
-        if self._path is None:
-            self._latest = new
+        if new == expected and anchor == self.read_anchor():
             return True
         content = {
             "ledger_id": self._ledger_id,
             "height": new.height,
             "tree_size": new.tree_size,
             "root": new.root.hex(),
+            "anchor": None if anchor is None else _encode_anchor(anchor),
         }
+        if self._path is None:
+            self._content = content
+            return True
         temporary = self._path.with_name(f"{self._path.name}.{secrets.token_hex(8)}")
         try:
             with _locked(self._path.parent):
@@ -93,6 +120,11 @@ class CheckpointStore:
                 remedy="Set `checkpoint_file` to a path that the application can write to.",
             ) from None
         return True
+
+
+def _encode_anchor(anchor: Anchor) -> dict[str, Any]:
+    voters = [[node.hex() for node in nodes] for nodes in anchor.voters]
+    return {"height": anchor.height, "voters": voters, "time_ms": anchor.time_ms}
 
 
 @contextmanager

@@ -1,9 +1,15 @@
 """The client's exceptions. Each has a stable error code and a remedy."""
 
+import time
+
 CODES = {
     "invalid-proof": (
         "A proof, receipt or checkpoint failed verification.",
         "Do not rely on it. Request another proof, preferably from another department's node.",
+    ),
+    "unconfirmed-proof": (
+        "Former voters signed a proof or checkpoint. Their discarded keys could have forged it.",
+        "Do not rely on it yet. `Client.check_proof` confirms a genuine proof with a node's help.",
     ),
     "ledger-forked": (
         "The node's ledger conflicts with a checkpoint that the client verified earlier.",
@@ -62,6 +68,24 @@ class InvalidProof(ConcordatError):
     def __init__(self, reason: str, *, remedy: str = "") -> None:
         super().__init__(f"Invalid proof: {reason}.", code="invalid-proof", remedy=remedy)
         self.reason = reason
+
+
+class UnconfirmedProof(ConcordatError):
+    """A proof or checkpoint is correctly signed, but not by the voters of the trust anchor.
+
+    Attributes:
+        tree_size: The size of its Merkle tree, for `Client.get_voter_chain`.
+        anchor_time_ms: The Unix time of the anchor.
+    """
+
+    def __init__(self, tree_size: int, anchor_time_ms: int) -> None:
+        date = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(anchor_time_ms // 1000))
+        super().__init__(
+            f"Unconfirmed: the signers are not the voters of the trust anchor of {date}.",
+            code="unconfirmed-proof",
+        )
+        self.tree_size = tree_size
+        self.anchor_time_ms = anchor_time_ms
 
 
 class LedgerForked(ConcordatError):

@@ -353,6 +353,8 @@ VOTER_CHAIN = members(
             nodes=array(members(node_id=HEX_ID, state=STATE_PART)),
         )
     ),
+    anchor=members(certificate=_CERTIFICATE, block=_BLOCK),
+    consistency=optional(members(tree_size=natural, path=base64_bytes(octets()))),
 )
 
 _RECORD_HEADER = {

@@ -1,16 +1,17 @@
-"""Offline verification of proof files, with the genesis file as the only trust anchor.
+"""Offline verification of proof files, against a genesis file and a trust anchor.
 
 1. The block header is the last leaf of a Merkle tree that a quorum of voters has signed.
 2. Each record is included in that tree and signed by its author.
 3. Each state value is included under the state root in the block header.
 4. Each list that the proof claims is complete matches its list head in the state.
+5. The trust anchor confirms the signed tree (`concordat_client.trust`).
 
 Part 15 of docs/reference/formats.md specifies the formats and rules. This package deliberately
 shares no code with the node or the auditor, so each implementation can expose bugs in the other.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any
 
@@ -18,7 +19,7 @@ from concordat_client import formats
 from concordat_client.encoding import File, parse_canonical_json, read_bytes, to_json_value, unpack
 from concordat_client.errors import InvalidProof
 from concordat_client.hashing import is_valid_signature, list_head, verify_inclusion
-from concordat_client.trust import FILE_BYTES_MAX, Checkpoint, TrustRoot, verify_state_value
+from concordat_client.trust import FILE_BYTES_MAX, Anchor, Checkpoint, TrustRoot, verify_state_value
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +32,7 @@ class VerifiedProof:
         signers: The departments whose nodes signed the checkpoint, sorted.
         voters: The number of nodes that were eligible to sign it.
         facts: The statement as JSON values.
+        anchor: The trust anchor that confirms the checkpoint. Show its date with the result.
     """
 
     kind: str
@@ -39,16 +41,22 @@ class VerifiedProof:
     signers: tuple[str, ...]
     voters: int
     facts: dict[str, Any]
+    anchor: Anchor = field(compare=False)
 
 
-def check_proof(proof: File, trust: TrustRoot | File) -> VerifiedProof:
+def check_proof(
+    proof: File, trust: TrustRoot | File, trusted: Sequence[Anchor] = ()
+) -> VerifiedProof:
     """Verify a proof file, and return what it proves.
 
     Args:
         proof: The proof file, as a path or bytes.
-        trust: The genesis file, as a path or bytes, or a `TrustRoot` with a voter chain.
+        trust: The genesis file, as a path or bytes, or a `TrustRoot` with a voter chain. The
+            genesis alone cannot expose a forgery by the keys of founding voters that have left.
+        trusted: Further anchors that must confirm the proof.
 
     Raises:
+        UnconfirmedProof: Former voters signed the proof, which may be genuine or forged.
         InvalidProof: The proof fails verification.
         ConcordatError: A file cannot be read.
     """
@@ -72,6 +80,7 @@ def check_proof(proof: File, trust: TrustRoot | File) -> VerifiedProof:
         signers=tuple(sorted(map(trust.department_of, signers))),
         voters=voters,
         facts=to_json_value(_VERIFIERS[kind](block, statement)),
+        anchor=trust.confirm(checkpoint, trusted),
     )
 
 

@@ -1,7 +1,9 @@
 """The trust root: determines which voters may certify a block at each height.
 
-The genesis file is the only trust anchor. A *voter chain* file contains the blocks that have
-changed the voters since. Each of them is verified against the voters in force before it.
+A *voter chain* file contains the blocks that have changed the voters since the genesis. Each of
+them is verified against the voters in force before it. The discarded keys of former voters can sign
+an invented past, so a checkpoint must also be confirmed by a *trust anchor*: the block at which the
+chain ends. Get the chain from a node that you trust, never from whoever supplied the proof.
 """
 
 from base64 import b64encode
@@ -23,9 +25,10 @@ from concordat_client.encoding import (
     read_bytes,
     unpack,
 )
-from concordat_client.errors import InvalidProof
+from concordat_client.errors import InvalidProof, UnconfirmedProof
 from concordat_client.hashing import (
     digest,
+    is_consistent,
     is_valid_signature,
     split_hashes,
     verify_inclusion,
@@ -75,6 +78,21 @@ VoterSets = tuple[tuple[bytes, ...], ...]
 """Voter sets. A quorum of each set must sign."""
 
 
+@dataclass(frozen=True, slots=True)
+class Anchor:
+    """A trusted point in the ledger's history.
+
+    Attributes:
+        height: The block's height, or 0 for the genesis.
+        voters: The voters after that block.
+        time_ms: Unix time. The anchor says nothing about keys that were discarded later.
+    """
+
+    height: int
+    voters: VoterSets
+    time_ms: int
+
+
 class TrustRoot:
     """A verified genesis file and the known changes of the voters.
 
@@ -82,6 +100,7 @@ class TrustRoot:
         ledger_id: The ledger's 32-byte ID.
         ledger_ids: `ledger_id`, followed by the IDs of all predecessor ledgers.
         fingerprint: Twelve groups of digits for comparing the ledger ID out of band.
+        anchor: The end of the voter chain, or the genesis if there is no chain.
     """
 
     def __init__(self, genesis: File, voters: File | None = None) -> None:
@@ -120,6 +139,9 @@ class TrustRoot:
         settings = {entry["name"]: entry["value"] for entry in decoded["settings"]}
         self._byzantine_voters = settings.get("byzantine-voters", 0)
         self._changes: list[tuple[int, VoterSets]] = [(0, (tuple(decoded["voters"]),))]
+        self.anchor = Anchor(0, self._changes[0][1], decoded["created_ms"])
+        self._end: Checkpoint | None = None
+        self._consistency: Any = None
         self._departments = {
             node["node_id"]: entry["department"]
             for entry in decoded["departments"]
@@ -217,6 +239,38 @@ class TrustRoot:
         self.verify_signers(checkpoint, signers, sets)
         return header, checkpoint, len({node for voters in sets for node in voters})
 
+    def confirm(self, checkpoint: Checkpoint, trusted: Sequence[Anchor] = ()) -> Anchor:
+        """Confirm a certified checkpoint against `anchor` and `trusted`, and return the highest.
+
+        Raises:
+            UnconfirmedProof: The checkpoint neither follows from an anchor's voters, nor is a
+                proven prefix of a checkpoint that does.
+        """
+        height = checkpoint.height
+        if self._is_prefix(checkpoint):
+            height = self.anchor.height + 1  # as trustworthy as the next block of the chain
+        anchors = sorted((*trusted, self.anchor), key=lambda anchor: -anchor.height)
+        for anchor in anchors:
+            since, voters = [change for change in self._changes if change[0] <= anchor.height][-1]
+            if voters != anchor.voters or height <= since:
+                raise UnconfirmedProof(checkpoint.tree_size, anchor.time_ms)
+        return anchors[0]
+
+    def _is_prefix(self, checkpoint: Checkpoint) -> bool:
+        """Return whether the checkpoint is the end of the voter chain, or a proven prefix of it."""
+        end, proof = self._end, self._consistency
+        if end is None or checkpoint.tree_size >= end.tree_size:
+            return checkpoint == end
+        return (
+            proof is not None
+            and proof["tree_size"] == checkpoint.tree_size
+            and is_consistent(
+                (checkpoint.tree_size, checkpoint.root),
+                (end.tree_size, end.root),
+                split_hashes(proof["path"]),
+            )
+        )
+
     def _apply_chain(self, voters: bytes) -> None:
         chain = parse_canonical_json(voters, formats.VOTER_CHAIN, bytes_max=FILE_BYTES_MAX)
         if chain["ledger_id"] != self.ledger_id.hex():
@@ -237,6 +291,12 @@ class TrustRoot:
                 node_state = unpack(value, formats.NODE_STATE)
                 self._departments.setdefault(node_id, node_state["department"])
             self._changes.append((checkpoint.height, after))
+        header, end, _ = self.verify_block(chain["anchor"]["certificate"], chain["anchor"]["block"])
+        last_height, last_voters = self._changes[-1]
+        if end.height < last_height or _voter_sets(header["voters"]) != last_voters:
+            raise InvalidProof("the changes of the voter chain do not lead to its anchor")
+        self.anchor = Anchor(end.height, last_voters, header["time_ms"])
+        self._end, self._consistency = end, chain["consistency"]
 
 
 @contextmanager

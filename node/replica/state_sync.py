@@ -33,6 +33,7 @@ from consensus.ready import PendingWrite
 from contracts.consortium import SETTINGS, genesis_voters
 from contracts.state_machine import Tip, parse_tip, tip_after
 from ledger import store_keys
+from ledger.anchors import Anchor
 from ledger.blocks import (
     BLOCK_HEADER_BYTES_MAX,
     BlockHeader,
@@ -333,12 +334,13 @@ class StateSync:
         buffer: WriteBuffer,
         offer: StateOffer,
         verify_signature: SignatureChecker,
+        anchor: Anchor | None = None,
     ) -> None:
         """Verify the offer, raising the same errors as `verify_offer`."""
         self._genesis = genesis
         self._buffer = buffer
         self.tip, self.header, self._voter_change_height = verify_offer(
-            genesis, offer, verify_signature
+            genesis, offer, verify_signature, anchor
         )
         self.last_key = b""
         self._saw_last_response = False
@@ -547,9 +549,15 @@ class StateSync:
 
 
 def verify_offer(
-    genesis: GenesisFile, offer: StateOffer, verify_signature: SignatureChecker
+    genesis: GenesisFile,
+    offer: StateOffer,
+    verify_signature: SignatureChecker,
+    anchor: Anchor | None = None,
 ) -> tuple[Tip, BlockHeader, int]:
     """Verify the chain of voter changes from genesis to the offered snapshot's certificate.
+
+    Args:
+        anchor: The trust anchor from which the certificate must follow. None means the genesis.
 
     Returns:
         The snapshot's tip and header, and the height of the last voter change up to it.
@@ -584,6 +592,10 @@ def verify_offer(
     verify_certificate(
         certificate, _last_voter_change(voter_history, certificate.height - 1)[1].sets()
     )
+    if anchor is not None and not anchor.is_followed_by(certificate.checkpoint, voter_history):
+        raise CertificateRefused(
+            "snapshot offer", "it is unconfirmed: it does not follow from the trust anchor's voters"
+        )
     voter_change_height, voters = _last_voter_change(voter_history, header.height)
     if header.voters != voters:
         raise Malformed("snapshot offer", "a voter change is missing")

@@ -13,16 +13,20 @@ from typing import Any
 
 import structlog
 
+from audit.proofs.trust import TrustRoot
 from consensus.messages import PROTOCOL_VERSION
 from contracts import consortium
 from ledger import store_keys
+from ledger.anchors import Anchor
 from ledger.blocks import parse_block_header
 from ledger.codec import encode
 from ledger.errors import LedgerError, Malformed
+from ledger.genesis import GenesisFile
 from ledger.signatures import verify
 from ledger.store_keys import prefix_end
 from node.config import Config
 from node.credentials.identity import load_genesis, load_identity
+from node.errors import ConfigInvalid
 from node.peers import PeerLimits, PeerUnavailable, RpcError
 from node.peers.dialer import Resolver
 from node.peers.frames import Hello
@@ -202,6 +206,25 @@ class SnapshotServer:
 # sync.
 
 
+def load_anchor(config: Config, genesis: GenesisFile) -> Anchor | None:
+    """Return the trust anchor that came with this node's admission, or None if it has none.
+
+    Raises:
+        ConfigInvalid: The voter chain file is unreadable or invalid.
+    """
+    path = config.path(config.node.voters)
+    try:
+        return TrustRoot(genesis, path.read_bytes()).anchor
+    except FileNotFoundError:
+        log.warning("no trust anchor for state sync; trusting the genesis voters", path=str(path))
+        return None
+    except (OSError, LedgerError) as error:
+        raise ConfigInvalid(
+            f"{path} is not a voter chain of this ledger: {error}",
+            remedy="Download /verify/voters.json again from a member's node.",
+        ) from None
+
+
 async def wait_for_snapshot_source(node: Node, *, tried: bool) -> str:
     """Wait until this node has under a tenth of the ledger and a member offers a snapshot.
 
@@ -239,6 +262,7 @@ async def find_offer(node: Node) -> str | None:
     blocks for nothing. The offer's certified height must therefore also be far enough ahead.
     """
     assert node.network is not None, "the node has been started"
+    anchor = await in_thread(load_anchor, node.config, node.genesis)
     connected = sorted(node.network.connected)
     for peer in random.sample(connected, len(connected)):
         member = consortium.get_node(node.view(), peer)
@@ -250,7 +274,7 @@ async def find_offer(node: Node) -> str | None:
                 address, OFFER_METHOD, b"", timeout_s=REQUEST_TIMEOUT_S
             )
             offer = OFFER.decode(data)
-            tip, _, _ = await in_thread(verify_offer, node.genesis, offer, verify)
+            tip, _, _ = await in_thread(verify_offer, node.genesis, offer, verify, anchor)
         except LedgerError as error:
             log.warning("a member offered an invalid snapshot", address=address, error=str(error))
         except (PeerUnavailable, RpcError) as error:
@@ -352,7 +376,8 @@ class _SnapshotClient:
         if header.height <= self._last_entry_index():
             raise RpcError("busy", "this node has a longer log")
         buffer = WriteBuffer(self._store, last_batch_number=self._store.batch_number)
-        state_sync = StateSync(self._genesis, buffer, offer, verify)
+        anchor = load_anchor(self._config, self._genesis)
+        state_sync = StateSync(self._genesis, buffer, offer, verify, anchor)
         await in_thread(self._clear, buffer, True)
 
         async def fetch_rows(after: bytes) -> tuple[Row, ...]:

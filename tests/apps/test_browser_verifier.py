@@ -18,7 +18,7 @@ from apps.voter_change import build_voter_change_ledger, get_voter_chain, proofs
 
 GOLDEN = Path(__file__).resolve().parent.parent / "vectors" / "proofs"
 KINDS = ("record", "receipt", "grant")
-SIZE_BYTES_MAX = 20_000
+SIZE_BYTES_MAX = 26_000
 
 
 @pytest.fixture(scope="module")

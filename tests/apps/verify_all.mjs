@@ -3,11 +3,12 @@
 import { createInterface } from "node:readline";
 
 globalThis.crypto ??= (await import("node:crypto")).webcrypto; // Node.js 18
-const { InvalidProof, verify } = await import(process.argv[2]);
+const { InvalidProof, Unconfirmed, verify } = await import(process.argv[2]);
 
 for await (const line of createInterface({ input: process.stdin })) {
   const { proof, genesis, voters } = JSON.parse(line);
   const shown = await verify(proof, genesis, voters).catch((error) => {
+    if (error instanceof Unconfirmed) return "unconfirmed";
     if (!(error instanceof InvalidProof)) throw error;
     return null;
   });

@@ -6,7 +6,9 @@ from typing import TYPE_CHECKING
 import pytest
 from apps.dev_consortium import ADA, PURPOSE, DevConsortium
 from concordat_client import Client
+from vectors.anchors import build_attack
 
+from audit.proofs.build import Prover
 from browser.helpers import expect, find_accessibility_violations
 from browser.sessions import open_anonymous, open_signed_in
 
@@ -130,3 +132,25 @@ def test_seal_opened_early_updates_after_verification(
     page.keyboard.press("Escape")
     page.get_by_role("button", name="Who signed this block?").click()
     expect(opened).to_contain_text("Your browser has not verified this proof")
+
+
+def test_page_confirms_old_proof_with_node_and_never_forged_one(
+    browser: "Browser", node: DevConsortium
+) -> None:
+    attack = build_attack()
+    prover = Prover(attack.old.genesis, attack.current)
+
+    def serve_chain(route: "Route") -> None:
+        _, _, tree_size = route.request.url.partition("?tree_size=")
+        route.fulfill(body=prover.voters(int(tree_size or 0)))
+
+    page = open_anonymous(browser, node)
+    page.route("**/verify/genesis.json", lambda route: route.fulfill(body=attack.files["genesis"]))
+    page.route("**/verify/voters.json*", serve_chain)
+    page.goto("/verify")
+    result = page.locator("#result")
+    drop(page, attack.files["old proof"])
+    expect(result).to_contain_text("This proof is valid")
+    expect(result).to_contain_text(f"block {attack.current.checkpoint.height}")
+    drop(page, attack.files["forged proof"])
+    expect(result).to_contain_text("This proof is unconfirmed")

@@ -177,8 +177,12 @@ def test_remaining_members_start_successor_ledger_after_losing_voters(
     download_proof(housing, f"/v1/grants/{grant_id}/proof", new_proof)
     old_record = tmp_path / "record.json"
     download_proof(housing, f"/v1/records/{grant_id}/proof", old_record)
-    for file in (old_proof, new_proof, old_record):
-        output_of(*build_command("concordat", "audit", "check", str(file), f"--genesis={complete}"))
+    check = build_command("concordat", "audit", "check", f"--genesis={complete}")
+    for file in (new_proof, old_record):
+        output_of(*check, str(file))
+    # The old ledger's voters are no longer trusted, so its proofs need the successor's leaves.
+    ledger = (f"--ledger={housing.url}", f"--token={housing.tokens['auditor']}")
+    output_of(*check, str(old_proof), *ledger)
     few = json.loads(complete.read_text())
     few["signatures"].pop()
     pairs = [(new_proof, complete.read_bytes()), (old_record, complete.read_bytes())]

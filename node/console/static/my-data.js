@@ -26,12 +26,12 @@ function matchesPage(accessLog) {
 
 async function check() {
   showState("checking");
-  const { InvalidProof } = await import("./verify.js");
+  const { InvalidProof, Unconfirmed } = await import("./verify.js");
   try {
     const { verifyAccessLog } = await import("./access-log.js");
-    const files = [status.dataset.list, "/verify/genesis.json", "/verify/voters.json"];
-    const [accessLog, ...trusted] = await Promise.all(files.map(fetchText));
-    const result = await verifyAccessLog(accessLog, ...trusted);
+    const { verifyAnchored } = await import("./anchor.js");
+    const accessLog = await fetchText(status.dataset.list);
+    const result = await verifyAnchored(verifyAccessLog, accessLog);
     if (!matchesPage(accessLog)) return showState("invalid");
     document.getElementById("complete").hidden = !result.is_complete;
     const unopened = document.getElementById("unopened");
@@ -43,6 +43,7 @@ async function check() {
     document.getElementById("seal").replaceChildren(ring(result.voters));
     return showState(result.is_whole ? "valid" : "partial");
   } catch (error) {
+    if (error instanceof Unconfirmed) return showState("unconfirmed");
     return showState(error instanceof InvalidProof ? "invalid" : "unchecked");
   }
 }

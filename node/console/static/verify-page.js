@@ -4,8 +4,9 @@
 // All messages are in the page, already translated, as `<p data-message="name">` elements in the
 // template `#messages`. In them, `{name}` is a placeholder.
 
+import { verifyAnchored } from "./anchor.js";
 import { ring } from "./ring.js";
-import { InvalidProof, verify } from "./verify.js";
+import { InvalidProof, Unconfirmed, verify } from "./verify.js";
 
 const FILE_BYTES_MAX = 64 * 1024 * 1024;
 
@@ -14,7 +15,6 @@ const [resultArea, drop, input, { content: messages }] = ["result", "drop", "fil
 );
 // Plain "en" would format dates differently from the server-rendered pages.
 const language = document.documentElement.lang.replace(/^en$/, "en-GB");
-const trusted = { genesis: null, voters: null };
 
 const element = (name, ...parts) => {
   const created = document.createElement(name);
@@ -34,15 +34,6 @@ const formatDate = (time) => new Intl.DateTimeFormat(language, { dateStyle: "lon
 /** Substitutes values, in bold, for a message's placeholders. */
 const interpolate = (text, values) =>
   text.split(/\{(\w+)\}/).map((part, index) => (index % 2 ? element("b", String(values[part])) : part));
-
-/** Returns a trust anchor file, which the offline page embeds and a node serves. */
-async function load(name) {
-  const embedded = document.getElementById(name);
-  if (embedded) return embedded.textContent;
-  const response = await fetch(`/verify/${name}.json`);
-  if (!response.ok) throw Object.assign(new Error(response.statusText), { code: "node-silent" });
-  return response.text();
-}
 
 /** Verifies a data subject's access log. The offline page has that verifier bundled. */
 async function checkAccessLog(...files) {
@@ -95,13 +86,17 @@ function summarize({ kind, facts, time_ms: time, ...result }) {
   ];
 }
 
+const describeAnchor = ({ height, time_ms: time }) =>
+  interpolate(message("block"), { height, time: formatDateTime(time) });
+
 /** Returns the rows of the details table as pairs of message name and content. */
-function details({ kind, facts, voters, height, time_ms: time, fingerprint }) {
+function details({ kind, facts, voters, height, time_ms: time, fingerprint, anchor }) {
   const signers = voters.filter((voter) => voter.signed).map((voter) => title(voter.department));
   const signerValues = { signers: list(signers), count: signers.length, all: voters.length };
   const rows = [
     ["who", interpolate(message("signers"), signerValues)],
     ["when", interpolate(message("block"), { height, time: formatDateTime(time) })],
+    ["anchor", describeAnchor(anchor)],
   ];
   if (kind === "grant") {
     const { description, legal_reference: law, purpose, legal_basis: basis } = facts.request;
@@ -135,8 +130,8 @@ function reason(error) {
   return [Object.assign(element("span", error.message), { lang: "en" })];
 }
 
-function showFailure(heading, explanation, remedy) {
-  const rows = [["reason", explanation], ["remedy", [message(remedy)]]];
+function showFailure(heading, explanation, remedy, ...more) {
+  const rows = [["reason", explanation], ...more, ["remedy", [message(remedy)]]];
   show("refused", element("h2", message(heading)), buildTable(rows));
 }
 
@@ -145,11 +140,9 @@ async function check(file) {
   resultArea.replaceChildren(element("p", message("checking")));
   try {
     if (file.size > FILE_BYTES_MAX) throw new InvalidProof("too-long");
-    trusted.genesis ??= await load("genesis");
-    trusted.voters ??= await load("voters");
     const text = await file.text();
     const isAccessLog = text.startsWith('{"format":"concordat/uses/');
-    const result = await (isAccessLog ? checkAccessLog : verify)(text, trusted.genesis, trusted.voters);
+    const result = await verifyAnchored(isAccessLog ? checkAccessLog : verify, text);
     const [names, values] = summarize(result);
     const heading = element("h2", message("valid"));
     const summary = element("p", ...interpolate(names.map(message).join(" "), values));
@@ -157,6 +150,8 @@ async function check(file) {
     show("valid", ring(result.voters), element("div", heading, summary, buildTable(details(result))));
   } catch (error) {
     if (error instanceof InvalidProof) showFailure("refused", reason(error), "download-again");
+    else if (error instanceof Unconfirmed)
+      showFailure("unconfirmed", reason(error), "ask-node", ["anchor", describeAnchor(error.values.anchor)]);
     else showFailure("unchecked", reason(error), "use-command");
   }
 }

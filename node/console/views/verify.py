@@ -6,6 +6,7 @@ Security Policy forbids all network access.
 """
 
 import base64
+import re
 from functools import cache
 from hashlib import sha256
 from pathlib import Path
@@ -25,7 +26,7 @@ from node.tasks.department import DepartmentContext
 
 STATIC_DIR = Path(__file__).parent.parent / "static"
 
-MODULES = ("verify.js", "vrf.js", "access-log.js", "ring.js", "verify-page.js")
+MODULES = ("verify.js", "vrf.js", "access-log.js", "ring.js", "anchor.js", "verify-page.js")
 """The page's scripts, in dependency order."""
 
 REASONS = {
@@ -55,6 +56,9 @@ REASONS = {
     "unknown-genesis-signer": N_("The genesis has a signature that is not a founder’s."),
     "foreign-voter-chain": N_("The voter chain belongs to another ledger."),
     "unordered-voter-chain": N_("The voter chain is out of order."),
+    "unconfirmed": N_(
+        "Former voters signed this file. Their discarded keys could have been used to forge it."
+    ),
     "wrong-block": N_("The block is not the one that the voters signed."),
     "unknown-signer": N_("A signer is not authorized to sign."),
     "too-few-signers": N_("Only {count} of {all} voters signed. The voters may have changed."),
@@ -208,12 +212,12 @@ def _department_titles(department: DepartmentContext) -> dict[str, str]:
     return titles
 
 
-def _build_voter_chain(department: DepartmentContext) -> bytes:
+def _build_voter_chain(department: DepartmentContext, tree_size: int = 0) -> bytes:
     """Build the voter chain up to the latest certificate. Raises Problem."""
     certificate = require_certificate(department)
     try:
         with open_snapshot(department) as view:
-            return create_prover(department.node, view.reader, certificate).voters()
+            return create_prover(department.node, view.reader, certificate).voters(tree_size)
     except Unprovable as error:
         raise Problem("not-found", f"{error}: {error.remedy}") from None
 
@@ -225,7 +229,11 @@ def _serve_genesis(ctx: PageContext) -> PageResponse:
 
 
 def _serve_voter_chain(ctx: PageContext) -> PageResponse:
-    return PageResponse(content=_build_voter_chain(ctx.department), media_type="application/json")
+    tree_size = ctx.query.get("tree_size", "0")
+    if not re.fullmatch("[0-9]{1,18}", tree_size):
+        raise Problem("invalid-request", "tree_size must be a number of leaves")
+    chain = _build_voter_chain(ctx.department, int(tree_size))
+    return PageResponse(content=chain, media_type="application/json")
 
 
 PAGES = (

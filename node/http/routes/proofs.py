@@ -76,10 +76,19 @@ async def prove_grant(
 
 
 @router.get("/ledger/voters", **produces(BYTES_TYPE))
-async def get_voter_chain(department: DepartmentDep, request: Request, _: Verifier) -> Response:
-    """Get the voter chain, which is needed to verify proofs once the voters have changed."""
+async def get_voter_chain(
+    department: DepartmentDep,
+    request: Request,
+    _: Verifier,
+    tree_size: Annotated[int, Query(ge=0, lt=2**63)] = 0,
+) -> Response:
+    """Get the voter chain, whose trust anchor is the latest certified block.
+
+    To confirm a proof that former voters signed, pass the `tree_size` of its certificate. The
+    chain then includes the consistency proof from that tree to the anchor.
+    """
     return await _proof_response(
-        request, lambda: _prove_from_tree(department, lambda prover: prover.voters())
+        request, lambda: _prove_from_tree(department, lambda prover: prover.voters(tree_size))
     )
 
 

@@ -11,6 +11,8 @@ from support.leveldb_ledger import dataset
 
 from audit.verify.trusted_checkpoint import TrustedCheckpointStore
 from cli.main import main
+from ledger.anchors import Anchor
+from ledger.blocks import VoterSets
 from ledger.checkpoints import Certificate, Checkpoint
 from ledger.genesis import parse_genesis_file
 
@@ -27,7 +29,9 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     (folder / "continued.json").write_bytes(continued.to_json())
     write_store(trunk, folder / "trunk")
     (folder / "genesis.json").write_bytes(consortium.genesis_file.to_json())
-    TrustedCheckpointStore(folder).save(trunk.checkpoint)
+    TrustedCheckpointStore(folder).save(
+        Anchor(trunk.checkpoint, VoterSets(trunk.genesis.genesis.voters), 0)
+    )
     for name, third in (("one", "housing"), ("other", "tourism")):
         branch = trunk.copy()
         branch.block(dataset(consortium, "health", name), log=False)

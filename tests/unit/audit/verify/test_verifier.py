@@ -13,7 +13,8 @@ from audit.verify.findings import FINDINGS
 from audit.verify.trusted_checkpoint import CheckpointStoreCorrupt, TrustedCheckpointStore
 from audit.verify.verifier import Level, Report, SourceUnreadable, Verifier
 from ledger import store_keys
-from ledger.blocks import parse_block_header
+from ledger.anchors import Anchor
+from ledger.blocks import VoterSets, parse_block_header
 from ledger.checkpoints import Checkpoint, parse_certificate
 from ledger.codec import encode
 from ledger.genesis import GenesisFile
@@ -335,8 +336,8 @@ def test_every_finding_code_has_test_case() -> None:
 def test_trusted_checkpoint_only_advances_and_reports_corruption(tmp_path: Path) -> None:
     memory = TrustedCheckpointStore(tmp_path)
     assert memory.load(bytes(32)) is None
-    memory.save(Checkpoint(bytes(32), 5, 9, b"r" * 32))
-    memory.save(Checkpoint(bytes(32), 4, 8, b"s" * 32))
+    memory.save(Anchor(Checkpoint(bytes(32), 5, 9, b"r" * 32), VoterSets((bytes(32),)), 0))
+    memory.save(Anchor(Checkpoint(bytes(32), 4, 8, b"s" * 32), VoterSets((bytes(32),)), 0))
     assert memory.load(bytes(32)) == Checkpoint(bytes(32), 5, 9, b"r" * 32)
     next(tmp_path.iterdir()).write_text("{")
     with pytest.raises(CheckpointStoreCorrupt):

@@ -27,6 +27,8 @@ from audit.verify.trusted_checkpoint import TrustedCheckpointStore
 from audit.verify.verifier import SourceUnreadable
 from cli.main import main
 from ledger import store_keys
+from ledger.anchors import Anchor
+from ledger.blocks import VoterSets
 from ledger.checkpoints import Checkpoint, Cosignature, to_note
 from ledger.codec import encode
 from ledger.tree import index_path
@@ -139,7 +141,9 @@ def test_predecessor_copy_is_not_mistaken_for_current_ledger(
     newest = make_successor_genesis(branch, branch.certify(("health",)))
     genesis.write_bytes(newest.to_json())
     seen = Checkpoint(newest.ledger_id, 9, 20, bytes(32))
-    TrustedCheckpointStore(tmp_path / "other").save(seen)
+    TrustedCheckpointStore(tmp_path / "other").save(
+        Anchor(seen, VoterSets(newest.genesis.voters), 0)
+    )
     for command, code in (("verify", "FOUND ledger-superseded"), ("policies", "is invalid")):
         words = ["audit", command, data, "--genesis", str(genesis)]
         done = CliRunner().invoke(
@@ -156,7 +160,8 @@ def test_older_copy_of_ledger_can_be_queried(branch: Branch, tmp_path: Path) -> 
     data, genesis = str(write_store(branch, tmp_path / "data")), tmp_path / "genesis.json"
     genesis.write_bytes(branch.genesis.to_json())
     seen = Checkpoint(branch.genesis.ledger_id, 10**6, 10**7, bytes(32))
-    TrustedCheckpointStore(tmp_path / "seen").save(seen)
+    voters = VoterSets(branch.genesis.genesis.voters)
+    TrustedCheckpointStore(tmp_path / "seen").save(Anchor(seen, voters, 0))
     words = ["audit", "policies", data, "--genesis", str(genesis)]
     done = CliRunner().invoke(
         main, words, env={"CONCORDAT_AUDIT_STATE_DIR": str(tmp_path / "seen")}
