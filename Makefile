@@ -70,10 +70,12 @@ $(API_TOOLS)/.ready: $(STAMP) $(addprefix tests/generated/,requirements.txt pack
 	PATH="$$PWD/$(API_TOOLS)/bin:$$PATH" npm ci --prefix $(API_TOOLS) --silent --ignore-scripts --no-audit --no-fund
 	@touch $@
 
-test-interop: $(API_TOOLS)/.ready ## Install third-party client generators and an API fuzzer, and test against them
+test-interop: $(API_TOOLS)/.ready ## Install Keycloak, client generators and an API fuzzer, and test against them
+	bash scripts/install_keycloak.sh
 	$(PYTEST) -m interop
 
 test-all: $(API_TOOLS)/.ready ## Every test, with a random seed and more examples; takes hours (SEED=… repeats a run)
+	bash scripts/install_keycloak.sh
 	@seed=$(or $(SEED),$$((RANDOM * 32768 + RANDOM))); \
 	echo "seed $$seed: make test-all SEED=$$seed repeats this run"; \
 	$(PYTEST) $(PARALLEL) --dist loadfile -m "not faults" --hypothesis-profile=thorough --hypothesis-seed=$$seed; \

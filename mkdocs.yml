@@ -50,6 +50,7 @@ nav:
       - Operating a node: guides/operating-a-node.md
       - Running behind a reverse proxy: guides/reverse-proxy.md
       - Configuring the console: guides/configuring-the-console.md
+      - Signing in with Keycloak: guides/keycloak.md
       - Monitoring: guides/monitoring.md
       - Backing up a node: guides/backups.md
       - Upgrading: guides/upgrading.md

@@ -184,7 +184,7 @@ class UpgradeRules(Format, frozen=True, tag=12):
 
 
 class AddIssuer(Format, frozen=True, tag=13):
-    """Action that adds a sign-in issuer, or replaces its keys and portals."""
+    """Action that adds a sign-in issuer, or replaces its claims and portals."""
 
     issuer: Issuer
 
@@ -251,7 +251,7 @@ def action_from_json(values: Mapping[str, Any]) -> Action:
     Ids and keys are hexadecimal, and an enrolment is given as the content of its file.
 
     Raises:
-        LedgerError: The enrolment or an issuer's key is invalid.
+        LedgerError: The enrolment is invalid.
     """
     action_type = next(
         action_type for action_type, rule in ACTIONS.items() if rule.name == values["action"]

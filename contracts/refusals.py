@@ -216,8 +216,9 @@ REFUSALS: dict[str, Explanation] = {
         "Publish it again, or propose the newer one.",
     ),
     "invalid-issuer": Explanation(
-        "The sign-in issuer has an invalid key or an inconsistent description.",
-        "Fetch the keys from the issuer's `jwks_uri`.",
+        "The description of the sign-in issuer is inconsistent.",
+        "List each department once, with its own client id, and give both or neither of the "
+        "claims for representatives.",
     ),
     "unknown-issuer": Explanation(
         "No trusted sign-in issuer has this URL.",

@@ -201,6 +201,23 @@ class MailSection:
 
 
 @dataclass(frozen=True, slots=True)
+class OutgoingSection:
+    """Connections to identity providers, witnesses, HTTP sources and the mail server."""
+
+    proxy: str = _setting(
+        "", "URL of a forward proxy for HTTP and HTTPS, or `none`; empty: HTTPS_PROXY, HTTP_PROXY"
+    )
+    no_proxy: str = _setting(
+        "", "domains, addresses and networks to reach directly, comma-separated; empty: NO_PROXY"
+    )
+    proxy_user: str = _setting("", "user name at the proxy; empty: no authentication")
+    proxy_password_file: str = _setting("", "file containing the proxy password, mode 0600")
+    ca_file: str = _setting(
+        "", "PEM file of private certificate authorities to trust in addition to the system's"
+    )
+
+
+@dataclass(frozen=True, slots=True)
 class Config:
     """A validated configuration file.
 
@@ -211,6 +228,7 @@ class Config:
             `node.toml`.
         consoles: Console URLs of other departments, by department.
         roles: Console roles, by group at the OpenID Connect provider.
+        jwks_mirrors: URL of a copy of an issuer's JWK Set, by issuer URL.
         sources: The raw `[sources]` table, which `node.sources` parses.
         file: Absolute path of the file. It may be a symlink whose target changes. Paths in the
             configuration are relative to the target's directory.
@@ -223,11 +241,13 @@ class Config:
     witness: WitnessSection
     console: ConsoleSection
     mail: MailSection
+    outgoing: OutgoingSection
     peers: Mapping[str, str]
     witnesses: Mapping[str, tuple[VerifierKey, ...]]
     hosted_departments: Mapping[str, str]
     consoles: Mapping[str, str]
     roles: Mapping[str, str]
+    jwks_mirrors: Mapping[str, str]
     sources: Mapping[str, Any]
     file: Path
 
@@ -253,9 +273,18 @@ SECTIONS: dict[str, type] = {
     "witness": WitnessSection,
     "console": ConsoleSection,
     "mail": MailSection,
+    "outgoing": OutgoingSection,
 }
 
-_TABLES = ("peers", "sources", "witnesses", "hosted_departments", "consoles", "roles")
+_TABLES = (
+    "peers",
+    "sources",
+    "witnesses",
+    "hosted_departments",
+    "consoles",
+    "roles",
+    "jwks_mirrors",
+)
 """Sections whose keys the operator chooses."""
 
 
@@ -298,6 +327,7 @@ def load_config(path: Path) -> Config:
         ),
         consoles=_parse_consoles(path, content.get("consoles", {})),
         roles=_parse_string_table(path, "roles", content.get("roles", {})),
+        jwks_mirrors=_parse_mirrors(path, content.get("jwks_mirrors", {})),
         sources=parse_value(f"{path}: sources", content.get("sources", {}), dict),
         file=path.absolute(),
     )
@@ -314,6 +344,7 @@ def load_config(path: Path) -> Config:
     except ValueError as error:
         raise ConfigInvalid(f"{path}: http.trusted_proxies: {error}") from None
     _check_console(path, config)
+    _check_outgoing(path, config.outgoing)
     if config.mail.server:
         _check_mail(path, config)
     return config
@@ -448,6 +479,26 @@ def _parse_consoles(path: Path, value: object) -> dict[str, str]:
     return {name: url.rstrip("/") for name, url in consoles.items()}
 
 
+def _parse_mirrors(path: Path, value: object) -> dict[str, str]:
+    mirrors = _parse_string_table(path, "jwks_mirrors", value)
+    for issuer, url in mirrors.items():
+        if not url.startswith("https://"):
+            raise ConfigInvalid(f"{path}: jwks_mirrors: the mirror of {issuer} is not an HTTPS URL")
+    return mirrors
+
+
+def _check_outgoing(path: Path, outgoing: OutgoingSection) -> None:
+    if "@" in outgoing.proxy:
+        raise ConfigInvalid(
+            f"{path}: outgoing.proxy must not contain credentials; use outgoing.proxy_user and "
+            "outgoing.proxy_password_file"
+        )
+    if bool(outgoing.proxy_user) != bool(outgoing.proxy_password_file):
+        raise ConfigInvalid(
+            f"{path}: outgoing.proxy_user and outgoing.proxy_password_file must be set together"
+        )
+
+
 def _check_console(path: Path, config: Config) -> None:
     console = config.console
     if console.issuer and not (console.client_id and console.public_url):
@@ -538,7 +589,12 @@ def load_hosted_config(host: Config, department: str) -> Config:
                 "directory."
             ),
         )
-    return config
+    files: dict[str, Any] = {
+        name: str(host.base / value)
+        for name in ("ca_file", "proxy_password_file")
+        if (value := getattr(host.outgoing, name))
+    }
+    return replace(config, outgoing=replace(host.outgoing, **files))
 
 
 def _parse_witnesses(path: Path, value: object) -> dict[str, tuple[VerifierKey, ...]]:

@@ -202,11 +202,11 @@ def upgrade_rules(writer: Writer, number: int, cancel: bool, reason: str) -> Non
 @ReasonOption
 @governance_command
 def add_issuer(writer: Writer, file: Path, reason: str) -> None:
-    """Trust the OpenID Connect provider in the JSON FILE, or replace its keys.
+    """Trust the OpenID Connect provider in the JSON FILE, or replace its description.
 
-    Data subjects sign in there to see who accessed their data. FILE contains `url`, `keys` (the
-    content of the provider's `jwks_uri`), `person_claim` and `portals` (a list of `department` and
-    `client_id`).
+    Data subjects sign in there to see who accessed their data. FILE contains `url`, `person_claim`
+    and `portals` (a list of `department` and `client_id`). Nodes fetch the provider's keys
+    themselves.
     """
     _propose(writer, reason, "add-issuer", issuer=_read_json(file))
 

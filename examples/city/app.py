@@ -197,6 +197,16 @@ async def authorize(request: Request, person: Person) -> Response:
     return redirect(f"{redirect_uri}?{query}")
 
 
+@app.get("/identity/sign-out")
+async def end_session(post_logout_redirect_uri: str) -> Response:
+    """OpenID Connect end-session endpoint: signing out of "My data" also signs out here."""
+    if not MY_DATA_URL or post_logout_redirect_uri != MY_DATA_URL:
+        raise HTTPException(404)
+    response = redirect(MY_DATA_URL)
+    response.delete_cookie("person")
+    return response
+
+
 @app.get("/language/{tag}")
 async def set_language(tag: str) -> Response:
     """Change the language."""

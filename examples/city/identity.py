@@ -57,6 +57,7 @@ def get_configuration() -> dict[str, Any]:
         "issuer": ISSUER,
         "authorization_endpoint": f"{APP}/identity",
         "token_endpoint": f"{ISSUER}/token",
+        "end_session_endpoint": f"{APP}/identity/sign-out",
         "jwks_uri": f"{ISSUER}/keys",
     }
 

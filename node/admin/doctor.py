@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Awaitable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from textwrap import TextWrapper
 from typing import NamedTuple
@@ -27,9 +28,11 @@ from node.admin.offline_state import read_stored_state
 from node.admin.replace_identity import find_title_and_address
 from node.config import Config, load_config, load_hosted_config, parse_address
 from node.credentials.identity import is_hosted, load_genesis, load_identity
+from node.outgoing import Outgoing
 from node.peers import DialFailure
 from node.peers.dialer import KEY_MISMATCH
 from node.peers.frames import abort
+from node.privacy.issuer_keys import IssuerKeys, list_issuer_urls
 from node.replica.errors import NodeError
 from node.runtime.peer_monitor import PeerClocks
 from node.server.source_monitor import check_source, published_fields
@@ -42,6 +45,7 @@ from node.tasks.health_checks import (
     PeerState,
     catch_as_failed_check,
     check_clocks,
+    check_issuers,
     check_peers,
     failed_check,
     format_names,
@@ -80,6 +84,7 @@ def run_checks(path: Path, *, live: bool = True) -> list[HealthCheck]:
     failed: list[HealthCheck] = []
     with catch_as_failed_check("configuration", failed):
         config = load_config(path)
+        Outgoing.from_config(config)
         hosted_configs = [load_hosted_config(config, name) for name in config.hosted_departments]
     return failed or asyncio.run(_run_checks(config, hosted_configs, live=live))
 
@@ -124,9 +129,12 @@ async def _run_checks(
 ) -> list[HealthCheck]:
     now_ms = time.time_ns() // 1_000_000
     hosted = is_hosted(config)
-    sources, mail, local, running = await asyncio.gather(
+    sources, mail, issuers, local, running = await asyncio.gather(
         _catch_errors("sources", asyncio.to_thread(_check_all_sources, config, hosted_configs)),
         _catch_errors("mail", asyncio.to_thread(_check_mail, [config, *hosted_configs])),
+        _catch_errors(
+            "issuers", _check_issuers(config) if live and not hosted else asyncio.sleep(0, [])
+        ),
         asyncio.to_thread(run_local_checks, config, now_ms=now_ms),
         _catch_errors(
             "node", _check_running_node(config) if live and not hosted else asyncio.sleep(0, [])
@@ -135,7 +143,12 @@ async def _run_checks(
     if hosted:
         running = [HealthCheck("node", "ok", "none: this department is served by its host's node")]
     configuration = HealthCheck("configuration", "ok", str(config.file))
-    return [*running, *sources, *mail, configuration, *local]
+    # The probe is more recent than the node's result, but the node's environment may differ.
+    reported = [check for check in running if check.name == "issuers"]
+    running = [check for check in running if check.name != "issuers"]
+    if all(check.state == "ok" for check in issuers):
+        issuers = reported or issuers
+    return [*running, *sources, *mail, *issuers, configuration, *local]
 
 
 async def _catch_errors(name: str, pending: Awaitable[list[HealthCheck]]) -> list[HealthCheck]:
@@ -159,6 +172,17 @@ def _check_mail(configs: Sequence[Config]) -> list[HealthCheck]:
                 text = f"{config.mail.server} accepts email for all recipients"
                 checks.append(HealthCheck("mail", "ok", text))
     return checks
+
+
+async def _check_issuers(config: Config) -> list[HealthCheck]:
+    """Fetch the signing keys of every identity provider that the node relies on."""
+    urls = None
+    with contextlib.suppress(NodeError):
+        urls = await asyncio.to_thread(read_stored_state, config, partial(list_issuer_urls, config))
+    urls = urls or list_issuer_urls(config, None)
+    keys = IssuerKeys(Outgoing.from_config(config), config.jwks_mirrors)
+    await keys.refresh_due(urls)
+    return check_issuers([keys.get_status(url) for url in urls])
 
 
 # Checks of the running node, or of its peers if it does not respond.
@@ -355,7 +379,8 @@ def _check_sources(config: Config, node_config: Config) -> list[HealthCheck]:
             department.
     """
     try:
-        sources = load_sources(config.sources, config.base, file=config.file)
+        outgoing = Outgoing.from_config(config)
+        sources = load_sources(config.sources, config.base, file=config.file, outgoing=outgoing)
     except NodeError as error:
         return [failed_check("sources", error)]
     names = sources.datasets

@@ -100,7 +100,13 @@ class Console:
         self._anonymous_threads = CapacityLimiter(ANONYMOUS_THREADS_MAX)
         provider = None
         if config.console.issuer:
-            provider = OpenIdProvider(config, self._pseudonyms, sessions.signer)
+            provider = OpenIdProvider(
+                config,
+                self._pseudonyms,
+                sessions.signer,
+                department.shared.outgoing,
+                department.shared.issuer_keys,
+            )
         self.authenticator = login.Authenticator(sessions, provider)
         self.subject_sessions = my_data.SubjectSessions(sessions.signer, self._inquiries)
         zone = config.console.time_zone

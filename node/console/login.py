@@ -96,7 +96,7 @@ def _signed_in(ctx: PageContext) -> PageResponse:
     return ctx.render("signed_in.html")
 
 
-def _sign_out(ctx: PageContext) -> PageResponse:
+async def _sign_out(ctx: PageContext) -> PageResponse:
     """End the session, and also the identity provider's session if it supports that."""
     authenticator: Authenticator = ctx.request.app.authenticator
     if not ctx.submitted:
@@ -106,12 +106,24 @@ def _sign_out(ctx: PageContext) -> PageResponse:
     authenticator.sessions.revoke(session)
     ctx.session = None
     delete_cookie = session_cookie_header("", secure=is_secure(ctx.request), max_age_s=0)
-    logout_url = None
-    if authenticator.provider is not None and not session.content.digest:
-        logout_url = authenticator.provider.sign_out_url()
-    if logout_url is None:
+    provider = authenticator.provider
+    if provider is None or session.content.digest:
         return PageResponse(location="/console", status=303, headers=(delete_cookie,))
-    return PageResponse("redirect.html", {"url": logout_url, "query": ""}, headers=(delete_cookie,))
+    id_token = provider.id_tokens.pop(session.content.session_id, None)
+    return render_signed_out(provider.sign_out_url(id_token), headers=(delete_cookie,))
+
+
+def render_signed_out(
+    logout_url: str | None, *, headers: tuple[tuple[str, str], ...]
+) -> PageResponse:
+    """Send the browser to the provider's logout URL, or say that its session there continues.
+
+    A page forwards the browser, because the CSP's `form-action 'self'` also blocks an HTTP redirect
+    to another origin after a form submission.
+    """
+    if logout_url is None:
+        return PageResponse("signed_out.html", {}, headers=headers)
+    return PageResponse("redirect.html", {"url": logout_url, "query": ""}, headers=headers)
 
 
 def _switch_role(ctx: PageContext) -> PageResponse:
@@ -143,6 +155,7 @@ async def _oidc_callback(ctx: PageContext) -> PageResponse:
         return ctx.render("no_role.html", status=403, name=user.name, groups=user.groups)
     session = sessions.start_with_roles(user.actor, user.name, user.roles)
     assert session is not None, "a new session has not expired"
+    provider.id_tokens[session.content.session_id] = user.id_token
     value = sessions.cookie(session)
     headers = (
         session_cookie_header(value, secure=provider.is_secure),

@@ -6,34 +6,40 @@ appears under a pseudonym that only this node can compute (`node.console.pseudon
 uses `OpenIdClient` with the issuers that the ledger lists.
 """
 
+import asyncio
+import math
 import re
 import secrets
-import ssl
 import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
-import httpx2
 import msgspec
 import structlog
-from anyio import CapacityLimiter
 from anyio.to_thread import run_sync
 from authlib.oauth2.auth import ClientAuth
 from authlib.oauth2.client import OAuth2Client
-from authlib.oidc.core import CodeIDToken
-from joserfc import jwt
-from joserfc.errors import JoseError
-from joserfc.jwk import KeySet
+from cachetools import TTLCache
 from starlette.requests import Request
 
 from node.config import Config
 from node.console.pseudonyms import Pseudonyms
-from node.console.sessions import CookieSigner
+from node.console.sessions import SESSION_LIFETIME_MS, CookieSigner
+from node.exchange.errors import SignInRefused
 from node.http.problems import Problem
-from node.privacy.id_token import get_claim
-from node.sources.deadline_client import DeadlineClient
+from node.outgoing import Outgoing
+from node.privacy.id_token import get_claim, validate_id_token
+from node.privacy.issuer_keys import (
+    REFRESH_INTERVAL_S,
+    IssuerKeys,
+    IssuerUnavailable,
+    discover,
+    request_json,
+)
 
 STATE_COOKIE = "concordat-sign-in"
 
@@ -43,22 +49,14 @@ STATE_LIFETIME_S = 900
 NEXT_URL_LENGTH_MAX = 2_000
 """Maximum length of the return URL. It is stored in a cookie, which browsers limit to 4 KB."""
 
-REQUEST_TIMEOUT_S = 10.0
-"""Timeout of one request to the provider."""
+REQUESTS_MAX = 16
+"""Maximum number of concurrent requests to a provider. Anonymous clients can start sign-ins."""
 
-LEEWAY_S = 60
-"""Tolerated clock skew of the provider."""
+ID_TOKENS_BYTES_MAX = 32 * 1024 * 1024
+"""Total size of the ID tokens that are kept for the sign-out of console sessions.
 
-RESPONSE_BYTES_MAX = 1024 * 1024
-
-THREADS_MAX = 4
-"""Maximum number of threads that wait for the provider at a time.
-
-Anonymous clients can start any number of sign-ins, and exchanges need the node's other threads.
+Without its token, a sign-out still reaches the provider, which then asks for confirmation.
 """
-
-ALGORITHMS = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA"]
-"""Accepted signature algorithms of ID tokens. Symmetric algorithms are excluded."""
 
 log = structlog.get_logger("concordat")
 
@@ -83,7 +81,7 @@ class ClientRegistration:
         secret_file: File with the client secret, or None for a public client.
         base_url: Public URL of the console.
         home: Path of the landing page. The redirect URI is below it.
-        max_age_s: Maximum age of the user's authentication at the provider, or None for any.
+        reauthenticate: Whether users must authenticate even if they have a session at the provider.
     """
 
     issuer: str
@@ -92,7 +90,7 @@ class ClientRegistration:
     scope: str
     base_url: str
     home: str
-    max_age_s: int | None = None
+    reauthenticate: bool = False
 
     @property
     def path(self) -> str:
@@ -130,18 +128,27 @@ class OpenIdUser(NamedTuple):
     roles: tuple[str, ...]
     groups: tuple[str, ...]
     next_url: str
+    id_token: str
 
 
 class OpenIdClient:
     """An OpenID Connect client (relying party) for one provider."""
 
-    def __init__(self, registration: ClientRegistration, signer: CookieSigner) -> None:
+    def __init__(
+        self,
+        registration: ClientRegistration,
+        signer: CookieSigner,
+        outgoing: Outgoing,
+        issuer_keys: IssuerKeys,
+    ) -> None:
         """Store the settings. The provider is not contacted until the first sign-in."""
         self._registration = registration
         self._signer = signer
-        self._http = DeadlineClient(headers={}, context=ssl.create_default_context())
-        self._metadata: dict[str, Any] | None = None
-        self._threads = CapacityLimiter(THREADS_MAX)
+        self._outgoing = outgoing
+        self._issuer_keys = issuer_keys
+        self._metadata: dict[str, Any] = {}
+        self._metadata_expires_s = -math.inf
+        self._requests = asyncio.Semaphore(REQUESTS_MAX)
         self._in_progress: set[str] = set()  # `state` values whose code is being exchanged
 
     @property
@@ -161,7 +168,7 @@ class OpenIdClient:
         Raises:
             Problem: Provider discovery failed.
         """
-        metadata = await run_sync(self._discover, limiter=self._threads)
+        metadata = await self._discover()
         auth_state = _AuthState(
             self._registration.issuer,
             secrets.token_urlsafe(24),
@@ -182,11 +189,7 @@ class OpenIdClient:
             state=auth_state.state,
             code_verifier=auth_state.verifier,
             nonce=auth_state.nonce,
-            **(
-                {}
-                if self._registration.max_age_s is None
-                else {"max_age": self._registration.max_age_s}
-            ),
+            **({"prompt": "login", "max_age": 0} if self._registration.reauthenticate else {}),
         )
         return url, self._signer.dumps(auth_state)
 
@@ -207,22 +210,24 @@ class OpenIdClient:
             raise Problem("sign-in-failed", "this sign-in is already being completed")
         self._in_progress.add(auth_state.state)
         try:
-            return await run_sync(
-                self._exchange_code, params["code"], auth_state, limiter=self._threads
-            )
+            return await self._exchange_code(params["code"], auth_state)
         finally:
             self._in_progress.remove(auth_state.state)
 
-    def sign_out_url(self) -> str | None:
-        """Return the provider's logout URL, or None if it has none."""
-        endpoint = (self._metadata or {}).get("end_session_endpoint")
-        if endpoint is None:
+    def sign_out_url(self, id_token: str | None) -> str | None:
+        """Return the URL that ends the session at the provider, or None if it has none.
+
+        See OpenID Connect RP-Initiated Logout 1.0 §2. Without `id_token`, the provider asks the
+        user for confirmation.
+        """
+        endpoint = self._metadata.get("end_session_endpoint")
+        if not endpoint:
             return None
         query = {
             "client_id": self._registration.client_id,
             "post_logout_redirect_uri": f"{self._registration.base_url}{self._registration.home}",
-        }
-        return f"{endpoint}?{urlencode(query)}"
+        } | ({"id_token_hint": id_token} if id_token else {})
+        return f"{endpoint}{'&' if '?' in endpoint else '?'}{urlencode(query)}"
 
     def state_cookie_header(self, state: str) -> tuple[str, str]:
         """Return the Set-Cookie header that stores the state, or deletes it if it is empty.
@@ -239,26 +244,26 @@ class OpenIdClient:
     def _redirect_uri(self) -> str:
         return f"{self._registration.base_url}{self._registration.path}/callback"
 
-    def _discover(self) -> dict[str, Any]:
-        """Return the provider's cached discovery document. Blocks. Raises Problem."""
-        if self._metadata is None:
-            issuer = self._registration.issuer
-            document = self._request_json(
-                "GET", f"{issuer.rstrip('/')}/.well-known/openid-configuration"
-            )
-            if document.get("issuer") != issuer:
-                raise _provider_error(
-                    f"it reports the issuer {document.get('issuer')!r} instead of {issuer}"
-                )
-            for name in ("authorization_endpoint", "token_endpoint", "jwks_uri"):
-                if not isinstance(document.get(name), str):
-                    raise _provider_error(f"its discovery document has no {name}")
-            self._metadata = document
+    async def _discover(self) -> dict[str, Any]:
+        """Return the provider's cached discovery document. Raises Problem."""
+        if time.monotonic() >= self._metadata_expires_s:
+            async with self._call_provider():
+                self._metadata = await discover(self._outgoing, self._registration.issuer)
+            self._metadata_expires_s = time.monotonic() + REFRESH_INTERVAL_S
         return self._metadata
 
-    def _exchange_code(self, code: str, auth_state: _AuthState) -> TokenResponse:
-        """Exchange an authorization code for a validated ID token. Blocks. Raises Problem."""
-        metadata = self._discover()
+    @asynccontextmanager
+    async def _call_provider(self) -> AsyncIterator[None]:
+        """Limit concurrent requests, and convert their errors to Problem."""
+        async with self._requests:
+            try:
+                yield
+            except IssuerUnavailable as error:
+                raise _provider_error(str(error)) from None
+
+    async def _exchange_code(self, code: str, auth_state: _AuthState) -> TokenResponse:
+        """Exchange an authorization code for a validated ID token. Raises Problem."""
+        metadata = await self._discover()
         body = urlencode(
             {
                 "grant_type": "authorization_code",
@@ -271,33 +276,29 @@ class OpenIdClient:
         auth_method = (
             "client_secret_basic" if "client_secret_basic" in methods else "client_secret_post"
         )
-        secret = self._read_secret()
+        secret = await run_sync(self._read_secret)
         client_auth = ClientAuth(
             self._registration.client_id, secret, auth_method if secret else "none"
         )
         headers = {"Content-Type": "application/x-www-form-urlencoded"}
         url, headers, body = client_auth.prepare("POST", metadata["token_endpoint"], headers, body)
-        response = self._request_json("POST", url, headers=headers, content=body)
-        keys = KeySet.import_key_set(self._request_json("GET", metadata["jwks_uri"]))  # type: ignore[arg-type]
+        async with self._call_provider():
+            response = await request_json(self._outgoing, url, headers=headers, form=body)
+        id_token = str(response.get("id_token"))
         try:
-            token = jwt.decode(str(response.get("id_token")), keys, algorithms=ALGORITHMS)
-            claims = CodeIDToken(
-                token.claims,
-                token.header,
-                {"iss": {"essential": True, "value": self._registration.issuer}},
-                {"nonce": auth_state.nonce, "client_id": self._registration.client_id}
-                | {"access_token": response.get("access_token")},
+            claims = await validate_id_token(
+                id_token,
+                self._issuer_keys,
+                issuer=self._registration.issuer,
+                client_id=self._registration.client_id,
+                now_ms=time.time_ns() // 1_000_000,
             )
-            claims.validate(leeway=LEEWAY_S)
-        except (JoseError, ValueError) as error:
-            raise _provider_error(f"its ID token is invalid: {error}") from None
-        audience = claims["aud"] if isinstance(claims["aud"], list) else [claims["aud"]]
-        if self._registration.client_id not in audience:
-            raise _provider_error("its ID token is for another client")
+        except SignInRefused as error:
+            raise _provider_error(f"its ID token is invalid: {error.detail}") from None
+        if claims.get("nonce") != auth_state.nonce:
+            raise _provider_error("its ID token belongs to another sign-in")
         access_token = str(response.get("access_token"))
-        return TokenResponse(
-            dict(claims), str(response["id_token"]), auth_state.next_url, access_token
-        )
+        return TokenResponse(claims, id_token, auth_state.next_url, access_token)
 
     def _read_secret(self) -> str:
         """Read the client secret, or return "" for a public client. Raises Problem."""
@@ -312,46 +313,32 @@ class OpenIdClient:
                 f"the client secret file is unreadable: {reason}", path=path
             ) from None
 
-    def _request_json(
-        self, method: str, url: str, *, headers: Any = None, content: str | None = None
-    ) -> dict[str, Any]:
-        """Send a request to the provider and return its JSON object. Blocks. Raises Problem."""
-        self._http.set_deadline(time.monotonic() + REQUEST_TIMEOUT_S)
-        try:
-            with self._http.stream(method, url, headers=headers, content=content) as response:
-                body = bytearray()
-                for chunk in response.iter_bytes():
-                    body += chunk
-                    if len(body) > RESPONSE_BYTES_MAX:
-                        raise _provider_error(f"the response from {url} is too large")
-            document = msgspec.json.decode(body)
-        except (httpx2.HTTPError, httpx2.InvalidURL) as error:
-            raise _provider_error(f"{url} did not respond: {error}") from None
-        except (msgspec.DecodeError, UnicodeDecodeError):
-            raise _provider_error(
-                f"{url} returned status {response.status_code} without JSON"
-            ) from None
-        if response.is_error or not isinstance(document, dict):
-            error_text = (
-                document.get("error_description") or document.get("error") if document else ""
-            )
-            raise _provider_error(
-                f"{url} returned status {response.status_code}: {error_text}"[:500]
-            )
-        return document
-
 
 class OpenIdProvider(OpenIdClient):
-    """The client for a department's own identity provider, which also determines roles."""
+    """The client for a department's own identity provider, which also determines roles.
 
-    def __init__(self, config: Config, pseudonyms: Pseudonyms, signer: CookieSigner) -> None:
+    Attributes:
+        id_tokens: The ID token of each console session, by session id. They do not fit in a cookie.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        pseudonyms: Pseudonyms,
+        signer: CookieSigner,
+        outgoing: Outgoing,
+        issuer_keys: IssuerKeys,
+    ) -> None:
         """Read the settings. The provider is not contacted until the first sign-in."""
         console = config.console
         secret = config.base / console.client_secret_file if console.client_secret_file else None
         registration = ClientRegistration(
             console.issuer, console.client_id, secret, console.scope, console.public_url, "/console"
         )
-        super().__init__(registration, signer)
+        super().__init__(registration, signer, outgoing, issuer_keys)
+        self.id_tokens: TTLCache[str, str] = TTLCache(
+            ID_TOKENS_BYTES_MAX, SESSION_LIFETIME_MS / 1000, getsizeof=len
+        )
         self._role_claim = console.role_claim
         self._roles = config.roles
         self._pseudonyms = pseudonyms
@@ -359,22 +346,21 @@ class OpenIdProvider(OpenIdClient):
     async def finish_sign_in(self, request: Request) -> OpenIdUser:
         """Complete a sign-in and return the user. Raises Problem on failure."""
         tokens = await self.handle_callback(request)
-        claims = await run_sync(
-            self._add_userinfo, tokens.claims, tokens.access_token, limiter=self._threads
-        )
-        return await run_sync(self._build_user, claims, tokens.next_url)
+        claims = await self._add_userinfo(tokens.claims, tokens.access_token)
+        return await run_sync(self._build_user, claims, tokens)
 
-    def _add_userinfo(self, claims: dict[str, Any], access_token: str) -> dict[str, Any]:
-        """Fetch UserInfo claims if the ID token has no role claim. Blocks. Raises Problem."""
-        metadata = self._discover()
-        if get_claim(claims, self._role_claim) is None and "userinfo_endpoint" in metadata:
+    async def _add_userinfo(self, claims: dict[str, Any], access_token: str) -> dict[str, Any]:
+        """Fetch UserInfo claims if the ID token has no role claim. Raises Problem."""
+        endpoint = (await self._discover()).get("userinfo_endpoint")
+        if get_claim(claims, self._role_claim) is None and endpoint:
             bearer = {"Authorization": f"Bearer {access_token}"}
-            userinfo = self._request_json("GET", metadata["userinfo_endpoint"], headers=bearer)
+            async with self._call_provider():
+                userinfo = await request_json(self._outgoing, endpoint, headers=bearer)
             if userinfo.get("sub") == claims["sub"]:
                 return userinfo | claims
         return claims
 
-    def _build_user(self, claims: dict[str, Any], next_url: str) -> OpenIdUser:
+    def _build_user(self, claims: dict[str, Any], tokens: TokenResponse) -> OpenIdUser:
         role_claim = get_claim(claims, self._role_claim)
         if not isinstance(role_claim, list):
             role_claim = [role_claim] if role_claim else []
@@ -382,7 +368,7 @@ class OpenIdProvider(OpenIdClient):
         roles = tuple(dict.fromkeys(role for group, role in self._roles.items() if group in groups))
         name = str(claims.get("name") or claims.get("preferred_username") or claims["sub"])
         actor = self._pseudonyms.remember(f"{claims['iss']} {claims['sub']}", name) if roles else ""
-        return OpenIdUser(actor, name, roles, groups, next_url)
+        return OpenIdUser(actor, name, roles, groups, tokens.next_url, tokens.id_token)
 
 
 def _read_auth_state(request: Request, signer: CookieSigner) -> _AuthState | None:

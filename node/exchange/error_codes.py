@@ -44,7 +44,8 @@ FAILURES: dict[str, Explanation] = {
     "sign-in-refused": Explanation(
         "The ID token of the person who requests the access log is not accepted.",
         "Sign in again. If the error persists, compare the token with the issuer on the ledger: "
-        "its keys, its claims, and the portal's `client_id`.",
+        "its claims and the portal's `client_id`. `concordat-node doctor` shows whether a node can "
+        "fetch the issuer's keys.",
     ),
     "sign-in-expired": Explanation(
         "The person signed in too long ago, or the ID token has expired.",

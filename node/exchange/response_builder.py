@@ -199,7 +199,7 @@ class _Subjects:
 class AccessLogSource(Protocol):
     """Supplies the built-in dataset that holds each data subject's access log."""
 
-    def source(self, request: ExchangeRequest, named: frozenset[str]) -> Source:
+    async def source(self, request: ExchangeRequest, named: frozenset[str]) -> Source:
         """Return a source that serves only this request, or raise `SignInRefused`."""
 
 
@@ -237,7 +237,7 @@ class ResponseBuilder:
             self._node.executed_view(), grant.request.provider, grant.request.dataset
         )
         assert dataset is not None, "the dataset of an approved grant exists"
-        job = self._plan_read(request, grant, dataset)
+        job = await self._plan_read(request, grant, dataset)
         key = await self._tag_keys.get_or_create(grant) if dataset.needs_tags else None
         result = self._spool.begin(owner=(request.consumer,))
         timeout_s = self._limits.source_timeout_ms / 1000 + 1.0
@@ -329,7 +329,9 @@ class ResponseBuilder:
         request, grant, mode = prepared.request, prepared.grant, prepared.terms.mode
         return self._prepare_refusal(request, grant, mode, denied, prepared.subjects)
 
-    def _plan_read(self, request: ExchangeRequest, grant: Grant, dataset: Dataset) -> _ReadJob:
+    async def _plan_read(
+        self, request: ExchangeRequest, grant: Grant, dataset: Dataset
+    ) -> _ReadJob:
         """Select the source, the requested and subject columns, and parse the query."""
         name = dataset.offer.name
         source = self._sources.for_dataset(name)
@@ -354,7 +356,7 @@ class ResponseBuilder:
         )
         if name == ACCESS_LOG_DATASET:
             try:
-                source = self._access_log.source(request, collector.named)
+                source = await self._access_log.source(request, collector.named)
             except SignInRefused as error:
                 raise Denied(error.code, error.detail) from None
         assert source is not None, "checked above"

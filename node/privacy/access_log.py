@@ -45,6 +45,7 @@ from node.exchange.subject_tags import TagKeys
 from node.exchange.vault import ConsumerEntry, ProviderEntry, Vault
 from node.peers.rpc import ResponsePart, RpcError
 from node.privacy.id_token import LookupRateLimiter, VerifiedSubject, verify_id_token
+from node.privacy.issuer_keys import IssuerKeys
 from node.privacy.usage_index import UsageIndexer
 from node.runtime.node import Node
 from node.sources.base import Column, Row, Source, SourceUnavailable
@@ -133,8 +134,15 @@ class AccessLogService:
     """
 
     def __init__(
-        self, *, node: Node, vault: Vault, indexer: UsageIndexer, tag_keys: TagKeys
+        self,
+        *,
+        node: Node,
+        vault: Vault,
+        indexer: UsageIndexer,
+        tag_keys: TagKeys,
+        issuer_keys: IssuerKeys,
     ) -> None:
+        self._issuer_keys = issuer_keys
         self._node = node
         self._vault = vault
         self._indexer = indexer
@@ -144,7 +152,7 @@ class AccessLogService:
         self.portal_rate_limiter = LookupRateLimiter()
         self.proofs = CapacityLimiter(1)
 
-    def source(self, request: ExchangeRequest, named: frozenset[str]) -> Source:
+    async def source(self, request: ExchangeRequest, named: frozenset[str]) -> Source:
         """Return a source that serves only this request.
 
         Args:
@@ -153,7 +161,7 @@ class AccessLogService:
         Raises:
             SignInRefused: The ID token is invalid or for another person, or the rate limit is hit.
         """
-        person = self._authenticate(request.sign_in, request.consumer, self._log_rate_limiter)
+        person = await self._authenticate(request.sign_in, request.consumer, self._log_rate_limiter)
         if named != frozenset(person.identifiers):
             raise SignInRefused("sign-in-refused", "the query names another person")
         return _SingleAccessLogSource(self, person.identifiers, asyncio.get_running_loop())
@@ -164,7 +172,9 @@ class AccessLogService:
             request = DETAILS_REQUEST.decode(body)
             if not may_act_for(self._node.view(), NodeId(sender), request.portal):
                 raise SignInRefused("sign-in-refused", f"this node does not serve {request.portal}")
-            person = self._authenticate(request.sign_in, request.portal, self._details_rate_limiter)
+            person = await self._authenticate(
+                request.sign_in, request.portal, self._details_rate_limiter
+            )
         except Malformed as error:
             raise RpcError("malformed-request", str(error)) from None
         except SignInRefused as error:
@@ -172,11 +182,13 @@ class AccessLogService:
         identifiers = frozenset(person.identifiers)
         yield encode(tuple(await in_thread(self.get_details, request.exchange_ids, identifiers)))
 
-    def _authenticate(
+    async def _authenticate(
         self, token: str, portal: str, rate_limiter: LookupRateLimiter
     ) -> VerifiedSubject:
         now_ms = self._node.clock.now_ms()
-        person = verify_id_token(self._node.view(), token, portal=portal, now_ms=now_ms)
+        person = await verify_id_token(
+            self._node.view(), token, self._issuer_keys, portal=portal, now_ms=now_ms
+        )
         wait_ms = rate_limiter.acquire(person.principal, now_ms)
         if wait_ms:
             minutes = 1 + wait_ms // 60_000

@@ -1,9 +1,11 @@
-"""Verifies data subjects' ID tokens, and rate-limits their lookups.
+"""Validates ID tokens, and rate-limits data subjects' lookups.
+
+`validate_id_token` has the checks that all sign-ins share, including those to the console.
 
 Every department that receives a request about a person's data verifies the accompanying ID token
 (OpenID Connect Core §2) itself. The token is valid if all of these conditions are met:
 
-- Issuer: governance has approved it, and one of its keys on the ledger signed the token.
+- Issuer: governance has approved it, and one of the keys that it publishes signed the token.
 - Audience: the token was issued for the portal of the requesting department.
 - Time: the person signed in within `SIGN_IN_AGE_MS_MAX`, so a portal cannot act on its own.
 - Subject: the token identifies the person, or someone whom that person currently represents.
@@ -17,14 +19,14 @@ from dataclasses import dataclass
 from typing import Any
 
 from cachetools import LRUCache
-from joserfc import jws, jwt
+from joserfc import jws
 from joserfc.errors import JoseError
-from joserfc.jwk import import_key
 
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
-from contracts.issuers import Issuer, IssuerKey, get_issuers, to_jwk
+from contracts.issuers import get_issuers
 from contracts.state import View
 from node.exchange.errors import SignInRefused
+from node.privacy.issuer_keys import ALGORITHMS, IssuerKeys, PublicKey
 
 SIGN_IN_AGE_MS_MAX = 600_000
 """Maximum time since the person signed in."""
@@ -63,29 +65,61 @@ class VerifiedSubject:
         return self.names[0]
 
 
-def verify_id_token(view: View, token: str, *, portal: str, now_ms: int) -> VerifiedSubject:
+async def validate_id_token(
+    token: str, keys: IssuerKeys, *, issuer: str, client_id: str, now_ms: int
+) -> dict[str, Any]:
+    """Validate an ID token (OpenID Connect Core §3.1.3.7), and return its claims.
+
+    If no cached key has signed it, this waits for the issuer's current keys. The client that
+    started the sign-in must also check the `nonce`.
+
+    Raises:
+        SignInRefused: The signature, type, issuer, audience or validity period is wrong, or the
+            issuer's keys are not available.
+    """
+    header, claims = _parse_unverified(token)
+    if claims.get("iss") != issuer:
+        raise _refusal("the token is from another issuer")
+    if not any(_is_signed_by(token, header, key) for key in keys.get(issuer)):
+        await keys.refresh(issuer)
+        if not any(_is_signed_by(token, header, key) for key in keys.get(issuer)):
+            if keys.get_status(issuer).error:
+                raise _refusal(f"this node cannot get the current keys of {issuer}")
+            raise _refusal("the token is not signed by a current key of its issuer")
+    if not _is_id_token(header, claims):
+        raise _refusal("the token is of another type than an ID token")
+    audience = claims.get("aud")
+    audiences = audience if isinstance(audience, list) else [audience]
+    authorized_party = claims.get("azp", audiences[0] if len(audiences) == 1 else None)
+    if client_id not in audiences or authorized_party != client_id:
+        raise _refusal("the token is for another client")
+    starts = ("iat", "nbf") if "nbf" in claims else ("iat",)
+    start_ms = max(_get_timestamp_ms(claims, name) for name in starts)
+    if not start_ms - LEEWAY_MS <= now_ms < _get_timestamp_ms(claims, "exp") + LEEWAY_MS:
+        raise SignInRefused("sign-in-expired", "the token is not valid now")
+    return claims
+
+
+async def verify_id_token(
+    view: View, token: str, keys: IssuerKeys, *, portal: str, now_ms: int
+) -> VerifiedSubject:
     """Verify an ID token that the department `portal` presents, and return whom it identifies.
 
     Raises:
         SignInRefused: The token is invalid or expired, or the representation has expired.
     """
-    issuer, claims = _verify_signature(view, token)
+    if len(token) > ID_TOKEN_LENGTH_MAX:
+        raise _refusal("not an ID token")
+    url = _parse_unverified(token)[1].get("iss")
+    issuer = next((each for each in get_issuers(view) if each.url == url), None)
+    if issuer is None:
+        raise _refusal("the token's issuer is not approved")
     client_id = next((each.client_id for each in issuer.portals if each.department == portal), None)
     if client_id is None:
         raise _refusal(f"{issuer.url} is not an issuer for the portal of {portal}")
-    audience = claims.get("aud")
-    sole_audience = audience[0] if isinstance(audience, list) and len(audience) == 1 else audience
-    is_listed = isinstance(audience, list) and client_id in audience
-    if (
-        not (is_listed or sole_audience == client_id)
-        or claims.get("azp", sole_audience) != client_id
-    ):
-        raise _refusal("the token is for another portal")
-    if (
-        _get_timestamp_ms(claims, "exp") + LEEWAY_MS <= now_ms
-        or _get_timestamp_ms(claims, "iat") - LEEWAY_MS > now_ms
-    ):
-        raise SignInRefused("sign-in-expired", "the token is not valid now")
+    claims = await validate_id_token(
+        token, keys, issuer=issuer.url, client_id=client_id, now_ms=now_ms
+    )
     expires_ms = _get_timestamp_ms(claims, "auth_time") + SIGN_IN_AGE_MS_MAX
     if not -LEEWAY_MS <= expires_ms - now_ms <= SIGN_IN_AGE_MS_MAX + LEEWAY_MS:
         minutes = SIGN_IN_AGE_MS_MAX // 60_000
@@ -118,35 +152,46 @@ def get_claim(claims: Mapping[str, Any], path: str) -> Any:
     return value
 
 
-def _verify_signature(view: View, token: str) -> tuple[Issuer, dict[str, Any]]:
-    """Verify a token's signature, and return its issuer and claims.
-
-    The algorithm comes from the key on the ledger, never from the token's header.
-    """
+def _parse_unverified(token: str) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return a token's header and claims, or raise `SignInRefused`."""
     try:
-        unverified = jws.extract_compact(token[: ID_TOKEN_LENGTH_MAX + 1].encode())
-        url = json.loads(unverified.payload)["iss"]
-        issuer = next((each for each in get_issuers(view) if each.url == url), None)
-        if issuer is None:
-            raise _refusal("the token's issuer is not approved")
-        key_id = unverified.headers().get("kid")
-        for issuer_key in issuer.keys:
-            if key_id in (None, issuer_key.key_id):
-                claims = _decode_claims(token, issuer_key)
-                if claims is not None:
-                    return issuer, claims
+        signed = jws.extract_compact(token.encode())
+        header, claims = signed.headers(), json.loads(signed.payload)
     except (JoseError, LookupError, RecursionError, TypeError, ValueError):
         raise _refusal("not an ID token") from None
-    raise _refusal("the token is not signed by a current key of its issuer")
+    if not isinstance(header, dict) or not isinstance(claims, dict):
+        raise _refusal("not an ID token")
+    if header.get("alg") not in ALGORITHMS or "crit" in header:
+        raise _refusal("the token's signature algorithm is not supported")
+    return header, claims
 
 
-def _decode_claims(token: str, issuer_key: IssuerKey) -> dict[str, Any] | None:
-    """Return a token's claims, or None if this key did not sign it."""
+def _is_signed_by(token: str, header: Mapping[str, Any], key: PublicKey) -> bool:
+    algorithm = header["alg"]
+    if header.get("kid") not in (None, key.kid) or key.get("alg") not in (None, algorithm):
+        return False
+    registry = jws.JWSRegistry(algorithms=[algorithm], strict_check_header=False)
     try:
-        key: Any = import_key(dict(to_jwk(issuer_key)))
-        return dict(jwt.decode(token, key, algorithms=[issuer_key.algorithm]).claims)
-    except (JoseError, ValueError):
-        return None
+        jws.deserialize_compact(token, key, registry=registry)
+    except (JoseError, TypeError, ValueError):
+        return False
+    return True
+
+
+def _is_id_token(header: Mapping[str, Any], claims: Mapping[str, Any]) -> bool:
+    """Tell ID tokens from the other tokens that an issuer signs with the same key (RFC 8725 §3.11).
+
+    Access tokens (RFC 9068) and logout tokens have their own `typ` header. Keycloak names the type
+    in a `typ` claim and Amazon Cognito in `token_use`, and untyped logout tokens have `events`.
+    """
+    return (
+        str(header.get("typ", "JWT")).lower().removeprefix("application/") == "jwt"
+        and claims.get("typ", "ID") == "ID"
+        and claims.get("token_use", "id") == "id"
+        and "events" not in claims
+        and isinstance(claims.get("sub"), str)
+        and claims["sub"] != ""
+    )
 
 
 def _get_timestamp_ms(claims: Mapping[str, Any], path: str) -> int:

@@ -37,6 +37,7 @@ from node.exchange.vault import Vault
 from node.peers.rpc import PeerUnavailable, ResponsePart, RpcError, method_name_at, read_response
 from node.privacy.access_log import AccessLogService
 from node.privacy.id_token import LookupRateLimiter, VerifiedSubject, verify_id_token
+from node.privacy.issuer_keys import IssuerKeys
 from node.runtime.node import Node
 from node.system.threads import in_thread
 
@@ -172,8 +173,15 @@ class InquiryService:
     """Receives inquiries addressed to a department, and forwards those from its portal."""
 
     def __init__(
-        self, *, node: Node, author: RecordSigner, vault: Vault, access_log: AccessLogService
+        self,
+        *,
+        node: Node,
+        author: RecordSigner,
+        vault: Vault,
+        access_log: AccessLogService,
+        issuer_keys: IssuerKeys,
     ) -> None:
+        self._issuer_keys = issuer_keys
         self._node = node
         self._author = author
         self._vault = vault
@@ -190,7 +198,7 @@ class InquiryService:
             request = _INQUIRY_REQUEST.decode(body)
         except Malformed as error:
             raise RpcError("malformed-request", str(error)) from None
-        person = self._authenticate(
+        person = await self._authenticate(
             sender, request.portal, request.sign_in, self._inquiry_rate_limiter
         )
         subject_inquiry = request.inquiry
@@ -221,7 +229,7 @@ class InquiryService:
             request = _REPLIES_REQUEST.decode(body)
         except Malformed as error:
             raise RpcError("malformed-request", str(error)) from None
-        person = self._authenticate(
+        person = await self._authenticate(
             sender, request.portal, request.sign_in, self._replies_rate_limiter
         )
 
@@ -292,7 +300,7 @@ class InquiryService:
                 return stored.thread
         return None
 
-    def _authenticate(
+    async def _authenticate(
         self, sender: bytes, portal: str, token: str, rate_limiter: LookupRateLimiter
     ) -> VerifiedSubject:
         """Verify the portal and the ID token, and apply the rate limit. Raise `RpcError` if not."""
@@ -300,7 +308,9 @@ class InquiryService:
         if not may_act_for(view, NodeId(sender), portal):
             raise RpcError("sign-in-refused", f"this node does not serve {portal}")
         try:
-            person = verify_id_token(view, token, portal=portal, now_ms=now_ms)
+            person = await verify_id_token(
+                view, token, self._issuer_keys, portal=portal, now_ms=now_ms
+            )
         except SignInRefused as error:
             raise RpcError(error.code, error.detail) from None
         if rate_limiter.acquire(person.principal, now_ms):

@@ -106,6 +106,7 @@ class _Reloader:
                         department_config.sources,
                         department_config.base,
                         file=department_config.file,
+                        outgoing=self._department.shared.outgoing,
                     )
                 )
             await asyncio.to_thread(self._certificate.load, config)

@@ -23,9 +23,12 @@ from node.exchange.provider import Provider
 from node.exchange.spool import Spool
 from node.exchange.subject_tags import TAG_KEY_METHOD, TagKeys
 from node.exchange.vault import open_vault
+from node.outgoing import Outgoing
 from node.peers.rpc import RpcHandler, hosted_method_name
 from node.privacy.access_log import DETAILS_METHOD, AccessLogService
 from node.privacy.inquiries import INQUIRY_METHOD, REPLIES_METHOD, InquiryService
+from node.privacy.issuer_keys import POLL_INTERVAL_S as ISSUER_POLL_INTERVAL_S
+from node.privacy.issuer_keys import IssuerKeys, list_issuer_urls
 from node.privacy.portal_grants import PortalGrantManager
 from node.privacy.usage_index import INDEX_ENTRY_METHOD, OPEN_TAGS_METHOD, UsageIndexer
 from node.runtime.node import SUCCESSOR_GENESIS_METHOD, Node
@@ -34,7 +37,7 @@ from node.server.audit_log import AuditLog
 from node.sources.config import load_sources
 from node.storage.leveldb import LedgerStore
 from node.system.files import make_private_directory
-from node.system.periodic import Worker, background_tasks
+from node.system.periodic import Worker, background_tasks, run_periodically
 from node.tasks.announcer import announce
 from node.tasks.block_sync import BLOCKS_METHOD, BlockFetcher
 from node.tasks.department import DepartmentContext, SharedComponents
@@ -106,11 +109,16 @@ def _background_workers(
 ) -> list[Worker]:
     """List the background tasks of the node and of each department that it serves."""
     node = owner.node
+
+    async def refresh_issuer_keys() -> None:
+        await owner.shared.issuer_keys.refresh_due(list_issuer_urls(node.config, node.view()))
+
     workers: list[Worker] = [
         partial(announce, node, owner.signer),
         block_fetcher.run,
         owner.witness_client.run,
         owner.health.run,
+        partial(run_periodically, refresh_issuer_keys, interval_s=ISSUER_POLL_INTERVAL_S),
         snapshot_server.run,
         *(department.approver.run for department in owner.departments),
         *(AuditLog(department).run for department in owner.departments),
@@ -168,9 +176,13 @@ def _check_temp_directory() -> None:
 
 
 def _assemble(node: Node, config: Config) -> DepartmentContext:
+    outgoing = Outgoing.from_config(config)
+    issuer_keys = IssuerKeys(outgoing, config.jwks_mirrors)
     shared = SharedComponents(
         node=node,
-        health=Health(node),
+        outgoing=outgoing,
+        issuer_keys=issuer_keys,
+        health=Health(node, issuer_keys),
         witness_client=WitnessClient(node, config.witnesses),
         usage_stats=UsageStats(node) if config.console.enabled else None,
     )
@@ -192,7 +204,7 @@ def _assemble_department(
     identity = node.identity if hosted_config is None else load_identity(keys)
     tokens = TokenStore(config.base / config.node.tokens)
     tokens.all()  # fail early if the file is invalid
-    sources = load_sources(config.sources, config.base, file=config.file)
+    sources = load_sources(config.sources, config.base, file=config.file, outgoing=shared.outgoing)
     spool_dir = config.path(config.node.spool)
     make_private_directory(spool_dir)
     vault = open_vault(spool_dir / "vault", identity, keys=keys, alarms=node.alarms)
@@ -218,7 +230,13 @@ def _assemble_department(
         node=node, author=signer, vault=vault, directory=spool_dir / "uses"
     )
     tag_keys = TagKeys(node=node, author=signer, vault=vault)
-    access_log = AccessLogService(node=node, vault=vault, indexer=usage_indexer, tag_keys=tag_keys)
+    access_log = AccessLogService(
+        node=node,
+        vault=vault,
+        indexer=usage_indexer,
+        tag_keys=tag_keys,
+        issuer_keys=shared.issuer_keys,
+    )
     provider = Provider(
         node=node,
         author=signer,
@@ -249,5 +267,11 @@ def _assemble_department(
         usage_indexer=usage_indexer,
         access_log=access_log,
         portals=PortalGrantManager(node=node, author=signer),
-        inquiries=InquiryService(node=node, author=signer, vault=vault, access_log=access_log),
+        inquiries=InquiryService(
+            node=node,
+            author=signer,
+            vault=vault,
+            access_log=access_log,
+            issuer_keys=shared.issuer_keys,
+        ),
     )

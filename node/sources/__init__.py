@@ -12,6 +12,6 @@ before releasing it.
 | parse localized numbers and dates                 | `locale_formats`                        |
 | SQL databases                                     | `sql`, `dialects`                       |
 | CSV and Parquet files                             | `files`                                 |
-| HTTP APIs                                         | `http`, `pagination`, `deadline_client` |
+| HTTP APIs                                         | `http`, `pagination`                    |
 | draft a dataset from a source's columns           | `schema_inference`                      |
 """

@@ -22,6 +22,7 @@ from msgspec import Meta
 
 from node.config import parse_table, parse_value
 from node.errors import ConfigInvalid
+from node.outgoing import Outgoing
 from node.sources.base import Notations, Source, SourceRegistry
 from node.sources.files import FileSource
 from node.sources.http import HttpSource
@@ -101,7 +102,11 @@ _SCHEMAS: dict[str, type[SourceSettings]] = {
 
 
 def load_sources(
-    tables: Mapping[str, Any], base: Path, *, file: Path | None = None
+    tables: Mapping[str, Any],
+    base: Path,
+    *,
+    file: Path | None = None,
+    outgoing: Outgoing | None = None,
 ) -> SourceRegistry:
     """Create the sources that a configuration declares.
 
@@ -109,6 +114,7 @@ def load_sources(
         tables: The `[sources]` section, by source name.
         base: Directory against which relative paths are resolved.
         file: The configuration file, for error messages.
+        outgoing: Proxy and certificate authorities of HTTP sources. By default there are none.
 
     Raises:
         ConfigInvalid: A setting is invalid, or two sources feed the same dataset.
@@ -121,7 +127,7 @@ def load_sources(
                 raise ConfigInvalid(
                     f"sources.{name}: the dataset {settings.dataset} has a source already"
                 )
-            by_dataset[settings.dataset] = _create_source(name, settings, base)
+            by_dataset[settings.dataset] = _create_source(name, settings, base, outgoing)
     except ConfigInvalid as error:
         if file is None:
             raise
@@ -140,12 +146,14 @@ def _parse_settings(name: str, value: object) -> SourceSettings:
     return parse_table(name, {k: v for k, v in table.items() if k not in specific}, SourceSettings)
 
 
-def _create_source(name: str, settings: SourceSettings, base: Path) -> Source:
+def _create_source(
+    name: str, settings: SourceSettings, base: Path, outgoing: Outgoing | None
+) -> Source:
     try:
         if isinstance(settings, SqlSettings):
             return _sql_source(name, settings, base)
         if isinstance(settings, HttpSettings):
-            return _http_source(name, settings, base)
+            return _http_source(name, settings, base, outgoing)
         if isinstance(settings, CsvSettings):
             return _csv_source(name, settings, base)
         assert isinstance(settings, ParquetSettings)
@@ -160,13 +168,16 @@ def _create_source(name: str, settings: SourceSettings, base: Path) -> Source:
         raise ConfigInvalid(f"sources.{name}: {error}") from None
 
 
-def _http_source(name: str, settings: HttpSettings, base: Path) -> Source:
+def _http_source(
+    name: str, settings: HttpSettings, base: Path, outgoing: Outgoing | None
+) -> Source:
     try:
         return HttpSource(
             name,
             url=settings.url,
             token=_secret_reader(name, settings.token_file, base),
-            ca_file=None if settings.ca_file is None else str(base / settings.ca_file),
+            outgoing=outgoing,
+            ca_file=None if settings.ca_file is None else base / settings.ca_file,
             columns=settings.columns,
             paging=Pagination(
                 settings.rows,

@@ -39,7 +39,7 @@ from node.sources.coercion import (
     fold_identifiers,
     unicode_variants,
 )
-from node.sources.deadline_client import HostResolver
+from node.system.deadline_client import HostResolver
 
 # Connections: read-only, with timeouts and translated errors.
 #

@@ -15,18 +15,19 @@ second page, and refuses the result if there is one.
 
 import json
 import re
-import ssl
 import time
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
 from itertools import islice, product
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import httpx2
 
 from contracts.catalogue import Condition, FieldType, Query, SourceField
+from node.outgoing import Outgoing
 from node.sources.base import (
     NO_NOTATIONS,
     PROBE_TIMEOUT_S,
@@ -44,7 +45,6 @@ from node.sources.base import (
     required_fields,
 )
 from node.sources.coercion import CoercionError, to_value, unicode_variants
-from node.sources.deadline_client import DeadlineClient
 from node.sources.locale_formats import DETECTION_TTL_S, NotationDetector
 from node.sources.pagination import (
     DEFAULT_PAGINATION,
@@ -200,7 +200,8 @@ class HttpSource(Source):
         *,
         url: str,
         token: Callable[[], str] | None = None,
-        ca_file: str | None = None,
+        outgoing: Outgoing | None = None,
+        ca_file: Path | None = None,
         columns: Mapping[str, str] | None = None,
         paging: Pagination = DEFAULT_PAGINATION,
         filters: Collection[str] = (),
@@ -217,12 +218,9 @@ class HttpSource(Source):
         self._most_rows = 0  # of all answers so far
         self._habits = _Habits(time.monotonic() + DETECTION_TTL_S)
         headers = {"Accept": "application/json", "Prefer": "count=exact"}
-        context = (
-            httpx2.create_ssl_context(trust_env=False)
-            if ca_file is None
-            else ssl.create_default_context(cafile=ca_file)
-        )
-        self._client = DeadlineClient(headers=headers, context=context)
+        outgoing = outgoing or Outgoing()
+        context = outgoing.create_ssl_context(ca_file=ca_file)
+        self._client = outgoing.create_client(headers=headers, context=context)
         if token is not None:
             self._client.auth = _bearer(token)
 

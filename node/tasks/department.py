@@ -14,8 +14,10 @@ from node.exchange.consumer import Consumer
 from node.exchange.idempotency import IdempotentExchanges
 from node.exchange.provider import Provider
 from node.exchange.vault import Vault
+from node.outgoing import Outgoing
 from node.privacy.access_log import AccessLogService
 from node.privacy.inquiries import InquiryService
+from node.privacy.issuer_keys import IssuerKeys
 from node.privacy.portal_grants import PortalGrantManager
 from node.privacy.usage_index import UsageIndexer
 from node.runtime.node import Node
@@ -36,6 +38,8 @@ class SharedComponents:
     """
 
     node: Node
+    outgoing: Outgoing
+    issuer_keys: IssuerKeys
     health: Health
     witness_client: WitnessClient
     usage_stats: UsageStats | None

@@ -1,4 +1,4 @@
-"""Health checks that need a running node: ledger, peers, clocks, version and alarms.
+"""Health checks that need a running node: ledger, peers, clocks, version, issuers and alarms.
 
 `concordat-node doctor` queries them over the peer port. It authenticates with the node's own TLS
 key, so it needs no token. Other members receive only the node's time.
@@ -20,6 +20,7 @@ from ledger.types import NodeId
 from node.errors import LocalizedText, join_localized
 from node.peers import DialFailure
 from node.peers.dialer import KEY_MISMATCH
+from node.privacy.issuer_keys import IssuerKeys, list_issuer_urls
 from node.replica.alarms import ALARMS
 from node.replica.errors import NodeError
 from node.replica.rollback_guard import ReplicaStatus
@@ -32,6 +33,7 @@ from node.tasks.health_checks import (
     PeerState,
     State,
     check_clocks,
+    check_issuers,
     check_peers,
     is_healthy,
     read_local_stats,
@@ -85,8 +87,9 @@ class Health:
             `FILE_CHECK_INTERVAL_S`.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, issuer_keys: IssuerKeys) -> None:
         self._node = node
+        self._issuer_keys = issuer_keys
         self._local_checks: Sequence[HealthCheck] = ()
         self.local_stats = LocalStats(None, {}, None, ())
         self._installed = VERSION
@@ -132,13 +135,14 @@ class Health:
         yield msgspec.json.encode(response, enc_hook=str)
 
     def live_checks(self) -> list[HealthCheck]:
-        """Check the ledger, peers, clocks, version and alarms."""
-        peers = self.peers
+        """Check the ledger, peers, clocks, version, issuers and alarms."""
+        peers, issuers = self.peers, list_issuer_urls(self._node.config, self._node.view())
         return [
             self._check_ledger(),
             check_peers(peers),
             self._check_clocks(peers),
             self._check_version(),
+            *check_issuers([self._issuer_keys.get_status(url) for url in issuers]),
             *self._check_maintenance(),
             *self._check_alarms(),
         ]

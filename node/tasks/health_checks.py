@@ -33,6 +33,7 @@ from node.credentials.tokens import Token, TokenStore
 from node.errors import ConfigInvalid, IdentityInvalid, LocalizedText, join_localized
 from node.exchange.vault import check_vault_exists
 from node.peers import DialFailure
+from node.privacy.issuer_keys import IssuerStatus
 from node.replica.alarms import ALARMS
 from node.replica.errors import NodeError
 from node.runtime.peer_monitor import format_skew
@@ -312,6 +313,30 @@ def check_peers(peers: Sequence[PeerState]) -> HealthCheck:
     )
     remedy = max((dial_failure.remedy for _, dial_failure in unreachable), key=len)
     return HealthCheck("peers", "warning" if connected else "failed", text, remedy)
+
+
+def check_issuers(issuers: Sequence[IssuerStatus]) -> list[HealthCheck]:
+    """Return one check for each identity provider from which a fetch has completed."""
+    remedy = LocalizedText(
+        "Check that the identity provider is running and that this machine can reach it. If that "
+        "requires a proxy or a private certificate authority, set them under [outgoing]."
+    )
+    checks = []
+    for url, key_count, error in issuers:
+        if error and key_count:
+            text = LocalizedText(
+                "the keys of %(url)s cannot be refreshed, and expire within an hour: %(why)s",
+                url=url,
+                why=error,
+            )
+            checks.append(HealthCheck("issuers", "warning", text, remedy))
+        elif error:
+            text = LocalizedText("sign-ins at %(url)s are refused: %(why)s", url=url, why=error)
+            checks.append(HealthCheck("issuers", "failed", text, remedy))
+        elif key_count:
+            text = LocalizedText("the signing keys of %(url)s are available", url=url)
+            checks.append(HealthCheck("issuers", "ok", text))
+    return checks
 
 
 def check_clocks(peers: Sequence[PeerState], *, own_skew_ms: int, tolerance_ms: int) -> HealthCheck:

@@ -2,7 +2,6 @@
 
 import asyncio
 import smtplib
-import ssl
 from collections.abc import Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
@@ -13,6 +12,7 @@ import structlog
 
 from node.config import Config, parse_address, split_email_addresses
 from node.errors import Unavailable
+from node.outgoing import Outgoing
 from node.system.files import read_secret
 
 REPLY_TIMEOUT_S = 10.0
@@ -96,7 +96,7 @@ def _connect(config: Config) -> Iterator[smtplib.SMTP]:
     mail = config.mail
     host, port = parse_address("mail.server", mail.server)
     password = mail.user and read_secret("mail.password_file", config.base / mail.password_file)
-    context = ssl.create_default_context()
+    context = Outgoing.from_config(config).create_ssl_context()
     try:
         if mail.security == "tls":
             server: smtplib.SMTP = smtplib.SMTP_SSL(

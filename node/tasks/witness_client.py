@@ -27,6 +27,7 @@ from ledger.witnesses import (
     is_valid_cosignature,
     parse_cosignatures,
 )
+from node.outgoing import Outgoing
 from node.runtime.node import Node
 from node.storage.leveldb import tree_node_reader
 from node.system.periodic import run_periodically
@@ -101,9 +102,7 @@ class WitnessClient:
             return
         settings = self._node.config.witness
         await self._node.wait_for_backfill()
-        async with httpx2.AsyncClient(
-            timeout=settings.timeout_ms / 1_000, follow_redirects=False, trust_env=False
-        ) as http:
+        async with Outgoing.from_config(self._node.config).create_async_client() as http:
             step = partial(self._submit_new_certificate, http)
             await run_periodically(step, interval_s=settings.interval_ms / 1_000)
 
@@ -136,8 +135,6 @@ class WitnessClient:
                 if old_size > certificate.tree_size:
                     return ()
                 request = self._build_request(note, certificate, old_size)
-                # The HTTP client's timeout restarts with each byte, so a slow witness would stall
-                # the round.
                 async with asyncio.timeout(self._node.config.witness.timeout_ms / 1_000):
                     status, body = await self._post(http, url, request)
                 if status == 200:

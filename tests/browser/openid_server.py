@@ -22,6 +22,7 @@ from authlib.oauth2.rfc7636 import CodeChallenge
 from authlib.oidc.core import UserInfo
 from authlib.oidc.core.grants import OpenIDCode
 from authlib.oidc.core.models import AuthorizationCodeMixin
+from joserfc import jwt
 from joserfc.jwk import KeySet, RSAKey
 
 CLIENT_ID = "concordat"
@@ -236,9 +237,10 @@ class _Handler(BaseHTTPRequestHandler):
             form = f"<form method=post><button>I am {name}</button></form>"
             self._respond(200, f"<!doctype html><title>Department</title>{form}")
         elif path == "/end":
-            self.server_.person.signed_out = True
-            location = dict(parse_qsl(urlsplit(self.path).query))["post_logout_redirect_uri"]
-            self._respond(302, "", [("Location", location)])
+            query = dict(parse_qsl(urlsplit(self.path).query))
+            hint = jwt.decode(query["id_token_hint"], self.server_.key)
+            self.server_.person.signed_out = hint.claims["aud"] == [query["client_id"]]
+            self._respond(302, "", [("Location", query["post_logout_redirect_uri"])])
         else:
             self._respond(404, "")
 

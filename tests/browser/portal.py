@@ -31,10 +31,12 @@ PERSON = generate_people()[100]
 
 @contextmanager
 def run_issuer(cluster: Cluster) -> Iterator[ProviderUser]:
-    """Run an issuer and configure the portal's node for it. Call before starting the nodes."""
+    """Run an issuer and configure the nodes for it. Call before starting the nodes."""
     department, certificate = cluster[PORTAL], cluster.folder / "localhost.pem"
     write_certificate(certificate)
-    department.launcher = ("env", f"SSL_CERT_FILE={certificate}")
+    for member in cluster.departments.values():
+        with (member.folder / "node.toml").open("a", encoding="utf-8") as file:
+            file.write(f'\n[outgoing]\nca_file = "{certificate}"\n')
     (department.folder / "people.secret").write_text(SECRET)
     with (department.folder / "node.toml").open("a", encoding="utf-8") as file:
         secret = 'my_data_secret_file = "people.secret"'
@@ -56,7 +58,6 @@ def register_issuer(cluster: Cluster, person: ProviderUser) -> None:
     """Register the issuer through a governance vote."""
     registration = {
         "url": person.issuer,
-        "keys": person.keys,
         "person_claim": "number",
         "represented_claim": "represents.number",
         "represented_until_claim": "represents.until",
@@ -94,6 +95,7 @@ def sign_in(page: "Page", person: ProviderUser) -> None:
     """Sign in to the portal, retrying until all providers respond in time."""
     while True:
         page.goto("/my-data/sign-in")
+        assert "prompt=login" in page.url, "the last user's session must not be reused"
         page.get_by_role("button", name=f"I am {person.name}").click()
         page.get_by_role("button", name="Sign out").wait_for()
         if not page.locator(".notice").count():

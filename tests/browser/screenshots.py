@@ -105,7 +105,7 @@ def capture_app(browser: "Browser", url: str) -> None:
         page.get_by_text("Sign out").wait_for()
         if page.locator(".uses").count():
             break
-        page.get_by_text("Sign out").click()
+        page.context.clear_cookies(name="concordat-my-data")  # stay signed in at the city's portal
         page.wait_for_timeout(15_000)
     page.locator('[data-state="valid"]').first.wait_for()
     save("my-data")

@@ -12,6 +12,7 @@ from typing import Any
 
 import httpx2
 import pytest
+from joserfc.jwk import ECKey
 from support import id_tokens
 
 from integration.test_access_log import ADA, CLEO, disable_polling, enable_portal, exchange_for_case
@@ -32,7 +33,9 @@ class Browsers:
         self.console = Console(pair.consumer)
         self.token = ""
         client = SimpleNamespace(
-            handle_callback=self._callback, state_cookie_header=lambda _: ("X-State", "")
+            handle_callback=self._callback,
+            state_cookie_header=lambda _: ("X-State", ""),
+            sign_out_url=lambda _: None,
         )
         monkeypatch.setattr(my_data, "_get_client", lambda *_: client)
 
@@ -57,6 +60,32 @@ async def is_signed_in(browser: httpx2.AsyncClient) -> bool:
     answer = await browser.get("/my-data")
     assert answer.status_code == 200, answer.text
     return "/my-data/sign-out" in answer.text
+
+
+def test_sign_in_survives_key_rotation_and_sign_out_warns_of_the_provider_session(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, published_keys: list[Any]
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        await publish_index(pair)
+        for department in (pair.provider, pair.consumer):
+            await department.shared.issuer_keys.refresh(id_tokens.URL)
+        published_keys.append(ECKey.generate_key("P-256", {"kid": "new"}))
+        browsers = Browsers(pair, monkeypatch)
+        async with browsers.sign_in(ADA, key=published_keys[-1]) as browser:
+            assert await is_signed_in(browser)
+            [session] = browsers.console.subject_sessions._sessions.values()
+            assert [provider.missing for provider in session.access_log.providers] == [None]
+            page = await browser.post(
+                "/my-data/sign-out",
+                data={"csrf_token": session.csrf_token},
+                headers={"Sec-Fetch-Site": "same-origin"},
+            )
+            assert "may still be signed in at your identity provider" in page.text
+            assert not await is_signed_in(browser)
+        assert [c.state for c in pair.provider.health.checks if c.name == "issuers"] == ["ok"]
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
 
 
 def test_guardian_loses_access_when_representation_ends(

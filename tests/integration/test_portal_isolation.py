@@ -10,7 +10,6 @@ import pytest
 from support import id_tokens
 
 from contracts.grants import Grant, GrantApprove, get_grant
-from contracts.membership import AddIssuer
 from integration.test_access_log import (
     ADA,
     CLEO,
@@ -18,7 +17,6 @@ from integration.test_access_log import (
     disable_polling,
     enable_portal,
     exchange_for_case,
-    pass_proposal,
 )
 from integration.test_gateway import Pair, run
 from integration.test_usage_index import EVERY_SECOND, publish_index
@@ -55,7 +53,9 @@ def get_portal_grant(pair: Pair) -> Grant:
     return found
 
 
-def test_portal_learns_nothing_without_valid_sign_in(tmp_path: Path) -> None:
+def test_portal_learns_nothing_without_valid_sign_in(
+    tmp_path: Path, published_keys: list[object]
+) -> None:
     async def scenario(pair: Pair) -> None:
         await enable_portal(pair)
         await exchange_for_case(pair, ADA, case="A-17")
@@ -72,7 +72,8 @@ def test_portal_learns_nothing_without_valid_sign_in(tmp_path: Path) -> None:
             await query_provider(portal, access, id_tokens.token(ADA, aud="shop"), ADA)
             == "sign-in-refused"
         )
-        await pass_proposal(pair, AddIssuer(id_tokens.issuer(id_tokens.KEYS["Ed25519"])))
+        published_keys.remove(id_tokens.KEYS["ES256"])
+        await pair.provider.shared.issuer_keys.refresh(id_tokens.URL)
         assert await query_provider(portal, access, fresh, ADA) == "sign-in-refused"
         assert get_portal_grant(pair).exchanges == 0, "nobody looked"
         await pair.provider.provider.stop()

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from contracts.issuers import Issuer, IssuerKey, Portal
+from contracts.issuers import Issuer, Portal
 from ledger.attachments import attach_document, attach_items
 from ledger.codec import encode
 from ledger.genesis import (
@@ -206,9 +206,8 @@ def sign_in_issuer(*portals: str) -> Issuer:
     """Return an OpenID Connect issuer for the portals of these departments."""
     return Issuer(
         "https://id.example",
-        (IssuerKey("2027", "EdDSA", signer("issuer").public_key),),
         "sub",
         "represents.id",
         "represents.until",
-        tuple(Portal(department, "my-data") for department in portals),
+        tuple(Portal(department, f"my-data-{department}") for department in portals),
     )

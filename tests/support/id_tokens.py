@@ -4,7 +4,7 @@ import time
 from typing import Any
 
 from joserfc import jwt
-from joserfc.jwk import ECKey, OKPKey, RSAKey
+from joserfc.jwk import ECKey, OKPKey, RSAKey, import_key
 
 from contracts.issuers import Issuer, issuer_from_json
 
@@ -20,12 +20,15 @@ KEYS: dict[str, Any] = {
 }
 
 
-def issuer_json(*keys: Any, **changes: Any) -> dict[str, Any]:
-    """Return the issuer in the JSON format of a proposal, with `keys` or else all of `KEYS`."""
-    public_keys = [key.as_dict(private=False) for key in keys or KEYS.values()]
+def public_keys(*keys: Any) -> tuple[Any, ...]:
+    """Return the public halves of `keys`, or else of all `KEYS`."""
+    return tuple(import_key(key.as_dict(private=False)) for key in keys or KEYS.values())
+
+
+def issuer_json(**changes: Any) -> dict[str, Any]:
+    """Return the issuer in the JSON format of a proposal."""
     return {
         "url": URL,
-        "keys": {"keys": public_keys},
         "person_claim": "number",
         "represented_claim": "represents.number",
         "represented_until_claim": "represents.until",
@@ -33,9 +36,9 @@ def issuer_json(*keys: Any, **changes: Any) -> dict[str, Any]:
     } | changes
 
 
-def issuer(*keys: Any, **changes: Any) -> Issuer:
+def issuer(**changes: Any) -> Issuer:
     """Return the issuer as the ledger stores it."""
-    return issuer_from_json(issuer_json(*keys, **changes))
+    return issuer_from_json(issuer_json(**changes))
 
 
 def claims(number: Any, **changes: Any) -> dict[str, Any]:
@@ -51,8 +54,10 @@ def claims(number: Any, **changes: Any) -> dict[str, Any]:
     return identity | {"iat": now, "exp": now + 300, "auth_time": now} | changes
 
 
-def token(number: Any, *, algorithm: str = "ES256", key: Any = None, **changes: Any) -> str:
+def token(
+    number: Any, *, algorithm: str = "ES256", key: Any = None, header: Any = None, **changes: Any
+) -> str:
     """Return a signed ID token for the person with this ID number."""
     signer = key or KEYS[algorithm]
-    header = {"alg": algorithm, "kid": signer.kid}
+    header = {"alg": algorithm, "kid": signer.kid} | (header or {})
     return jwt.encode(header, claims(number, **changes), signer, algorithms=[algorithm])

@@ -111,7 +111,7 @@ class Town(Cluster):
         for name in self.hosted_departments:
             self._admit(name)
         self._pass_proposal(
-            build_add_issuer_action(issuer, key, PORTAL),
+            build_add_issuer_action(issuer, PORTAL),
             "Residents can see who accessed their data.",
         )
         echo("publishing datasets, and requesting and approving grants")
@@ -158,10 +158,12 @@ class Town(Cluster):
         return self._start_server("city.town.operators", port, {"NODES": str(nodes)})
 
     def _trust_issuer(self, portal: Department) -> Path:
-        """Create the issuer's certificate, make the portal's node trust it, and return its path."""
+        """Create the issuer's certificate, make every node trust it, and return its path."""
         path = self.folder / "issuer.pem"
         write_certificate(path)
-        portal.launcher = ("env", f"SSL_CERT_FILE={path}")
+        for name in NODES:
+            with (self[name].folder / "node.toml").open("a", encoding="utf-8") as file:
+                file.write(f"\n[outgoing]\nca_file = {json.dumps(str(path.resolve()))}\n")
         with (portal.folder / "node.toml").open("a", encoding="utf-8") as file:
             file.write(f'\n[console]\npublic_url = "{portal.url}"\n')
         return path

@@ -18,11 +18,10 @@ def generate_key() -> ECKey:
     return ECKey.generate_key("P-256", {"kid": "city", "use": "sig", "alg": "ES256"})
 
 
-def build_add_issuer_action(url: str, key: ECKey, portal: str) -> dict[str, Any]:
+def build_add_issuer_action(url: str, portal: str) -> dict[str, Any]:
     """Build the governance action that registers the issuer for the department `portal`."""
     issuer = {
         "url": url,
-        "keys": {"keys": [key.as_dict(private=False)]},
         "person_claim": "sub",
         "portals": [{"department": portal, "client_id": CLIENT_ID}],
     }

@@ -27,7 +27,7 @@ from ledger.quotas import FairEvictionIndex
 from ledger.store_keys import read_document
 from node.console import csrf
 from node.console.inquiry_cache import InquiryCache
-from node.console.login import is_secure
+from node.console.login import is_secure, render_signed_out
 from node.console.oidc import ClientRegistration, OpenIdClient, pending_issuer
 from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, required_text
 from node.console.sessions import CookieSigner
@@ -49,16 +49,10 @@ from node.privacy.inquiries import (
     InquiryThread,
     SubjectInquiry,
 )
-from node.tasks.department import DepartmentContext
+from node.tasks.department import DepartmentContext, SharedComponents
 
 HOME = "/my-data"
 SESSION_COOKIE = "concordat-my-data"
-
-MAX_AGE_S = 60
-"""Maximum age of the authentication at the issuer.
-
-A sign-in expires a fixed time after the authentication, so an older one would leave little time.
-"""
 
 CLIENTS_MAX = 100
 """Maximum number of cached OpenID Connect clients.
@@ -131,11 +125,13 @@ class SubjectSessions:
         self._clients: LRUCache[ClientRegistration, OpenIdClient] = LRUCache(CLIENTS_MAX)
         self._clients_lock = Lock()
 
-    def client(self, registration: ClientRegistration) -> OpenIdClient:
+    def client(self, registration: ClientRegistration, shared: SharedComponents) -> OpenIdClient:
         """Return the cached client for a registration."""
         with self._clients_lock:
             if registration not in self._clients:
-                self._clients[registration] = OpenIdClient(registration, self.signer)
+                self._clients[registration] = OpenIdClient(
+                    registration, self.signer, shared.outgoing, shared.issuer_keys
+                )
             return self._clients[registration]
 
     def add(self, session: SubjectSession) -> None:
@@ -200,7 +196,7 @@ def _registrations(department: DepartmentContext) -> list[ClientRegistration]:
             scope="openid profile",
             base_url=config.console.public_url,
             home=HOME,
-            max_age_s=MAX_AGE_S,
+            reauthenticate=True,  # the browser may be shared
         )
         for issuer in get_issuers(department.node.view())
         for portal in issuer.portals
@@ -211,7 +207,7 @@ def _registrations(department: DepartmentContext) -> list[ClientRegistration]:
 def _get_client(ctx: PageContext, issuer: str) -> OpenIdClient:
     for registration in _registrations(ctx.department):
         if issuer in ("", registration.issuer):
-            return _get_sessions(ctx).client(registration)
+            return _get_sessions(ctx).client(registration, ctx.department.shared)
     raise Problem("not-found", LocalizedText("sign-in to My data is not available on this node"))
 
 
@@ -240,7 +236,7 @@ async def _oidc_callback(ctx: PageContext) -> PageResponse:
     client = _get_client(ctx, pending_issuer(ctx.request, sessions.signer) or "unknown")
     with _citizen_errors():
         tokens = await client.handle_callback(ctx.request)
-        subject = my_data.authenticate_person(ctx.department, tokens.id_token)
+        subject = await my_data.authenticate_person(ctx.department, tokens.id_token)
     name = str(tokens.claims.get("name") or "")[:100]
     session = SubjectSession(
         name, tokens.claims["iss"], tokens.id_token, subject.principal, subject.expires_ms
@@ -280,16 +276,18 @@ def _portal_token(now_ms: int) -> Token:
 def _sign_out(ctx: PageContext) -> PageResponse:
     """End the session here and at the issuer, because the browser may be shared."""
     session = _current_session(ctx)
-    if session is None or not _has_valid_csrf_token(ctx, session):
+    if not ctx.submitted or (session is not None and not _has_valid_csrf_token(ctx, session)):
         return ctx.redirect(HOME)
-    _get_sessions(ctx).remove(session.key)
-    headers = (_cookie_header(ctx, "", 0), ("Clear-Site-Data", '"cache"'))
     logout_url = None
+    if session is not None:
+        _get_sessions(ctx).remove(session.key)
     with contextlib.suppress(Problem):  # a governance vote may have removed the issuer
-        logout_url = _get_client(ctx, session.issuer).sign_out_url()
-    if logout_url is None:
-        return PageResponse(location=HOME, status=303, headers=headers)
-    return PageResponse("redirect.html", {"url": logout_url, "query": ""}, headers=headers)
+        if session is not None:
+            logout_url = _get_client(ctx, session.issuer).sign_out_url(session.id_token)
+        elif len(_registrations(ctx.department)) == 1:  # the session there outlasts this one
+            logout_url = _get_client(ctx, "").sign_out_url(None)
+    headers = (_cookie_header(ctx, "", 0), ("Clear-Site-Data", '"cache"'))
+    return render_signed_out(logout_url, headers=headers)
 
 
 def _has_valid_csrf_token(ctx: PageContext, session: SubjectSession) -> bool:

@@ -76,7 +76,8 @@ async def find_usage(
     limit: Annotated[int, Query(ge=0, lt=2**31)] = ENTRIES_MAX,
 ) -> DataTrackerUsages:
     """List accesses to the signed-in person's data (Data Tracker 2.1.0)."""
-    if user_code not in my_data.authenticate_person(department, sign_in).identifiers:
+    person = await my_data.authenticate_person(department, sign_in)
+    if user_code not in person.identifiers:
         detail = "userCode does not match the signed-in person"
         raise Problem("sign-in-refused", detail, code="sign-in-refused")
     since_ms = 0 if start is None else max(0, int(start.timestamp() * 1_000))

@@ -95,7 +95,7 @@ async def get_access_log(
     extends to each department's newest usage index, which is built nightly. Accesses under a
     deferred grant are not included.
     """
-    person = authenticate_person(department, payload.sign_in)
+    person = await authenticate_person(department, payload.sign_in)
     _check_rate_limit(department, person)
     providers = await run_sync(_list_providers, department)
     semaphore = asyncio.Semaphore(CONCURRENT_PROVIDERS_MAX)
@@ -119,11 +119,17 @@ async def get_access_log(
     )
 
 
-def authenticate_person(department: DepartmentContext, sign_in: str) -> VerifiedSubject:
+async def authenticate_person(department: DepartmentContext, sign_in: str) -> VerifiedSubject:
     """Verify an ID token for this department's portal. Raises Problem if it is not accepted."""
     now_ms, portal = department.node.clock.now_ms(), department.name
     try:
-        return verify_id_token(department.node.view(), sign_in, portal=portal, now_ms=now_ms)
+        return await verify_id_token(
+            department.node.view(),
+            sign_in,
+            department.shared.issuer_keys,
+            portal=portal,
+            now_ms=now_ms,
+        )
     except SignInRefused as error:
         raise Problem("sign-in-refused", error.detail, code=error.code) from None
 

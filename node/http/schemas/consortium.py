@@ -128,24 +128,17 @@ class PortalJson(RequestModel):
     client_id: str = Field(min_length=1, max_length=200)
 
 
-class JwkSetJson(RequestModel):
-    """A JSON Web Key Set (RFC 7517), as served at the issuer's `jwks_uri`."""
-
-    keys: list[dict[str, Any]] = Field(min_length=1, max_length=64)
-
-
 class IssuerJson(RequestModel):
     """An issuer of ID tokens.
 
     Attributes:
-        keys: Signing keys for ES256, EdDSA, PS256 or RS256. Encryption keys are ignored.
+        url: The `iss` claim of its tokens. Nodes discover its signing keys from this URL.
         person_claim: The claim with the person's identifier.
         represented_claim: The claim with the identifier of a person whom the user represents.
         represented_until_claim: The claim with the end of that representation, in Unix seconds.
     """
 
     url: str = Field(max_length=200, pattern="^https://[!-~]+$", examples=["https://id.example"])
-    keys: JwkSetJson
     person_claim: str = Field(default="sub", min_length=1, max_length=100)
     represented_claim: str = Field(default="", max_length=100)
     represented_until_claim: str = Field(default="", max_length=100)

@@ -346,10 +346,10 @@ def too_many_keys_in_department(governance: GovernanceScenario) -> Submission:
 
 
 @refused("invalid-issuer")
-def issuer_with_invalid_key(governance: GovernanceScenario) -> Submission:
-    issuer = sign_in_issuer("health")
-    broken = msgspec.structs.replace(issuer.keys[0], algorithm="ES256", key=bytes(64))
-    return governance.proposal(AddIssuer(msgspec.structs.replace(issuer, keys=(broken,))))
+def portals_that_share_a_client_id(governance: GovernanceScenario) -> Submission:
+    issuer = sign_in_issuer("health", "housing")
+    portals = tuple(msgspec.structs.replace(each, client_id="my-data") for each in issuer.portals)
+    return governance.proposal(AddIssuer(msgspec.structs.replace(issuer, portals=portals)))
 
 
 @refused("unknown-issuer")

@@ -49,6 +49,9 @@ def test_minimal_file_gets_defaults(tmp_path: Path) -> None:
             MINIMAL + "[hosted_departments]\ntransport = 3\n",
             "hosted_departments.transport = 3: Expected `str`",
         ),
+        (MINIMAL + '[outgoing]\nproxy = "http://u:p@proxy"\n', "must not contain credentials"),
+        (MINIMAL + '[outgoing]\nproxy_user = "node"\n', "must be set together"),
+        (MINIMAL + '[jwks_mirrors]\n"https://a" = "http://b"\n', "not an HTTPS URL"),
         (MINIMAL + '[console]\nissuer = "https://id.example"\n', "requires console.client_id"),
         (
             MINIMAL + '[console]\ntime_zone = "Asia/Shangri-La"\n',

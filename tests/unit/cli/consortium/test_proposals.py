@@ -189,10 +189,10 @@ def test_enrolment_file_is_sent_unchanged(node: Node, name: str, tmp_path: Path)
 
 def test_issuer_is_proposed_from_its_file(node: Node, tmp_path: Path) -> None:
     file = tmp_path / "issuer.json"
-    file.write_text('{"url": "https://id.example", "keys": {"keys": []}}')
+    file.write_text('{"url": "https://id.example", "portals": []}')
     run_command(node, "propose", "add-issuer", str(file), "--reason", "city sign-in")
     [(_, body)] = node.written
-    issuer = {"url": "https://id.example", "keys": {"keys": []}}
+    issuer = {"url": "https://id.example", "portals": []}
     assert body["action"] == {"action": "add-issuer", "issuer": issuer}
 
 

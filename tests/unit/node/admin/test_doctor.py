@@ -12,11 +12,11 @@ import pytest
 from click.testing import CliRunner, Result
 from demo.cluster import Cluster, DemoFailed, build_command, run
 from support import databases
-from support.in_process_cluster import bootstrap_cluster
+from support.in_process_cluster import bootstrap_cluster, bootstrap_single_node
 
 from consensus.messages import PROTOCOL_VERSION
 from node.admin.commands import main
-from node.admin.doctor import _check_http, format_report
+from node.admin.doctor import _check_http, format_report, run_checks
 from node.config import load_config
 from node.credentials.identity import load_genesis, load_identity
 from node.peers.frames import (
@@ -357,3 +357,14 @@ def test_crashing_check_is_reported_as_failed(
     ]
     assert [each["name"] for each in failed] == [name] and "Report it" in failed[0]["remedy"]
     assert result.exit_code == 1 and "in raises" in result.stderr
+
+
+def test_unreachable_identity_provider_is_named_but_does_not_fail_validation(
+    tmp_path: Path,
+) -> None:
+    path, issuer = bootstrap_single_node(tmp_path) / "node.toml", "https://127.0.0.1:1"
+    with path.open("a", encoding="utf-8") as file:
+        file.write(f'[console]\nissuer = "{issuer}"\nclient_id = "a"\npublic_url = "https://b"\n')
+    [check] = [check for check in run_checks(path) if check.name == "issuers"]
+    assert (check.state, issuer in check.text) == ("failed", True)
+    assert "issuers" not in {check.name for check in run_checks(path, live=False)}

@@ -1,15 +1,22 @@
 """`node.console.oidc`: anonymous clients can neither replay a sign-in nor learn settings."""
 
 import asyncio
+import math
 from pathlib import Path
 from typing import Any
 
+import httpx2
 import pytest
 from starlette.requests import Request
+from support import id_tokens
 
+from node.console import oidc
 from node.console.oidc import STATE_COOKIE, ClientRegistration, OpenIdClient, TokenResponse
 from node.console.sessions import CookieSigner
 from node.http.problems import Problem
+from node.outgoing import Outgoing
+from node.privacy.issuer_keys import IssuerKeys
+from unit.node.privacy.test_id_token import FixedKeys
 
 DISCOVERY_DOCUMENT = {"authorization_endpoint": "https://issuer.example/sign-in"}
 
@@ -21,12 +28,13 @@ class StubClient(OpenIdClient):
         known = ClientRegistration(
             "https://issuer.example", "portal", secret_file, "openid", "https://node", "/my-data"
         )
-        super().__init__(known, CookieSigner())
+        super().__init__(known, CookieSigner(), Outgoing(), IssuerKeys(Outgoing(), {}))
 
-    def _discover(self) -> dict[str, Any]:
+    async def _discover(self) -> dict[str, Any]:
         return DISCOVERY_DOCUMENT
 
-    def _exchange_code(self, code: str, *_: object) -> TokenResponse:
+    async def _exchange_code(self, code: str, *_: object) -> TokenResponse:
+        await asyncio.sleep(0)
         return TokenResponse({}, "", "/my-data")
 
     def request(self, query: str, cookie: str) -> Request:
@@ -69,3 +77,37 @@ def test_secret_file_error_reveals_neither_path_nor_content(
         StubClient(path)._read_secret()
     assert str(tmp_path) not in refused.value.detail
     assert "0xff" not in refused.value.detail
+
+
+def test_sign_out_url_has_the_id_token_and_keeps_the_endpoint_query() -> None:
+    client = StubClient()
+    assert client.sign_out_url("a.b.c") is None
+    client._metadata = {"end_session_endpoint": "https://issuer.example/end?tenant=city"}
+    assert dict(httpx2.URL(client.sign_out_url("a.b.c") or "").params) == {
+        "tenant": "city",
+        "client_id": "portal",
+        "id_token_hint": "a.b.c",
+        "post_logout_redirect_uri": "https://node/my-data",
+    }
+
+
+@pytest.mark.parametrize(
+    ("claims", "error"),
+    [
+        ({"nonce": "another"}, "another sign-in"),
+        ({"typ": "Bearer"}, "another type"),
+        ({"nbf": 2**33}, "not valid now"),
+    ],
+)
+def test_code_exchange_validates_the_id_token(
+    claims: dict[str, Any], error: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def request_json(*_: object, **__: object) -> dict[str, str]:
+        return {"id_token": id_tokens.token("SYN-1", **{"nonce": "n"} | claims)}
+
+    monkeypatch.setattr(oidc, "request_json", request_json)
+    registration = ClientRegistration(id_tokens.URL, "my-data", None, "", "https://node", "/")
+    client = OpenIdClient(registration, CookieSigner(), Outgoing(), FixedKeys())
+    client._metadata, client._metadata_expires_s = {"token_endpoint": id_tokens.URL}, math.inf
+    with pytest.raises(Problem, match=error):
+        asyncio.run(client._exchange_code("code", oidc._AuthState("", "", "n", "", "", 0)))

@@ -1,5 +1,6 @@
 """`node.privacy.id_token`: verification of data subjects' ID tokens."""
 
+import asyncio
 import base64
 import hmac
 import json
@@ -11,13 +12,14 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from joserfc.jwk import ECKey
+from joserfc.jwk import ECKey, RSAKey
 from support import id_tokens
 
 from contracts.issuers import Issuer
 from contracts.state import ISSUERS
 from ledger.codec import encode
 from node.exchange.errors import SignInRefused
+from node.outgoing import Outgoing
 from node.privacy import id_token
 from node.privacy.id_token import (
     LOOKUPS_MAX,
@@ -26,6 +28,7 @@ from node.privacy.id_token import (
     VerifiedSubject,
     verify_id_token,
 )
+from node.privacy.issuer_keys import IssuerKeys
 
 ADA = "SYN-0001"
 OTHER_KEY = ECKey.generate_key("P-256", {"kid": "ES256", "alg": "ES256"})
@@ -41,11 +44,31 @@ class FakeLedger:
         return self._value if key == ISSUERS else None
 
 
+class FixedKeys(IssuerKeys):
+    """An issuer that publishes the given keys, or else all of `id_tokens.KEYS`."""
+
+    def __init__(self, *keys: Any) -> None:
+        super().__init__(Outgoing(), {})
+        self._keys = id_tokens.public_keys(*keys)
+
+    def get(self, issuer: str) -> tuple[Any, ...]:
+        return self._keys
+
+    async def refresh(self, issuer: str) -> None:
+        assert issuer == id_tokens.URL, "only an approved issuer is contacted"
+
+
 def verify(
-    token: str, *, portal: str = id_tokens.PORTAL, issuer: Issuer | None = None
+    token: str, *, portal: str = id_tokens.PORTAL, keys: IssuerKeys | None = None
 ) -> VerifiedSubject:
-    ledger = FakeLedger(issuer or id_tokens.issuer())
-    return verify_id_token(ledger, token, portal=portal, now_ms=time.time_ns() // 1_000_000)
+    ledger, now_ms = FakeLedger(id_tokens.issuer()), time.time_ns() // 1_000_000
+    keys = keys or FixedKeys()
+    return asyncio.run(verify_id_token(ledger, token, keys, portal=portal, now_ms=now_ms))
+
+
+def test_keycloak_id_token_is_accepted() -> None:
+    claims = {"typ": "ID", "azp": "my-data", "aud": ["my-data", "account"], "nbf": 0}
+    assert verify(id_tokens.token(ADA, **claims)).identifiers == (ADA,)
 
 
 @pytest.mark.parametrize("algorithm", id_tokens.KEYS)
@@ -112,6 +135,25 @@ INVALID_TOKENS: dict[str, tuple[Callable[[], str], str]] = {
     "another portal": (lambda: id_tokens.token(ADA, aud="shop"), "sign-in-refused"),
     "several portals": (lambda: id_tokens.token(ADA, aud=["shop", "my-data"]), "sign-in-refused"),
     "a token of another one": (lambda: id_tokens.token(ADA, azp="shop"), "sign-in-refused"),
+    "an access token": (lambda: id_tokens.token(ADA, header={"typ": "at+jwt"}), "sign-in-refused"),
+    "a logout token": (
+        lambda: id_tokens.token(ADA, header={"typ": "logout+jwt"}),
+        "sign-in-refused",
+    ),
+    "an untyped logout token": (lambda: id_tokens.token(ADA, events={}), "sign-in-refused"),
+    "a Keycloak access token": (lambda: id_tokens.token(ADA, typ="Bearer"), "sign-in-refused"),
+    "a Cognito access token": (lambda: id_tokens.token(ADA, token_use="access"), "sign-in-refused"),
+    "no subject": (lambda: id_tokens.token(ADA, sub=None), "sign-in-refused"),
+    "a malformed nbf": (lambda: id_tokens.token(ADA, nbf="now"), "sign-in-refused"),
+    "a future nbf": (lambda: id_tokens.token(ADA, nbf=int(time.time()) + 200), "sign-in-expired"),
+    "another algorithm than the key's": (
+        lambda: id_tokens.token(
+            ADA,
+            algorithm="PS256",
+            key=RSAKey.import_key(id_tokens.KEYS["RS256"].as_pem(private=True), {"kid": "RS256"}),
+        ),
+        "sign-in-refused",
+    ),
     "nobody": (lambda: id_tokens.token(None), "sign-in-refused"),
     "somebody without a name": (lambda: id_tokens.token(""), "sign-in-refused"),
     "a guardian of nobody": (
@@ -146,9 +188,9 @@ def test_invalid_token_is_rejected(name: str) -> None:
 def test_token_is_rejected_after_issuer_key_rotation() -> None:
     old = id_tokens.token(ADA)
     assert verify(old).identifiers == (ADA,)
-    for issuer in (id_tokens.issuer(OTHER_KEY), id_tokens.issuer(id_tokens.KEYS["RS256"])):
+    for keys in (FixedKeys(OTHER_KEY), FixedKeys(id_tokens.KEYS["RS256"])):
         with pytest.raises(SignInRefused, match="not signed by a current key"):
-            verify(old, issuer=issuer)
+            verify(old, keys=keys)
 
 
 def test_token_is_rejected_for_department_without_portal() -> None:
@@ -167,7 +209,19 @@ JSON = st.recursive(
     lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner),
     max_leaves=5,
 )
-NAMES = ("iss", "aud", "azp", "exp", "iat", "auth_time", "number", "represents")
+NAMES = (
+    "iss",
+    "aud",
+    "azp",
+    "exp",
+    "iat",
+    "nbf",
+    "typ",
+    "sub",
+    "auth_time",
+    "number",
+    "represents",
+)
 
 
 @given(st.dictionaries(st.sampled_from(NAMES), JSON, min_size=1))

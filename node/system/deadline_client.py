@@ -14,13 +14,16 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, TypeAlias
 
 import httpcore2
 import httpx2
 
 KEEPALIVE_S = 5.0
 """Seconds that an idle connection is kept for the next request."""
+
+ProxySelector: TypeAlias = Callable[[httpx2.URL], httpx2.Proxy | None]
+"""Returns the proxy for a URL, or None for a direct connection."""
 
 
 class HostResolver:
@@ -136,10 +139,14 @@ class _Backend(httpcore2.SyncBackend):
         return connect(last, self._due.left_s())
 
 
-class _Transport(httpx2.HTTPTransport):
-    def __init__(self, context: ssl.SSLContext, due: _Due) -> None:
+class _Pool(httpx2.HTTPTransport):
+    def __init__(self, context: ssl.SSLContext, due: _Due, proxy: httpx2.Proxy | None) -> None:
+        via = proxy and httpcore2.Proxy(
+            str(proxy.url), auth=proxy.raw_auth, ssl_context=proxy.ssl_context
+        )
         self._pool = httpcore2.ConnectionPool(
             ssl_context=context,
+            proxy=via,
             max_connections=None,
             keepalive_expiry=KEEPALIVE_S,
             network_backend=_Backend(due),
@@ -157,13 +164,33 @@ class _Transport(httpx2.HTTPTransport):
             return super().handle_request(request)
 
 
+class _Transport(httpx2.BaseTransport):
+    """Keeps one connection pool per proxy, and one for direct connections."""
+
+    def __init__(self, context: ssl.SSLContext, due: _Due, select_proxy: ProxySelector) -> None:
+        self._create_pool = partial(_Pool, context, due)
+        self._select_proxy = select_proxy
+        self._pools: dict[httpx2.Proxy | None, _Pool] = {}
+
+    def handle_request(self, request: httpx2.Request) -> httpx2.Response:
+        proxy = self._select_proxy(request.url)
+        pool = self._pools.get(proxy) or self._pools.setdefault(proxy, self._create_pool(proxy))
+        return pool.handle_request(request)
+
+    def close(self) -> None:
+        for pool in list(self._pools.values()):
+            pool.close()
+
+
 class DeadlineClient(httpx2.Client):
     """A client for any threads. Each of them calls `set_deadline` before a request."""
 
-    def __init__(self, *, headers: Mapping[str, str], context: ssl.SSLContext) -> None:
+    def __init__(
+        self, *, headers: Mapping[str, str], context: ssl.SSLContext, select_proxy: ProxySelector
+    ) -> None:
         """Make a client that reads no settings from the environment."""
         self._due = _Due()
-        transport = _Transport(context, self._due)
+        transport = _Transport(context, self._due, select_proxy)
         super().__init__(headers=headers, transport=transport, trust_env=False)
 
     def set_deadline(self, deadline_s: float) -> None:

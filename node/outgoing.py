@@ -1,0 +1,170 @@
+"""HTTP clients and TLS contexts for every server that a node calls, other than its peers.
+
+`[outgoing]` in `node.toml` sets the forward proxy and the private certificate authorities once, for
+identity providers, witnesses, HTTP sources and the mail server. The clients follow no redirects and
+read neither `.netrc` nor any other setting that this module does not give them.
+"""
+
+import ipaddress
+import os
+import ssl
+from collections.abc import Mapping
+from functools import cached_property
+from pathlib import Path
+from typing import Self
+
+import httpx2
+
+from node.config import Config, OutgoingSection
+from node.errors import ConfigInvalid
+from node.system.deadline_client import DeadlineClient, ProxySelector
+from node.system.files import read_secret
+
+NO_PROXY_DEFAULT = "localhost, 127.0.0.0/8, ::1"
+"""Hosts that are reached directly if neither `outgoing.no_proxy` nor `NO_PROXY` is set."""
+
+
+class Outgoing:
+    """Creates clients that use the configured proxy and trust the configured authorities."""
+
+    def __init__(
+        self,
+        settings: OutgoingSection = OutgoingSection(),  # noqa: B008 - immutable
+        *,
+        base: Path = Path(),
+        environment: Mapping[str, str] | None = None,
+    ) -> None:
+        """Read the files that the settings name. Without arguments, connections are direct.
+
+        Args:
+            base: Directory against which relative paths are resolved.
+            environment: Variables from which empty proxy settings are taken.
+
+        Raises:
+            ConfigInvalid: A proxy URL is invalid, or the password or CA file is unusable.
+        """
+        variables = environment or {}
+        self._ca_file = base / settings.ca_file if settings.ca_file else None
+        if self._ca_file is not None:
+            self._add_authorities(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))  # fail early
+        no_proxy = settings.no_proxy or variables.get(
+            "no_proxy", variables.get("NO_PROXY", NO_PROXY_DEFAULT)
+        )
+        self._no_proxy = no_proxy.lower().replace(",", " ").split()
+        self._proxies: dict[str, httpx2.Proxy] = {}
+        for scheme in ("http", "https"):
+            names = (f"{scheme}_proxy", f"{scheme.upper()}_PROXY", "all_proxy", "ALL_PROXY")
+            candidates = {"outgoing.proxy": settings.proxy} | {
+                name: variables.get(name, "") for name in names
+            }
+            name = next((name for name, url in candidates.items() if url), None)
+            if name is not None and candidates[name] != "none":
+                self._proxies[scheme] = self._parse_proxy(name, candidates[name], settings, base)
+
+    @classmethod
+    def from_config(cls, config: Config) -> Self:
+        """Use a node's settings and the process's environment. Raises ConfigInvalid."""
+        return cls(config.outgoing, base=config.base, environment=os.environ)
+
+    def select_proxy(self, url: httpx2.URL) -> httpx2.Proxy | None:
+        """Return the proxy for a URL, or None for a direct connection."""
+        if any(_matches(entry, url) for entry in self._no_proxy):
+            return None
+        return self._proxies.get(url.scheme)
+
+    def create_ssl_context(
+        self, *, ca_file: Path | None = None, certificate: tuple[Path, Path] | None = None
+    ) -> ssl.SSLContext:
+        """Return a new context that trusts the system's authorities and `outgoing.ca_file`.
+
+        Args:
+            ca_file: PEM file of the only authorities to trust instead.
+            certificate: PEM files of a client certificate and of its unencrypted key.
+
+        Raises:
+            OSError: `ca_file` or `certificate` is unusable.
+            ConfigInvalid: `outgoing.ca_file` has become unusable.
+        """
+        context = ssl.create_default_context(cafile=ca_file)
+        if ca_file is None and self._ca_file is not None:
+            self._add_authorities(context)
+        if certificate is not None:
+            context.load_cert_chain(*certificate, password="")  # never prompt on the terminal
+        return context
+
+    def create_client(
+        self, *, headers: Mapping[str, str], context: ssl.SSLContext | None = None
+    ) -> DeadlineClient:
+        """Return a blocking client. `context` is a result of `create_ssl_context`."""
+        return DeadlineClient(
+            headers=headers, context=context or self._context, select_proxy=self.select_proxy
+        )
+
+    def create_async_client(self, *, context: ssl.SSLContext | None = None) -> httpx2.AsyncClient:
+        """Return an asynchronous client without timeouts. Use it within `asyncio.timeout`.
+
+        The library's own timeouts restart with every byte, so they would not limit a request.
+        """
+        transport = _AsyncTransport(context or self._context, self.select_proxy)
+        return httpx2.AsyncClient(transport=transport, timeout=None, trust_env=False)
+
+    @cached_property
+    def _context(self) -> ssl.SSLContext:
+        return self.create_ssl_context()
+
+    def _add_authorities(self, context: ssl.SSLContext) -> None:
+        try:
+            context.load_verify_locations(self._ca_file)
+        except OSError as error:
+            reason = "no PEM certificate" if isinstance(error, ssl.SSLError) else error.strerror
+            raise ConfigInvalid(f"outgoing.ca_file: cannot use {self._ca_file}: {reason}") from None
+
+    def _parse_proxy(
+        self, name: str, value: str, settings: OutgoingSection, base: Path
+    ) -> httpx2.Proxy:
+        try:
+            url = httpx2.URL(value if "://" in value else f"http://{value}")
+        except httpx2.InvalidURL:
+            url = httpx2.URL()
+        if url.scheme not in ("http", "https") or not url.host or (url.port or 0) > 65_535:
+            # The value is not quoted, because it may contain a password.
+            raise ConfigInvalid(
+                f"{name} is not the URL of an HTTP proxy",
+                remedy='Set outgoing.proxy to a URL such as "http://proxy:3128", or to "none".',
+            )
+        auth = None
+        if settings.proxy_user:
+            path = base / settings.proxy_password_file
+            auth = settings.proxy_user, read_secret("outgoing.proxy_password_file", path)
+            url = url.copy_with(username=None, password=None)
+        context = self.create_ssl_context() if url.scheme == "https" else None
+        return httpx2.Proxy(url, auth=auth, ssl_context=context)
+
+
+class _AsyncTransport(httpx2.AsyncBaseTransport):
+    """Keeps one connection pool per proxy, and one for direct connections."""
+
+    def __init__(self, context: ssl.SSLContext, select_proxy: ProxySelector) -> None:
+        self._context = context
+        self._select_proxy = select_proxy
+        self._pools: dict[httpx2.Proxy | None, httpx2.AsyncHTTPTransport] = {}
+
+    async def handle_async_request(self, request: httpx2.Request) -> httpx2.Response:
+        proxy = self._select_proxy(request.url)
+        if proxy not in self._pools:
+            self._pools[proxy] = httpx2.AsyncHTTPTransport(verify=self._context, proxy=proxy)
+        return await self._pools[proxy].handle_async_request(request)
+
+    async def aclose(self) -> None:
+        for pool in self._pools.values():
+            await pool.aclose()
+
+
+def _matches(entry: str, url: httpx2.URL) -> bool:
+    """Match `*`, an address or network, or a domain with its subdomains and an optional port."""
+    try:
+        return ipaddress.ip_address(url.host) in ipaddress.ip_network(entry.strip("[]"), False)
+    except ValueError:
+        port = url.port or (443 if url.scheme == "https" else 80)
+        domain = entry.removesuffix(f":{port}").lstrip("*.").strip("[]")
+        return entry == "*" or f".{url.host.rstrip('.')}".endswith(f".{domain}")

@@ -1,0 +1,187 @@
+"""The console and My data with a real Keycloak behind nginx, set up by docs/guides/keycloak.md."""
+
+import os
+import shutil
+import signal
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import httpx2
+import pytest
+from city.town.issuer import write_certificate
+from demo.cluster import Cluster, free_ports
+from faults.load import wait_for
+from integration.test_guides import Terminal
+from integration.test_reverse_proxy import Proxy, write_config
+from joserfc import jws
+from support.in_process_cluster import bootstrap_cluster
+from support.requirements import needs_file, needs_tool
+from support.runbook_commands import code_blocks, page_section
+
+from browser.helpers import chromium, expect
+
+if TYPE_CHECKING:
+    from playwright.sync_api import Browser, Page
+
+pytestmark = [pytest.mark.interop, pytest.mark.timeout(900)]
+
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
+KEYCLOAK = CACHE / "concordat" / "keycloak-26.4.0"
+"""Where `scripts/install_keycloak.sh` puts the distribution."""
+
+PASSWORD = "correct horse battery staple"
+QUICK_JVM = "-XX:TieredStopAtLevel=1"
+
+
+@dataclass
+class Site:
+    """A node and Keycloak, each behind nginx and on a site of its own."""
+
+    url: str
+    terminal: Terminal
+    browser: "Browser"
+
+    def open(self, path: str) -> "Page":
+        context = self.browser.new_context(
+            base_url=self.url, locale="en-GB", ignore_https_errors=True
+        )
+        context.set_default_timeout(120_000)
+        page = context.new_page()
+        page.goto(path)
+        return page
+
+
+def read_block(terminal: Terminal, heading: str, language: str) -> str:
+    """Return the guide's only block in a language under a heading, with local names."""
+    [block] = code_blocks(heading, language, guide="keycloak.md")
+    for example, local in terminal.replacements.items():
+        block = block.replace(example, local)
+    return block
+
+
+def start_keycloak(stack: ExitStack, terminal: Terminal, port: int) -> None:
+    [command] = page_section("Start Keycloak", guide="keycloak.md")
+    for example, local in terminal.replacements.items():
+        command = command.replace(example, local)
+    keycloak = stack.enter_context(
+        subprocess.Popen(["bash", "-c", command], env=terminal.variables, start_new_session=True)
+    )
+    stack.callback(os.killpg, keycloak.pid, signal.SIGKILL)
+
+    def is_ready() -> bool:
+        with suppress(httpx2.HTTPError):
+            url = f"http://127.0.0.1:{port}/realms/master"
+            return httpx2.get(url, trust_env=False, verify=False).is_success
+        return False
+
+    while not is_ready():
+        with suppress(subprocess.TimeoutExpired):
+            pytest.fail(f"Keycloak exited with status {keycloak.wait(timeout=1)}")
+
+
+def start_nginx(stack: ExitStack, terminal: Terminal, proxy: Proxy) -> None:
+    folder = proxy.access_log.parent
+    main = write_config(folder, proxy)
+    write_certificate(folder / "fullchain.pem")
+    shutil.copy(folder / "fullchain.pem", folder / "key.pem")
+    with (folder / "concordat.conf").open("a", encoding="utf-8") as file:
+        file.write(read_block(terminal, "Start Keycloak", "nginx"))
+    nginx = stack.enter_context(subprocess.Popen(["nginx", "-e", "stderr", "-c", str(main)]))
+    stack.callback(nginx.terminate)
+    wait_for(proxy.is_listening, "nginx to listen")
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    needs_tool("java", "nginx")
+    needs_file(str(KEYCLOAK))
+    folder = tmp_path_factory.mktemp("keycloak")
+    with ExitStack() as stack:
+        browser = stack.enter_context(chromium())
+        cluster = Cluster(tmp_path_factory.mktemp("node"), {"housing": "Housing Bureau"})
+        stack.callback(cluster.close)
+        bootstrap_cluster(cluster)
+        node = cluster["housing"]
+        data_port, login_port, keycloak_port = free_ports(3)
+        proxy = Proxy(node, data_port, folder / "access.log")
+        replacements = {
+            "8080": str(keycloak_port),
+            "https://data.example": proxy.url,
+            "https://login.example": f"https://localhost:{login_port}",
+            "listen 443": f"listen 127.0.0.1:{login_port}",
+            "/etc/keycloak/tls": str(folder),
+            "/etc/concordat/city-ca.pem": str(folder / "fullchain.pem"),
+            "/var/lib/concordat": str(node.folder),
+        }
+        terminal = Terminal(
+            node.folder,
+            replacements,
+            ADMIN_PASSWORD=PASSWORD,
+            USER_PASSWORD=PASSWORD,
+            JAVA_OPTS_APPEND=QUICK_JVM,
+            KC_OPTS=f"{QUICK_JVM} -Duser.home={folder}",
+        )
+        home = shutil.copytree(KEYCLOAK, folder / "keycloak")
+        terminal.variables["PATH"] += f"{os.pathsep}{home / 'bin'}"
+        start_nginx(stack, terminal, proxy)
+        start_keycloak(stack, terminal, keycloak_port)
+        terminal.run(page_section("Create the realm for officials", guide="keycloak.md"))
+        terminal.run(page_section("Create the realm for citizens", guide="keycloak.md"))
+        with (node.folder / "node.toml").open("a", encoding="utf-8") as file:
+            file.write("\n" + read_block(terminal, "Configure the node", "toml"))
+        cluster.start()
+        (node.folder / "issuer.json").write_text(read_block(terminal, "Approve the issuer", "json"))
+        terminal.variables |= {
+            "CONCORDAT_URL": node.url,
+            "CONCORDAT_TOKEN": node.tokens["delegate"],
+        }
+        terminal.run(page_section("Approve the issuer", guide="keycloak.md"))
+        yield Site(proxy.url, terminal, browser)
+
+
+def sign_in(page: "Page", username: str) -> None:
+    page.get_by_role("link", name="Sign in").click()
+    page.locator("#username").fill(username)
+    page.locator("#password").fill(PASSWORD)
+    page.locator("#kc-login").click()
+    page.get_by_role("button", name="Sign out").wait_for()
+
+
+def sign_out(page: "Page") -> str:
+    """Sign out, check that Keycloak's session has ended, and return the ID token's key id."""
+    assert "KEYCLOAK_IDENTITY" in {cookie["name"] for cookie in page.context.cookies()}
+    with page.expect_request(lambda request: "/logout?" in request.url) as logout:
+        page.get_by_role("button", name="Sign out").click()
+    page.get_by_role("link", name="Sign in").wait_for()
+    assert "KEYCLOAK_IDENTITY" not in {cookie["name"] for cookie in page.context.cookies()}
+    id_token = httpx2.URL(logout.value.url).params["id_token_hint"]
+    return str(jws.extract_compact(id_token.encode()).headers()["kid"])
+
+
+def test_official_gets_the_role_of_her_group_and_signs_out(site: Site) -> None:
+    page = site.open("/console")
+    sign_in(page, "lin")
+    expect(page.locator("header")).to_contain_text("Lin Gao, steward")
+    sign_out(page)
+    page.get_by_role("link", name="Sign in").click()
+    page.locator("#password").wait_for()
+
+
+def test_citizen_signs_in_before_and_after_a_key_rotation(site: Site) -> None:
+    page = site.open("/my-data")
+    sign_in(page, "ada")
+    expect(page.locator("header")).to_contain_text("Ada Example")
+    old_key = sign_out(page)
+    site.terminal.run(page_section("Rotate a signing key", guide="keycloak.md"))
+    sign_in(page, "ada")
+    assert sign_out(page) != old_key
+
+
+def test_doctor_reports_both_realms(site: Site) -> None:
+    report = site.terminal.run(page_section("Check the setup", guide="keycloak.md"))
+    for realm in ("staff", "citizens"):
+        assert f"/realms/{realm} are available" in report
