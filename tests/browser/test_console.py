@@ -323,6 +323,7 @@ def test_forms_show_errors_next_to_fields(city: City) -> None:
     desk.locator("form").evaluate_all("forms => forms.forEach(form => form.noValidate = true)")
     desk.get_by_label("Total rows").fill("9")
     desk.get_by_label("Law and section").fill("x" * 301)
+    desk.get_by_label("Applications").fill("Bus passes")
     desk.get_by_label("Valid until").fill("2020-01-31")
     desk.get_by_role("button", name="Submit request").click()
     for name, word in {
@@ -330,6 +331,7 @@ def test_forms_show_errors_next_to_fields(city: City) -> None:
         "description": "This field is required",
         "purpose": "This field is required",
         "reference": "You entered 301",
+        "applications": "lower-case letters",
         "until": "This date is in the past",
         "rows": "10 or more",
     }.items():

@@ -511,12 +511,14 @@ def monitoring_record(side: str, message: str, **changes: Any) -> dict[str, Any]
 def test_duplicate_of_refused_entry_is_not_reported_as_known(tmp_path: Path) -> None:
     async def scenario(sides: BulkPair) -> None:
         [good, bad] = sides.entries(range(2))
-        bad["grant_id"] = fake_digest("grant", 0)
+        pending = await _submit(sides.consumer, "grant.request", sides.get_grant().request, None)
+        await sides.provider.node.read_barrier(timeout_s=20)
+        bad["grant_id"] = pending.hex()
         answer = await sides.send("receipts", to_ndjson([good, bad, bad, good, bad]))
         assert counts(answer) == (5, 1, 1, 3)
         answer = await sides.send("receipts", to_ndjson([bad, bad | {"grant_id": sides.grant_id}]))
         assert {each["code"] for each in answer["refusals"]} == {
-            "unknown-grant",
+            "grant-not-active",
             "content-mismatch",
         }
 

@@ -634,7 +634,7 @@ def test_pending_actions_are_listed_for_department(cluster: Cluster) -> None:
     amended = call_api(consumer, "POST", f"/v1/grants/{grant_id}/amend", json=wanted)
     assert amended.status_code == 200, amended.text
     assert waiting(provider)[grant_id] == "decide" and grant_id not in waiting(consumer)
-    call_api(provider, "POST", f"/v1/grants/{grant_id}/ask?version=1", json={"reason": "why?"})
+    call_api(provider, "POST", f"/v1/grants/{grant_id}/ask?version=2", json={"reason": "why?"})
     assert waiting(consumer)[grant_id] == "answer" and grant_id not in waiting(provider)
 
 

@@ -10,6 +10,7 @@ import httpx2
 import msgspec
 import pytest
 from concordat_client import AsyncClient
+from support.console_client import console_session
 
 from audit.openings import parse_openings
 from contracts.catalogue import DatasetOffer
@@ -129,6 +130,9 @@ async def check_application_is_proven_and_shown(harness: Harness, grants: Grants
     other = Caller(harness.consumer, "app", application="developer-app")
     assert await other.status(path) == 404
     assert await other.status(f"/v1/records/{result.receipt_record}") == 404
+    async with console_session(harness.consumer, "auditor") as visit:
+        page = await visit("/console/exchange", search=result.exchange_id)
+    assert "through the application parking" in page.text
     lines = await Caller(harness.provider, "auditor").send("GET", "/v1/openings")
     assert [each.application for each in parse_openings(lines.content.splitlines())] == ["parking"]
 
@@ -227,6 +231,12 @@ async def check_applications_change_by_amendment(harness: Harness, grants: Grant
         assert (await steward.send("POST", f"{path}/amend", json=body | change)).is_success
         denied = await exchange(harness, permits, grants.parking)
         assert denied["code"] == "application-not-granted"
+        await harness.provider.node.read_barrier(timeout_s=20)
+        async with console_session(harness.provider, "steward") as visit:
+            page = await visit(f"/console/requests/{grants.parking}")
+        harness.provider.tokens.revoke("ann")
+        assert f"the applications {expected[0]}," in page.text
+        assert ("adds applications: permits" in page.text) == bool(change)
         approval = GrantApprove(bytes.fromhex(grants.parking), version)
         await harness.write(harness.provider, "grant.approve", approval)
         assert (await steward.get(f"{path}?consistent=true"))["applications"] == expected

@@ -102,6 +102,18 @@ def test_policy_permits_forbids_or_defers_to_steward(
     assert evaluate_policy(POLICY, consumer=consumer, request=request, dataset=offered) == said
 
 
+@pytest.mark.parametrize(
+    ("applications", "verdict"), [(("permits",), "permit"), (("parking", "permits"), "steward")]
+)
+def test_policy_can_restrict_applications(applications: tuple[str, ...], verdict: str) -> None:
+    condition = '["permits"].containsAll(context.applications)'
+    policy = f"permit(principal, action, resource) when {{ {condition} }};"
+    request = msgspec.structs.replace(REQUEST, applications=applications)
+    assert validate_policy(policy) == []
+    result = evaluate_policy(policy, consumer="housing", request=request, dataset=OFFERED)
+    assert result.verdict == verdict
+
+
 def test_parsed_policy_is_shared_between_threads() -> None:
     with ThreadPoolExecutor(4) as threads:
         said = threads.map(
