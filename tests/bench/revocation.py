@@ -95,6 +95,7 @@ async def create_grant(cluster: Cluster, department: DepartmentContext, number: 
         valid_until_ms=now_ms + DAY_MS,
         limits=Limits(),
         onward=False,
+        modes=("export",),
     )
     grant_id = await _submit(department, "grant.request", body, f"request {number}")
     for name in (PROVIDER, APPROVER):

@@ -77,6 +77,7 @@ def create_grant(cluster: Cluster, dataset: str) -> str:
         "description": "a test",
         "legal_basis": LEGAL_BASIS,
         "applications": ["demo-app"],
+        "modes": ["export", "lookup", "search"],
         "valid_from_ms": now_ms - 60_000,
         "valid_until_ms": now_ms + DAY_MS,
     }

@@ -73,6 +73,7 @@ def create_grant(cluster: Cluster) -> str:
         "description": "a test",
         "legal_basis": "dpv:LegalObligation",
         "applications": ["demo-app"],
+        "modes": ["export", "lookup", "search"],
         "valid_from_ms": now_ms - 60_000,
         "valid_until_ms": now_ms + 86_400_000,
     }

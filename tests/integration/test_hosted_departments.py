@@ -162,6 +162,7 @@ def create_grant(cluster: Cluster, provider: str, consumer: str, name: str) -> s
         "description": "a test",
         "legal_basis": "dpv:LegalObligation",
         "applications": ["demo-app", "timetable"],
+        "modes": ["export", "lookup", "search"],
         "valid_from_ms": now_ms - 60_000,
         "valid_until_ms": now_ms + DAY_MS,
     }

@@ -116,6 +116,7 @@ def run_exchange(city: City) -> None:
         "description": "a test",
         "legal_basis": "dpv:LegalObligation",
         "applications": ["demo-app"],
+        "modes": ["export", "lookup", "search"],
         "valid_from_ms": now_ms - 60_000,
         "valid_until_ms": now_ms + 86_400_000,
     }

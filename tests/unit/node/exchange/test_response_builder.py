@@ -1,5 +1,6 @@
 """Whom a request tags, and the guarantee that no value is read without a trace."""
 
+import gc
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing
 from itertools import count
@@ -32,6 +33,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def pipeline(directory: Path) -> Iterator[Pipeline]:
     with closing(Pipeline(directory, PEOPLE)) as opened:
         yield opened
+    gc.collect()  # DuckDB reports connections that are still in a reference cycle at exit
 
 
 def new_source(directory: Path, rows: Sequence[Any] = COUPLES, suffix: str = "db") -> Source:
@@ -174,7 +176,7 @@ ROW_FILTERS = [
     (RowCondition("spouse_income", ">=", ("1",)),),
 ]
 WINDOWS: list[dict[str, int]] = [{}, {}, {"limit": 1}, {"offset": 1}, {"limit": 1, "offset": 0}]
-REQUESTS_PER_EXAMPLE = 30
+REQUESTS_PER_EXAMPLE = 16
 
 
 def normalized(*identifiers: Any) -> set[str]:
@@ -186,12 +188,12 @@ def random_row(rng: Random) -> tuple[Any, ...]:
     return row if rng.random() < 0.85 else (*row[:3], None, None)
 
 
-def neighbouring_tables(rng: Random) -> tuple[list[Any], list[Any], set[str]]:
-    """Return two tables that differ in one value or one row, and whom the difference is about."""
-    rows, row = [random_row(rng) for _ in range(rng.randrange(5))], random_row(rng)
+def neighbouring_tables(rng: Random, name: str | None) -> tuple[list[Any], list[Any], set[str]]:
+    """Return two tables that differ in a value of a field, or else in a row, and whom that is about."""
+    rows = [random_row(rng) for _ in range(rng.randrange(4))]
+    row = tuple(rng.choice(values) for values in VALUES.values())
     index = rng.randint(0, len(rows))
     first = [*rows[:index], row, *rows[index:]]
-    name = rng.choice([None, *(FIELDS if row[3] else FIELDS[:3])])
     if name is None:
         return first, rows, normalized(row[0], row[3])
     column = FIELDS.index(name)
@@ -215,12 +217,15 @@ def random_terms(rng: Random, modes: tuple[str, ...]) -> dict[str, Any]:
     }
 
 
-def random_request(rng: Random, granted: Sequence[str]) -> tuple[list[str], dict[str, Any]]:
-    """Return fields and a query. Most queries name somebody."""
+def random_request(
+    rng: Random, granted: Sequence[str], table: Sequence[Any]
+) -> tuple[list[str], dict[str, Any]]:
+    """Return fields and a query. Most queries name somebody in the table."""
     where: dict[str, Any] = {}
     naming = rng.choice(["person", "person", "person", "spouse", None])
     if naming is not None:
-        where[naming] = {"in": rng.sample(VALUES[naming], rng.randint(1, 2))}
+        listed = [row[FIELDS.index(naming)] or rng.choice(PEOPLE) for row in table]
+        where[naming] = {"in": rng.choices([*listed, rng.choice(PEOPLE)], k=rng.randint(1, 3))}
     for name in rng.sample(granted, rng.choice([0, 0, 1, 1, 2])):
         operator = rng.choice(["=", "=", "<", "<=", ">", ">="])
         where.setdefault(name, {})[operator] = rng.choice(VALUES[name])
@@ -229,7 +234,7 @@ def random_request(rng: Random, granted: Sequence[str]) -> tuple[list[str], dict
 
 
 def find_differences(
-    pipeline: Pipeline, directory: Path, rng: Random, modes: tuple[str, ...]
+    pipeline: Pipeline, directory: Path, rng: Random, modes: tuple[str, ...], changed: str | None
 ) -> Iterator[tuple[bool, set[str | None]]]:
     """Run the same random requests on two neighbouring tables, under a random grant.
 
@@ -238,9 +243,9 @@ def find_differences(
         concerned, and the modes of the receipts. Under a grant with quotas an earlier request can
         cause the difference, so the earlier receipts count too.
     """
-    first_table, second_table, concerned = neighbouring_tables(rng)
+    first_table, second_table, concerned = neighbouring_tables(rng, changed)
     terms, suffix = random_terms(rng, modes), rng.choice(["db"] * 9 + ["csv"])
-    sent = [random_request(rng, terms["fields"]) for _ in range(REQUESTS_PER_EXAMPLE)]
+    sent = [random_request(rng, terms["fields"], first_table) for _ in range(REQUESTS_PER_EXAMPLE)]
     note(f"{first_table=}\n{second_table=}\n{terms=}\n{suffix=}")
     runs = []
     for table in (first_table, second_table):
@@ -262,14 +267,15 @@ def find_differences(
 def test_no_difference_is_visible_without_tag_search_or_export(
     pipeline: Pipeline, directory: Path, rng: Random, modes: set[str]
 ) -> None:
-    for is_tagged, reported in find_differences(pipeline, directory, rng, tuple(sorted(modes))):
+    granted, changed = tuple(sorted(modes)), rng.choice([None, *FIELDS])
+    for is_tagged, reported in find_differences(pipeline, directory, rng, granted, changed):
         assert is_tagged or reported & {"search", "export"}
 
 
-@settings(max_examples=max(80, settings().max_examples))
+@pytest.mark.parametrize("changed", [None, *FIELDS])
 @given(rng=st.randoms(use_true_random=True))
 def test_no_difference_is_visible_under_lookup_only_grant_without_tag(
-    pipeline: Pipeline, directory: Path, rng: Random
+    pipeline: Pipeline, directory: Path, changed: str | None, rng: Random
 ) -> None:
-    for is_tagged, reported in find_differences(pipeline, directory, rng, ("lookup",)):
+    for is_tagged, reported in find_differences(pipeline, directory, rng, ("lookup",), changed):
         assert is_tagged and reported <= {"lookup", None}
