@@ -209,7 +209,7 @@ def _write_offer(
         if dry_run["warnings"]:
             reasons = "".join(f"\n  {warning}" for warning in dry_run["warnings"])
             raise CommandError(
-                f"nothing was written: the source cannot provide every field:{reasons}",
+                f"nothing was written: the source does not match the description:{reasons}",
                 "Correct the source or the fields in the file. After editing node.toml, run "
                 "`systemctl reload concordat`. Use --skip-source-check to publish anyway.",
             )

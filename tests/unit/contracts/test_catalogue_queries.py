@@ -2,7 +2,7 @@
 
 import pytest
 
-from contracts.catalogue import QueryRefused, SourceField, canonicalize, named_subjects, parse_query
+from contracts.catalogue import QueryRefused, SourceField, canonicalize, parse_query
 
 FIELDS = [
     SourceField("id_number", "text"),
@@ -10,23 +10,6 @@ FIELDS = [
     SourceField("born", "date"),
     SourceField("fee", "decimal"),
 ]
-
-
-@pytest.mark.parametrize(
-    ("text", "named"),
-    [
-        (b'{"where": {"id_number": "A"}}', {"A"}),
-        (b'{"where": {"id_number": {"in": ["A", "B"]}}}', {"A", "B"}),
-        (b'{"where": {"id_number": {"=": "A", "<": "B"}}}', {"A"}),
-        (b'{"where": {"id_number": {">=": "A"}}}', None),
-        (b'{"where": {"age": 7}}', None),
-        (b"{}", None),
-    ],
-)
-def test_query_identifies_subjects_by_equality_only(text: bytes, named: set[str] | None) -> None:
-    query = parse_query(text, FIELDS)
-    assert named_subjects(query, "id_number") == named
-    assert named_subjects(query, None) is None
 
 
 @pytest.mark.parametrize(

@@ -189,7 +189,7 @@ def random_row(rng: Random) -> tuple[Any, ...]:
 
 
 def neighbouring_tables(rng: Random, name: str | None) -> tuple[list[Any], list[Any], set[str]]:
-    """Return two tables that differ in a value of a field, or else in a row, and whom that is about."""
+    """Return two tables that differ in one value of a field, or in a row, and whom it is about."""
     rows = [random_row(rng) for _ in range(rng.randrange(4))]
     row = tuple(rng.choice(values) for values in VALUES.values())
     index = rng.randint(0, len(rows))
