@@ -10,15 +10,18 @@ from typing import Any, get_args
 
 import concordat_client
 import pytest
+from support.factories import Consortium
+from support.forged_ledgers import Branch
+from support.leveldb_ledger import dataset
 from support.mutations import find_misleading_mutations, mutate
 from vectors.proof_files import golden_branch, golden_proofs, omission_proof
 
 from apps.test_browser_verifier import verify_in_browser
 from apps.voter_change import build_voter_change_ledger, get_voter_chain, proofs_after_change
-from audit.evidence.format import check_evidence
 from audit.proofs.build import Prover
 from audit.proofs.format import Statement
 from cli.audit.prove import check_file
+from contracts.membership import ChangeVoters
 from ledger.errors import LedgerError
 from ledger.genesis import parse_genesis_file
 
@@ -26,7 +29,7 @@ PROJECT = Path(__file__).resolve().parents[2]
 STATEMENTS = [str(each.__struct_config__.tag) for each in get_args(Statement)]
 FORMATS = {
     "proof": STATEMENTS,
-    "voters": ["voters"],
+    "voters": ["voters", "consistency"],
     "evidence": [],  # test_changed_evidence_is_refused_or_omits_whole_accusations
     "uses": [],  # test_browser_access_log.py
 }
@@ -58,7 +61,26 @@ def build_samples() -> dict[str, tuple[Files, str]]:
     return {name: (Files(data, genesis), "proof") for name, data in proofs.items()} | {
         "genesis": (Files(proofs["record"], genesis), "genesis"),
         "voters": (after_change, "voters"),
+        "consistency": (build_proof_by_former_voters(), "voters"),
     }
+
+
+def build_proof_by_former_voters() -> Files:
+    """Return a genuine old proof, with a voter chain whose consistency proof confirms it."""
+    consortium = Consortium(voter_count=3)
+    branch, record = Branch(consortium), dataset(consortium, "health", "vaccinations")
+    branch.block(record)
+    branch.certify(("civil-affairs", "health"))
+    proof, tree_size = (
+        Prover(branch.genesis, branch).record(record.record_id),
+        branch.checkpoint.tree_size,
+    )
+    ids = dict(zip(consortium.departments, consortium.node_ids, strict=True))
+    branch.decide(ChangeVoters((ids["tourism"],), (ids["civil-affairs"],)))
+    for _ in ("enter the joint configuration", "leave it"):
+        branch.change_voters()
+        branch.certify(("civil-affairs", "health", "housing", "tourism"))
+    return Files(proof, branch.genesis.to_json(), Prover(branch.genesis, branch).voters(tree_size))
 
 
 def encode_json(document: Any) -> bytes:
@@ -103,7 +125,7 @@ SAMPLES = ["genesis", "tlog-proof", *(name for names in FORMATS.values() for nam
 VERIFIERS = {
     show_with_auditor: set(SAMPLES),
     show_with_client: set(SAMPLES) - {"indexes", "omission", "tlog-proof"},
-    show_with_browser: {"genesis", "voters", "record", "receipt", "grant"},
+    show_with_browser: {"genesis", "voters", "consistency", "record", "receipt", "grant"},
 }
 """The samples that each verifier supports."""
 
@@ -154,7 +176,7 @@ def test_changed_evidence_is_refused_or_omits_whole_accusations() -> None:
 
     def show(document: Any) -> object:
         try:
-            return check_evidence(encode_json(document), genesis)
+            return check_file(encode_json(document), genesis)
         except LedgerError:
             return None
 
