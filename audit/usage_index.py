@@ -1,7 +1,7 @@
 """Builds a provider's usage index from the ledger and the opened subject tags. Performs no I/O.
 
 The index is a Merkle tree that maps a grant id and subject tag to the list of accesses to that
-person's data. An access is encoded as a record id and a receipt's position in the record.
+person's data. An access is identified by a record id and a receipt's position in the record.
 
 The provider builds the index to publish its root (`contracts.usage_index`). Another department
 recounts it to detect omitted accesses. Each keeps the index in a separate key-value store and
@@ -14,13 +14,14 @@ extends it incrementally with new receipts:
 |                 | newest tag epoch, 8 bytes                                          |
 | `i` key, number | one item of the access list at a key                               |
 | `p` path        | a page of the tree (`ledger.state_tree`)                           |
+| `t` digest      | the `AccessTerms` with that digest                                 |
 | `u` key hash    | the key's `IndexEntry`                                             |
 | `n`             | number of receipts whose tags could not be opened, 8 bytes         |
 
 Throughout this module, `ledger` reads the ledger's store and `store` reads the index's store.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import chain
@@ -28,9 +29,10 @@ from random import Random
 from typing import Annotated, NamedTuple
 
 from msgspec import Meta
+from msgspec.structs import replace
 
 from audit.ledger_reader import read_item
-from contracts.catalogue import FieldName, get_dataset
+from contracts.catalogue import get_dataset, normalize_identifier
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, TagGroup, list_tags, subjects_root
 from contracts.grants import Grant, get_grant, get_subject_tag_key
 from contracts.limits import round_up_count
@@ -38,20 +40,23 @@ from contracts.registry import CONTRACTS
 from contracts.state import View, datasets_list, grants_list, receipts_list
 from contracts.subjects import tag_from_proof, tag_proof, verify_tag_proof
 from contracts.usage_index import (
+    ACCESS_ID_BYTES,
     ACCESS_ITEM_BYTES,
     COVERED_GRANT_BYTES,
     COVERED_GRANTS_KEY,
+    AccessItem,
+    AccessTerms,
     IndexEntry,
     IndexKey,
     IndexState,
-    encode_access_item,
+    encode_access_id,
     is_disclosed,
     parse_index_entry,
     untagged_key,
 )
 from ledger.attachments import parse_items
 from ledger.blocks import parse_block_header
-from ledger.codec import Format, encode
+from ledger.codec import Decoder, Format, encode
 from ledger.errors import LedgerError, Malformed, ProofMismatch
 from ledger.records import parse_leaf
 from ledger.state_tree import (
@@ -94,8 +99,14 @@ RESPONSE_ITEMS_MAX = 10_000
 _PROGRESS_PREFIX = b"g"
 _ITEM_PREFIX = b"i"
 _PAGE_PREFIX = b"p"
+_TERMS_PREFIX = b"t"
 _ENTRY_PREFIX = b"u"
 _UNOPENED_KEY = b"n"
+
+ACCESS_LOG_BYTES_MAX = 64 * 1024 * 1024
+"""Maximum size of the access log that one department returns."""
+
+_TERMS: Decoder[AccessTerms] = Decoder(AccessTerms, what="access terms", bytes_max=64 * 1024)
 
 
 class OpenedTags(Format, frozen=True):
@@ -121,8 +132,10 @@ class ReceiptBatch:
 
     Attributes:
         line_number: Zero-based position of the line among its grant's lines.
-        receipts: (access, receipt) pairs. Unless there is only one, they concern at most
-            SUBJECTS_MAX data subjects in total.
+        time_ms: The Unix time of the line's block.
+        terms: The line's terms, without fields.
+        receipts: (access id, receipt) pairs, none for a line of exports. Unless there is only one,
+            they concern at most SUBJECTS_MAX data subjects in total.
         next_offset: Number of the line's receipts that are indexed after this batch, or 0 if the
             batch completes the line.
         epoch: The epoch of the receipts' tags.
@@ -131,6 +144,8 @@ class ReceiptBatch:
     ledger_id: bytes
     grant_id: bytes
     line_number: int
+    time_ms: int
+    terms: AccessTerms
     receipts: Sequence[tuple[bytes, Receipt]]
     next_offset: int = 0
     epoch: int = 0
@@ -156,16 +171,28 @@ def iter_pending_batches(
             key = list_item_key(hash_key(receipts_list(grant_id)), number=number)
             item = ledger(key)
             assert item is not None, "a list has as many items as its head counts"
-            line = _read_line(ledger, item, until_ms)
-            if line is None:
+            found = _read_line(ledger, item, until_ms)
+            if found is None:
                 break
-            ledger_id, epoch, receipts = line
+            ledger_id, time_ms, line, receipts = found
+            terms = get_line_terms(line)
             for start, stop in _split_batches(receipts, offset):
-                next_offset = stop if stop < len(receipts) else 0
                 yield ReceiptBatch(
-                    ledger_id, grant_id, number, receipts[start:stop], next_offset, epoch
+                    ledger_id,
+                    grant_id,
+                    number,
+                    time_ms,
+                    terms,
+                    receipts[start:stop],
+                    next_offset=stop if stop < len(receipts) else 0,
+                    epoch=line.subjects_epoch,
                 )
             offset = 0
+
+
+def get_line_terms(line: ReceiptLine, fields: tuple[str, ...] = ()) -> AccessTerms:
+    """Return the terms of an access under a receipt line that requested these fields."""
+    return AccessTerms(line.version, line.purpose, line.legal_basis, line.mode, fields)
 
 
 def _iter_personal_data_grants(ledger: Get, view: View, provider: str) -> Iterator[Grant]:
@@ -197,8 +224,8 @@ def _split_batches(
 
 def _read_line(
     ledger: Get, item: bytes, until_ms: int
-) -> tuple[bytes, int, list[tuple[bytes, Receipt]]] | None:
-    """Return the ledger id, tag epoch and receipts of a receipt line.
+) -> tuple[bytes, int, ReceiptLine, list[tuple[bytes, Receipt]]] | None:
+    """Return the ledger id, the block time, the line and those of its receipts that are indexed.
 
     Returns None if the line's block time is `until_ms` or later.
     """
@@ -206,22 +233,27 @@ def _read_line(
     assert location is not None, "a listed record is on the ledger"
     header_index = find_header(ledger, location.height)
     assert header_index is not None, "every record belongs to a block"
-    if parse_block_header(read_leaf(ledger, header_index)).time_ms >= until_ms:
+    time_ms = parse_block_header(read_leaf(ledger, header_index)).time_ms
+    if time_ms >= until_ms:
         return None
     record = parse_leaf(read_leaf(ledger, location.leaf_index))
     body = CONTRACTS["exchange.receipts"].body.decode(bytes(record.header.body))
     assert isinstance(body, Receipts)
     line_index = int.from_bytes(item[32:], "big")
+    line = body.lines[line_index]
+    if line.mode == "export":
+        return record.header.ledger_id, time_ms, line, []
     attached = ledger(attached_key(location.leaf_index))
     if attached is None:
         raise Malformed("ledger", f"the items of record {record.record_id.hex()} are missing")
     first = sum(earlier.count for earlier in body.lines[:line_index])
-    items = parse_items(attached)[first : first + body.lines[line_index].count]
+    items = parse_items(attached)[first : first + line.count]
     return (
         record.header.ledger_id,
-        body.lines[line_index].subjects_epoch,
+        time_ms,
+        line,
         [
-            (encode_access_item(record.record_id, first + offset), receipt)
+            (encode_access_id(record.record_id, first + offset), receipt)
             for offset, receipt in enumerate(map(read_item, items))
             if isinstance(receipt, Receipt)
         ],
@@ -241,13 +273,15 @@ def read_receipt(ledger: Get, access: bytes) -> tuple[bytes, Receipt]:
 
 def verify_opened_tags(
     ledger_id: bytes, receipt: Receipt, opening: OpenedTags | None
-) -> Sequence[bytes] | None:
-    """Return the opened tags, or None if they are absent or do not match the receipt."""
-    if opening is None or receipt.subjects != round_up_count(len(opening.tags)):
+) -> Sequence[TagGroup] | None:
+    """Return the opened tags and fields, or None if they are absent or do not match the receipt."""
+    if opening is None:
+        return None
+    tags = opening.tags
+    if receipt.subjects != round_up_count(len(tags)) or len(set(tags)) < len(tags):
         return None
     root = subjects_root(ledger_id, opening.blinding, opening.groups, count=receipt.subjects)
-    is_valid = root == receipt.subjects_root and len(set(opening.tags)) == len(opening.tags)
-    return opening.tags if is_valid else None
+    return opening.groups if root == receipt.subjects_root else None
 
 
 def index_batch(
@@ -259,21 +293,24 @@ def index_batch(
         openings: One per receipt, or None where the provider cannot open the tags.
     """
     added: dict[bytes, list[bytes]] = {}
+    writes: dict[bytes, bytes] = {}
     unopened = 0
     for (access, receipt), opening in zip(batch.receipts, openings, strict=True):
-        tags = verify_opened_tags(batch.ledger_id, receipt, opening)
-        unopened += tags is None
-        keys = [batch.grant_id + tag for tag in tags or ()]
-        if tags is None and receipt.subjects:
-            keys = [untagged_key(batch.grant_id, access)]
-        for key in keys:
-            added.setdefault(key, []).append(access)
+        groups = verify_opened_tags(batch.ledger_id, receipt, opening)
+        unopened += groups is None
+        if groups is None and receipt.subjects:
+            item = AccessItem(access, batch.time_ms, batch.terms.digest).to_bytes()
+            added.setdefault(untagged_key(batch.grant_id, access), []).append(item)
+        for group in groups or ():
+            terms = replace(batch.terms, fields=group.fields)
+            writes[_TERMS_PREFIX + terms.digest] = encode(terms)
+            item = AccessItem(access, batch.time_ms, terms.digest).to_bytes()
+            for tag in group.tags:
+                added.setdefault(batch.grant_id + tag, []).append(item)
     number = batch.line_number if batch.next_offset else batch.line_number + 1
-    writes = {
-        _PROGRESS_PREFIX + batch.grant_id: b"".join(
-            map(_encode_u64, (number, batch.next_offset, batch.epoch))
-        )
-    }
+    writes[_PROGRESS_PREFIX + batch.grant_id] = b"".join(
+        map(_encode_u64, (number, batch.next_offset, batch.epoch))
+    )
     if unopened:
         writes[_UNOPENED_KEY] = _encode_u64(_read_counter(store, _UNOPENED_KEY) + unopened)
     values: dict[bytes, bytes] = {}
@@ -293,7 +330,9 @@ def finalize_index(ledger: Get, view: View, store: Get, provider: str) -> dict[b
     for grant_id in sorted(
         grant.grant_id for grant in _iter_personal_data_grants(ledger, view, provider)
     ):
-        _, _, newest_epoch = _read_progress(store, grant_id)
+        lines_indexed, _, newest_epoch = _read_progress(store, grant_id)
+        if lines_indexed and not newest_epoch:
+            items.append(grant_id.ljust(COVERED_GRANT_BYTES, b"\x00"))
         for epoch in range(1, newest_epoch + 1):
             key = get_subject_tag_key(view, grant_id, epoch)
             assert key is not None, "a receipt's epoch has a key"
@@ -358,7 +397,7 @@ class SubjectAccessProof(Format, frozen=True):
         """Verify that these are all of the person's accesses in the index.
 
         Args:
-            identifier: The person's identifier.
+            identifier: The person's identifier, normalized as the grant declares.
             key: The grant's public tag key for this epoch, taken from the ledger.
             root: The root of the provider's index, taken from the ledger.
 
@@ -381,18 +420,22 @@ def prove_subject_accesses(
     )
 
 
-class GrantAccesses(Format, frozen=True):
-    """A person's proven accesses under one grant and tag epoch, with details from the provider.
+def read_terms(store: Get, proofs: Iterable[SubjectAccessProof]) -> tuple[bytes, ...]:
+    """Return the encoded terms that a person's accesses refer to, sorted by digest."""
+    return tuple(store(_TERMS_PREFIX + digest) or b"" for digest in _list_digests(proofs))
 
-    Attributes:
-        fields: For each access, the requested fields according to the provider; empty if unknown.
-        named: For each access, whether the query named the person, in which case the consumer knows
-            the person's identity.
-    """
 
-    proven: SubjectAccessProof
-    fields: Annotated[tuple[tuple[FieldName, ...], ...], Meta(max_length=ACCESSES_MAX)]
-    named: Annotated[tuple[bool, ...], Meta(max_length=ACCESSES_MAX)]
+def _list_digests(proofs: Iterable[SubjectAccessProof]) -> list[bytes]:
+    items = (item for proof in proofs for item in proof.access_list.accesses)
+    return sorted({AccessItem.from_bytes(item).terms_digest for item in items})
+
+
+class IndexedAccess(NamedTuple):
+    """An access as a usage index lists it. `access` is its id, and `time_ms` is Unix time."""
+
+    access: bytes
+    time_ms: int
+    terms: AccessTerms
 
 
 class VerifiableAccessLog(Format, frozen=True):
@@ -404,27 +447,40 @@ class VerifiableAccessLog(Format, frozen=True):
         identifiers: The person's identifiers, the current one first.
         accesses: For each identifier, the accesses under each covered grant and epoch, except for
             epochs whose private key was lost.
+        terms: The encoded `AccessTerms` that these accesses refer to, sorted by digest.
     """
 
     until_ms: Natural
     covered: AccessListProof
-    identifiers: tuple[str, ...]
-    accesses: tuple[tuple[GrantAccesses, ...], ...]
+    identifiers: Annotated[tuple[str, ...], Meta(min_length=1)]
+    accesses: tuple[tuple[SubjectAccessProof, ...], ...]
+    terms: tuple[bytes, ...] = ()
+
+    @property
+    def grant_ids(self) -> list[bytes]:
+        """The ids of the covered grants, sorted."""
+        return sorted({item[:HASH_BYTES] for item in self.covered.accesses})
+
+    @property
+    def tag_keys(self) -> dict[tuple[bytes, int], bytes]:
+        """The public tag keys of the covered grants, by grant id and epoch."""
+        return parse_tag_keys(self.covered)
 
     def check(
-        self, identifiers: Sequence[str], published: IndexState | None
-    ) -> set[tuple[bytes, int]]:
-        """Verify that this is the person's complete access log.
+        self, view: View, provider: str, identifiers: Sequence[str], published: IndexState | None
+    ) -> bool:
+        """Verify that this is the person's access log in a provider's index.
 
         Args:
+            view: The state, of which only the covered grants are read.
             published: The index up to `until_ms`, as recorded on the ledger.
 
         Returns:
-            The (grant id, epoch) pairs that have no proof. The caller must confirm on the ledger
-            that their keys were lost.
+            False if accesses may be missing because a tag key was lost and has been replaced.
 
         Raises:
-            ProofMismatch: The log is inconsistent or does not match the index.
+            ProofMismatch: The log is inconsistent or incomplete, or does not match the index.
+            Malformed: The terms of an access cannot be decoded.
         """
         if (
             published is None
@@ -436,29 +492,69 @@ class VerifiableAccessLog(Format, frozen=True):
             )
         root = published.index.root
         self.covered.check(root)
-        is_consistent = len(self.accesses) == len(identifiers) and all(
-            map(_has_matching_lengths, chain(*self.accesses))
-        )
-        if not is_consistent or any(
-            len(item) != COVERED_GRANT_BYTES for item in self.covered.accesses
-        ):
-            raise ProofMismatch("uses", "the lists have inconsistent lengths")
-        keys = {(item[:32], read_number(item[32:40])): item[40:] for item in self.covered.accesses}
-        missing = set()
+        self._check_shape()
+        grants = {each: _get_covered_grant(view, provider, each) for each in self.grant_ids}
+        keys, is_whole = self.tag_keys, True
         for identifier, entries in zip(identifiers, self.accesses, strict=True):
-            proofs = {
-                (entry.proven.grant_id, entry.proven.epoch): entry.proven for entry in entries
-            }
+            proofs = {(entry.grant_id, entry.epoch): entry for entry in entries}
             if len(proofs) < len(entries) or not proofs.keys() <= keys.keys():
                 raise ProofMismatch("uses", "a grant is repeated or not covered by the index")
-            for grant_epoch, proven in proofs.items():
-                proven.check(identifier, key=keys[grant_epoch], root=root)
-            missing |= keys.keys() - proofs.keys()
-        return missing
+            for (grant_id, epoch), key in keys.items():
+                grant, proof = grants[grant_id], proofs.get((grant_id, epoch))
+                if proof is not None:
+                    normalized = normalize_identifier(identifier, grant.normalization)
+                    proof.check(normalized, key=key, root=root)
+                elif epoch < grant.subjects_epoch:
+                    is_whole = False
+                else:
+                    raise ProofMismatch("uses", f"grant {grant_id.hex()} is omitted")
+        return is_whole
+
+    def _check_shape(self) -> None:
+        proofs = list(chain(*self.accesses))
+        if (
+            len(self.accesses) != len(self.identifiers)
+            or any(len(item) != COVERED_GRANT_BYTES for item in self.covered.accesses)
+            or any(
+                len(item) != ACCESS_ITEM_BYTES
+                for proof in proofs
+                for item in proof.access_list.accesses
+            )
+        ):
+            raise ProofMismatch("uses", "the lists have inconsistent lengths")
+        if [_TERMS.decode(terms).digest for terms in self.terms] != _list_digests(proofs):
+            raise ProofMismatch("uses", "the terms are not those of the accesses")
+
+    def list_accesses(self) -> list[tuple[bytes, list[IndexedAccess]]]:
+        """Return the grant id and the accesses, oldest first, of each list in a verified log.
+
+        Identifiers that a dataset normalizes alike have one list, which is returned once.
+        """
+        terms = {each.digest: each for each in map(_TERMS.decode, self.terms)}
+        proofs = {proof.access_list.key: proof for proof in chain(*self.accesses)}
+        return [
+            (
+                proof.grant_id,
+                [
+                    IndexedAccess(item.access, item.time_ms, terms[item.terms_digest])
+                    for item in map(AccessItem.from_bytes, proof.access_list.accesses)
+                ],
+            )
+            for proof in proofs.values()
+        ]
 
 
-def _has_matching_lengths(entry: GrantAccesses) -> bool:
-    return len(entry.fields) == len(entry.named) == len(entry.proven.access_list.accesses)
+def parse_tag_keys(covered: AccessListProof) -> dict[tuple[bytes, int], bytes]:
+    """Return the public tag keys in an index's list of covered grants, by grant id and epoch."""
+    items = ((item[:32], read_number(item[32:40]), item[40:]) for item in covered.accesses)
+    return {(grant_id, epoch): key for grant_id, epoch, key in items if epoch}
+
+
+def _get_covered_grant(view: View, provider: str, grant_id: bytes) -> Grant:
+    grant = get_grant(view, grant_id)
+    if grant is None or grant.request.provider != provider:
+        raise ProofMismatch("uses", f"grant {grant_id.hex()} is not for data of {provider}")
+    return grant
 
 
 class RecordedAccess(NamedTuple):
@@ -502,9 +598,10 @@ def prove_access_list(store: Get, key: bytes) -> AccessListProof:
 
 
 class OmittedAccess(NamedTuple):
-    """Proof that a provider's index omits an access.
+    """Proof that a provider's index omits an access, or lists it with another time or terms.
 
     Attributes:
+        access: The id of the access.
         tagged: The provider's access list at grant id ‖ tag.
         untagged: The provider's access list at `untagged_key`.
     """
@@ -540,9 +637,9 @@ def find_omitted_access(
         key = parse_index_entry(store(_ENTRY_PREFIX + key_hash) or b"").key
         grant_id = key[:HASH_BYTES]
         local_accesses = [
-            access
-            for access in _iter_index_list(store, key)
-            if untagged_key(grant_id, access) != key
+            item
+            for item in _iter_index_list(store, key)
+            if untagged_key(grant_id, item[:ACCESS_ID_BYTES]) != key
         ]
         if key == COVERED_GRANTS_KEY or not local_accesses:
             continue
@@ -552,7 +649,7 @@ def find_omitted_access(
         except LedgerError:
             continue
         remote_accesses = {*tagged.accesses}
-        missing = [access for access in local_accesses if access not in remote_accesses]
+        missing = [item[:ACCESS_ID_BYTES] for item in local_accesses if item not in remote_accesses]
         for access in rng.sample(missing, len(missing)):
             fallback_key = untagged_key(grant_id, access)
             with suppress(LedgerError):

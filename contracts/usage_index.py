@@ -11,7 +11,11 @@ Each list belongs to one grant, so its order does not depend on when grants ente
 An index covers one provider's receipts for datasets with a subject field, in blocks before a cutoff
 time, except for grants whose disclosure is still deferred at the cutoff. The cutoff is a multiple
 of the setting `index-interval-ms` in Unix time. A receipt whose tags the provider cannot open gets
-its own key (`untagged_key`). A receipt without data subjects is not indexed.
+its own key (`untagged_key`). A receipt without data subjects is not indexed, and neither is an
+export: access logs prove searches and exports from the state of the grants that the index lists.
+
+Each list item states when the access took place, under which terms, and which fields about the
+person were requested, so that an access log needs no other source for what it shows.
 
 A data subject cannot detect an omitted access. Another department therefore *recounts* the index:
 it receives the tags of all receipts, without identities, rebuilds the tree and records its own
@@ -23,12 +27,12 @@ can check that there is a path for every grant.
 
 from collections.abc import Sequence
 from hashlib import sha256
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 import msgspec
 from msgspec import Meta
 
-from contracts.catalogue import ACCESS_LOG_DATASET
+from contracts.catalogue import ACCESS_LOG_DATASET, FIELDS_MAX, AccessMode, FieldName
 from contracts.consortium import (
     get_active_departments,
     get_member,
@@ -47,7 +51,8 @@ from contracts.state import (
     latest_index_key,
     read,
 )
-from ledger.codec import Decoder, Format
+from contracts.vocabularies import TermName
+from ledger.codec import Decoder, Format, encode
 from ledger.tree import ListHead
 from ledger.types import HASH_BYTES, Hash, Identifier, Natural
 
@@ -105,7 +110,8 @@ IndexKey = Annotated[bytes, Meta(min_length=HASH_BYTES, max_length=2 * HASH_BYTE
 COVERED_GRANTS_KEY = bytes(HASH_BYTES)
 """The key of the sorted list of all indexed grants.
 
-Each item is grant id ‖ tag epoch (8 bytes) ‖ that epoch's public key.
+Each item is grant id ‖ tag epoch (8 bytes) ‖ that epoch's public key. A grant whose receipts have
+no tag key has one item, in which epoch and key are zero.
 """
 
 COVERED_GRANT_BYTES = 2 * HASH_BYTES + 8
@@ -117,7 +123,8 @@ class IndexEntry(Format, frozen=True):
     Attributes:
         key: The entry's key, repeated so that the value cannot be guessed from its hash.
         accesses: Head of a list with one item per receipt, in ledger order: record id (32 bytes) ‖
-            zero-based index of the receipt in that record (2 bytes). The entry at
+            zero-based index of the receipt in that record (2 bytes) ‖ block time in Unix
+            milliseconds (8 bytes) ‖ SHA-256 of the encoded `AccessTerms`. The entry at
             `COVERED_GRANTS_KEY` lists grants instead.
     """
 
@@ -139,17 +146,62 @@ def parse_index_entry(value: bytes) -> IndexEntry:
     return _ENTRY.decode(value)
 
 
-ACCESS_ITEM_BYTES = 34
+class AccessTerms(Format, frozen=True):
+    """What an access to one person's data consisted of. All but `fields` are from the receipt line.
+
+    Attributes:
+        version: The grant's version.
+        fields: The fields about the person, from her leaf in the receipt's subject tree. Empty if
+            the provider cannot open the tags.
+    """
+
+    version: Natural
+    purpose: TermName
+    legal_basis: TermName
+    mode: AccessMode
+    fields: Annotated[tuple[FieldName, ...], Meta(max_length=FIELDS_MAX)] = ()
+
+    @property
+    def digest(self) -> bytes:
+        """The 32-byte hash by which list items refer to these terms."""
+        return sha256(encode(self)).digest()
 
 
-def encode_access_item(record_id: bytes, number: int) -> bytes:
-    """Encode the 34-byte access list item for the receipt at zero-based `number` in a record."""
+ACCESS_ID_BYTES = HASH_BYTES + 2
+ACCESS_ITEM_BYTES = ACCESS_ID_BYTES + 8 + HASH_BYTES
+
+
+class AccessItem(NamedTuple):
+    """An item of an access list (`IndexEntry`).
+
+    Attributes:
+        access: Identifies the receipt (`encode_access_id`).
+        time_ms: The Unix time of the receipt's block.
+    """
+
+    access: bytes
+    time_ms: int
+    terms_digest: bytes
+
+    @classmethod
+    def from_bytes(cls, item: bytes) -> "AccessItem":
+        """Decode an item of ACCESS_ITEM_BYTES bytes."""
+        time_ms = int.from_bytes(item[ACCESS_ID_BYTES:-HASH_BYTES], "big")
+        return cls(item[:ACCESS_ID_BYTES], time_ms, item[-HASH_BYTES:])
+
+    def to_bytes(self) -> bytes:
+        """Encode the item."""
+        return self.access + self.time_ms.to_bytes(8, "big") + self.terms_digest
+
+
+def encode_access_id(record_id: bytes, number: int) -> bytes:
+    """Encode the 34-byte id of the receipt at zero-based `number` in a record."""
     return record_id + number.to_bytes(2, "big")
 
 
-def untagged_key(grant_id: bytes, item: bytes) -> bytes:
-    """Return the index key of a receipt whose tags cannot be opened: grant id ‖ SHA-256(item)."""
-    return grant_id + sha256(item).digest()
+def untagged_key(grant_id: bytes, access: bytes) -> bytes:
+    """Return the index key of a receipt with unopened tags: grant id ‖ SHA-256(access id)."""
+    return grant_id + sha256(access).digest()
 
 
 def get_index(view: View, provider: str, until_ms: int) -> IndexState | None:

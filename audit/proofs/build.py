@@ -15,6 +15,7 @@ from audit.evidence.forks import KeyValueReader
 from audit.proofs.format import (
     PROOF_BYTES_MAX,
     AbsenceStatement,
+    AccessLogStatement,
     AnchorPart,
     BlockPart,
     CertificatePart,
@@ -23,7 +24,6 @@ from audit.proofs.format import (
     EmergenciesStatement,
     GrantsStatement,
     GrantStatement,
-    IndexesStatement,
     InvalidProof,
     ListedDataset,
     ListedGrant,
@@ -48,7 +48,7 @@ from audit.proofs.format import (
 from audit.proofs.timelines import find_grant_line
 from audit.proofs.trust import TrustRoot
 from audit.proofs.verify import check_proof, check_tlog_proof, receipt_lines
-from audit.usage_index import AccessListProof, OmittedAccess, OpenedTags
+from audit.usage_index import AccessListProof, OmittedAccess, OpenedTags, VerifiableAccessLog
 from audit.verify.replay import Replay
 from audit.verify.segment_reader import with_attachment
 from contracts.exchanges import Receipt, parse_item, subject_blinding, subject_leaves
@@ -74,6 +74,7 @@ from ledger import store_keys
 from ledger.attachments import parse_items
 from ledger.blocks import BlockHeader, VoterSets, parse_any_leaf, parse_block_header
 from ledger.checkpoints import Certificate, parse_certificate, required_sets, signatures_needed
+from ledger.codec import encode
 from ledger.errors import LedgerError, Malformed
 from ledger.genesis import GenesisFile
 from ledger.records import Record, parse_leaf
@@ -650,22 +651,27 @@ class Prover:
         )
 
     @_as_proof
-    def indexes(self, until_ms: Mapping[str, int]) -> IndexesStatement:
-        """Prove the complete list of departments with a usage index, and one index of each.
+    def access_log(self, logs: Mapping[str, VerifiableAccessLog]) -> AccessLogStatement:
+        """Prove a person's access log, and which departments' parts of it are missing.
 
         Args:
-            until_ms: The end time of the index to prove, by department. The default is each
-                department's newest index.
+            logs: The parts that the departments have supplied, by department.
         """
-        indexes = []
+        indexes, grant_ids = [], set[bytes]()
         for provider in (item.decode("ascii") for item in self._read_list(INDEXES_LIST)):
-            newest = get_latest_index(self._get_state(), provider)
+            newest, log = get_latest_index(self._get_state(), provider), logs.get(provider)
             assert newest is not None, "every listed department has published an index"
-            at_ms = until_ms.get(provider, newest.index.until_ms)
+            at_ms = newest.index.until_ms if log is None else log.until_ms
             state = self._state_part(index_key(provider, at_ms))
             part = self._state_part(latest_index_key(provider))
-            indexes.append(ListedIndex(provider, at_ms, state, part))
-        return IndexesStatement(self._state_part(INDEXES_LIST), tuple(indexes))
+            encoded = None if log is None else encode(log)
+            indexes.append(ListedIndex(provider, at_ms, state, part, encoded))
+            grant_ids.update(() if log is None else log.grant_ids)
+        return AccessLogStatement(
+            self._state_part(INDEXES_LIST),
+            tuple(indexes),
+            tuple(ListedGrant(each.hex(), self._grant_part(each)) for each in sorted(grant_ids)),
+        )
 
     @_as_proof
     def omission(

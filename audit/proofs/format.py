@@ -309,24 +309,29 @@ class ListedIndex(JsonObject, frozen=True):
         until_ms: The end of the period that the index covers.
         state: The `index/` key of that index.
         newest: The department's `newest-index/` key.
+        log: The person's encoded `VerifiableAccessLog` in that index, or null if the department did
+            not supply it.
     """
 
     provider: Identifier
     until_ms: Natural
     state: StatePart
     newest: StatePart
+    log: bytes | None
 
 
-class IndexesStatement(JsonObject, frozen=True, tag_field="kind", tag="indexes"):
-    """Proves which departments have ever published a usage index, with one index of each.
+class AccessLogStatement(JsonObject, frozen=True, tag_field="kind", tag="access-log"):
+    """Proves a person's access log (`audit.proofs.access_log`).
 
     Attributes:
         head: The `list/indexes` key, which is absent if no department has published an index.
         indexes: One index per department, in list order.
+        grants: The grants that the logs cover, sorted by id.
     """
 
     head: StatePart
     indexes: tuple[ListedIndex, ...]
+    grants: tuple[ListedGrant, ...]
 
 
 class UsageIndexEntries(JsonObject, frozen=True):
@@ -359,7 +364,7 @@ class OmissionStatement(JsonObject, frozen=True, tag_field="kind", tag="omission
         blinding: The blinding factor of that leaf.
         leaf_path: The inclusion proof of that leaf.
         tagged: The index entries at grant id ‖ tag.
-        untagged: The index entries at grant id ‖ SHA-256(the receipt's index entry), where a
+        untagged: The index entries at grant id ‖ SHA-256(the receipt's access id), where a
             provider lists a receipt whose tags it cannot open.
     """
 
@@ -388,7 +393,7 @@ Statement: TypeAlias = (
     | DatasetsStatement
     | TimelineStatement
     | EmergenciesStatement
-    | IndexesStatement
+    | AccessLogStatement
     | OmissionStatement
 )
 

@@ -4,7 +4,8 @@
 module, which performs no I/O, checks that the parts add up to an omission:
 
 1. The receipt is in a block before the end of the index, under a grant that the index covers.
-2. The receipt is about a subject tag, but the index does not list it under that tag.
+2. The receipt is about a subject tag, but the index does not list it under that tag with its
+   time, its terms and the fields about that subject.
 3. The index does not list it under the receipt's fallback key either.
 
 An honest provider lists a receipt under its fallback key if it cannot open the tags
@@ -17,13 +18,14 @@ from audit.proofs.format import (
     ReceiptStatement,
     UsageIndexEntries,
 )
-from audit.usage_index import AccessListProof
+from audit.usage_index import AccessListProof, get_line_terms
 from contracts.exchanges import Receipt, ReceiptLine, commitment
 from contracts.grants import Grant
 from contracts.usage_index import (
     ACCESS_ITEM_BYTES,
+    AccessItem,
     IndexState,
-    encode_access_item,
+    encode_access_id,
     is_disclosed,
     untagged_key,
 )
@@ -61,6 +63,8 @@ def check_covered(
         raise InvalidProof(
             "omission", "the receipt specifies no tag key, so it identifies no data subject"
         )
+    if line.mode == "export":
+        raise InvalidProof("omission", "the receipt is for an export, which no index lists")
     if not is_disclosed(grant, statement.until_ms):
         raise InvalidProof(
             "omission", "the grant's disclosure was deferred, so the index must omit it"
@@ -72,6 +76,7 @@ def check_omitted(
     record: Record,
     lines: tuple[ReceiptLine, ...],
     receipt: Receipt,
+    header: BlockHeader,
     index_state: IndexState,
 ) -> None:
     """Check that the receipt is about the tag, and that the index omits it.
@@ -92,15 +97,12 @@ def check_omitted(
         proof=hashes_of(statement.leaf_path),
         root=receipt.subjects_root,
     )
-    grant_id = lines[statement.receipt.line].grant_id
-    access = encode_access_item(record.record_id, receipt_index(statement.receipt, lines))
-    if access in _verify_entries(
-        grant_id + statement.tag, statement.tagged, index_state.index.root
-    ):
+    line, root = lines[statement.receipt.line], index_state.index.root
+    access = encode_access_id(record.record_id, receipt_index(statement.receipt, lines))
+    item = AccessItem(access, header.time_ms, get_line_terms(line, statement.fields).digest)
+    if item.to_bytes() in _verify_entries(line.grant_id + statement.tag, statement.tagged, root):
         raise InvalidProof("omission", "the index lists the exchange")
-    if access in _verify_entries(
-        untagged_key(grant_id, access), statement.untagged, index_state.index.root
-    ):
+    if _verify_entries(untagged_key(line.grant_id, access), statement.untagged, root):
         raise InvalidProof("omission", "the index lists the exchange among its untagged entries")
 
 

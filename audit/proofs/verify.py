@@ -21,13 +21,14 @@ from typing import Any
 import msgspec
 
 from audit.evidence.forks import KeyValueReader
+from audit.proofs.access_log import describe_access_log
 from audit.proofs.format import (
     AbsenceStatement,
+    AccessLogStatement,
     DatasetsStatement,
     EmergenciesStatement,
     GrantsStatement,
     GrantStatement,
-    IndexesStatement,
     InvalidProof,
     OmissionStatement,
     Proof,
@@ -617,38 +618,16 @@ def _verify_emergencies(statement: EmergenciesStatement, certified: _CertifiedVi
     ), {"grants": [_describe_grant(grant)[1] for grant in grants]}
 
 
-def _verify_indexes(statement: IndexesStatement, certified: _CertifiedView) -> Description:
+def _verify_access_log(statement: AccessLogStatement, certified: _CertifiedView) -> Description:
     head = certified.verify_list_head(INDEXES_LIST, statement.head)
     if not matches_head(head, [entry.provider.encode("ascii") for entry in statement.indexes]):
-        raise InvalidProof("indexes", "its list of departments with a usage index is incomplete")
-    sentences, facts = [], []
+        raise InvalidProof("access log", "its list of departments with a usage index is incomplete")
     for entry in statement.indexes:
-        until = format_time(entry.until_ms)
-        value = certified.verify_state(index_key(entry.provider, entry.until_ms), entry.state)
-        newest = certified.verify_state(latest_index_key(entry.provider), entry.newest)
-        if value is None or newest is None:
-            raise InvalidProof("indexes", f"{entry.provider} has no usage index up to {until}")
-        newest_ms = int.from_bytes(newest, "big")
-        index_state = parse_index(value)
-        confirmed = ", ".join(index_state.confirmed) or "nobody yet"
-        newer = f" There is a newer one, up to {format_time(newest_ms)}."
-        sentences.append(
-            f"{entry.provider}: up to {until}, confirmed by {confirmed}."
-            f"{newer if newest_ms > entry.until_ms else ''}"
-        )
-        facts.append(
-            {
-                "provider": entry.provider,
-                "until_ms": entry.until_ms,
-                "newest_ms": newest_ms,
-                "root": index_state.index.root.hex(),
-                "unopened": index_state.index.unopened,
-                "confirmed": list(index_state.confirmed),
-                "differing": list(index_state.differing),
-            }
-        )
-    count = len(statement.indexes)
-    return (f"{count} departments have published usage indexes.", *sentences), {"indexes": facts}
+        certified.verify_state(index_key(entry.provider, entry.until_ms), entry.state)
+        certified.verify_state(latest_index_key(entry.provider), entry.newest)
+    for listed in statement.grants:
+        certified.verify_grant(bytes.fromhex(listed.grant_id), listed.state)
+    return describe_access_log(statement, certified)
 
 
 def _verify_omission(statement: OmissionStatement, certified: _CertifiedView) -> Description:
@@ -672,12 +651,12 @@ def _verify_omission(statement: OmissionStatement, certified: _CertifiedView) ->
     check_covered(
         statement, record, line, certified.verify_grant(line.grant_id, statement.grant), header
     )
-    check_omitted(statement, record, lines, receipt, parse_index(value))
+    check_omitted(statement, record, lines, receipt, header, parse_index(value))
     return (
         f"{provider} published an incorrect usage index up to {until}.",
         f"It omits exchange {facts['exchange_id']}, whose receipt {provider} signed, in "
         f"record {facts['record_id']}.",
-        "The data subject could not have found this exchange.",
+        "The data subject could not have found this exchange with its true time, terms and fields.",
     ), facts | {"until_ms": statement.until_ms}
 
 
@@ -699,7 +678,7 @@ _VERIFIERS: dict[type, Callable[[Any, _CertifiedView], Description]] = {
     DatasetsStatement: _verify_datasets,
     TimelineStatement: _verify_timeline,
     EmergenciesStatement: _verify_emergencies,
-    IndexesStatement: _verify_indexes,
+    AccessLogStatement: _verify_access_log,
     OmissionStatement: _verify_omission,
 }
 """The verifier for each type of statement. Each raises LedgerError if the statement is invalid."""

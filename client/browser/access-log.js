@@ -1,18 +1,19 @@
-// Verifies that a data subject's access log is complete, like `audit/usage_index.py`.
+// Verifies a data subject's access log and derives what it shows, like `audit/proofs/access_log.py`.
 //
-//     const result = await verifyAccessLog(accessLog, genesis, voters);
+//     const { facts } = await verifyAccessLog(accessLog, genesis, voters);
 //
-// `accessLog` is the content of the file that a person downloads from `/my-data`. The other arguments
-// are as in `verify.js`. Each provider maintains a usage index whose root the voters have certified:
+// `accessLog` is the content of the proof file that a person downloads from `/my-data`. The other
+// arguments are as in `verify.js`. The voters have certified each provider's usage index and grants:
 //
 //     root ──> all indexed grants ──> the subject tag under each grant ──> its accesses, or none
+//                     └──> the state of each grant: its consumer, searches and exports
 //
-// This proves that no indexed access is omitted. That the index itself is complete is confirmed by
-// another department, which recounts it from the receipts.
+// This proves that no indexed access is omitted or altered. That the index itself is correct is
+// confirmed by another department, which recounts it from the receipts.
 
-import { CHECKS, InvalidProof, STATEMENTS, STATE_PART, arrayOf, hex, join, members, number } from "./verify.js";
-import { Unchecked, hashKey, require, stateRoot, sha, split, unbase64, unhex, unpack } from "./verify.js";
-import { utf8, verify } from "./verify.js";
+import { CHECKS, GRANT, STATEMENTS, STATE_PART, arrayOf, bytes, fields, hashKey, hex } from "./verify.js";
+import { id, join, members, number, optional, require, sha, stateRoot, unhex } from "./verify.js";
+import { unpack, utf8, verify } from "./verify.js";
 import { verifyVrf } from "./vrf.js";
 
 // List heads (part 7)
@@ -55,50 +56,40 @@ async function verifyKey(root, key, { value, siblings, other }) {
 }
 
 /** Verifies and returns the complete list at an index key. Each item has `size` bytes. */
-async function verifyList(root, key, { items, siblings, other }, size) {
-  const list = split(unbase64(items), size);
-  const value = list.length ? join([0x92], packBytes(key), await listHead(list)) : null;
-  const otherLeaf = other && {
-    key_hash: unbase64(other.key_hash),
-    value_hash: unbase64(other.value_hash),
-  };
-  await verifyKey(root, key, { value, siblings: unbase64(siblings), other: otherLeaf });
-  return list;
+async function verifyList(root, key, list, size) {
+  const { items, proof: { siblings, other } } = list;
+  require(hex(list.key) === hex(key), "wrong-subject");
+  require(items.every((item) => item.length === size), "damaged");
+  const value = items.length ? join([0x92], packBytes(key), await listHead(items)) : null;
+  await verifyKey(root, key, { value, siblings: join(...siblings), other });
+  return items;
 }
 
-// The "indexes" statement for `verify.js`: the latest usage index of every provider
+// One provider's log: `VerifiableAccessLog` in docs/reference/format-fields.md
 
-const INDEX_ENTRY = members({
-  provider: String,
-  until_ms: number,
-  state: STATE_PART,
-  newest: STATE_PART,
+const ACCESS_LIST = fields("key items proof", {
+  proof: fields("siblings other", { other: fields("key_hash value_hash") }),
 });
-STATEMENTS.set("indexes", { head: STATE_PART, indexes: arrayOf(INDEX_ENTRY) });
-
-const eightBytes = (value) => unhex(value.toString(16).padStart(16, "0"));
-
-CHECKS.indexes = async (_, { statement: { head, indexes } }, { state_root: root }) => {
-  const names = indexes.map(({ provider }) => utf8.encode(provider));
-  const all = names.length ? hex(await listHead(names)) : "";
-  require(hex(head.value ?? []) === all, "missing-provider");
-  await verifyKey(root, utf8.encode("list/indexes"), head);
-  const verified = [];
-  for (const { provider, until_ms: until, state, newest } of indexes) {
-    require(state.value && newest.value, "unknown-id");
-    await verifyKey(root, join(utf8.encode(`index/${provider}/`), eightBytes(until)), state);
-    await verifyKey(root, utf8.encode(`newest-index/${provider}`), newest);
-    const isNewest = hex(newest.value) === hex(eightBytes(until));
-    const [[, indexRoot, unopened], , , , confirmed, differing] = unpack(state.value);
-    const status = { root: indexRoot, unopened, confirmed, differing };
-    verified.push({ provider, until_ms: until, is_newest: isNewest, ...status });
-  }
-  return { indexes: verified };
-};
-
-// Access logs
+const ACCESS_LOG = fields("until_ms covered identifiers accesses terms", {
+  covered: ACCESS_LIST,
+  accesses: arrayOf(arrayOf(fields("grant_id epoch tag_proof list", { list: ACCESS_LIST }))),
+});
+const ACCESS_TERMS = fields("version purpose legal_basis mode fields");
 
 const SUBJECT = utf8.encode("concordat/subject/v1\0");
+const DAY_MS = 86_400_000;
+
+const toEightBytes = (value) => unhex(value.toString(16).padStart(16, "0"));
+const fromEightBytes = (data) => Number(`0x${hex(data)}`);
+const listGrantIds = (log) => log.covered.items.map((item) => hex(item.slice(0, 32)));
+
+/** Applies a dataset's normalization, like `contracts.catalogue.normalize_identifier`. */
+function normalizeIdentifier(identifier, steps) {
+  const padding = /^[ \t\n\r\u00a0\u3000]+|[ \t\n\r\u00a0\u3000]+$/g;
+  const text = steps.includes("trim") ? identifier.replace(padding, "") : identifier;
+  if (steps.includes("uppercase")) return text.replace(/[a-z]/g, (letter) => letter.toUpperCase());
+  return steps.includes("lowercase") ? text.replace(/[A-Z]/g, (letter) => letter.toLowerCase()) : text;
+}
 
 /** Yields to the event loop every 40 ms, because each tag takes a few ms to verify. */
 async function yieldToPage() {
@@ -108,86 +99,138 @@ async function yieldToPage() {
 }
 yieldToPage.since = 0;
 
-/** Returns the record ID of each indexed access, and whether every tag had a proof. */
-async function findAccesses(root, { covered, people }, identifiers) {
-  const recordIds = [];
+/** Returns the person's access lists by index key, and whether no tag key was lost. */
+async function verifyLists(root, provider, log, grants) {
+  const lists = new Map();
   let isWhole = true;
   // The all-zero key lists the indexed grants: grant ID (32 bytes), epoch (8) and VRF key (32).
-  for (const item of await verifyList(root, new Uint8Array(32), covered, 72)) {
-    const [grant, key] = [item.slice(0, 32), item.slice(40)];
-    const epoch = Number(`0x${hex(item.slice(32, 40))}`);
-    for (const identifier of identifiers) {
-      const entry = people.find(
-        (tag) => tag.identifier === identifier && tag.grant_id === hex(grant) && tag.epoch === epoch,
-      );
+  for (const item of await verifyList(root, new Uint8Array(32), log.covered, 72)) {
+    const [grantId, epoch, key] = [item.slice(0, 32), fromEightBytes(item.slice(32, 40)), item.slice(40)];
+    const grant = grants.get(hex(grantId));
+    require(grant.request.provider === provider, "unindexed-use");
+    for (const [i, identifier] of epoch ? log.identifiers.entries() : []) {
+      const entry = log.accesses[i].find((each) => hex(each.grant_id) === hex(grantId) && each.epoch === epoch);
+      require(entry || epoch < grant.subjects_epoch, "missing-use");
       isWhole &&= Boolean(entry);
       if (!entry) continue;
       await yieldToPage();
-      const message = join(SUBJECT, grant, utf8.encode(identifier));
-      const output = await verifyVrf(key, message, unbase64(entry.tag_proof));
+      const message = join(SUBJECT, grantId, utf8.encode(normalizeIdentifier(identifier, grant.normalization)));
+      const output = await verifyVrf(key, message, entry.tag_proof);
       require(output, "wrong-subject");
-      const accesses = await verifyList(root, join(grant, output.slice(0, 32)), entry, 34);
-      recordIds.push(...accesses.map((access) => hex(access.slice(0, 32))));
+      const indexKey = join(grantId, output.slice(0, 32));
+      lists.set(hex(indexKey), { grant, items: await verifyList(root, indexKey, entry.list, 74) });
     }
   }
-  return { recordIds, isWhole };
+  return { lists: [...lists.values()], isWhole };
 }
 
-async function checkLog(text, genesis, voters) {
-  const { format, person, providers, entries, has_more: more, proof } = JSON.parse(text);
-  require(format === "concordat/uses/1" && person.identifiers.length, "not-an-access-log");
-  const { facts, ...certified } = await verify(proof, genesis, voters);
-  require(facts.indexes, "not-an-access-log");
-  const counts = new Map(); // by record ID: indexed accesses minus those listed in the log
-  const count = (record, delta) => counts.set(record, (counts.get(record) ?? 0) + delta);
-  const results = [];
-  for (const { provider: department, root, ...status } of facts.indexes) {
-    const index = providers.find((provider) => provider.department === department)?.index;
-    require(!index || index.until_ms === status.until_ms, "stale-index");
-    const { recordIds, isWhole } = index
-      ? await findAccesses(unhex(root), index, person.identifiers)
-      : { recordIds: [], isWhole: false };
-    for (const record of recordIds) count(record, 1);
-    results.push({ department, ...status, uses: recordIds.length, is_whole: isWhole });
+const describeParties = ({ grant_id, consumer, request: { provider, dataset } }) =>
+  ({ grant_id, consumer, provider, dataset });
+
+/** Describes each access or, under a folded grant, each day's accesses with the same terms. */
+function describeAccesses({ grant, items }, termsByDigest) {
+  const entries = new Map();
+  // An item is a record ID (32 bytes), the receipt's index (2), the time (8) and a digest (32).
+  for (const [i, item] of items.entries()) {
+    const [time, terms] = [fromEightBytes(item.slice(34, 42)), termsByDigest.get(hex(item.slice(42)))];
+    require(terms, "missing-use");
+    const { version, mode, purpose, legal_basis } = terms;
+    const key = grant.request.disclosure === "folded" ? `${[Math.floor(time / DAY_MS), version, mode]}` : i;
+    const description = version === grant.version ? grant.request.description : "";
+    const empty = { ...describeParties(grant), mode, purpose, legal_basis, description, fields: [], records: [] };
+    const entry = entries.get(key) ?? empty;
+    entry.records.push(item.slice(0, 32));
+    const names = [...new Set([...entry.fields, ...terms.fields])].sort();
+    entries.set(key, { ...entry, fields: names, time_ms: time });
   }
-  for (const { department } of providers.filter((provider) => provider.missing)) {
-    const status = results.find((result) => result.department === department);
-    if (status) status.is_whole = false;
-    else {
-      const empty = { unopened: 0, confirmed: [], differing: [], uses: 0, is_whole: false };
-      results.push({ department, ...empty });
-    }
-  }
-  for (const { record_id: record } of entries.flatMap((entry) => entry.receipts)) count(record, -1);
-  const balances = [...counts.values()];
-  require(balances.every((balance) => balance >= 0), "unindexed-use");
-  require(more || balances.every((balance) => balance === 0), "missing-use");
-  const unopened = results.reduce((sum, provider) => sum + provider.unopened, 0);
-  const areWhole = results.every((provider) => provider.is_whole && !provider.differing.length);
-  const isWhole = areWhole && !unopened && !more;
-  const areConfirmed = results.every((provider) => provider.is_newest && provider.confirmed.length);
-  const isComplete = results.length > 0 && isWhole && areConfirmed;
-  const summary = { identifiers: person.identifiers, offices: results, unopened, more };
-  return { ...certified, kind: "uses", ...summary, is_whole: isWhole, is_complete: isComplete };
+  return [...entries.values()];
 }
+
+function describeNotice(grant) {
+  const { searches, exports, exported_ms, request } = grant;
+  const { purpose, description } = request;
+  const row_filter = request.row_filter.map(fields("field operator values"));
+  const terms = { purpose, description, fields: request.fields, row_filter, amended: grant.version > 1 };
+  return { ...describeParties(grant), ...terms, searches, exports, exported_ms };
+}
+
+/** Verifies one provider's index and, if it is present, the person's log in it. */
+async function verifyProvider(root, { provider, until_ms: until, state, newest, log }, grants) {
+  require(state.value && newest.value, "unknown-id");
+  await verifyKey(root, join(utf8.encode(`index/${provider}/`), toEightBytes(until)), state);
+  await verifyKey(root, utf8.encode(`newest-index/${provider}`), newest);
+  const [[, indexRoot, unopened], , , , confirmed, differing] = unpack(state.value);
+  const isNewest = fromEightBytes(newest.value) === until;
+  const status = { provider, until_ms: until, is_newest: isNewest, unopened, confirmed, differing };
+  if (!log) return { status: { ...status, is_whole: false }, accesses: [] };
+  require(log.until_ms === until, "stale-index");
+  const { lists, isWhole } = await verifyLists(indexRoot, provider, log, grants);
+  const terms = new Map();
+  for (const encoded of log.terms) terms.set(hex(await sha(encoded)), ACCESS_TERMS(unpack(encoded)));
+  const accesses = lists.flatMap((list) => describeAccesses(list, terms));
+  return { status: { ...status, is_whole: isWhole }, accesses };
+}
+
+// The "access-log" statement for `verify.js`
+
+STATEMENTS.set("access-log", {
+  head: STATE_PART,
+  indexes: arrayOf(members({
+    provider: String,
+    until_ms: number,
+    state: STATE_PART,
+    newest: STATE_PART,
+    log: optional((value) => ACCESS_LOG(unpack(bytes(value)))),
+  })),
+  grants: arrayOf(members({ grant_id: id, state: STATE_PART })),
+});
+
+CHECKS["access-log"] = async (_, { statement: { head, indexes, grants: listed } }, { state_root: root }) => {
+  const names = indexes.map(({ provider }) => utf8.encode(provider));
+  require(hex(head.value ?? []) === (names.length ? hex(await listHead(names)) : ""), "missing-provider");
+  await verifyKey(root, utf8.encode("list/indexes"), head);
+  const logs = indexes.flatMap(({ log }) => log ?? []);
+  const covered = [...new Set(logs.flatMap(listGrantIds))].sort();
+  require(`${listed.map((grant) => grant.grant_id)}` === `${covered}`, "missing-use");
+  const grants = new Map();
+  for (const { grant_id: grantId, state } of listed) {
+    require(state.value, "unknown-id");
+    await verifyKey(root, join(utf8.encode("grant/"), unhex(grantId)), state);
+    grants.set(grantId, GRANT(unpack(state.value)));
+  }
+  const identifiers = logs[0]?.identifiers ?? [];
+  const isPerson = identifiers.length && identifiers.every((each) => typeof each === "string");
+  const isSamePerson = (log) => isPerson && JSON.stringify(log.identifiers) === JSON.stringify(identifiers);
+  require(logs.every(isSamePerson), "wrong-subject");
+  const results = [];
+  for (const entry of indexes) results.push(await verifyProvider(root, entry, grants));
+  const providers = results.map(({ status }) => status);
+  const isWhole = providers.every((each) => each.is_whole && !each.differing.length && !each.unopened);
+  const isConfirmed = providers.every((each) => each.is_newest && each.confirmed.length);
+  return {
+    identifiers,
+    providers,
+    accesses: results.flatMap(({ accesses }) => accesses).sort((a, b) => b.time_ms - a.time_ms),
+    notices: [...grants.values()].filter((grant) => grant.searches || grant.exports).map(describeNotice),
+    is_whole: isWhole,
+    is_complete: providers.length > 0 && isWhole && isConfirmed,
+  };
+};
 
 /**
- * Verifies an access log. Throws InvalidProof if it omits an indexed access or has an unindexed one.
- *
- * The result has the certificate fields of `verify`, and:
- * - `offices`: for each provider, the end of its index, whether that index is its newest, which
- *   departments confirmed or disputed it, the number of accesses, and `is_whole`, which is false if
- *   the provider did not respond or a tag proof is missing.
- * - `unopened`: the number of accesses whose data subject the providers cannot prove.
+ * Verifies an access log, with the arguments, result and errors of `verify`. The `facts` are:
+ * - `providers`: for each department that has published an index, the end of that index, whether it
+ *   is the newest, which departments confirmed or disputed it, the number of accesses that it
+ *   attributes to nobody (`unopened`), and `is_whole`, which is false if the department's log is
+ *   absent or a tag key was lost.
+ * - `accesses`: the person's accesses, newest first. Each has the IDs of its `records`.
+ * - `notices`: the searches and exports under each grant, which are reported to everybody.
  * - `is_whole`: whether the log contains everything in these indexes.
  * - `is_complete`: whether, in addition, every index is the newest and has been confirmed. If so, no
- *   access before the end of the earliest index can be missing.
+ *   access to these departments' data before the end of the earliest index can be missing.
  */
-export async function verifyAccessLog(accessLog, genesis, voters = null) {
-  try {
-    return await checkLog(accessLog, genesis, voters);
-  } catch (error) {
-    const isExpected = error instanceof InvalidProof || error instanceof Unchecked;
-    throw isExpected ? error : new InvalidProof("damaged", {}, { cause: error });
-  }
+export async function verifyAccessLog(...files) {
+  const result = await verify(...files);
+  require(result.kind === "access-log", "not-an-access-log");
+  return result;
 }

@@ -93,7 +93,7 @@ export function unpack(bytes) {
 }
 
 /** Returns a parser for an array with these fields. `inner` parses nested ones. */
-const fields = (names, inner = {}) => (values) => {
+export const fields = (names, inner = {}) => (values) => {
   const all = names.split(" ");
   require(values.length === all.length, "wrong-fields");
   const read = (name, value) => (value !== null && inner[name] ? inner[name](value) : value);
@@ -136,7 +136,7 @@ const REQUEST = fields(
     "valid_until_ms limits onward disclosure deferred_until_ms modes row_filter applications",
   { limits: fields("exchanges_max rows_max size_bytes_max rate hours subjects_max") },
 );
-const GRANT = fields(
+export const GRANT = fields(
   "grant_id consumer request version versions co_approvers status reason requested decided " +
     "pending emergency total before window in_window acknowledged voided denied " +
     "events receipts original_request subjects_epoch deferral also_suspended " +
@@ -153,11 +153,11 @@ export const number = (value) => {
   require(Number.isSafeInteger(value) && value >= 0, "invalid-number");
   return value;
 };
-const id = (value) => {
+export const id = (value) => {
   require(/^[0-9a-f]{64}$/.test(value), "invalid-id");
   return value;
 };
-const bytes = (value) => {
+export const bytes = (value) => {
   const data = unbase64(value);
   require(base64(data) === value, "damaged");
   return data;
@@ -167,7 +167,7 @@ export const members = (schema) => (value) => {
   require(Object.keys(value).join() === Object.keys(schema).join(), "wrong-members");
   return Object.fromEntries(Object.keys(schema).map((name) => [name, schema[name](value[name])]));
 };
-const optional = (parse) => (value) => (value === null ? null : parse(value));
+export const optional = (parse) => (value) => (value === null ? null : parse(value));
 
 const RECORD_PART = members({ leaf: bytes, leaf_index: number, path: bytes });
 export const STATE_PART = members({

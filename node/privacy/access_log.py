@@ -13,36 +13,46 @@ Accesses under deferred grants are in no index, so nothing is computed about the
 
 import asyncio
 import base64
-from collections.abc import AsyncIterator, Generator, Sequence
+from collections.abc import AsyncIterator, Generator, Iterable, Sequence
 from contextlib import closing
+from itertools import chain
 from typing import Annotated, Any
 
 from anyio import CapacityLimiter
 from msgspec import Meta
 
 from audit.usage_index import (
-    GrantAccesses,
-    SubjectAccessProof,
+    ACCESS_LOG_BYTES_MAX,
     VerifiableAccessLog,
+    parse_tag_keys,
     prove_access_list,
     prove_subject_accesses,
     read_receipt,
+    read_terms,
 )
-from contracts.catalogue import ACCESS_LOG_DATASET, Description, Field, Query, SourceField
+from contracts.catalogue import (
+    ACCESS_LOG_DATASET,
+    Description,
+    Field,
+    Query,
+    SourceField,
+    normalize_identifier,
+)
 from contracts.consortium import may_act_for
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX, ExchangeRequest
-from contracts.grants import get_grant
+from contracts.grants import Grant, get_grant
+from contracts.state import View
 from contracts.usage_index import COVERED_GRANTS_KEY, is_disclosed
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
-from ledger.store_keys import Get, read_number
+from ledger.store_keys import Get
 from ledger.types import Hash, Identifier, NodeId
 from ledger.vrf import VrfKey
 from node.errors import Unavailable
 from node.exchange.errors import SignInRefused
 from node.exchange.openings import queried_subjects
 from node.exchange.subject_tags import TagKeys
-from node.exchange.vault import ConsumerEntry, ProviderEntry, Vault
+from node.exchange.vault import ConsumerEntry, Entry, ProviderEntry, Vault
 from node.peers.rpc import ResponsePart, RpcError
 from node.privacy.id_token import LookupRateLimiter, VerifiedSubject, verify_id_token
 from node.privacy.issuer_keys import IssuerKeys
@@ -75,7 +85,7 @@ DETAILS_BYTES_MAX = 1024 * 1024
 """Maximum size of its response."""
 
 DETAILED_ACCESSES_MAX = 2_000
-"""Number of accesses per response whose requested fields are listed: the newest of each grant."""
+"""Number of accesses per response that can be marked as `named`: the newest of each grant."""
 
 PART_CHARACTERS = 48 * 1024
 """Characters of the encoded access log per row.
@@ -111,17 +121,26 @@ class AccessDetails(Format, frozen=True):
     failed: bool
 
 
+class AccessLogResponse(Format, frozen=True):
+    """The content of an exchange of the dataset `access-log`.
+
+    Attributes:
+        named: The ids of recent accesses whose query named the person, so that the consumer knows
+            her identity. The portal asks consumers only about these. It is not proven or shown.
+    """
+
+    log: VerifiableAccessLog
+    named: tuple[bytes, ...]
+
+
 DETAILS_REQUEST: Decoder[AccessDetailsRequest] = Decoder(
     AccessDetailsRequest, what="request", bytes_max=64 * 1024
 )
 DETAILS_RESPONSE: Decoder[tuple[AccessDetails | None, ...]] = Decoder(
     tuple[AccessDetails | None, ...], what="response", bytes_max=DETAILS_BYTES_MAX
 )
-ACCESS_LOG_BYTES_MAX = 64 * 1024 * 1024
-"""Maximum size of the access log that one department returns."""
-
-ACCESS_LOG: Decoder[VerifiableAccessLog] = Decoder(
-    VerifiableAccessLog, what="access log", bytes_max=ACCESS_LOG_BYTES_MAX
+ACCESS_LOG_RESPONSE: Decoder[AccessLogResponse] = Decoder(
+    AccessLogResponse, what="access log", bytes_max=ACCESS_LOG_BYTES_MAX
 )
 
 
@@ -214,7 +233,7 @@ class AccessLogService:
             grant = get_grant(view, entry.grant_id)
             if grant is None or not is_disclosed(grant, now_ms):
                 continue
-            if identifiers & queried_subjects(view, entry):
+            if _names_person(view, grant, entry, identifiers):
                 details[-1] = AccessDetails(
                     entry.case, entry.actor != entry.app, entry.failed is not None
                 )
@@ -232,58 +251,65 @@ class AccessLogService:
             until_ms, get = self._indexer.published()
             covered = prove_access_list(get, COVERED_GRANTS_KEY)
             keys: dict[tuple[bytes, int], VrfKey] = {}
-            for item in covered.accesses:
-                grant_id, epoch, public_key = item[:32], read_number(item[32:40]), item[40:]
+            for (grant_id, epoch), public_key in parse_tag_keys(covered).items():
                 seed = self._vault.get_tag_key(public_key)
                 if seed is None:
                     fetch = self._tag_keys.fetch_seed(grant_id, epoch, public_key)
                     seed = asyncio.run_coroutine_threadsafe(fetch, loop).result()
                 if seed is not None:
                     keys[grant_id, epoch] = VrfKey(seed)
-            detailed_count = 1 + DETAILED_ACCESSES_MAX // (1 + len(keys) * len(identifiers))
-            with closing(self._node.store.snapshot()) as ledger:
-                accesses = tuple(
-                    tuple(
-                        self._add_requested_fields(
-                            ledger.get,
-                            prove_subject_accesses(get, key, grant_id, epoch, identifier),
-                            detailed_count,
-                        )
-                        for (grant_id, epoch), key in keys.items()
+            accesses = tuple(
+                tuple(
+                    prove_subject_accesses(
+                        get,
+                        key,
+                        grant_id,
+                        epoch,
+                        normalize_identifier(identifier, self._get_grant(grant_id).normalization),
                     )
-                    for identifier in identifiers
+                    for (grant_id, epoch), key in keys.items()
                 )
+                for identifier in identifiers
+            )
+            terms = read_terms(get, chain(*accesses))
         except (RpcError, Unavailable) as error:
             raise SourceUnavailable(str(error)) from None
-        return VerifiableAccessLog(until_ms, covered, tuple(identifiers), accesses)
+        return VerifiableAccessLog(until_ms, covered, tuple(identifiers), accesses, terms)
 
-    def _add_requested_fields(
-        self, ledger: Get, proven: SubjectAccessProof, detailed_count: int
-    ) -> GrantAccesses:
-        """Add the requested fields to the newest `detailed_count` accesses."""
-        accesses = proven.access_list.accesses
-        detailed = [
-            self._get_requested_fields(ledger, access) for access in accesses[-detailed_count:]
-        ]
-        older_count = len(accesses) - len(detailed)
-        fields = ((),) * older_count + tuple(names for names, _ in detailed)
-        return GrantAccesses(
-            proven, fields, (False,) * older_count + tuple(named for _, named in detailed)
-        )
+    def _get_grant(self, grant_id: bytes) -> Grant:
+        grant = get_grant(self._node.view(), grant_id)
+        assert grant is not None, "an indexed grant is in the state"
+        return grant
 
-    def _get_requested_fields(self, ledger: Get, access: bytes) -> tuple[tuple[str, ...], bool]:
-        """Return the fields that an exchange requested, and whether its query named subjects.
+    def list_named_accesses(self, log: VerifiableAccessLog) -> tuple[bytes, ...]:
+        """Return the ids of the newest accesses whose query named the person. Blocking."""
+        lists = log.list_accesses()
+        count = 1 + DETAILED_ACCESSES_MAX // (1 + len(lists))
+        with closing(self._node.store.snapshot()) as ledger:
+            return tuple(
+                each.access
+                for grant_id, accesses in lists
+                for each in accesses[-count:]
+                if self._is_named(ledger.get, grant_id, each.access, log.identifiers)
+            )
 
-        Returns `(), False` if this node does not know the exchange.
-        """
+    def _is_named(
+        self, ledger: Get, grant_id: bytes, access: bytes, identifiers: Sequence[str]
+    ) -> bool:
+        """Return True if this node served an exchange, and its query named the person."""
         try:
             _, receipt = read_receipt(ledger, access)
         except Malformed:
-            return (), False
+            return False
         entry = self._vault.get(receipt.exchange_id)
-        if not isinstance(entry, ProviderEntry):
-            return (), False
-        return entry.fields, bool(queried_subjects(self._node.view(), entry))
+        return isinstance(entry, ProviderEntry) and _names_person(
+            self._node.view(), self._get_grant(grant_id), entry, identifiers
+        )
+
+
+def _names_person(view: View, grant: Grant, entry: Entry, identifiers: Iterable[str]) -> bool:
+    normalized = (normalize_identifier(each, grant.normalization) for each in identifiers)
+    return not queried_subjects(view, entry).isdisjoint(normalized)
 
 
 class _SingleAccessLogSource(Source):
@@ -302,7 +328,8 @@ class _SingleAccessLogSource(Source):
     ) -> Generator[Row, None, None]:
         """Yield the parts of the access log."""
         del query, limits
-        data = encode(self._service.build_access_log(self._identifiers, self._loop))
+        log = self._service.build_access_log(self._identifiers, self._loop)
+        data = encode(AccessLogResponse(log, self._service.list_named_accesses(log)))
         text = base64.b64encode(data).decode()
         for start in range(0, len(text), PART_CHARACTERS):
             part = text[start : start + PART_CHARACTERS].ljust(PART_CHARACTERS)

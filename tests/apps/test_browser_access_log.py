@@ -1,4 +1,4 @@
-"""The browser accepts an access log only if it is complete, and computes tags like a node."""
+"""The browser shows the same proven access log as the auditor, and computes tags like a node."""
 
 import json
 import random
@@ -7,8 +7,10 @@ from base64 import b64decode, b64encode
 from pathlib import Path
 from typing import Any
 
+import msgpack
 import pytest
-from support.access_logs import dump_with_changes, make_access_log
+from support.access_logs import UNTIL_MS, PatientRegister, build_sample_register
+from support.mutations import mutate
 from support.reference_vrf import (
     BASE,
     add,
@@ -19,6 +21,9 @@ from support.reference_vrf import (
 )
 from support.requirements import needs_tool
 
+from audit.proofs.format import InvalidProof
+from audit.proofs.verify import check_proof
+from contracts.calendars import DAY_MS
 from ledger.vrf import VrfKey, verify_proof
 
 VECTORS = Path(__file__).resolve().parent.parent / "vectors" / "ledger.json"
@@ -87,122 +92,120 @@ def test_browser_computes_subject_tag_of_test_vectors(project: Path) -> None:
     assert output[:64] == given["hex"]
 
 
-def drop_first(items: str, size: int) -> str:
-    """Return a concatenated list without its first item."""
-    return b64encode(b64decode(items)[size:]).decode()
+def show(project: Path, register: PatientRegister, *files: bytes) -> list[Any]:
+    """Return the facts of each file as the browser shows them, or None if it refuses the file."""
+    genesis = register.branch.genesis.to_json().decode()
+    asked = [{"list": data.decode(), "genesis": genesis} for data in files]
+    return [shown.get("facts") for shown in run_scripts(project, asked)]
 
 
-INDEX = ("providers", 0, "index")
+def show_with_auditor(register: PatientRegister, data: bytes) -> Any:
+    try:
+        return check_proof(data, register.branch.genesis).facts
+    except InvalidProof:
+        return None
+
+
+def show_in_both(project: Path, register: PatientRegister, data: bytes) -> Any:
+    """Return the facts of a file, on which the browser and the auditor must agree."""
+    [facts] = show(project, register, data)
+    assert facts is not None and facts == show_with_auditor(register, data)
+    return facts
 
 
 @pytest.fixture(scope="module")
-def ada() -> tuple[dict[str, Any], str]:
-    return make_access_log("ada", grants=5, uses=12)
+def register() -> PatientRegister:
+    return build_sample_register()
 
 
-def test_complete_log_is_valid_and_lists_every_provider(
-    project: Path, ada: tuple[dict[str, Any], str]
+def test_each_access_shows_only_the_fields_about_the_person(
+    project: Path, register: PatientRegister
 ) -> None:
-    found, genesis = ada
-    [shown] = run_scripts(project, [{"list": dump_with_changes(found), "genesis": genesis}])
-    [office] = shown["offices"]
-    assert (office["department"], office["uses"], office["is_whole"]) == ("health", 7, True)
-    assert shown["identifiers"] == ["ada"]
-    assert shown["is_complete"]
-
-
-def test_log_is_incomplete_if_provider_cannot_prove_data_subjects(
-    project: Path,
-) -> None:
-    found, genesis = make_access_log("ada", grants=2, uses=4, unopened=1)
-    [shown] = run_scripts(project, [{"list": dump_with_changes(found), "genesis": genesis}])
-    assert (shown["offices"][0]["uses"], shown["unopened"]) == (1, 1)
-    assert not shown["is_complete"]
-
-
-def test_log_is_complete_only_with_latest_confirmed_indexes(
-    project: Path,
-) -> None:
-    lists = (
-        make_access_log("ada", grants=1, uses=2, confirmed=False),
-        make_access_log("ada", grants=1, uses=2, newer=True),
-    )
-    asked = [{"list": dump_with_changes(found), "genesis": genesis} for found, genesis in lists]
-    for shown in run_scripts(project, asked):
-        assert shown["is_whole"] and not shown["is_complete"]
-
-
-def test_log_with_only_latest_entries_is_incomplete(
-    project: Path, ada: tuple[dict[str, Any], str]
-) -> None:
-    found, genesis = ada
-    newest = dump_with_changes(found, (("entries",), lambda uses: uses[1:]), (("has_more",), True))
-    [shown] = run_scripts(project, [{"list": newest, "genesis": genesis}])
-    assert shown["more"] and not shown["is_complete"]
-
-
-def test_log_with_missing_part_is_invalid(project: Path, ada: tuple[dict[str, Any], str]) -> None:
-    found, genesis = ada
-    people = found["providers"][0]["index"]["people"]
-    used = next(at for at, each in enumerate(people) if each["items"])
-    unused = next(at for at, each in enumerate(people) if not each["items"])
-    changes = {
-        "a use": (("entries",), lambda uses: uses[1:]),
-        "a use in the index": ((*INDEX, "people", used, "items"), lambda it: drop_first(it, 34)),
-        "all uses under a grant": (
-            (*INDEX, "people", used),
-            lambda it: it | {name: people[unused][name] for name in ("items", "siblings", "other")},
-        ),
-        "a grant": ((*INDEX, "covered", "items"), lambda items: drop_first(items, 72)),
-        "the person": (("person", "identifiers"), ["eve"]),
-        "her tag": (
-            (*INDEX, "people", used, "tag_proof"),
-            people[unused]["tag_proof"],
-        ),
-        "an invented use": (("entries",), lambda uses: [*uses, uses[0]]),
-        "the index of today": ((*INDEX, "until_ms"), 0),
-        "the voters": (("proof",), lambda proof: proof.replace('"root": "', '"root": "A', 1)),
-        "the format": (("format",), "concordat/uses/2"),
+    facts = show_in_both(project, register, register.prove(register.build_log("ADA")))
+    assert {each["mode"]: each["fields"] for each in facts["accesses"]} == {
+        "lookup": ["id_number", "name"],
+        "search": ["district"],
     }
-    asked = [
-        {"list": dump_with_changes(found, each), "genesis": genesis} for each in changes.values()
-    ]
-    for what, shown in zip(changes, run_scripts(project, asked), strict=True):
-        assert "refused" in shown, what
+    assert [each["consumer"] for each in facts["accesses"]] == ["housing", "housing"]
+    assert (facts["identifiers"], facts["is_complete"]) == (["ADA"], True)
 
 
-def test_provider_without_response_is_reported(
-    project: Path, ada: tuple[dict[str, Any], str]
+def test_searches_and_exports_are_shown_to_everybody(
+    project: Path, register: PatientRegister
 ) -> None:
-    found, genesis = ada
-    silent = dump_with_changes(found, ((*INDEX,), None), (("entries",), []))
-    [shown] = run_scripts(project, [{"list": silent, "genesis": genesis}])
-    assert [each["is_whole"] for each in shown["offices"]] == [False]
+    data = register.prove(register.build_log("EVE"))
+    facts = show_in_both(project, register, data)
+    [notice] = facts["notices"]
+    assert (facts["accesses"], notice["searches"], notice["exports"]) == ([], 2, 1)
+    assert notice["row_filter"] == [{"field": "district", "operator": "=", "values": ["Hill"]}]
+    assert facts["is_complete"], "the index skips the export, so it needs no tags"
+    sentences = " ".join(check_proof(data, register.branch.genesis).sentences)
+    assert "rows where district = Hill" in sentences and "Searches: 2. Exports: 1" in sentences
 
 
-def test_provider_without_usage_index_is_reported(
-    project: Path, ada: tuple[dict[str, Any], str]
+def test_identifiers_are_normalized_and_counted_once(
+    project: Path, register: PatientRegister
 ) -> None:
-    """The certified proof only covers providers that have an index."""
-    found, genesis = ada
-    late = {"code": "index-late", "detail": "", "remedy": ""}
-    never = {"department": "housing", "title": "Housing", "index": None, "missing": late}
-    lists = (
-        dump_with_changes(found, (("providers", 0, "missing"), late)),
-        dump_with_changes(found, (("providers",), lambda offices: [*offices, never])),
+    facts = show_in_both(project, register, register.prove(register.build_log(" ada", "Ada")))
+    assert len(facts["accesses"]) == 2
+
+
+def test_folded_accesses_keep_all_fields_and_deferred_grants_appear_later(project: Path) -> None:
+    register, later_ms = PatientRegister(), UNTIL_MS + DAY_MS
+    folded = register.add_grant(disclosure="folded")
+    deferred = register.add_grant(
+        disclosure="deferred", deferred_until_ms=later_ms, modes=("export",)
     )
-    asked = [{"list": each, "genesis": genesis} for each in lists]
-    whole = [
-        {office["department"]: office["is_whole"] for office in shown["offices"]}
-        for shown in run_scripts(project, asked)
-    ]
-    assert whole == [{"health": False}, {"health": True, "housing": False}]
+    register.exchange(folded, {"ADA": ("name",)})
+    register.exchange(folded, {"ADA": ("district",)})
+    register.exchange(deferred, {}, "export")
+    register.publish_index()
+    data = register.prove(register.build_log("ADA"))
+    facts = show_in_both(project, register, data)
+    [day] = facts["accesses"]
+    assert (day["fields"], len(day["records"])) == (["district", "name"], 2)
+    assert facts["notices"] == [] and deferred.hex().encode() not in data
+    register.publish_index(later_ms)
+    data = register.prove(register.build_log("ADA", until_ms=later_ms))
+    [notice] = show_in_both(project, register, data)["notices"]
+    assert (notice["grant_id"], notice["exports"]) == (deferred.hex(), 1)
 
 
-def test_log_without_data_subject_is_invalid(
-    project: Path, ada: tuple[dict[str, Any], str]
+@pytest.mark.parametrize(
+    ("gap", "is_whole"),
+    [("unopened", False), ("silent", False), ("unconfirmed", True), ("superseded", True)],
+)
+def test_log_with_a_gap_is_valid_but_not_complete(project: Path, gap: str, is_whole: bool) -> None:
+    register = PatientRegister()
+    register.exchange(register.add_grant(), {"ADA": ("name",)}, opened=gap != "unopened")
+    register.publish_index(confirmed=gap != "unconfirmed")
+    log = None if gap == "silent" else register.build_log("ADA")
+    if gap == "superseded":
+        register.publish_index(UNTIL_MS + DAY_MS)
+    facts = show_in_both(project, register, register.prove(log))
+    assert (facts["is_whole"], facts["is_complete"]) == (is_whole, False)
+
+
+def test_changed_access_log_is_refused_or_shown_unchanged(
+    project: Path, register: PatientRegister
 ) -> None:
-    found, genesis = ada
-    nobody = dump_with_changes(found, (("person", "identifiers"), []), (("entries",), []))
-    [shown] = run_scripts(project, [{"list": nobody, "genesis": genesis}])
-    assert "refused" in shown
+    """Mutates each field of the statement, of the log inside it, and of the terms inside that."""
+    data = register.prove(register.build_log("ADA"))
+    document = json.loads(data)
+    encoded_log = document["statement"]["indexes"][0]["log"]
+    log = msgpack.unpackb(b64decode(encoded_log))
+    changed_logs = {each.description: each.document for each in mutate(log, "log")}
+    for each in mutate([msgpack.unpackb(terms) for terms in log[-1]], "terms"):
+        changed_logs[each.description] = [*log[:-1], list(map(msgpack.packb, each.document))]
+    files = {
+        name: data.replace(encoded_log.encode(), b64encode(msgpack.packb(changed)))
+        for name, changed in changed_logs.items()
+    }
+    for each in mutate(document["statement"]):
+        text = json.dumps(document | {"statement": each.document}, indent=1) + "\n"
+        files[each.description] = text.encode()
+    original, *in_browser = show(project, register, data, *files.values())
+    assert original is not None
+    for (name, changed), shown in zip(files.items(), in_browser, strict=True):
+        assert shown in (None, original), name
+        assert show_with_auditor(register, changed) in (None, original), name

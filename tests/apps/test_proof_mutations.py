@@ -10,11 +10,12 @@ from typing import Any, get_args
 
 import concordat_client
 import pytest
+from support.access_logs import build_sample_register
 from support.factories import Consortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import dataset
 from support.mutations import find_misleading_mutations, mutate
-from vectors.proof_files import golden_branch, golden_proofs, omission_proof
+from vectors.proof_files import golden_branch, golden_proofs
 
 from apps.test_browser_verifier import verify_in_browser
 from apps.voter_change import build_voter_change_ledger, get_voter_chain, proofs_after_change
@@ -31,7 +32,6 @@ FORMATS = {
     "proof": STATEMENTS,
     "voters": ["voters", "consistency"],
     "evidence": [],  # test_changed_evidence_is_refused_or_omits_whole_accusations
-    "uses": [],  # test_browser_access_log.py
 }
 """The samples for each file format `concordat/NAME/1`, unless another test mutates it."""
 
@@ -52,13 +52,14 @@ def build_samples() -> dict[str, tuple[Files, str]]:
     genesis = proofs.pop("genesis")
     branch, grant_id, _ = golden_branch()
     proofs["tlog-proof"] = Prover(branch.genesis, branch).tlog_proof(grant_id)
-    omission_proof(branch)  # publishes a usage index
-    proofs["indexes"] = Prover(branch.genesis, branch).indexes({})
+    register = build_sample_register()
+    access_log = Files(register.prove(register.build_log("ADA")), register.branch.genesis.to_json())
     changed = build_voter_change_ledger()
     after_change = Files(
         next(proofs_after_change(changed)), changed.genesis.to_json(), get_voter_chain(changed)
     )
     return {name: (Files(data, genesis), "proof") for name, data in proofs.items()} | {
+        "access-log": (access_log, "proof"),
         "genesis": (Files(proofs["record"], genesis), "genesis"),
         "voters": (after_change, "voters"),
         "consistency": (build_proof_by_former_voters(), "voters"),
@@ -124,10 +125,10 @@ def show_with_browser(inputs: Sequence[Files]) -> Iterator[object]:
 SAMPLES = ["genesis", "tlog-proof", *(name for names in FORMATS.values() for name in names)]
 VERIFIERS = {
     show_with_auditor: set(SAMPLES),
-    show_with_client: set(SAMPLES) - {"indexes", "omission", "tlog-proof"},
+    show_with_client: set(SAMPLES) - {"access-log", "omission", "tlog-proof"},
     show_with_browser: {"genesis", "voters", "consistency", "record", "receipt", "grant"},
 }
-"""The samples that each verifier supports."""
+"""The samples that each verifier supports. test_browser_access_log.py covers `access-log.js`."""
 
 
 @pytest.mark.parametrize("show", VERIFIERS)

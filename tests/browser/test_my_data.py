@@ -144,14 +144,15 @@ def test_downloaded_access_log_verifies_at_another_department(city: City, tmp_pa
         "including views of this log. This log is complete up to "
     )
 
+    expect(other.locator("#result li", has_text="looked up").first).to_contain_text("Housing")
+
     shown = json.loads(download.value.path().read_text())
-    shown |= {"providers": [each | {"index": None} for each in shown["providers"]], "entries": []}
+    statement = shown["statement"]
+    statement |= {"indexes": [each | {"log": None} for each in statement["indexes"]], "grants": []}
     silent = tmp_path / "silent.json"
-    silent.write_text(json.dumps(shown, separators=(",", ":")))
+    silent.write_text(json.dumps(shown, indent=1) + "\n")
     other.locator("#file").set_input_files(silent)
-    expect(other.locator("#result")).to_contain_text(
-        "including views of this log. Accesses to data held by "
-    )
+    expect(other.locator("#result")).to_contain_text("Accesses to data held by ")
 
 
 def test_log_with_missing_entry_is_never_shown_as_complete(city: City) -> None:
@@ -160,7 +161,8 @@ def test_log_with_missing_entry_is_never_shown_as_complete(city: City) -> None:
     def shorten(route: "Route") -> None:
         answer = route.fetch()
         found = json.loads(answer.text())
-        route.fulfill(response=answer, body=json.dumps(found | {"entries": found["entries"][1:]}))
+        found["statement"]["grants"].pop()
+        route.fulfill(response=answer, body=json.dumps(found, indent=1) + "\n")
 
     page.route("**/my-data/list.json*", shorten)
     sign_in(page, city.person)
@@ -175,7 +177,10 @@ def test_log_is_incomplete_if_providers_cannot_prove_data_subjects(
 
     def lose(route: "Route") -> None:
         answer = route.fetch()
-        route.fulfill(response=answer, body=answer.text().replace("unopened = ", "unopened = 3 + "))
+        route.fulfill(
+            response=answer,
+            body=answer.text().replace("isNewest, unopened,", "isNewest, unopened: 3,"),
+        )
 
     page.route("**/access-log.js*", lose)
     sign_in(page, city.person)

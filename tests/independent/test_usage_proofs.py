@@ -83,7 +83,7 @@ def verify_omission(statement: Any) -> str:
         ),
         statement["leaf"],
     )
-    *_, subjects, subjects_root, _ = msgpack.unpackb(item)
+    subjects, subjects_root = msgpack.unpackb(item)[7:9]
     last = subjects - 1
     for sibling in chunks(statement["leaf_path"], 32):
         if index % 2 or index == last:
@@ -97,14 +97,18 @@ def verify_omission(statement: Any) -> str:
 
     [state] = chunks(statement["index"]["value"], 262_144)
     grant_id = lines[receipt["line"]][0]
+    _, version, purpose, legal_basis, *_, mode = lines[receipt["line"]]
+    terms = msgpack.packb([version, purpose, legal_basis, mode, statement["fields"]])
+    time_ms = msgpack.unpackb(base64.b64decode(statement["block"]["header"]))[7]
+    list_item = use + time_ms.to_bytes(8, "big") + digest(terms)
     for key, listed in ((tag, "tagged"), (digest(use), "untagged")):
         uses, siblings, other = statement[listed].values()
         end = other and [chunks(each, 32)[0] for each in other.values()]
-        shown = [grant_id + key, chunks(uses, 34), [chunks(siblings, 32), end]]
+        shown = [grant_id + key, chunks(uses, 74), [chunks(siblings, 32), end]]
         assert compute_index_root(msgpack.packb(shown)) == msgpack.unpackb(state)[0][1], (
             "another index"
         )
-        assert use not in chunks(uses, 34), f"the index has it: {listed}"
+        assert list_item not in chunks(uses, 74), f"the index has it: {listed}"
     return str(author)
 
 
@@ -118,6 +122,7 @@ def test_independent_verifier_computes_same_index_root(uses: list[bytes]) -> Non
         prove_access_list,
     )
     from contracts.exchanges import Receipt, group_tags, subjects_root
+    from contracts.usage_index import AccessTerms
     from ledger.codec import encode
 
     def receipt(tag: bytes) -> tuple[Receipt, OpenedTags]:
@@ -127,7 +132,8 @@ def test_independent_verifier_computes_same_index_root(uses: list[bytes]) -> Non
 
     about = [(use, SUBJECT_TAG) for use in uses] + [(bytes(34), tag) for tag in OTHER_TAGS]
     made = [(use, *receipt(tag)) for use, tag in about]
-    line = ReceiptBatch(bytes(32), bytes(32), 0, [(use, each) for use, each, _ in made])
+    terms = AccessTerms(1, "dpv:Purpose", "dpv:LegalBasis", "lookup")
+    line = ReceiptBatch(bytes(32), bytes(32), 0, 0, terms, [(use, each) for use, each, _ in made])
     store = index_batch(lambda _: None, line, [opened for *_, opened in made])
     root, _ = get_index_summary(store.get)
     assert compute_index_root(encode(prove_access_list(store.get, bytes(32) + SUBJECT_TAG))) == root

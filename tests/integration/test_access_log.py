@@ -112,7 +112,7 @@ def test_access_log_shows_exchanges_and_subjects_own_lookups(tmp_path: Path) -> 
         shown = await fetch_access_log(pair, id_tokens.token(ADA))
         [seen] = shown.entries
         assert (seen.consumer_title, seen.dataset_title) == ("Service Desk", "Residents")
-        assert (seen.fields, seen.description) == (["name"], "trying out Concordat")
+        assert (seen.fields, seen.description) == (["id_number", "name"], "trying out Concordat")
         assert (seen.case, seen.by, seen.outcome) == ("A-17", "official", "received")
         [receipt] = seen.receipts
         assert receipt.exchange_id == pair.receipts()[0].exchange_id.hex()
@@ -294,9 +294,7 @@ def test_provider_that_omits_grant_is_reported_and_its_entries_withheld(
 
         def lying(*asked: Any) -> VerifiableAccessLog:
             shown = honest(*asked)
-            kept = tuple(
-                each for each in shown.accesses[0] if each.proven.grant_id == pair.grant_id
-            )
+            kept = tuple(each for each in shown.accesses[0] if each.grant_id == pair.grant_id)
             return msgspec.structs.replace(shown, accesses=(kept,))
 
         monkeypatch.setattr(access_log, "build_access_log", lying)
@@ -335,14 +333,12 @@ def test_provider_with_stale_or_invalid_access_log_is_reported(
         items = tuple(each[:40] + bytes(32) for each in now.covered.accesses)
         covered = msgspec.structs.replace(now.covered, accesses=items)
         false_keys = msgspec.structs.replace(now, covered=covered)
-        no_such_epoch = {(pair.grant_id, 2**64 - 1)}
-        for answer, lost, why in ((false_keys, set(), "tag key"), (now, no_such_epoch, "int")):
-            monkeypatch.setattr(access_log, "build_access_log", lambda *_, it=answer: it)
-            monkeypatch.setattr(
-                VerifiableAccessLog, "check", lambda *_, it=lost: it
-            )  # as if its index stated this
-            error = await missing()
-            assert error is not None and error.code == "malformed-response" and why in error.detail
+        monkeypatch.setattr(access_log, "build_access_log", lambda *_: false_keys)
+        # As if its index stated these keys.
+        monkeypatch.setattr(VerifiableAccessLog, "check", lambda *_: True)
+        error = await missing()
+        assert error is not None and error.code == "malformed-response"
+        assert "tag key" in error.detail
 
     run(tmp_path, scenario, settings=EVERY_SECOND)
 
@@ -461,7 +457,7 @@ def test_data_tracker_api_returns_same_entries_and_logs_no_identifiers(
             proof = await client.get(path, params={"exchange_id": receipt["exchange_id"]})
             assert check_proof(proof.content, pair.consumer.node.genesis).kind == "receipt"
             proved = check_proof(shown["proof"].encode(), pair.consumer.node.genesis)
-            assert [each["provider"] for each in proved.facts["indexes"]] == ["registry"]
+            assert [each["provider"] for each in proved.facts["providers"]] == ["registry"]
             assert (await client.get("/v1/grants")).status_code == 403
 
     run(tmp_path, scenario, settings=EVERY_SECOND)

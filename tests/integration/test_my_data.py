@@ -15,12 +15,24 @@ import pytest
 from joserfc.jwk import ECKey
 from support import id_tokens
 
-from integration.test_access_log import ADA, CLEO, disable_polling, enable_portal, exchange_for_case
-from integration.test_gateway import Pair, run
+from contracts.catalogue import get_dataset
+from contracts.row_filters import RowCondition
+from integration.test_access_log import (
+    ADA,
+    CLEO,
+    TOKEN,
+    create_grant,
+    disable_polling,
+    enable_portal,
+    exchange_for_case,
+)
+from integration.test_gateway import PURPOSE, Pair, run
 from integration.test_usage_index import EVERY_SECOND, publish_index
 from node.console.app import ANONYMOUS_THREADS_MAX, Console
 from node.console.oidc import TokenResponse
 from node.console.views import my_data
+from node.exchange.consumer import DataRequest
+from node.http.routes import data_tracker
 from node.peers.rpc import RpcError
 
 __all__ = ["disable_polling"]
@@ -135,6 +147,49 @@ def test_repeated_sign_ins_do_not_evict_other_sessions(
             assert await is_signed_in(other)
 
     run(tmp_path, scenario)
+
+
+def test_pages_list_every_field_and_report_searches_and_exports(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        dataset = get_dataset(pair.provider.node.view(), "registry", "residents")
+        assert dataset is not None
+        fields = tuple(sorted(dict(dataset.fields)))
+        grant_id = await create_grant(
+            pair,
+            fields=fields,
+            modes=("export", "lookup", "search"),
+            row_filter=(RowCondition("name", ">=", ("A",)),),
+        )
+        for query in ({"where": {"id_number": ADA}}, {"where": {"name": "nobody"}}, {"all": True}):
+            request = DataRequest(grant_id, PURPOSE, "", query, fields, "tester")
+            (await pair.consumer.consumer.exchange(request, timeout_s=10.0)).close()
+        await publish_index(pair)
+        # The sample dataset has too few fields for a page to be tempted to abbreviate them.
+        monkeypatch.setattr(my_data, "_list_meanings", lambda _, names: 2 * names)
+        browsers = Browsers(pair, monkeypatch)
+        async with browsers.sign_in(ADA) as browser:
+            page = (await browser.get("/my-data")).text
+            [address] = re.findall('href="(/my-data/access-log/[^"]+)"', page)
+            for text in (page, (await browser.get(address)).text):
+                [listed] = re.findall("(?:Accessed: <em>|your data: <b>)([^<]+)", text)
+                assert listed == ", ".join(2 * fields)
+        async with browsers.sign_in(CLEO) as browser:
+            page = re.sub("<[^>]+>", "", (await browser.get("/my-data")).text)
+            assert "No department looked you up" in page and "only reported here" in page
+            assert re.search("searched the register Residents of .* once", page)
+            assert "copied the register Residents" in page
+            assert "Only records where name is at least “A”." in page
+        tracked = await data_tracker.find_usage(
+            pair.consumer, TOKEN, id_tokens.token(CLEO), CLEO, ""
+        )
+        assert [each.action for each in tracked.usages] == [
+            "Copied Residents (rows where name >= A): another task"
+        ]
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
 
 
 def test_failed_inquiry_shows_reason_and_preserves_text(

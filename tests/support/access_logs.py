@@ -1,27 +1,35 @@
-"""Builds a data subject's access log, as a portal returns it, from an in-memory ledger."""
+"""Builds a data subject's access log from an in-memory ledger."""
 
-import json
-from base64 import b64encode
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import msgspec
 
 from audit.proofs.build import Prover
 from audit.usage_index import (
-    AccessListProof,
     OpenedTags,
+    VerifiableAccessLog,
     finalize_index,
     get_index_summary,
     index_batch,
     iter_pending_batches,
+    parse_tag_keys,
     prove_access_list,
     prove_subject_accesses,
+    read_terms,
 )
 from contracts.calendars import DAY_MS
+from contracts.catalogue import (
+    AccessMode,
+    DatasetOffer,
+    Description,
+    Field,
+    normalize_identifier,
+)
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, group_tags, subjects_root
 from contracts.grants import GrantApprove
 from contracts.registry import CONTRACTS
+from contracts.row_filters import RowCondition
 from contracts.subjects import SubjectsKey, subject_tag
 from contracts.usage_index import COVERED_GRANTS_KEY, SubjectsIndex, SubjectsRecount
 from ledger.attachments import items_root
@@ -29,135 +37,114 @@ from ledger.codec import encode
 from ledger.vrf import VrfKey
 from support.factories import START_MS, Consortium
 from support.forged_ledgers import Branch
-from support.leveldb_ledger import GRANT_TERMS, dataset, grant_request
+from support.leveldb_ledger import GRANT_TERMS, grant_request
 
 UNTIL_MS = START_MS - START_MS % DAY_MS + DAY_MS
 
+FIELDS = ("district", "id_number", "name")
+NORMALIZATION = ("trim", "uppercase")
 
-def make_access_log(
-    person: str,
-    *,
-    grants: int,
-    uses: int,
-    unopened: int = 0,
-    confirmed: bool = True,
-    newer: bool = False,
-) -> tuple[dict[str, Any], str]:
-    """Return a data subject's access log and the ledger's genesis file.
 
-    Args:
-        grants: Number of grants. Only even-numbered grants access this person's data.
-        uses: Number of exchanges, assigned to the grants in round-robin order.
-        unopened: Number of initial exchanges whose subject tags the provider cannot open.
-        confirmed: Whether another department has recounted the usage index.
-        newer: Whether the provider has since published a newer index.
+class PatientRegister:
+    """A ledger on which `housing` reads the dataset `patients` of `health`.
+
+    Attributes:
+        index: The store of the usage index, once it is published.
     """
-    branch = Branch(Consortium(("civil-affairs", "health", "housing"), voter_count=3))
-    sign = branch.consortium.record
-    branch.block(dataset(branch.consortium, "health", "patients", subject="id_number"))
-    keys = {
-        _add_grant(branch, number): VrfKey(number.to_bytes(32, "big")) for number in range(grants)
-    }
-    opened: dict[bytes, OpenedTags] = {}
-    entries = []
-    for number in range(max(uses, grants)):
-        grant_id = list(keys)[number % grants]
-        is_about_person = number < uses and (number % grants) % 2 == 0
-        tag = subject_tag(keys[grant_id], grant_id, person if is_about_person else "somebody else")
-        exchange_id = number.to_bytes(32, "big")
-        groups = group_tags({tag: ("status",)})
-        if number >= unopened:
-            opened[exchange_id] = OpenedTags(exchange_id, groups)
-        root = subjects_root(branch.genesis.ledger_id, exchange_id, groups, count=10)
-        receipt = encode(Receipt(exchange_id, *3 * [bytes(32)], 10, 10_000, 10, root))
-        line = ReceiptLine(
-            grant_id, *GRANT_TERMS, 1, 10, 10_000, items_root((receipt,)), subjects_epoch=1
+
+    def __init__(self) -> None:
+        self.branch = Branch(Consortium(("civil-affairs", "health", "housing"), voter_count=3))
+        self.index: dict[bytes, bytes] = {}
+        self._keys: dict[bytes, VrfKey] = {}
+        self._openings: dict[bytes, OpenedTags | None] = {}
+        fields = tuple(Field(name, "text", name) for name in FIELDS)
+        document = encode(Description("Patients", "", fields, "id_number", NORMALIZATION))
+        offer = DatasetOffer("patients", "personal", "conditional", True)
+        self._write("health", "dataset.publish", offer, document=document)
+
+    def _write(self, department: str, kind: str, body: Any, **options: Any) -> bytes:
+        record = self.branch.consortium.record(
+            department, kind, body, created_ms=START_MS + 9_000, **options
         )
-        record = sign("health", "exchange.receipts", Receipts((line,)), items=(receipt,))
-        branch.block(record)
-        if is_about_person and number >= unopened:
-            receipt_ids = {"record_id": record.record_id.hex(), "exchange_id": exchange_id.hex()}
-            entries.append({"grant_id": grant_id.hex(), "receipts": [receipt_ids]})
-    store: dict[bytes, bytes] = {}
-    view = branch.replay.view()
-    for pending in iter_pending_batches(
-        branch.get, view, store.get, provider="health", until_ms=UNTIL_MS
-    ):
-        openings = [opened.get(receipt.exchange_id) for _, receipt in pending.receipts]
-        store.update(index_batch(store.get, pending, openings))
-    store.update(finalize_index(branch.get, view, store.get, "health"))
-    index = SubjectsIndex(UNTIL_MS, *get_index_summary(store.get))
-    branch.block(sign("health", "subjects.index", index, created_ms=UNTIL_MS), time_ms=UNTIL_MS)
-    if confirmed:
-        recount = SubjectsRecount("health", UNTIL_MS, index.root, index.unopened)
-        again = sign("housing", "subjects.recount", recount, created_ms=UNTIL_MS)
-        branch.block(again, time_ms=UNTIL_MS)
-    if newer:
-        until_ms = UNTIL_MS + DAY_MS
-        index = SubjectsIndex(until_ms, index.root, index.unopened)
-        again = sign("health", "subjects.index", index, created_ms=until_ms)
-        branch.block(again, time_ms=until_ms)
-    branch.certify(branch.consortium.departments)
-    people = []
-    for grant_id, key in keys.items():
-        accesses = prove_subject_accesses(store.get, key, grant_id, 1, person)
-        subject = {"identifier": person, "grant_id": grant_id.hex(), "epoch": 1}
-        people.append(
-            subject | {"tag_proof": _base64(accesses.tag_proof)} | _proof_json(accesses.access_list)
+        self.branch.block(record)
+        return record.record_id
+
+    def add_grant(self, **terms: Any) -> bytes:
+        """Add an approved grant with these terms and its tag key, and return its id."""
+        request = grant_request(self.branch.consortium, "housing", "health", "patients")
+        body = CONTRACTS["grant.request"].body.decode(bytes(request.header.body))
+        defaults = {"description": f"purpose {len(self._keys)}", "fields": FIELDS}
+        body = msgspec.structs.replace(body, **defaults | terms)
+        grant_id = self._write("housing", "grant.request", body)
+        key = self._keys[grant_id] = VrfKey(len(self._keys).to_bytes(32, "big"))
+        self._write("health", "subjects.key", SubjectsKey(grant_id, 1, key.public_key))
+        self._write("health", "grant.approve", GrantApprove(grant_id, 1))
+        return grant_id
+
+    def exchange(
+        self,
+        grant_id: bytes,
+        fields_by_person: Mapping[str, Sequence[str]],
+        mode: AccessMode = "lookup",
+        *,
+        opened: bool = True,
+    ) -> None:
+        """Record an exchange. Unless it is `opened`, the provider loses its tags."""
+        key, exchange_id = self._keys[grant_id], len(self._openings).to_bytes(32, "big")
+        groups = group_tags(
+            {subject_tag(key, grant_id, each): names for each, names in fields_by_person.items()}
         )
-    covered = _proof_json(prove_access_list(store.get, COVERED_GRANTS_KEY))
-    index_view = {"until_ms": UNTIL_MS, "covered": covered, "people": people}
-    return {
-        "format": "concordat/uses/1",
-        "person": {"identifiers": [person], "represented_until_ms": None},
-        "providers": [{"department": "health", "title": "Health", "index": index_view}],
-        "entries": entries,
-        "has_more": False,
-        "proof": Prover(branch.genesis, branch).indexes({"health": UNTIL_MS}).decode(),
-    }, branch.genesis.to_json().decode()
+        self._openings[exchange_id] = OpenedTags(exchange_id, groups) if opened else None
+        root = subjects_root(self.branch.genesis.ledger_id, exchange_id, groups, count=10)
+        items = (encode(Receipt(exchange_id, *3 * [bytes(32)], 10, 10_000, 10, root)),)
+        line = ReceiptLine(grant_id, *GRANT_TERMS, 1, 10, 10_000, items_root(items), 1, mode)
+        self._write("health", "exchange.receipts", Receipts((line,)), items=items)
+
+    def publish_index(self, until_ms: int = UNTIL_MS, *, confirmed: bool = True) -> None:
+        """Extend and publish the usage index, and optionally have it recounted."""
+        branch, store, sign = self.branch, self.index, self.branch.consortium.record
+        view = branch.replay.view()
+        for batch in iter_pending_batches(
+            branch.get, view, store.get, provider="health", until_ms=until_ms
+        ):
+            openings = [self._openings[receipt.exchange_id] for _, receipt in batch.receipts]
+            store.update(index_batch(store.get, batch, openings))
+        store.update(finalize_index(branch.get, view, store.get, "health"))
+        index = SubjectsIndex(until_ms, *get_index_summary(store.get))
+        branch.block(sign("health", "subjects.index", index, created_ms=until_ms), time_ms=until_ms)
+        if confirmed:
+            recount = SubjectsRecount("health", until_ms, index.root, index.unopened)
+            record = sign("housing", "subjects.recount", recount, created_ms=until_ms)
+            branch.block(record, time_ms=until_ms)
+        branch.certify(branch.consortium.departments)
+
+    def build_log(self, *identifiers: str, until_ms: int = UNTIL_MS) -> VerifiableAccessLog:
+        """Return a person's log as the provider would."""
+        get = self.index.get
+        covered = prove_access_list(get, COVERED_GRANTS_KEY)
+        accesses = tuple(
+            tuple(
+                prove_subject_accesses(get, self._keys[grant_id], grant_id, epoch, normalized)
+                for grant_id, epoch in parse_tag_keys(covered)
+            )
+            for normalized in (normalize_identifier(each, NORMALIZATION) for each in identifiers)
+        )
+        terms = read_terms(get, (proof for proofs in accesses for proof in proofs))
+        return VerifiableAccessLog(until_ms, covered, identifiers, accesses, terms)
+
+    def prove(self, log: VerifiableAccessLog | None) -> bytes:
+        """Return the file that a person downloads. `log` is None if the provider is silent."""
+        return Prover(self.branch.genesis, self.branch).access_log({"health": log} if log else {})
 
 
-def _add_grant(branch: Branch, number: int) -> bytes:
-    """Add an approved grant and its subject tag key, and return the grant id."""
-    request = grant_request(branch.consortium, "housing", "health", "patients")
-    body = CONTRACTS["grant.request"].body.decode(bytes(request.header.body))
-    body = msgspec.structs.replace(body, description=f"purpose {number}")
-    sign, created_ms = branch.consortium.record, START_MS + 9_000
-    request = sign("housing", "grant.request", body, created_ms=created_ms)
-    key = VrfKey(number.to_bytes(32, "big")).public_key
-    branch.block(
-        request,
-        sign("health", "subjects.key", SubjectsKey(request.record_id, 1, key)),
-        sign("health", "grant.approve", GrantApprove(request.record_id, 1), created_ms=created_ms),
-    )
-    return request.record_id
-
-
-def _proof_json(proven: AccessListProof) -> dict[str, Any]:
-    other = proven.proof.other
-    return {
-        "items": _base64(*proven.accesses),
-        "siblings": _base64(*proven.proof.siblings),
-        "other": other
-        and {"key_hash": _base64(other.key_hash), "value_hash": _base64(other.value_hash)},
-    }
-
-
-def _base64(*parts: bytes) -> str:
-    return b64encode(b"".join(parts)).decode()
-
-
-def dump_with_changes(access_log: dict[str, Any], *changes: tuple[Sequence[str | int], Any]) -> str:
-    """Serialize an access log as JSON after applying changes.
-
-    Args:
-        changes: Pairs of a key path and either its new value or a function of the old value.
-    """
-    changed = json.loads(json.dumps(access_log))
-    for path, value in changes:
-        *parents, last = path
-        inner = changed
-        for key in parents:
-            inner = inner[key]
-        inner[last] = value(inner[last]) if callable(value) else value
-    return json.dumps(changed)
+def build_sample_register() -> PatientRegister:
+    """Return an indexed ledger with a lookup and a search about ADA, and an export."""
+    register = PatientRegister()
+    hill = (RowCondition("district", "=", ("Hill",)),)
+    grant_id = register.add_grant(modes=("export", "lookup", "search"), row_filter=hill)
+    register.exchange(grant_id, {"ADA": ("id_number", "name"), "BEN": ("district",)})
+    register.exchange(grant_id, {"ADA": ("district",)}, "search")
+    register.exchange(grant_id, {"BEN": ("district",)}, "search")
+    register.exchange(grant_id, {}, "export", opened=False)
+    register.publish_index()
+    return register

@@ -24,7 +24,13 @@ from contracts.limits import Hours, Limits, Rate
 from contracts.policies import GrantForbid, GrantPermit, PolicyPublish, PolicyReference
 from contracts.shared_documents import DocumentPublish
 from contracts.subjects import SubjectsKey
-from contracts.usage_index import IndexEntry, SubjectsIndex, SubjectsRecount, encode_access_item
+from contracts.usage_index import (
+    AccessItem,
+    IndexEntry,
+    SubjectsIndex,
+    SubjectsRecount,
+    encode_access_id,
+)
 from contracts.vocabularies import Term, Vocabulary, parse_vocabulary
 from ledger.codec import Decoder, encode
 from ledger.tree import EMPTY_LIST
@@ -133,7 +139,13 @@ BODIES: tuple[tuple[str, str, Any], ...] = (
         "index entry",
         "The usage index entry of a subject whose data was accessed twice.",
         IndexEntry(
-            _ID, EMPTY_LIST.append([encode_access_item(_OTHER, 0), encode_access_item(_OTHER, 9)])
+            _ID,
+            EMPTY_LIST.append(
+                [
+                    AccessItem(encode_access_id(_OTHER, number), 1_000, _ID).to_bytes()
+                    for number in (0, 9)
+                ]
+            ),
         ),
     ),
     ("receipts", "Two exchanges under one grant.", Receipts((_LINE,))),

@@ -15,13 +15,17 @@ async function fetchText(url) {
   return response.text();
 }
 
-/** Returns whether the page lists the same receipts as the access log. */
-function matchesPage(accessLog) {
-  const marked = document.querySelectorAll("[data-receipts]");
-  const displayed = Array.from(marked, (item) => item.dataset.receipts.trim().split(/\s+/)).flat();
-  const logged = JSON.parse(accessLog).entries.flatMap(({ receipts }) => receipts);
-  const expected = logged.map((item) => item.record_id.slice(0, 16));
-  return displayed.sort().join() === expected.sort().join();
+/** Returns whether the page lists the proven receipts, searches and exports, and no others. */
+function matchesPage({ accesses, notices }) {
+  const marked = (name) => Array.from(document.querySelectorAll(`[data-${name}]`), (item) => item.dataset[name]);
+  const displayed = marked("receipts").flatMap((ids) => ids.trim().split(/\s+/));
+  const proven = accesses.flatMap(({ records }) => records.map((id) => id.slice(0, 16)));
+  const provenIds = new Set(proven);
+  const hasReceipts = "truncated" in status.dataset
+    ? displayed.every((id) => provenIds.has(id))
+    : displayed.sort().join() === proven.sort().join();
+  const counts = notices.map((each) => `${each.grant_id} ${each.searches} ${each.exports}`);
+  return hasReceipts && marked("notice").join() === counts.join();
 }
 
 async function check() {
@@ -32,16 +36,20 @@ async function check() {
     const { verifyAnchored } = await import("./anchor.js");
     const accessLog = await fetchText(status.dataset.list);
     const result = await verifyAnchored(verifyAccessLog, accessLog);
-    if (!matchesPage(accessLog)) return showState("invalid");
-    document.getElementById("complete").hidden = !result.is_complete;
+    const { facts } = result;
+    if (!matchesPage(facts)) return showState("invalid");
+    // The portal also knows of departments that are late with their index, which no proof shows.
+    const isPartial = "partial" in status.dataset;
+    document.getElementById("complete").hidden = !facts.is_complete || isPartial;
+    const unopenedCount = facts.providers.reduce((sum, provider) => sum + provider.unopened, 0);
     const unopened = document.getElementById("unopened");
-    unopened.hidden = !result.unopened;
-    unopened.textContent = unopened.textContent.replace("{unopened}", result.unopened);
-    const isConfirmed = result.offices.every((provider) => provider.confirmed.length);
+    unopened.hidden = !unopenedCount;
+    unopened.textContent = unopened.textContent.replace("{unopened}", unopenedCount);
+    const isConfirmed = facts.providers.every((provider) => provider.confirmed.length);
     document.getElementById("counted")?.toggleAttribute("hidden", !isConfirmed);
     document.getElementById("uncounted")?.toggleAttribute("hidden", isConfirmed);
     document.getElementById("seal").replaceChildren(ring(result.voters));
-    return showState(result.is_whole ? "valid" : "partial");
+    return showState(facts.is_whole && !isPartial ? "valid" : "partial");
   } catch (error) {
     if (error instanceof Unconfirmed) return showState("unconfirmed");
     return showState(error instanceof InvalidProof ? "invalid" : "unchecked");

@@ -41,29 +41,58 @@ async function checkAccessLog(...files) {
   return verifyLog(...files);
 }
 
-/** Returns the names of the messages that describe a result, and their placeholder values. */
-function summarize({ kind, facts, time_ms: time, ...result }) {
-  if (kind === "uses") {
-    // An access log. `verifyAccessLog` documents the fields of the result.
-    const { offices: providers, unopened, more, is_complete: isComplete } = result;
-    const incomplete = providers.filter((provider) => !provider.is_whole || provider.differing.length);
-    const count = providers.reduce((sum, provider) => sum + provider.uses, 0);
-    const indexEnds = providers.filter((provider) => provider.is_whole).map((provider) => provider.until_ms);
-    const until = indexEnds.length && formatDateTime(Math.min(...indexEnds));
-    const names = list(incomplete.map((provider) => title(provider.department)));
-    const values = { person: result.identifiers[0], count, unopened, silent: names, until };
-    const isUnconfirmed = providers.some((provider) => !provider.confirmed.length);
-    const applies = {
-      complete: isComplete,
-      ends: until && !isComplete,
-      silent: incomplete.length,
-      unopened,
-      more,
-      uncounted: result.is_whole && isUnconfirmed,
-    };
-    const parts = Object.keys(applies).filter((name) => applies[name]);
-    return [["uses", ...parts.map((name) => `uses-${name}`)], values];
+/** Like `summarize`, for an access log. `verifyAccessLog` documents its facts. */
+function summarizeAccessLog({ identifiers, providers, accesses, is_complete: isComplete }) {
+  const titles = (entries) => list(entries.map(({ provider }) => title(provider)));
+  const whole = providers.filter((provider) => provider.is_whole);
+  const silent = titles(providers.filter((provider) => !provider.is_whole));
+  const disputed = titles(providers.filter((provider) => provider.differing.length));
+  const count = accesses.reduce((sum, { records }) => sum + records.length, 0);
+  const unopened = providers.reduce((sum, provider) => sum + provider.unopened, 0);
+  const until = whole.length && formatDateTime(Math.min(...whole.map((provider) => provider.until_ms)));
+  const applies = {
+    count: identifiers.length,
+    complete: isComplete,
+    ends: until && !isComplete,
+    silent,
+    sources: whole.length,
+    disputed,
+    unopened,
+    uncounted: whole.some((provider) => !provider.confirmed.length),
+    scope: true,
+  };
+  const names = Object.keys(applies).filter((name) => applies[name]);
+  const values = { person: identifiers[0], sources: titles(whole), count, unopened, silent, disputed, until };
+  return [names.map((name) => `uses-${name}`), values];
+}
+
+/** Returns the list of an access log's searches, exports and accesses. */
+function listAccessLog({ accesses, notices }) {
+  const item = (entry, applies, values) => {
+    const text = Object.keys(applies).filter((name) => applies[name]).map(message).join(" ");
+    const parties = { consumer: title(entry.consumer), provider: title(entry.provider), dataset: entry.dataset };
+    const terms = { purpose: entry.description || label(entry.purpose), fields: list(entry.fields) };
+    return element("li", ...interpolate(text, { ...parties, ...terms, ...values }));
+  };
+  const created = element("ul");
+  created.className = "plain";
+  for (const notice of notices) {
+    const { searches, exports, amended } = notice;
+    const rows = notice.row_filter.map(({ field, operator, values }) => `${field} ${operator} ${values.join(", ")}`);
+    const applies = { searches, exports, permitted: true, "row-filter": rows.length, amended };
+    created.append(item(notice, applies, { searches, exports, day: formatDate(notice.exported_ms), rows: list(rows) }));
   }
+  for (const access of accesses) {
+    const [name, count] = [access.dataset === "access-log" ? "view" : access.mode, access.records.length];
+    const time = (count > 1 ? formatDate : formatDateTime)(access.time_ms);
+    created.append(item(access, { [`access-${name}`]: true, "access-folded": count > 1 }, { time, count }));
+  }
+  return created;
+}
+
+/** Returns the names of the messages that describe a result, and their placeholder values. */
+function summarize({ kind, facts, time_ms: time }) {
+  if (kind === "access-log") return summarizeAccessLog(facts);
   if (kind === "record") {
     const created = formatDateTime(facts.created_ms);
     return [["record"], { by: title(facts.department), kind: label(facts.record_kind), created }];
@@ -102,7 +131,7 @@ function details({ kind, facts, voters, height, time_ms: time, fingerprint, anch
     const { description, legal_reference: law, purpose, legal_basis: basis } = facts.request;
     rows.push(["why", [description || label(purpose)]], ["law", [law || label(basis)]]);
   }
-  if (kind === "uses") return [...rows, ["ledger", [element("code", fingerprint)]]];
+  if (kind === "access-log") return [...rows, ["ledger", [element("code", fingerprint)]]];
   const id = facts.exchange_id ?? facts.grant_id ?? facts.record_id;
   const code = element("code", id);
   return [...rows, [`${kind}-id`, [code]], ["ledger", [element("code", fingerprint)]]];
@@ -141,13 +170,14 @@ async function check(file) {
   try {
     if (file.size > FILE_BYTES_MAX) throw new InvalidProof("too-long");
     const text = await file.text();
-    const isAccessLog = text.startsWith('{"format":"concordat/uses/');
+    const isAccessLog = text.includes('"kind": "access-log"');
     const result = await verifyAnchored(isAccessLog ? checkAccessLog : verify, text);
     const [names, values] = summarize(result);
     const heading = element("h2", message("valid"));
     const summary = element("p", ...interpolate(names.map(message).join(" "), values));
     summary.className = "proven";
-    show("valid", ring(result.voters), element("div", heading, summary, buildTable(details(result))));
+    const entries = result.kind === "access-log" ? listAccessLog(result.facts) : "";
+    show("valid", ring(result.voters), element("div", heading, summary, entries, buildTable(details(result))));
   } catch (error) {
     if (error instanceof InvalidProof) showFailure("refused", reason(error), "download-again");
     else if (error instanceof Unconfirmed)

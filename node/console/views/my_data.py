@@ -37,7 +37,7 @@ from node.errors import LocalizedText
 from node.http.pagination import open_snapshot
 from node.http.problems import Problem
 from node.http.routes import my_data
-from node.http.schemas.my_data import AccessLogEntry, AccessLogRequest, AccessLogView
+from node.http.schemas.my_data import AccessLogEntry, AccessLogRequest, AccessLogView, GrantNotice
 from node.http.submit import WriteOptions, write
 from node.peers.rpc import PeerUnavailable, RpcError
 from node.privacy.id_token import SIGN_IN_AGE_MS_MAX
@@ -68,9 +68,6 @@ YEAR_DAYS = 365
 
 EXPANDED_MAX = 5
 """Entries shown per department. Older ones are collapsed."""
-
-FILE_PREFIX = '{"format":"concordat/uses/1",'
-"""Start of the downloadable access log file, which `client/browser/access-log.js` verifies."""
 
 Result = TypeVar("Result")
 
@@ -261,7 +258,7 @@ async def _fetch_access_log(
     access_log = await my_data.get_access_log(
         department, _portal_token(clock.now_ms()), AccessLogRequest(sign_in=session.id_token)
     )
-    session.file = (FILE_PREFIX + access_log.model_dump_json()[1:]).encode()
+    session.file = access_log.model_dump_json().encode()
     await _fetch_replies(
         department, session, await run_sync(_inquiry_recipients, department, sessions.inquiries)
     )
@@ -309,6 +306,19 @@ class AccessRow(NamedTuple):
     number: int
     access: AccessLogEntry
     fields: list[str]
+
+
+class NoticeRow(NamedTuple):
+    """The searches and exports under one grant.
+
+    Attributes:
+        fields: Descriptions of the granted fields.
+        row_filter: The grant's row filter in words, or an empty string.
+    """
+
+    notice: GrantNotice
+    fields: list[str]
+    row_filter: str
 
 
 class ConsumerSection(NamedTuple):
@@ -370,6 +380,7 @@ def _render_access_log(ctx: PageContext, session: SubjectSession) -> PageRespons
             )
             for name, rows in by_consumer.items()
         ],
+        notices=_describe_notices(ctx, access_log.notices),
         providers=access_log.providers,
         missing=[item for item in access_log.providers if item.missing and not item.index],
         late=[item for item in access_log.providers if item.missing and item.index],
@@ -393,31 +404,50 @@ def _render_access_log(ctx: PageContext, session: SubjectSession) -> PageRespons
     )
 
 
+def _load_descriptions(
+    department: DepartmentContext, entries: Sequence[AccessLogEntry | GrantNotice]
+) -> dict[tuple[str, str], Description]:
+    """Return the descriptions of the entries' datasets, by provider and name. Blocks."""
+    descriptions = {}
+    with open_snapshot(department) as view:
+        for name in {(entry.provider, entry.dataset) for entry in entries}:
+            dataset = get_dataset(view, *name)
+            assert dataset is not None, "every access log entry refers to a dataset"
+            descriptions[name] = parse_description(read_document(view.reader.get, dataset.document))
+    return descriptions
+
+
+def _list_meanings(description: Description, names: Sequence[str]) -> list[str]:
+    """Return the meanings of fields, in the dataset's order. Removed fields keep their names."""
+    known = {each.name: each.meaning or each.name for each in description.fields}
+    removed = [name for name in names if name not in known]
+    return [meaning for name, meaning in known.items() if name in names] + removed
+
+
 def _describe_fields(
     department: DepartmentContext, accesses: Sequence[AccessLogEntry]
 ) -> list[AccessRow]:
-    """Replace field names with their descriptions from the dataset. Blocks.
-
-    The consumer already knew the subject's identifier, so it is listed only if nothing else was
-    read.
-    """
-    descriptions: dict[tuple[str, str], Description] = {}
-    with open_snapshot(department) as view:
-        for name in {(access.provider, access.dataset) for access in accesses}:
-            entry = get_dataset(view, *name)
-            assert entry is not None, "every access log entry refers to a dataset"
-            descriptions[name] = parse_description(read_document(view.reader.get, entry.document))
-    rows = []
-    for number, access in enumerate(accesses):
-        description, requested = descriptions[access.provider, access.dataset], access.fields or []
-        meanings = {entry.name: entry.meaning or entry.name for entry in description.fields}
-        non_identifying = [name for name in requested if name != description.subject_field]
-        rows.append(
-            AccessRow(
-                number, access, [meanings.get(name, name) for name in non_identifying or requested]
-            )
+    """Replace field names with their descriptions from the dataset. Blocks."""
+    descriptions = _load_descriptions(department, accesses)
+    return [
+        AccessRow(
+            number, each, _list_meanings(descriptions[each.provider, each.dataset], each.fields)
         )
-    return rows
+        for number, each in enumerate(accesses)
+    ]
+
+
+def _describe_notices(ctx: PageContext, notices: Sequence[GrantNotice]) -> list[NoticeRow]:
+    """Put each notice's fields and row filter into words. Blocks."""
+    descriptions = _load_descriptions(ctx.department, notices)
+    return [
+        NoticeRow(
+            each,
+            _list_meanings(descriptions[each.provider, each.dataset], each.fields),
+            ctx.translator.format_row_filter(each.conditions),
+        )
+        for each in notices
+    ]
 
 
 def _year_path(rows: Sequence[AccessRow], now_ms: int) -> str:
@@ -427,13 +457,18 @@ def _year_path(rows: Sequence[AccessRow], now_ms: int) -> str:
 
 
 async def _download(ctx: PageContext) -> PageResponse:
-    """Serve the access log with its proofs as a download."""
+    """Serve the access log as a proof file."""
     session = await _tagged_session(ctx)
     if session is None:
         raise Problem("not-found", LocalizedText("your session has expired; sign in again"))
+    proof = (await _in_thread(ctx, lambda: session.access_log)).proof
+    if proof is None:
+        raise Problem("not-found", LocalizedText("the proof could not be built; sign in again"))
     day = iso_day(ctx.department.node.clock.now_ms())
     disposition = ("Content-Disposition", f'attachment; filename="my-data-{day}.json"')
-    return PageResponse(content=session.file, media_type="application/json", headers=(disposition,))
+    return PageResponse(
+        content=proof.encode(), media_type="application/json", headers=(disposition,)
+    )
 
 
 async def _tagged_session(ctx: PageContext) -> SubjectSession | None:

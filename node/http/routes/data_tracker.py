@@ -5,18 +5,18 @@ is sent in a separate header.
 """
 
 from datetime import UTC, datetime
-from itertools import islice
 from typing import Annotated
 
 from fastapi import APIRouter, Header, Query
 from pydantic import AwareDatetime, BaseModel
 
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
+from contracts.row_filters import format_row_filter
 from node.http.authorization import DepartmentDep, Portal
 from node.http.problems import Problem
 from node.http.routes import my_data
 from node.http.routing import StrictRoute
-from node.http.schemas.my_data import ENTRIES_MAX, AccessLogRequest
+from node.http.schemas.my_data import ENTRIES_MAX, AccessLogEntry, AccessLogRequest, GrantNotice
 
 router = APIRouter(prefix="/v2", tags=["people"], route_class=StrictRoute)
 
@@ -36,7 +36,7 @@ class DataTrackerUsage(BaseModel):
     """One access to the person's data.
 
     Attributes:
-        action: The purpose.
+        action: The purpose. For an export, it is preceded by what was copied.
         receiverCode, receiverName, receiverSystem: The department that used the data.
     """
 
@@ -51,7 +51,7 @@ class DataTrackerUsages(BaseModel):
     """Accesses to the person's data, newest first.
 
     Attributes:
-        totalUsages: Number of accesses in the period, up to 1,000.
+        totalUsages: Number of accesses in the period, up to 1,000 besides exports.
         missing: Departments that did not respond, so that accesses to their data are not listed.
             This is an extension to Data Tracker.
     """
@@ -75,7 +75,11 @@ async def find_usage(
     offset: Annotated[int, Query(ge=0, lt=2**31)] = 0,
     limit: Annotated[int, Query(ge=0, lt=2**31)] = ENTRIES_MAX,
 ) -> DataTrackerUsages:
-    """List accesses to the signed-in person's data (Data Tracker 2.1.0)."""
+    """List accesses to the signed-in person's data (Data Tracker 2.1.0).
+
+    The latest export under each grant is listed for everybody. The interface has no place for the
+    numbers of searches and of earlier exports; `POST /v1/my-data/access-log` reports them.
+    """
     person = await my_data.authenticate_person(department, sign_in)
     if user_code not in person.identifiers:
         detail = "userCode does not match the signed-in person"
@@ -84,22 +88,43 @@ async def find_usage(
     until_ms = None if end is None else max(0, int(end.timestamp() * 1_000))
     query = AccessLogRequest(sign_in=sign_in, since_ms=since_ms, until_ms=until_ms)
     access_log = await my_data.get_access_log(department, token, query)
+    usages = [
+        _build_usage(entry, entry.time_ms, entry.description or entry.purpose)
+        for entry in access_log.entries
+    ]
+    usages += [
+        _build_usage(notice, time_ms, _describe_export(notice))
+        for notice in access_log.notices
+        if (time_ms := notice.exported_ms)
+        and since_ms <= time_ms
+        and (until_ms is None or time_ms < until_ms)
+    ]
+    usages.sort(key=lambda usage: usage.logtime, reverse=True)
     return DataTrackerUsages(
-        totalUsages=len(access_log.entries),
-        usages=[
-            DataTrackerUsage(
-                logtime=datetime.fromtimestamp(entry.time_ms / 1_000, UTC),
-                action=entry.description or entry.purpose,
-                receiverCode=entry.consumer,
-                receiverName=entry.consumer_title,
-                receiverSystem=entry.consumer_title,
-            )
-            for entry in islice(access_log.entries, offset, offset + limit)
-        ],
+        totalUsages=len(usages),
+        usages=usages[offset : offset + limit],
         missing=[
             provider.department for provider in access_log.providers if provider.missing is not None
         ],
     )
+
+
+def _build_usage(
+    source: AccessLogEntry | GrantNotice, time_ms: int, action: str
+) -> DataTrackerUsage:
+    return DataTrackerUsage(
+        logtime=datetime.fromtimestamp(time_ms / 1_000, UTC),
+        action=action,
+        receiverCode=source.consumer,
+        receiverName=source.consumer_title,
+        receiverSystem=source.consumer_title,
+    )
+
+
+def _describe_export(notice: GrantNotice) -> str:
+    is_limited = notice.row_filter and not notice.amended
+    rows = f" (rows where {format_row_filter(notice.conditions)})" if is_limited else ""
+    return f"Copied {notice.dataset_title}{rows}: {notice.description or notice.purpose}"
 
 
 @router.get("/usagePeriod")

@@ -4,7 +4,7 @@ import asyncio
 import base64
 import heapq
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
@@ -12,19 +12,26 @@ from typing import Any, NamedTuple
 from anyio.to_thread import run_sync
 from fastapi import APIRouter
 
+from audit.proofs.access_log import list_noticed_grants
 from audit.proofs.build import Unprovable
-from audit.usage_index import GrantAccesses, RecordedAccess, VerifiableAccessLog, read_access
+from audit.usage_index import (
+    ACCESS_LOG_BYTES_MAX,
+    IndexedAccess,
+    VerifiableAccessLog,
+    get_line_terms,
+    read_access,
+)
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset, parse_dataset
 from contracts.consortium import get_member, get_setting
+from contracts.exchanges import Receipt
 from contracts.grants import Grant, check_grant_valid, get_grant, get_subject_tag_key
 from contracts.refusals import REFUSALS, format_time
 from contracts.usage_index import get_index, get_latest_index
 from ledger import store_keys
 from ledger.codec import encode
 from ledger.errors import LedgerError
-from ledger.state_tree import StateProof
-from ledger.store_keys import read_number
+from ledger.types import HASH_BYTES
 from node.credentials.tokens import Token
 from node.exchange.consumer import DataRequest, DataResponse
 from node.exchange.error_codes import FAILURES
@@ -39,23 +46,23 @@ from node.http.schemas.my_data import (
     AccessLogEntry,
     AccessLogRequest,
     AccessLogView,
+    GrantNotice,
     IndexView,
     MissingView,
     PersonView,
-    ProvenListView,
     ProviderView,
     ReceiptView,
-    SubjectListView,
+    RowFilterCondition,
 )
 from node.peers.rpc import RpcError
 from node.privacy.access_log import (
-    ACCESS_LOG,
-    ACCESS_LOG_BYTES_MAX,
+    ACCESS_LOG_RESPONSE,
     DETAILS_EXCHANGES_MAX,
     DETAILS_METHOD,
     DETAILS_RESPONSE,
     AccessDetails,
     AccessDetailsRequest,
+    AccessLogResponse,
 )
 from node.privacy.id_token import VerifiedSubject, verify_id_token
 from node.privacy.inquiries import call_department
@@ -93,7 +100,8 @@ async def get_access_log(
 
     Each department verifies the ID token itself, and writes a receipt for this lookup. The log
     extends to each department's newest usage index, which is built nightly. Accesses under a
-    deferred grant are not included.
+    deferred grant are not included. Searches and exports are reported to everybody, in `notices`.
+    Exchanges that other systems report, and datasets without a subject field, are not covered.
     """
     person = await authenticate_person(department, payload.sign_in)
     _check_rate_limit(department, person)
@@ -107,13 +115,14 @@ async def get_access_log(
     results = await asyncio.gather(*map(query, providers))
     log = await run_sync(_build_entries, department, results, payload)
     await _add_consumer_details(department, payload.sign_in, log.named)
-    proof = await _prove_indexes(department, results)
+    proof, notices = await _prove_access_log(department, results)
     return AccessLogView(
         person=PersonView(
             identifiers=list(person.identifiers), represented_until_ms=person.represents_until_ms
         ),
         providers=[result.to_view(department) for result in results],
         entries=log.entries,
+        notices=notices,
         has_more=log.has_more,
         proof=proof,
     )
@@ -161,11 +170,13 @@ class _ProviderResult:
     Attributes:
         response: None if the department has no usage index, or did not respond.
         missing: Why entries are missing. Also set if the index is out of date.
+        named: The ids of the accesses whose query named the person.
     """
 
     provider: str
     response: VerifiableAccessLog | None = None
     missing: MissingView | None = None
+    named: frozenset[bytes] = frozenset()
 
     def to_view(self, department: DepartmentContext) -> ProviderView:
         state, response = department.node.view(), self.response
@@ -179,25 +190,6 @@ class _ProviderResult:
                 unopened=index_state.index.unopened,
                 confirmed_by=list(index_state.confirmed),
                 disputed_by=list(index_state.differing),
-                covered=ProvenListView(
-                    **_encode_list_proof(response.covered.accesses, response.covered.proof)
-                ),
-                people=[
-                    SubjectListView(
-                        identifier=identifier,
-                        grant_id=grant_log.proven.grant_id.hex(),
-                        epoch=grant_log.proven.epoch,
-                        tag_proof=_base64(grant_log.proven.tag_proof),
-                        **_encode_list_proof(
-                            grant_log.proven.access_list.accesses,
-                            grant_log.proven.access_list.proof,
-                        ),
-                    )
-                    for identifier, per_grant in zip(
-                        response.identifiers, response.accesses, strict=True
-                    )
-                    for grant_log in per_grant
-                ],
             )
         return ProviderView(
             department=self.provider,
@@ -205,20 +197,6 @@ class _ProviderResult:
             index=index,
             missing=self.missing,
         )
-
-
-def _encode_list_proof(items: Sequence[bytes], proof: StateProof) -> dict[str, Any]:
-    other = proof.other
-    return {
-        "items": _base64(b"".join(items)),
-        "siblings": _base64(b"".join(proof.siblings)),
-        "other": other
-        and {"key_hash": _base64(other.key_hash), "value_hash": _base64(other.value_hash)},
-    }
-
-
-def _base64(data: bytes) -> str:
-    return base64.b64encode(data).decode()
 
 
 def _title(view: StateView, name: str) -> str:
@@ -286,11 +264,11 @@ async def _query_provider(
         )
     except (ArithmeticError, LedgerError, LookupError, ValueError) as error:
         return _failed_result(provider, "malformed-response", str(error))
+    late = None
     if newest.index.until_ms < due_ms:
         since = format_time(newest.index.until_ms)
         late = _index_late(f"{provider} has not published a usage index since {since}")
-        return _ProviderResult(provider, response, late)
-    return _ProviderResult(provider, response)
+    return _ProviderResult(provider, response.log, late, frozenset(response.named))
 
 
 def _failed_result(provider: str, code: str, detail: str) -> _ProviderResult:
@@ -318,32 +296,23 @@ def _join_response(received: DataResponse) -> str:
 
 def _verify_response(
     department: DepartmentContext, provider: str, person: VerifiedSubject, text: str
-) -> VerifiableAccessLog:
+) -> AccessLogResponse:
     """Decode a department's response, and verify against the ledger that it is complete.
 
     Raises:
         LedgerError, ValueError: The response is malformed, stale or incomplete.
     """
-    response = ACCESS_LOG.decode(base64.b64decode(text))
-    view = department.node.view()
+    response = ACCESS_LOG_RESPONSE.decode(base64.b64decode(text))
+    view, log = department.node.view(), response.log
     newest = get_latest_index(view, provider)
     if newest is not None:
-        late_ms = newest.index.until_ms - response.until_ms
+        late_ms = newest.index.until_ms - log.until_ms
         if late_ms > get_setting(view, "index-interval-ms") + INDEX_GRACE_MS:
             raise ValueError(f"the response uses an index that is {late_ms // 1_000} s out of date")
-    omitted_epochs = response.check(
-        person.identifiers, get_index(view, provider, response.until_ms)
-    )
-    for item in response.covered.accesses:
-        grant_id, epoch, tag_key = item[:32], read_number(item[32:40]), item[40:]
-        grant_state = get_grant(view, grant_id)
-        if grant_state is None or grant_state.request.provider != provider:
-            raise ValueError(f"grant {grant_id.hex()} is not for data of {provider}")
+    log.check(view, provider, person.identifiers, get_index(view, provider, log.until_ms))
+    for (grant_id, epoch), tag_key in log.tag_keys.items():
         if get_subject_tag_key(view, grant_id, epoch) != tag_key:
             raise ValueError(f"grant {grant_id.hex()} has a different tag key")
-    for grant_id, epoch in omitted_epochs:
-        if get_subject_tag_key(view, grant_id, epoch + 1) is None:
-            raise ValueError(f"the response omits grant {grant_id.hex()}")
     return response
 
 
@@ -367,108 +336,128 @@ def _build_entries(
     days: dict[tuple[object, ...], AccessLogEntry] = {}
     with open_snapshot(department) as view:
         lists = [
-            _iter_accesses(view, grant_log, request.until_ms)
+            _iter_accesses(view, grant_id, accesses, request.until_ms)
             for result in results
             if result.response is not None
-            for per_grant in result.response.accesses
-            for grant_log in per_grant
+            for grant_id, accesses in result.response.list_accesses()
         ]
-        newest = heapq.merge(*lists, key=lambda item: -item.recorded.time_ms)
-        for number, (grant_state, access, record_id, fields, named) in enumerate(newest):
-            if access.time_ms < request.since_ms:
+        named = frozenset().union(*(result.named for result in results))
+        newest = heapq.merge(*lists, key=lambda item: -item.indexed.time_ms)
+        for number, access in enumerate(newest):
+            if access.indexed.time_ms < request.since_ms:
                 break
             if number >= ACCESSES_READ_MAX or len(log.entries) >= ENTRIES_MAX:
                 log.has_more = True
                 break
-            entry = _build_entry(view, grant_state, access, record_id, fields)
-            if grant_state.request.disclosure == "folded":
-                day = (
-                    access.time_ms // DAY_MS,
-                    grant_state.consumer,
-                    entry.provider,
-                    entry.purpose,
-                )
+            entry = _build_entry(view, access)
+            if access.grant.request.disclosure == "folded":
+                source = (entry.consumer, entry.provider, entry.dataset)
+                day = (entry.time_ms // DAY_MS, *source, entry.purpose, entry.mode)
                 if day in days:
                     days[day].count += 1
+                    days[day].fields = sorted({*days[day].fields, *entry.fields})
                     days[day].receipts += entry.receipts
                     continue
                 days[day] = entry
             log.entries.append(entry)
-            if named:
+            if access.indexed.access in named:
                 log.named.append(entry)
     return log
 
 
 class _Access(NamedTuple):
-    """One access to the person's data. `named` is true if its query identified the person."""
+    """One access to the person's data. `receipt` is None if this node lacks a valid one."""
 
     grant: Grant
-    recorded: RecordedAccess
-    record_id: bytes
-    fields: Sequence[str]
-    named: bool
+    indexed: IndexedAccess
+    receipt: Receipt | None
 
 
 def _iter_accesses(
-    view: StateView, grant_log: GrantAccesses, until_ms: int | None
+    view: StateView, grant_id: bytes, accesses: Sequence[IndexedAccess], until_ms: int | None
 ) -> Iterator[_Access]:
-    """Yield the accesses under one grant before `until_ms`, newest first."""
-    grant_state = get_grant(view, grant_log.proven.grant_id)
-    assert grant_state is not None, "the response was verified"
-    items = grant_log.proven.access_list.accesses
+    """Yield the accesses under one grant before `until_ms`, newest first.
 
-    def time_ms(item: bytes) -> int:
+    Skips those that the ledger contradicts. The person's browser detects the difference.
+    """
+    grant = get_grant(view, grant_id)
+    assert grant is not None, "the response was verified"
+    if until_ms is not None:
+        accesses = accesses[: bisect_left(accesses, until_ms, key=lambda each: each.time_ms)]
+    for indexed in reversed(accesses):
         try:
-            return read_access(view.reader.get, grant_state.grant_id, item).time_ms
+            time_ms, line, receipt = read_access(view.reader.get, grant_id, indexed.access)
         except LedgerError:
-            return 0
-
-    end = len(items) if until_ms is None else bisect_left(items, until_ms, key=time_ms)
-    columns = (column[:end] for column in (items, grant_log.fields, grant_log.named))
-    for item, fields, named in zip(*map(reversed, columns), strict=True):
-        try:
-            access = read_access(view.reader.get, grant_state.grant_id, item)
-        except LedgerError:
-            continue  # the provider listed a nonexistent access; the person's browser detects this
-        yield _Access(grant_state, access, item[:32], fields, named)
+            continue
+        terms = get_line_terms(line, indexed.terms.fields)
+        if (time_ms, terms) == (indexed.time_ms, indexed.terms):
+            yield _Access(grant, indexed, receipt)
 
 
-def _build_entry(
-    view: StateView,
-    grant_state: Grant,
-    access: RecordedAccess,
-    record_id: bytes,
-    fields: Sequence[str],
-) -> AccessLogEntry:
-    request, line, receipt = grant_state.request, access.line, access.receipt
+def _name_parties(view: StateView, grant: Grant) -> dict[str, Any]:
+    """Return the names and titles of a grant's consumer, provider and dataset."""
+    request = grant.request
     offered = get_dataset(view, request.provider, request.dataset)
-    is_lookup = request.dataset == ACCESS_LOG_DATASET
+    return {
+        "consumer": grant.consumer,
+        "consumer_title": _title(view, grant.consumer),
+        "provider": request.provider,
+        "provider_title": _title(view, request.provider),
+        "dataset": request.dataset,
+        "dataset_title": request.dataset if offered is None else offered.title,
+    }
+
+
+def _build_entry(view: StateView, access: _Access) -> AccessLogEntry:
+    grant, indexed, receipt = access
+    request, terms = grant.request, indexed.terms
+    is_current = terms.version == grant.version
     return AccessLogEntry(
-        time_ms=access.time_ms,
+        time_ms=indexed.time_ms,
         count=1,
-        kind="lookup" if is_lookup else "exchange",
-        consumer=grant_state.consumer,
-        consumer_title=_title(view, grant_state.consumer),
-        provider=request.provider,
-        provider_title=_title(view, request.provider),
-        dataset=request.dataset,
-        dataset_title=request.dataset if offered is None else offered.title,
-        fields=list(fields) or None,
-        purpose=line.purpose,
-        description=request.description,
-        legal_basis=line.legal_basis,
-        legal_reference=request.legal_reference,
+        kind="lookup" if request.dataset == ACCESS_LOG_DATASET else "exchange",
+        **_name_parties(view, grant),
+        mode=terms.mode,
+        fields=list(terms.fields),
+        purpose=terms.purpose,
+        description=request.description if is_current else "",
+        legal_basis=terms.legal_basis,
+        legal_reference=request.legal_reference if is_current else "",
         by=None,
         case=None,
         outcome=None,
-        grant_id=grant_state.grant_id.hex(),
+        grant_id=grant.grant_id.hex(),
         receipts=[
             ReceiptView(
-                record_id=record_id.hex(),
+                record_id=indexed.access[:HASH_BYTES].hex(),
                 exchange_id=None if receipt is None else receipt.exchange_id.hex(),
             )
         ],
     )
+
+
+def _build_notices(view: StateView, logs: Iterable[VerifiableAccessLog]) -> list[GrantNotice]:
+    """Report the searches and exports under the grants that the logs cover. Blocks."""
+    return [
+        GrantNotice(
+            **_name_parties(view, grant),
+            purpose=grant.request.purpose,
+            description=grant.request.description,
+            searches=grant.searches,
+            exports=grant.exports,
+            exported_ms=grant.exported_ms or None,
+            fields=list(grant.request.fields),
+            row_filter=[
+                RowFilterCondition(
+                    field=each.field, operator=each.operator, values=list(each.values)
+                )
+                for each in grant.request.row_filter
+            ],
+            amended=grant.version > 1,
+            grant_id=grant.grant_id.hex(),
+        )
+        for grant in list_noticed_grants(view, logs)
+    ]
 
 
 async def _add_consumer_details(
@@ -516,24 +505,28 @@ async def _fetch_consumer_details(
     return details
 
 
-async def _prove_indexes(
+async def _prove_access_log(
     department: DepartmentContext, results: Sequence[_ProviderResult]
-) -> str | None:
-    """Build a proof of the index roots. Returns None if that is not possible in time."""
-    until_ms = {
-        result.provider: result.response.until_ms
-        for result in results
-        if result.response is not None
-    }
+) -> tuple[str | None, list[GrantNotice]]:
+    """Build the proof file, and the notices from the same state.
+
+    The file is None if it cannot be built in time.
+    """
+    logs = {result.provider: result.response for result in results if result.response is not None}
     certified = CertifiedSnapshot(department.node)
 
-    def prove() -> str:
+    def prove() -> tuple[str, list[GrantNotice]]:
         with certified as reader:
             prover = create_prover(department.node, reader, certified.certificate)
-            return prover.indexes(until_ms).decode()
+            proof = prover.access_log(logs).decode()
+            return proof, _build_notices(StateView(reader), logs.values())
+
+    def build_unproven_notices() -> list[GrantNotice]:
+        with open_snapshot(department) as view:
+            return _build_notices(view, logs.values())
 
     try:
         await wait_until_certified(department.node)
         return await run_sync(prove, limiter=department.access_log.proofs)
     except (NotCertified, Problem, Unprovable):
-        return None
+        return None, await run_sync(build_unproven_notices)

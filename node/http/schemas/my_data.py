@@ -4,7 +4,9 @@ from typing import Literal
 
 from pydantic import BaseModel, Field
 
+from contracts.catalogue import AccessMode, Operator
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
+from contracts.row_filters import RowCondition, RowFilter
 from node.http.schemas.sharing import RequestModel
 
 ENTRIES_MAX = 1_000
@@ -37,32 +39,6 @@ class PersonView(BaseModel):
     represented_until_ms: int | None
 
 
-class ProvenListView(BaseModel):
-    """The list that an index stores under one key, with its proof. All values are Base64.
-
-    Attributes:
-        items: The concatenated items, if any.
-        siblings, other: The Merkle path from the index root.
-    """
-
-    items: str
-    siblings: str
-    other: dict[str, str] | None
-
-
-class SubjectListView(ProvenListView):
-    """All accesses to the person's data under one grant, in one tag epoch.
-
-    Attributes:
-        tag_proof: Proves the person's subject tag. Base64.
-    """
-
-    identifier: str
-    grant_id: str
-    epoch: int
-    tag_proof: str
-
-
 class IndexView(BaseModel):
     """A department's usage index.
 
@@ -70,16 +46,12 @@ class IndexView(BaseModel):
         until_ms: The index covers all accesses before this time.
         unopened: Receipts for which the department cannot show the data subjects.
         confirmed_by, disputed_by: Departments that recounted the index.
-        covered: The grants in the index.
-        people: The person's accesses under each of these grants.
     """
 
     until_ms: int
     unopened: int
     confirmed_by: list[str]
     disputed_by: list[str]
-    covered: ProvenListView
-    people: list[SubjectListView]
 
 
 class MissingView(BaseModel):
@@ -118,9 +90,13 @@ class AccessLogEntry(BaseModel):
         time_ms: Time of the last access.
         kind: `lookup` if the person or a representative viewed the access log.
         consumer: The department that used the data.
-        fields: The requested fields, or null if they are unknown.
-        description: The purpose in plain language.
-        by, case, outcome: Reported by the consumer, and null if it did not respond.
+        mode: `lookup` if the request named people, or `search` if it selected rows by conditions.
+        fields: The requested fields that are about the person, sorted. For folded accesses, all
+            fields that any of them requested.
+        description, legal_reference: The grant's purpose in plain language, and its law. Empty if
+            the grant has been amended since the access.
+        by, case, outcome: Reported by the consumer, and null if it did not respond. They are not
+            proven, and not part of the proof file.
     """
 
     time_ms: int
@@ -132,7 +108,8 @@ class AccessLogEntry(BaseModel):
     provider_title: str
     dataset: str
     dataset_title: str
-    fields: list[str] | None
+    mode: AccessMode
+    fields: list[str]
     purpose: str
     description: str
     legal_basis: str
@@ -144,16 +121,65 @@ class AccessLogEntry(BaseModel):
     receipts: list[ReceiptView]
 
 
+class RowFilterCondition(BaseModel):
+    """A condition of a grant's row filter."""
+
+    field: str
+    operator: Operator
+    values: list[str]
+
+
+class GrantNotice(BaseModel):
+    """The searches and exports under one grant. They name nobody, so everybody is told of them.
+
+    The counts are totals for the grant, whatever period was requested.
+
+    Attributes:
+        searches: Number of searches, whether or not they returned the person's record.
+        exports: Number of copies of the whole dataset, within the row filter.
+        exported_ms: Time of the latest export, or null if there was none.
+        fields: The fields that the grant allows.
+        row_filter: The conditions that limit the grant to some rows. Empty means all rows.
+        amended: The terms have changed, so earlier searches and exports may have had another
+            purpose, or covered other fields and rows.
+    """
+
+    consumer: str
+    consumer_title: str
+    provider: str
+    provider_title: str
+    dataset: str
+    dataset_title: str
+    purpose: str
+    description: str
+    searches: int
+    exports: int
+    exported_ms: int | None
+    fields: list[str]
+    row_filter: list[RowFilterCondition]
+    amended: bool
+    grant_id: str
+
+    @property
+    def conditions(self) -> RowFilter:
+        """The row filter in the ledger's format."""
+        return tuple(
+            RowCondition(each.field, each.operator, tuple(each.values)) for each in self.row_filter
+        )
+
+
 class AccessLogView(BaseModel):
     """A person's access log, newest entry first.
 
     Attributes:
         has_more: The period has further entries; request a shorter one.
-        proof: A proof file for the roots of all indexes, or null if none could be built in time.
+        proof: The whole access log as a proof file, whatever period was requested. Null if none
+            could be built in time.
     """
 
     person: PersonView
     providers: list[ProviderView]
     entries: list[AccessLogEntry]
+    notices: list[GrantNotice]
     has_more: bool
     proof: str | None

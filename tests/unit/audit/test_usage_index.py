@@ -13,10 +13,9 @@ from support.leveldb_ledger import GRANT_TERMS, TAG_KEY, LedgerBuilder, dataset,
 
 from audit import usage_index
 from audit.proofs.build import Prover, Unprovable
-from audit.proofs.format import IndexesStatement, InvalidProof, parse_proof
+from audit.proofs.format import AccessLogStatement, InvalidProof, parse_proof
 from audit.proofs.verify import check_proof
 from audit.usage_index import (
-    GrantAccesses,
     OmittedAccess,
     OpenedTags,
     ReceiptBatch,
@@ -31,6 +30,7 @@ from audit.usage_index import (
     prove_subject_accesses,
     read_access,
     read_for_peer,
+    read_terms,
 )
 from contracts import exchanges
 from contracts.catalogue import DatasetOffer, Description, Field
@@ -193,7 +193,7 @@ def test_recount_finds_one_omitted_access_among_10000(
         in check_proof(file, CITY.genesis_file).sentences[0]
     )
     with pytest.raises(Unprovable):
-        kept = found._replace(access=shown.accesses[0])
+        kept = found._replace(access=shown.accesses[0][:34])
         registry.prover().omission("health", UNTIL_MS, kept, opened)
 
 
@@ -275,6 +275,32 @@ def test_fabricated_accesses_do_not_mask_omission(registry: Registry) -> None:
     assert int.from_bytes(found[0][32:], "big") == 10
 
 
+@pytest.mark.parametrize("change", ["fields", "time", "mode"])
+def test_recount_proves_that_index_misstates_an_access(registry: Registry, change: str) -> None:
+    grant_id = registry.grant()
+    registry.answer(grant_id, range(1), people=1)
+    [line], opened = registry.due({}), registry.opened[bytes(32)]
+    shown = opened
+    if change == "fields":
+        shown = OpenedTags(opened.blinding, exchanges.group_tags({opened.tags[0]: ()}))
+        root = exchanges.subjects_root(CITY.ledger_id, shown.blinding, shown.groups, count=10)
+        [(access, receipt)] = line.receipts
+        forged = msgspec.structs.replace(receipt, subjects_root=root)
+        line = replace(line, receipts=[(access, forged)])
+    elif change == "time":
+        line = replace(line, time_ms=line.time_ms - 1)
+    else:
+        line = replace(line, terms=msgspec.structs.replace(line.terms, mode="search"))
+    theirs = index_batch({}.get, line, [shown])
+    root, unopened = get_index_summary(theirs.get)
+    registry.recorder.clock.time_ms = UNTIL_MS
+    registry.write("health", ("subjects.index", SubjectsIndex(UNTIL_MS, root, unopened)))
+    found = find_omitted_access(registry.index({}).get, theirs.get, root)
+    assert found is not None
+    file = registry.prover().omission("health", UNTIL_MS, found, opened)
+    assert check_proof(file, CITY.genesis_file).kind == "omission"
+
+
 def test_endless_pagination_proves_nothing(registry: Registry) -> None:
     grant_id = registry.grant()
     registry.answer(grant_id, range(3), people=1)
@@ -293,7 +319,7 @@ def test_honest_index_maps_each_tag_to_its_accesses(registry: Registry) -> None:
     for person, numbers in ((3, [3, 10, 17, 24]), (7, [])):
         shown = prove_access_list(store.get, grant_id + tag_of(grant_id, person))
         shown.check(root)
-        assert [int.from_bytes(use[32:], "big") for use in shown.accesses] == numbers
+        assert [int.from_bytes(use[32:34], "big") for use in shown.accesses] == numbers
         with pytest.raises(ProofMismatch):
             msgspec.structs.replace(shown, accesses=shown.accesses[:-1] or (bytes(34),)).check(root)
 
@@ -398,7 +424,7 @@ def test_provider_with_unavailable_tags_cannot_be_accused(registry: Registry) ->
     assert find_omitted_access(own.get, theirs.get, root) is None
     use, _ = next(registry.due({})).receipts[0]
     key = untagged_key(grant_id, use)
-    assert prove_access_list(theirs.get, key).accesses == (use,)
+    assert [item[:34] for item in prove_access_list(theirs.get, key).accesses] == [use]
     tagged = prove_access_list(theirs.get, grant_id + opened.tags[0])
     absent = prove_access_list(theirs.get, grant_id + token("nobody"))
     for untagged, why in (
@@ -485,35 +511,29 @@ def test_subject_access_list_is_checked_against_indexed_grants(
     registry.recorder.clock.time_ms = UNTIL_MS
     registry.write("health", ("subjects.index", SubjectsIndex(UNTIL_MS, root, 0)))
     known = get_index(StateView(ledger), "health", UNTIL_MS)
-    found = [
-        GrantAccesses(prove_subject_accesses(store.get, key, grant_id, 1, "ada"), ((),), (True,))
-        for grant_id in grants
-    ]
-    whole = VerifiableAccessLog(
-        UNTIL_MS, prove_access_list(store.get, COVERED_GRANTS_KEY), ("ada",), (tuple(found),)
-    )
-    assert whole.check(["ada"], known) == set()
-    less = msgspec.structs.replace(whole, accesses=((found[0],),))
-    assert less.check(["ada"], known) == {(grants[1], 1)}, "the ledger has to show a lost key"
-    shorter = msgspec.structs.replace(whole.covered, accesses=whole.covered.accesses[:1])
+    found = tuple(prove_subject_accesses(store.get, key, each, 1, "ada") for each in grants)
+    covered, view = prove_access_list(store.get, COVERED_GRANTS_KEY), StateView(ledger)
+    whole = VerifiableAccessLog(UNTIL_MS, covered, ("ada",), (found,), read_terms(store.get, found))
+    assert whole.check(view, "health", ["ada"], known)
+    less = msgspec.structs.replace(whole, accesses=(found[:1],))
+    shorter = msgspec.structs.replace(covered, accesses=covered.accesses[:1])
     for wrong, people in (
-        (msgspec.structs.replace(whole, covered=shorter, accesses=((found[0],),)), ["ada"]),
+        (less, ["ada"]),
+        (msgspec.structs.replace(less, covered=shorter), ["ada"]),
         (msgspec.structs.replace(whole, accesses=((found[0], found[0]),)), ["ada"]),
-        (
-            msgspec.structs.replace(
-                whole, accesses=((GrantAccesses(found[0].proven, (), (True,)),),)
-            ),
-            ["ada"],
-        ),
+        (msgspec.structs.replace(whole, terms=()), ["ada"]),
         (msgspec.structs.replace(whole, accesses=()), ["ada"]),
         (msgspec.structs.replace(whole, identifiers=("eve",)), ["eve"]),
         (whole, ["eve"]),
     ):
         with pytest.raises(ProofMismatch):
-            wrong.check(people, known)
-    with pytest.raises(ProofMismatch):
-        whole.check(["ada"], None)
-    first = prove_access_list(store.get, grants[0] + subject_tag(key, grants[0], "ada")).accesses[0]
+            wrong.check(view, "health", people, known)
+    for provider, published in (("health", None), ("housing", known)):
+        with pytest.raises(ProofMismatch):
+            whole.check(view, provider, ["ada"], published)
+    registry.write("health", ("subjects.key", SubjectsKey(grants[1], 2, TAG_KEY)))
+    assert not less.check(StateView(ledger), "health", ["ada"], known), "its key was lost"
+    first = found[0].access_list.accesses[0][:34]
     assert read_access(ledger.get, grants[0], first).line.grant_id == grants[0]
     for grant_id, invented in (
         (grants[1], first),
@@ -529,14 +549,14 @@ def test_indexes_of_all_departments_are_proved_together(registry: Registry) -> N
     registry.write("health", ("subjects.index", SubjectsIndex(UNTIL_MS - 1_000, bytes(32), 0)))
     registry.write("housing", ("subjects.index", SubjectsIndex(UNTIL_MS, token("root"), 2)))
     registry.write("health", ("subjects.index", SubjectsIndex(UNTIL_MS, token("newest"), 0)))
-    proof = registry.prover().indexes({"health": UNTIL_MS - 1_000})
-    shown = check_proof(proof, CITY.genesis_file).facts["indexes"]
-    assert [(each["provider"], each["until_ms"], each["newest_ms"]) for each in shown] == [
-        ("health", UNTIL_MS - 1_000, UNTIL_MS),
-        ("housing", UNTIL_MS, UNTIL_MS),
+    proof = registry.prover().access_log({})
+    shown = check_proof(proof, CITY.genesis_file).facts["providers"]
+    assert [(each["provider"], each["until_ms"], each["is_whole"]) for each in shown] == [
+        ("health", UNTIL_MS, False),
+        ("housing", UNTIL_MS, False),
     ]
     content = parse_proof(proof)
-    assert isinstance(content.statement, IndexesStatement)
+    assert isinstance(content.statement, AccessLogStatement)
     fewer = msgspec.structs.replace(content.statement, indexes=content.statement.indexes[:1])
     with pytest.raises(InvalidProof, match="departments with a usage index is incomplete"):
         check_proof(msgspec.structs.replace(content, statement=fewer).to_json(), CITY.genesis_file)

@@ -10,7 +10,9 @@ from node.console.views.verify import KINDS, REASONS
 def test_every_error_code_has_message(project: Path) -> None:
     scripts = (project / "client" / "browser" / name for name in ("verify.js", "access-log.js"))
     source = "".join(each.read_text(encoding="utf-8") for each in scripts)
-    raised = r'(?:require\(.*, |new (?:InvalidProof|Unchecked)\()"([^"]+)"(?:, {.*})?\);$'
+    raised = (
+        r'(?:require\(.*, |new (?:InvalidProof|Unchecked|Unconfirmed)\()"([^"]+)"(?:, {.*})?\);$'
+    )
     assert set(re.findall(raised, source, re.MULTILINE)) == set(REASONS)
 
 
