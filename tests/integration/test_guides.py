@@ -285,6 +285,7 @@ def test_auditor_verifies_queries_and_proves(dev: DevConsortium, terminal: Termi
     assert "1 receipt" in terminal.run(reconcile)
     proven = terminal.run(page_section("Create and check a proof", guide="auditing.md"))
     assert proven.count(f"Grant {dev.grant_id} is approved") == 2
+    assert "anchor      height" in terminal.run(page_section("Trust anchors", guide="auditing.md"))
 
 
 def test_stewards_share_a_dataset(dev: DevConsortium, terminal: Terminal) -> None:
