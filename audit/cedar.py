@@ -39,11 +39,15 @@ action read appliesTo {
     applications: Set<String>,
     purpose: String, legal_basis: String, fields: Set<String>, days: Long, onward: Bool,
     exchanges_max: Long, rows_max: Long, size_bytes_max: Long, subjects_max: Long,
-    modes: Set<String>
+    modes: Set<String>, row_filter: Set<{ field: String, operator: String, values: Set<String> }>
   }
 };
 """
-"""The types and attributes that a policy may use. A limit of 0 means no limit."""
+"""The types and attributes that a policy may use. A limit of 0 means no limit.
+
+`fields` includes the fields in the row filter. Otherwise a policy that withholds `infected` would
+approve the names of all rows where `infected` is true.
+"""
 
 _PARSED_SCHEMA = cedarpy.Schema.from_str(SCHEMA)
 
@@ -221,7 +225,7 @@ def evaluate_policy(
         "context": {
             "purpose": request.purpose,
             "legal_basis": request.legal_basis,
-            "fields": list(request.fields),
+            "fields": list(request.revealed_fields),
             "days": -(-(request.valid_until_ms - request.valid_from_ms) // DAY_MS),  # rounded up
             "onward": request.onward,
             "applications": list(request.applications),
@@ -230,6 +234,10 @@ def evaluate_policy(
             "size_bytes_max": limits.size_bytes_max,
             "subjects_max": limits.subjects_max,
             "modes": list(request.modes),
+            "row_filter": [
+                {"field": each.field, "operator": each.operator, "values": list(each.values)}
+                for each in request.row_filter
+            ],
         },
     }
     try:

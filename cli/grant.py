@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any
 
 import click
+import msgspec
 from click.core import ParameterSource
 
 from cli.client import Client, connect, node_options, parse_dataset_name
@@ -21,7 +22,14 @@ from cli.output import (
     print_table,
 )
 from cli.write_options import Writer, write_command
+from contracts.access_modes import ALL_MODES
 from contracts.refusals import format_count, format_time
+from contracts.row_filters import (
+    InvalidRowFilter,
+    RowFilter,
+    format_row_filter,
+    parse_row_condition,
+)
 
 DAY_MS = 86_400_000
 HOUR_MS = 3_600_000
@@ -32,6 +40,32 @@ VersionOption = click.option(
     help="The pending version, as `grant show` prints it. Without it, the terms are shown and "
     "you are asked to confirm, which needs a terminal.",
 )
+
+
+def _parse_where(
+    _context: click.Context, _option: click.Parameter, texts: tuple[str, ...]
+) -> list[dict[str, Any]]:
+    try:
+        return [msgspec.structs.asdict(parse_row_condition(text)) for text in texts]
+    except InvalidRowFilter as error:
+        raise click.BadParameter(str(error)) from None
+
+
+def _where_option(summary: str) -> Callable[..., Any]:
+    return click.option(
+        "--where",
+        "row_filter",
+        multiple=True,
+        metavar="CONDITION",
+        callback=_parse_where,
+        help=f"{summary}, such as district=Hill, 'age>=18' or 'district in (Hill, Lake)'; "
+        "repeatable, and all must match.",
+    )
+
+
+def _mode_option(help_text: str) -> Callable[..., Any]:
+    modes = click.Choice(ALL_MODES)
+    return click.option("--mode", "modes", multiple=True, type=modes, help=help_text)
 
 
 def request_options(
@@ -50,6 +84,11 @@ def request_options(
 
     options = (
         click.option("--field", "names", multiple=True, required=True, help="Field; repeatable."),
+        _mode_option(
+            "Access mode; repeatable. A lookup names its data subjects, a search has other "
+            "conditions, and an export has none. Default for personal data: lookup."
+        ),
+        _where_option("Request only the rows that match a condition"),
         click.option(
             "--purpose",
             required=True,
@@ -123,6 +162,8 @@ def _submit(writer: Writer, path: str, body: Any, grant_id: str | None = None) -
         console.print(
             f"less than requested: {', '.join(_list_restrictions(details))}", markup=False
         )
+    if details["allows_exchange"] and {"search", "export"} & set(details["modes"]):
+        console.print(f"{details['consumer']} {_describe_scope(details)}", markup=False)
     if next_action is not None:
         console.print(f"next: {_format_next_action(next_action)}, for example with:")
         console.print(f"  concordat {NEXT_ACTION_COMMANDS[next_action['action']]} {short_id}")
@@ -133,7 +174,8 @@ def _submit(writer: Writer, path: str, body: Any, grant_id: str | None = None) -
             )
     elif details["allows_exchange"]:
         command = f"concordat exchange get {short_id} --purpose {details['purpose']} --case CASE"
-        console.print(f"next: {details['consumer']} gets data: {command} --where FIELD=VALUE")
+        query = "--all" if details["modes"] == ["export"] else "--where FIELD=VALUE"
+        console.print(f"next: {details['consumer']} gets data: {command} {query}")
 
 
 def _has_policy(client: Client, details: dict[str, Any]) -> bool:
@@ -148,6 +190,9 @@ def _list_restrictions(details: dict[str, Any]) -> list[str]:
     """List the ways in which the approved grant is narrower than the request."""
     requested = details["original_request"]
     omitted = [f"no {name}" for name in requested["fields"] if name not in details["fields"]]
+    omitted += [f"no {mode}" for mode in requested["modes"] if mode not in details["modes"]]
+    if details["row_filter"] != requested["row_filter"]:
+        omitted.append(f"only rows where {_format_row_filter(details)}")
     limits = [
         f"{name} {limit}"
         for name, limit in details["limits"].items()
@@ -205,12 +250,23 @@ def grant_list(
             _format_status(item),
             _format_next_action(item["next_action"]),
             item["purpose"],
+            ", ".join(item["modes"]) + (" (filtered)" if item["row_filter"] else ""),
             item["exchanges"],
             item["denied"],
         )
         for item in items
     ]
-    columns = ("grant", "dataset", "consumer", "status", "next", "purpose", "exchanges", "denied")
+    columns = (
+        "grant",
+        "dataset",
+        "consumer",
+        "status",
+        "next",
+        "purpose",
+        "modes",
+        "exchanges",
+        "denied",
+    )
     print_table("grants", columns, rows)
 
 
@@ -269,6 +325,9 @@ def _summarize_terms(terms: dict[str, Any]) -> dict[str, str]:
 
     return {
         "Fields": ", ".join(terms["fields"]),
+        "Modes": ", ".join(terms["modes"]),
+        "Row filter": _format_row_filter(terms) or "none",
+        "Scope": _describe_scope(terms),
         "Purpose": explain(terms["purpose"], terms["description"]),
         "Legal basis": explain(terms["legal_basis"], terms["legal_reference"]),
         "Valid": f"{format_time(terms['valid_from_ms'])} to {format_time(terms['valid_until_ms'])}",
@@ -276,6 +335,21 @@ def _summarize_terms(terms: dict[str, Any]) -> dict[str, str]:
         "Applications": ", ".join(terms["applications"]) or "none (stewards only)",
         "Onward sharing": "allowed" if terms["onward"] else "not allowed",
     }
+
+
+def _format_row_filter(terms: dict[str, Any]) -> str:
+    conditions = [(each["field"], each["operator"], each["values"]) for each in terms["row_filter"]]
+    return format_row_filter(msgspec.convert(conditions, RowFilter))
+
+
+def _describe_scope(terms: dict[str, Any]) -> str:
+    """State what the widest access mode allows the consumer to do."""
+    rows = "that matches the row filter" if terms["row_filter"] else "in the dataset"
+    if "export" in terms["modes"]:
+        return f"can download everybody and everything {rows}"
+    if "search" in terms["modes"]:
+        return f"can search everybody and everything {rows}, without naming anybody"
+    return "can only look up the rows that it names"
 
 
 def _list_term_changes(old: dict[str, Any], new: dict[str, Any]) -> list[str]:
@@ -363,14 +437,18 @@ def grant_request(
 @click.argument("grant_id")
 @click.argument("dataset_name", metavar="PUBLISHER/DATASET")
 @request_options
+@click.option("--all-rows", is_flag=True, help="Remove the grant's row filter.")
 @write_command
 def grant_amend(
     writer: Writer,
     grant_id: str,
     dataset_name: str,
+    all_rows: bool,
     **options: Any,
 ) -> None:
     """Request an amendment or renewal of a grant, as the consumer.
+
+    Without --mode and --where, the access modes and the row filter stay as they are.
 
     \b
     concordat grant amend $GRANT civil-affairs/residents --field name \\
@@ -378,6 +456,10 @@ def grant_amend(
         --legal-basis dpv:LegalObligation --days 730
     """
     body = _build_request_body(dataset_name, options)
+    if all_rows:
+        if options["row_filter"]:
+            raise click.UsageError("--all-rows and --where are mutually exclusive")
+        body["row_filter"] = []
     _submit(writer, f"/v1/grants/{grant_id}/amend", body, grant_id)
 
 
@@ -430,6 +512,8 @@ def _limit_option(name: str, noun: str) -> Callable[..., Any]:
 @grant.command("approve")
 @click.argument("grant_id")
 @click.option("--field", "names", multiple=True, help="Approve only this field; repeatable.")
+@_mode_option("Approve only this access mode; repeatable.")
+@_where_option("Add a condition to the requested row filter")
 @click.option(
     "--until", "until_ms", type=TimestampType(), help="An earlier expiry (UTC), such as 2027-06-30."
 )
@@ -445,6 +529,8 @@ def grant_approve(
     writer: Writer,
     grant_id: str,
     names: tuple[str, ...],
+    modes: tuple[str, ...],
+    row_filter: list[dict[str, Any]],
     until_ms: int | None,
     per_day: int | None,
     no_onward: bool,
@@ -462,6 +548,10 @@ def grant_approve(
     restrictions: dict[str, Any] = {}
     if names:
         restrictions["fields"] = list(names)
+    if modes:
+        restrictions["modes"] = list(modes)
+    if row_filter:
+        restrictions["row_filter"] = row_filter
     if until_ms is not None:
         restrictions["valid_until_ms"] = until_ms
     if no_onward:
@@ -732,6 +822,8 @@ def _build_request_body(dataset_name: str, options: dict[str, Any]) -> dict[str,
         "provider": provider,
         "dataset": name,
         "fields": list(options["names"]),
+        "modes": list(options["modes"]) or None,
+        "row_filter": options["row_filter"] or None,
         "applications": list(options["applications"])
         or ([] if options["no_applications"] else None),
         "valid_for_ms": options["days"] * DAY_MS + options["hours"] * HOUR_MS,

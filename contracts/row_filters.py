@@ -13,6 +13,7 @@ loosen it.
 import csv
 import re
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from itertools import groupby
 from operator import ge, gt, le, lt
 from typing import Annotated, Any, cast
@@ -58,9 +59,49 @@ class RowCondition(Format, frozen=True):
 RowFilter = Annotated[tuple[RowCondition, ...], Meta(max_length=ROW_CONDITIONS_MAX)]
 """Conditions that are combined with AND. An empty filter matches every row."""
 
+ROW_FILTER_ERRORS = {
+    "syntax": "write a condition like district=Hill, age>=18 or district in (Hill, Lake)",
+    "several-values": (
+        "write %(field)s in (A, B) for several values, or put a value that contains a comma in "
+        "double quotes"
+    ),
+    "too-large": (
+        "use at most %(conditions)s conditions with %(values)s values each, and %(size)s bytes of "
+        "values in total"
+    ),
+    "access-log": "an access log must be complete, so it cannot be filtered",
+    "external": "nodes do not deliver this dataset, so they cannot filter it",
+    "unknown-field": "the dataset has no field %(field)s",
+    "subject-field": "%(field)s identifies people, and all members can read a row filter",
+    "other-person": "%(field)s is about another person than the primary subject",
+    "value": "%(field)s needs a valid value of its type, such as %(example)s",
+    "time-zones": "give a time zone in all values of %(field)s or in none",
+    "no-match": "no value of %(field)s satisfies all conditions on it",
+}
+"""The messages of `InvalidRowFilter`, which the console translates."""
+
+_EXAMPLES = {
+    "text": "Hill",
+    "integer": "18",
+    "decimal": "1234.5",
+    "boolean": "true",
+    "date": "2024-01-31",
+    "timestamp": "2024-01-31T09:30:00Z",
+}
+
 
 class InvalidRowFilter(ValueError):
-    """A row filter is malformed or too large, does not fit its dataset, or can match no row."""
+    """A row filter is malformed or too large, does not fit its dataset, or can match no row.
+
+    Attributes:
+        pattern: The untranslated message, one of `ROW_FILTER_ERRORS`.
+        values: The values of its placeholders.
+    """
+
+    def __init__(self, code: str, **values: object) -> None:
+        """Build the error for a key of `ROW_FILTER_ERRORS`."""
+        self.pattern, self.values = ROW_FILTER_ERRORS[code], values
+        super().__init__(self.pattern % values)
 
 
 def normalize_row_filter(conditions: Iterable[RowCondition], dataset: Dataset) -> RowFilter:
@@ -73,10 +114,12 @@ def normalize_row_filter(conditions: Iterable[RowCondition], dataset: Dataset) -
     by_field = sorted(conditions, key=lambda condition: condition.field)
     for name, group in groupby(by_field, key=lambda condition: condition.field):
         merged += _merge_conditions(_get_field(dataset, name), list(group))
-    if len(merged) > ROW_CONDITIONS_MAX:
-        raise InvalidRowFilter(f"{len(merged)} conditions, at most {ROW_CONDITIONS_MAX} allowed")
-    if sum(len(text.encode()) for each in merged for text in each.values) > ROW_FILTER_BYTES_MAX:
-        raise InvalidRowFilter(f"the values have more than {ROW_FILTER_BYTES_MAX} bytes in total")
+    if (
+        len(merged) > ROW_CONDITIONS_MAX
+        or any(len(each.values) > ROW_VALUES_MAX for each in merged)
+        or sum(len(text.encode()) for each in merged for text in each.values) > ROW_FILTER_BYTES_MAX
+    ):
+        raise _too_large()
     return tuple(merged)
 
 
@@ -108,36 +151,36 @@ def to_query_conditions(row_filter: RowFilter, dataset: Dataset) -> tuple[Condit
 
 def _get_field(dataset: Dataset, name: str) -> SourceField:
     """Return a field that a row filter may use, or raise InvalidRowFilter."""
-    dataset_name = f"{dataset.publisher}/{dataset.offer.name}"
     if dataset.offer.name == ACCESS_LOG_DATASET:
-        raise InvalidRowFilter("an access log must be complete, so it cannot be filtered")
+        raise InvalidRowFilter("access-log")
     if dataset.offer.delivery != "nodes":
-        raise InvalidRowFilter(f"nodes do not deliver {dataset_name}, so they cannot filter it")
+        raise InvalidRowFilter("external")
     types = dict(dataset.fields)
     if name not in types:
-        raise InvalidRowFilter(f"{dataset_name} has no field {name}")
+        raise InvalidRowFilter("unknown-field", field=name)
     if name in dataset.subject_fields:
-        raise InvalidRowFilter(f"{name} identifies people, and all members can read a row filter")
+        raise InvalidRowFilter("subject-field", field=name)
     if name in dict(dataset.about):  # exchanges would reveal facts about an untagged person
-        raise InvalidRowFilter(f"{name} is about another person than the row's primary subject")
+        raise InvalidRowFilter("other-person", field=name)
     return SourceField(name, types[name])
+
+
+def _too_large() -> InvalidRowFilter:
+    return InvalidRowFilter(
+        "too-large", conditions=ROW_CONDITIONS_MAX, values=ROW_VALUES_MAX, size=ROW_FILTER_BYTES_MAX
+    )
 
 
 def _parse_value(field: SourceField, text: str) -> str | int | bool:
     """Return the value that `text` denotes, as a query would hold it."""
-    value: str | int = text
-    if field.type == "boolean":
-        if text not in ("true", "false"):
-            raise InvalidRowFilter(f"{field.name}: expected true or false")
-        return text == "true"
-    if field.type == "integer":
-        if not INTEGER.fullmatch(text):
-            raise InvalidRowFilter(f"{field.name}: expected an integer such as 18")
-        value = int(text)
-    try:
-        return canonicalize(field, value)
-    except ValueError as error:
-        raise InvalidRowFilter(f"{field.name}: {error}") from None
+    with suppress(ValueError):
+        if field.type == "boolean" and text in ("true", "false"):
+            return text == "true"
+        if field.type == "integer" and INTEGER.fullmatch(text):
+            return canonicalize(field, int(text))
+        if field.type not in ("boolean", "integer"):
+            return canonicalize(field, text)
+    raise InvalidRowFilter("value", field=field.name, example=_EXAMPLES[field.type])
 
 
 def _parse_operand(field: SourceField, text: str) -> tuple[Any, str]:
@@ -163,7 +206,7 @@ def _merge_conditions(field: SourceField, conditions: Sequence[RowCondition]) ->
     bounds: list[tuple[Operator, Any]] = []
     for condition in conditions:
         if condition.operator != "in" and len(condition.values) != 1:
-            raise InvalidRowFilter(f"{field.name}: {condition.operator} takes one value; use in")
+            raise InvalidRowFilter("several-values", field=field.name)
         operands = dict(_parse_operand(field, text) for text in condition.values)
         texts |= operands
         if condition.operator in _BOUNDS:
@@ -171,12 +214,12 @@ def _merge_conditions(field: SourceField, conditions: Sequence[RowCondition]) ->
         else:
             sets.append(set(operands))
     if field.type == "timestamp" and len({value.tzinfo is None for value in texts}) > 1:
-        raise InvalidRowFilter(f"{field.name}: give a time zone in all values or in none")
+        raise InvalidRowFilter("time-zones", field=field.name)
 
     def is_within_bounds(value: Any) -> bool:
         return all(_BOUNDS[operator](value, bound) for operator, bound in bounds)
 
-    no_match = InvalidRowFilter(f"no value of {field.name} satisfies all conditions on it")
+    no_match = InvalidRowFilter("no-match", field=field.name)
     if sets:
         values = sorted(filter(is_within_bounds, set.intersection(*sets)))
         if not values:
@@ -205,21 +248,20 @@ def parse_row_condition(text: str) -> RowCondition:
     Raises:
         InvalidRowFilter: The text has another form.
     """
-    match = _CONDITION.fullmatch(text) if len(text) <= 4 * ROW_FILTER_BYTES_MAX else None
+    if len(text) > 4 * ROW_FILTER_BYTES_MAX:
+        raise _too_large()
+    match = _CONDITION.fullmatch(text)
     operands = "" if match is None else (match["value"] or match["values"]).strip()
     try:
         values = next(csv.reader([operands], skipinitialspace=True, strict=True))
     except csv.Error:
         values = []
     if match is None or not values:
-        raise InvalidRowFilter(
-            "write a condition like district=Hill, age>=18 or district in (Hill, Lake)"
-        )
+        raise InvalidRowFilter("syntax")
     if match["operator"] and len(values) > 1:
-        raise InvalidRowFilter(
-            f"write {match['field']} in (A, B) for several values, or put a value that contains a "
-            "comma in double quotes"
-        )
+        raise InvalidRowFilter("several-values", field=match["field"])
+    if len(values) > ROW_VALUES_MAX:
+        raise _too_large()
     operator = cast("Operator", match["operator"] or "in")
     return RowCondition(match["field"], operator, tuple(values))
 

@@ -28,6 +28,7 @@ from contracts.exchanges import (
 from contracts.grants import Grant, GrantAmend, GrantApprove, GrantRequest, parse_grant
 from contracts.inquiries import InquiryState, parse_inquiry
 from contracts.registry import CONTRACTS
+from contracts.row_filters import RowFilter, format_row_filter
 from contracts.usage_index import IndexState, parse_index
 from ledger.attachments import parse_items
 from ledger.blocks import BlockHeader
@@ -59,6 +60,8 @@ SCHEMA: dict[str, tuple[tuple[str, str, str], ...]] = {
         ("provider", _TEXT, "department that provides the data"),
         ("dataset", _TEXT, "publisher/name"),
         ("fields", _TEXT, "granted fields, comma-separated"),
+        ("modes", _TEXT, "granted access modes, comma-separated"),
+        ("row_filter", _TEXT, "conditions that every released row satisfies, empty if none"),
         ("service", _TEXT, "the consumer's description of the purpose, or else the purpose"),
         ("purpose", _TEXT, "purpose"),
         ("legal_basis", _TEXT, "legal basis"),
@@ -96,6 +99,8 @@ SCHEMA: dict[str, tuple[tuple[str, str, str], ...]] = {
         ("purpose", _TEXT, "purpose"),
         ("legal_basis", _TEXT, "legal basis"),
         ("onward", _BOOL, "whether onward sharing is allowed"),
+        ("modes", _TEXT, "requested access modes minus those removed, comma-separated"),
+        ("row_filter", _TEXT, "requested conditions, and those added by partial approvals"),
         ("requested_ms", _INT, "time of the request"),
         ("record_id", _ID, "the record that requested this version"),
     ),
@@ -304,6 +309,8 @@ class _Version:
     purpose: str
     legal_basis: str
     onward: bool
+    modes: tuple[str, ...]
+    row_filter: RowFilter
     requested_ms: int
     record_id: bytes
 
@@ -345,6 +352,8 @@ class TableWriter:
             version = self._versions[body.grant_id][body.version - 1]
             version.fields = tuple(name for name in version.fields if name in body.part.fields)
             version.onward = version.onward and body.part.onward
+            version.modes = tuple(mode for mode in version.modes if mode in body.part.modes)
+            version.row_filter = tuple(dict.fromkeys(version.row_filter + body.part.row_filter))
         if header.kind in ("grant.request", "emergency.start"):
             self._rows["record_grants"].append((record_id, record_id))
         elif isinstance(getattr(body, "grant_id", None), bytes):
@@ -384,6 +393,8 @@ class TableWriter:
                     grant_id.hex(),
                     number,
                     *terms,
+                    ",".join(version.modes),
+                    format_row_filter(version.row_filter),
                     version.requested_ms,
                     version.record_id.hex(),
                 )
@@ -396,7 +407,14 @@ class TableWriter:
         grant_id = body.grant_id if isinstance(body, GrantAmend) else record_id
         request = body if isinstance(body, GrantRequest) else body.request
         version = _Version(
-            request.fields, request.purpose, request.legal_basis, request.onward, time_ms, record_id
+            request.fields,
+            request.purpose,
+            request.legal_basis,
+            request.onward,
+            request.modes,
+            request.row_filter,
+            time_ms,
+            record_id,
         )
         self._versions.setdefault(grant_id, []).append(version)
 
@@ -448,6 +466,8 @@ def _grant_row(grant: Grant) -> Row:
         request.provider,
         f"{request.provider}/{request.dataset}",
         ",".join(request.fields),
+        ",".join(request.modes),
+        format_row_filter(request.row_filter),
         request.description or request.purpose,
         request.purpose,
         request.legal_basis,

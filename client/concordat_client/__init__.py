@@ -40,6 +40,7 @@ from concordat_client.models import (
     Grant,
     GrantRequest,
     PartialApproval,
+    RowCondition,
     WriteResult,
 )
 from concordat_client.proofs import VerifiedProof, check_proof
@@ -64,6 +65,7 @@ __all__ = [
     "PartialApproval",
     "Problem",
     "ResponseMismatch",
+    "RowCondition",
     "TrustRoot",
     "UnconfirmedProof",
     "VerifiedProof",

@@ -89,6 +89,19 @@ class Dataset(TypedDict):
     status: str
 
 
+class RowCondition(TypedDict):
+    """A condition that every row released under a grant satisfies.
+
+    Attributes:
+        operator: `=`, `<`, `<=`, `>`, `>=` or `in`.
+        values: One value, or several for `in`. Each is a string, such as "Hill", "18" or "true".
+    """
+
+    field: str
+    operator: str
+    values: list[str]
+
+
 class Grant(TypedDict):
     """A grant's terms, status and usage.
 
@@ -114,6 +127,8 @@ class Grant(TypedDict):
     valid_from_ms: int
     valid_until_ms: int
     limits: dict[str, Any]
+    modes: list[str]
+    row_filter: list[RowCondition]
     disclosure: str
     deferred_until_ms: int
     status: str
@@ -129,12 +144,17 @@ class Grant(TypedDict):
 
 
 class PartialApproval(TypedDict, total=False):
-    """The approved part of a request. Omitted keys, also in `limits`, stay as requested."""
+    """The approved part of a request. Omitted keys, also in `limits`, stay as requested.
+
+    The conditions in `row_filter` apply in addition to the requested ones.
+    """
 
     fields: list[str]
     valid_until_ms: int
     limits: dict[str, Any]
     onward: bool
+    modes: list[str]
+    row_filter: list[RowCondition]
 
 
 class GrantRequest(TypedDict, total=False):
@@ -152,6 +172,8 @@ class GrantRequest(TypedDict, total=False):
     valid_for_ms: int
     limits: dict[str, Any]
     onward: bool
+    modes: list[str]
+    row_filter: list[RowCondition]
     applications: list[str]
     disclosure: str
     deferred_until_ms: int

@@ -338,7 +338,7 @@ async def decide_application(
     return redirect("/desk")
 
 
-# Journeys: all operators share one booking number, but each sees only the fields that it needs.
+# Journeys: all operators share one booking number, but each sees only its own rows and fields.
 
 
 def get_journey(request: Request, number: str, person: str) -> dict[str, Any]:
@@ -417,6 +417,9 @@ async def book_journey(request: Request, person: Person, number: str) -> Respons
     """Book the journey with all its operators."""
     journey = get_journey(request, number, person)
     if not any("booked" in offer for offer in journey["plan"]):
+        details = {name: value for name, value in journey.items() if name != "plan"}
+        for operator in {offer["operator"] for offer in journey["plan"]}:
+            request.app.state.store.insert("bookings", operator=operator, **details)
         booked = await journeys.book(request.app.state.http, os.environ["OPERATORS"], journey)
         request.app.state.store.update("journeys", number, plan=booked)
     return redirect(f"/journeys/{number}")

@@ -1,6 +1,7 @@
 """SQLite storage for the portal's applications and journeys.
 
-The `journeys` table is also published as a dataset, which each operator reads under its grant.
+The `bookings` table has a copy of each booked journey for each of its operators. It is published as
+the dataset `journeys`, and a row filter limits each operator's grant to its own rows.
 """
 
 import json
@@ -16,6 +17,10 @@ CREATE TABLE IF NOT EXISTS applications (
 CREATE TABLE IF NOT EXISTS journeys (
     journey TEXT PRIMARY KEY, traveller TEXT, name TEXT, phone TEXT, day TEXT, nights INTEGER,
     people INTEGER, children INTEGER, plate TEXT, plan TEXT);
+CREATE TABLE IF NOT EXISTS bookings (
+    journey TEXT, operator TEXT, traveller TEXT, name TEXT, phone TEXT, day TEXT, nights INTEGER,
+    people INTEGER, children INTEGER, plate TEXT,
+    PRIMARY KEY (journey, operator) ON CONFLICT IGNORE);
 CREATE INDEX IF NOT EXISTS by_person ON applications (person);
 CREATE INDEX IF NOT EXISTS by_status ON applications (status);
 CREATE INDEX IF NOT EXISTS by_traveller ON journeys (traveller);

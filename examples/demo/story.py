@@ -435,6 +435,7 @@ def _create_grant(
                 "provider": provider,
                 "dataset": name,
                 "fields": fields,
+                "modes": ["lookup"],
                 "purpose": PURPOSES[purpose],
                 "description": purpose,
                 "legal_basis": "dpv:OfficialAuthorityOfController",
@@ -493,7 +494,7 @@ def _expect_denial(
         "grant_id": grant_id,
         "purpose": PURPOSES[purpose],
         "case": "demo case",
-        "query": {"all": True},
+        "query": {"where": {"id_number": "SYN-000100"}},
         "fields": fields,
     }
     try:

@@ -24,8 +24,7 @@ from pathlib import Path
 import click
 import structlog
 
-from contracts.access_modes import ALL_MODES
-from contracts.catalogue import DatasetOffer, Delivery, Description, Field
+from contracts.catalogue import AccessMode, DatasetOffer, Delivery, Description, Field
 from contracts.grants import GrantApprove, GrantRequest, check_grant_valid, parse_grant
 from contracts.limits import Limits
 from contracts.policies import PolicyPublish
@@ -289,7 +288,10 @@ def _create_consortium(
 
 
 async def _set_up_sample_grant(
-    departments: list[DepartmentContext], delivery: Delivery = "nodes"
+    departments: list[DepartmentContext],
+    delivery: Delivery = "nodes",
+    *,
+    modes: tuple[AccessMode, ...] = ("lookup",),
 ) -> str:
     """Publish the residents dataset, and return the id of a valid grant for it.
 
@@ -323,7 +325,7 @@ async def _set_up_sample_grant(
         limits=Limits(),
         onward=False,
         applications=("developer-app",),
-        modes=ALL_MODES,
+        modes=modes,
     )
     grant_id = _find_valid_grant(desk, request)
     if grant_id is None:

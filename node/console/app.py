@@ -391,6 +391,8 @@ class Console:
             label=translator.format_label,
             last_day=translator.format_last_day,
             limits=translator.format_limits,
+            modes=translator.format_modes,
+            row_filter=translator.format_row_filter,
             meaning=_problem_title,
             message=translator.format_message,
             month=translator.format_month,

@@ -25,7 +25,7 @@ from audit.reports.anomalies import RULES
 from contracts.consortium import SETTINGS
 from contracts.limits import Hours, Limits
 from contracts.refusals import REFUSALS
-from contracts.row_filters import RowFilter
+from contracts.row_filters import ROW_FILTER_ERRORS, RowFilter
 from contracts.vocabularies import DEFAULT_TERMS
 from node.errors import LocalizedText
 from node.exchange.error_codes import FAILURES
@@ -319,7 +319,7 @@ LABELS = {
 """Labels of data classifications and field types."""
 
 MODE_LABELS = {
-    "lookup": N_("look up named individuals"),
+    "lookup": N_("look up by identifier"),
     "search": N_("search by conditions"),
     "export": N_("download in full"),
 }
@@ -371,7 +371,7 @@ def extract_messages() -> Catalog:
                 catalogue.add(text)
     terms = (*DEFAULT_TERMS.purposes, *DEFAULT_TERMS.legal_bases)
     settings = (rule.meaning for rule in SETTINGS.values())
-    for text in (*map(_humanize_term, terms), *ROLES, *settings):
+    for text in (*map(_humanize_term, terms), *ROLES, *settings, *ROW_FILTER_ERRORS.values()):
         catalogue.add(text)
     for rule in RULES.values():
         catalogue.add(rule.condition)

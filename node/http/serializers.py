@@ -78,6 +78,8 @@ def grant_view(view: StateView, grant: Grant, *, time_ms: int) -> GrantView:
         valid_until_ms=request.valid_until_ms,
         limits=to_jsonable(request.limits),
         onward=request.onward,
+        modes=list(request.modes),
+        row_filter=to_jsonable(request.row_filter),
         applications=list(request.applications),
         disclosure=request.disclosure,
         deferred_until_ms=grant.disclosed_from_ms,

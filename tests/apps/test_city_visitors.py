@@ -5,6 +5,7 @@ import shutil
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,7 @@ from city.town.bootstrap import DESK_PASSWORD, VISITOR, Town
 from city.town.members import PORTAL
 from city.town.registers import generate_people
 from city.town.simulation import SimulatedDay
+from concordat_client import Client, ConcordatError
 
 RESIDENTS = generate_people(100)
 JOURNEY = {"day": "2030-05-03", "nights": "2", "adults": "2", "parts": "room"}
@@ -72,6 +74,28 @@ def revoke_grants(town: Town, provider: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_hotel_reads_only_its_own_guests(town: Town) -> None:
+    with signed_in(town, VISITOR) as browser:
+        browser.post("/journeys", data=JOURNEY | {"phone": "555 0100"}).raise_for_status()
+        for part, phone in (("bicycle", "555 0177"), ("room", "555 0199")):
+            plan = browser.post("/journeys", data=JOURNEY | {"parts": part, "phone": phone})
+            assert 'class="ticket"' in browser.post(plan.url.path).text
+    with Client(town["cloud-hotel"].url, town["cloud-hotel"].tokens["app"]) as hotel:
+        [grant] = (
+            each
+            for each in hotel.list_grants(consumer="cloud-hotel")
+            if each["dataset"] == "journeys"
+        )
+        read = partial(hotel.exchange, grant["grant_id"], purpose=grant["purpose"], case="X-1")
+        with pytest.raises(ConcordatError) as refused:
+            read(query={"all": True})
+        assert refused.value.code == "mode-not-granted"
+        phones = {row["phone"] for row in read(query={"where": {"nights": {">=": 0}}})}
+    assert phones & {"555 0100", "555 0177", "555 0199"} == {"555 0199"}
+
+
 class TestRunningCity:
     """The tests share one city. The last one closes most of its services."""
 

@@ -279,7 +279,7 @@ def test_steward_approves_shorter_period_and_lower_limits(city: City) -> None:
     page = city.person("tax-office", java_script_enabled=False)
     page.goto(f"/console/requests/{grant_id}")
     page.get_by_role("radio", name="Approve", exact=True).check()
-    page.get_by_text("Shorten the period or lower the limits").click()
+    page.get_by_text("Restrict the rows, the period or the limits").click()
     last = datetime.now(UTC).date() + timedelta(days=30)
     page.get_by_label("Valid until").fill(last.isoformat())
     page.get_by_label("Exchanges per 24 hours").fill("5")

@@ -12,6 +12,7 @@ from demo.cluster import free_ports
 from support import event_loop
 
 from audit.reports.policy_replay import replay_decisions
+from contracts.access_modes import ALL_MODES
 from contracts.grants import Grant, GrantAmend, get_grant
 from contracts.limits import Limits
 from contracts.policies import PolicyPublish
@@ -54,7 +55,7 @@ def run(
                 await stack.enter_async_context(run_node(load_config(folder / name / "node.toml")))
                 for name in names
             ]
-            plain = bytes.fromhex(await _set_up_sample_grant(services))
+            plain = bytes.fromhex(await _set_up_sample_grant(services, modes=ALL_MODES))
             await scenario(services[0], services[1], plain)
 
     _create_consortium(folder, names, f"127.0.0.1:{port}")

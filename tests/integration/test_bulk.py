@@ -19,6 +19,7 @@ from support import event_loop
 from support.in_process_cluster import bootstrap_cluster
 
 from cli.xroad import MonitoringRecord, convert_records, iter_records, parse_record
+from contracts.access_modes import ALL_MODES
 from contracts.exchanges import TOTAL_MAX
 from contracts.grants import Grant, GrantDecision, get_grant
 from ledger.records import Record
@@ -125,7 +126,11 @@ def run(folder: Path, scenario: Callable[[BulkPair], Awaitable[None]]) -> None:
                 for name in names
             ]
             await scenario(
-                BulkPair(services[0], services[1], await _set_up_sample_grant(services, "external"))
+                BulkPair(
+                    services[0],
+                    services[1],
+                    await _set_up_sample_grant(services, "external", modes=ALL_MODES),
+                )
             )
 
     if not (folder / names[0]).exists():
@@ -173,7 +178,7 @@ def test_stream_can_be_resent_to_another_node_of_department(
                 await stack.enter_async_context(run_node(load_config(each.folder / "node.toml")))
                 for each in map(cluster.__getitem__, titles)
             ]
-            grant_id = await _set_up_sample_grant([one, desk], "external")
+            grant_id = await _set_up_sample_grant([one, desk], "external", modes=ALL_MODES)
             first, second = (BulkPair(each, desk, grant_id) for each in (one, other))
             submit_all = one.node.submit_all
 

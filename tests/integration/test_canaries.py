@@ -15,6 +15,7 @@ from demo.cluster import free_ports
 from support import event_loop
 from support.canaries import find_canaries, iter_stored_data
 
+from contracts.access_modes import ALL_MODES
 from contracts.grants import get_grant
 from node.admin.dev import _create_consortium, _set_up_sample_grant
 from node.config import load_config
@@ -44,7 +45,7 @@ def test_no_canary_or_its_digest_is_on_disk(tmp_path: Path) -> None:
                 )
                 for name in names
             ]
-            grant_id = bytes.fromhex(await _set_up_sample_grant([registry, desk]))
+            grant_id = bytes.fromhex(await _set_up_sample_grant([registry, desk], modes=ALL_MODES))
 
             async def one(number: int) -> None:
                 wanted = DataRequest(

@@ -14,6 +14,7 @@ import pytest
 from demo.cluster import free_ports
 from support import event_loop
 
+from contracts.access_modes import ALL_MODES
 from contracts.emergencies import EmergencyReview
 from contracts.exchanges import (
     ExchangeRequest,
@@ -148,7 +149,7 @@ def run(
                 await stack.enter_async_context(run_node(load_config(folder / name / "node.toml")))
                 for name in names
             ]
-            grant_id = bytes.fromhex(await _set_up_sample_grant(services[:2]))
+            grant_id = bytes.fromhex(await _set_up_sample_grant(services[:2], modes=ALL_MODES))
             try:
                 await scenario(Pair(services[0], services[1], grant_id, *services[2:]))
             # Stop while pending records can still be certified, or a failed test would hang.

@@ -11,6 +11,7 @@ import pytest
 from demo.cluster import free_ports
 from support import event_loop
 
+from contracts.access_modes import ALL_MODES
 from contracts.grants import GrantApprove, get_grant
 from integration.test_gateway import PURPOSE, Pair, run
 from integration.test_large_results import LONG_WINDOW_MS, ONE, insert_residents, set_limits
@@ -79,7 +80,7 @@ def test_consumer_that_never_reads_leaves_slots_for_others(tmp_path: Path) -> No
                 )
                 for name in NAMES
             ]
-            plain = bytes.fromhex(await _set_up_sample_grant(services[:2]))
+            plain = bytes.fromhex(await _set_up_sample_grant(services[:2], modes=ALL_MODES))
             await scenario(*services, plain)
 
     port = free_ports(4)[0]

@@ -249,7 +249,7 @@ def run(folder: Path, scenario: Callable[[Harness], Awaitable[None]]) -> None:
                 await stack.enter_async_context(run_node(load_config(folder / name / "node.toml")))
                 for name in names
             ]
-            plain = bytes.fromhex(await _set_up_sample_grant(services))
+            plain = bytes.fromhex(await _set_up_sample_grant(services, modes=ALL_MODES))
             await scenario(Harness(services[0], services[1], plain))
             await services[0].provider.stop()  # stop while the denials can still be certified
 

@@ -1,7 +1,10 @@
 """Console pages for grant requests show what the contracts currently allow."""
 
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import Any
 
+import httpx2
 import msgspec
 import pytest
 from support.console_client import console_session
@@ -11,10 +14,13 @@ from contracts.catalogue import DatasetOffer, DatasetWithdraw
 from contracts.emergencies import EmergencyStart
 from contracts.inquiries import InquiryOpen
 from contracts.limits import Limits
-from integration.test_refused_exchanges import Harness, run
+from integration.test_refused_exchanges import Harness, make_query, run
+from node.admin.dev import _PEOPLE
 from node.console import grant_cache
 from node.console.grant_cache import GrantCache
 from node.http.pagination import open_snapshot
+from node.http.schemas.sharing import ExchangeRequestBody
+from node.server.app import make_app
 
 
 def emergency(harness: Harness) -> EmergencyStart:
@@ -98,5 +104,56 @@ def test_second_answer_to_question_is_returned_to_its_author(tmp_path: Path) -> 
             assert "<textarea" not in (await visit(path, reason="A census.")).text
             page = (await visit(path, reason="An error.")).text
             assert "A census." in page and "An error.</textarea>" in page
+
+    run(tmp_path, scenario)
+
+
+def test_row_filter_and_modes_from_request_form_to_exchange(tmp_path: Path) -> None:
+    async def scenario(harness: Harness) -> None:
+        form = {
+            "field": "name",
+            "description": "statistics",
+            "purpose": harness.sample_request.purpose,
+            "basis": harness.sample_request.legal_basis,
+            "until": str(datetime.now(UTC).date() + timedelta(days=30)),
+            "mode": ["export", "search"],
+        }
+        async with console_session(harness.consumer, "steward") as visit:
+            path = "/console/catalogue/registry/residents"
+            page = await visit(path, **form, where="id_number = SYN-1")
+            assert "id_number identifies people" in page.text
+            page = await visit(path, **form, where="")
+            assert "to download everybody in this dataset" in page.text
+        path, grant_id = page.url.path, bytes.fromhex(page.url.path.rpartition("/")[2])
+        await harness.provider.node.read_barrier(timeout_s=5.0)
+        async with console_session(harness.provider, "steward") as visit:
+            form = {"decision": "approve", "seen": "1", "version": "1", "field": "name"}
+            page = await visit(path, **form, where="registered = perhaps")
+            assert "registered needs a valid value" in page.text
+            page = await visit(path, **form, where="registered = false", withheld_mode="export")
+            assert "to search everybody whose row matches: registered is “false”" in page.text
+            assert "The row filter uses withheld fields: <em>registered</em>" in page.text
+            assert "download everybody" not in page.text
+        await harness.consumer.node.read_barrier(timeout_s=5.0)
+        secret = harness.consumer.tokens.add(name="bo", role="steward", expires_at_ms=2**50)
+        headers = {"Authorization": f"Bearer {secret}"}
+        transport = httpx2.ASGITransport(app=make_app(harness.consumer))
+
+        async def read(where: dict[str, Any]) -> Any:
+            body = ExchangeRequestBody(
+                grant_id=grant_id.hex(),
+                purpose=harness.sample_request.purpose,
+                case="case",
+                query=make_query(where),
+            )
+            async with httpx2.AsyncClient(transport=transport, headers=headers) as client:
+                response = await client.post("http://node/v1/exchanges", json=body.model_dump())
+                return response.json()
+
+        unregistered = [[name] for _, name, _, registered in _PEOPLE if not registered]
+        assert 0 < len(unregistered) < len(_PEOPLE)
+        assert sorted((await read({"name": {">=": ""}}))["rows"]) == sorted(unregistered)
+        assert (await read({}))["code"] == "mode-not-granted"
+        assert (await read({"id_number": _PEOPLE[0][0]}))["code"] == "mode-not-granted"
 
     run(tmp_path, scenario)

@@ -31,7 +31,7 @@ async def console_session(
         csrf_token = re.search('name="csrf_token" value="([^"]+)"', page.text)
         assert csrf_token is not None
 
-        async def visit(path: str, **fields: str) -> httpx2.Response:
+        async def visit(path: str, **fields: str | list[str]) -> httpx2.Response:
             if not fields:
                 return await client.get(path)
             return await client.post(path, data={"csrf_token": csrf_token[1], **fields})

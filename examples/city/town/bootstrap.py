@@ -255,7 +255,7 @@ class Town(Cluster):
         self._create_tests_source(people)
         Store(self[PORTAL].folder / "app.db").close()
         self._add_dataset_source(
-            f"{PORTAL}/journeys", kind="sql", url="sqlite:///app.db", table="journeys"
+            f"{PORTAL}/journeys", kind="sql", url="sqlite:///app.db", table="bookings"
         )
         for name in OPERATORS:
             if name in self.hosted_departments:
@@ -362,6 +362,10 @@ class Town(Cluster):
             "description": spec.description,
             "legal_basis": "dpv:LegalObligation",
             "legal_reference": spec.legal_reference,
+            "modes": [spec.mode],
+            "row_filter": [
+                {"field": field, "operator": "=", "values": [value]} for field, value in spec.where
+            ],
             "applications": ["city-app"],
         }
         return self._get_steward_client(spec.consumer).request_grant(request).record_id

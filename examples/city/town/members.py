@@ -112,6 +112,7 @@ REGISTERS = {
         "Journeys",
         {
             "journey": ("text", "journey number"),
+            "operator": ("text", "the operator with which this part of the journey is booked"),
             "traveller": ("text", "citizen card number"),
             "name": ("text", "name of the traveller"),
             "phone": ("text", "the traveller's phone number"),
@@ -142,13 +143,20 @@ OFFERS = Register(
 
 @dataclass(frozen=True)
 class GrantSpec:
-    """A grant to request. The portal looks up its grants by `description`."""
+    """A grant to request. The portal looks up its grants by `description`.
+
+    Attributes:
+        mode: The one access mode that the consumer needs.
+        where: The row filter, as pairs of a field and its required value.
+    """
 
     consumer: str
     dataset: str
     fields: tuple[str, ...]
     description: str
     legal_reference: str
+    mode: str = "lookup"
+    where: tuple[tuple[str, str], ...] = ()
 
 
 PORTAL_GRANTS = (
@@ -193,6 +201,7 @@ QUESTIONABLE_REQUEST = GrantSpec(
     ("journey", "name", "phone"),
     "telephone marketing",
     "none",
+    mode="export",
 )
 """A questionable request that is left pending, for a visitor to decide in the console."""
 
@@ -209,8 +218,17 @@ def required_grants(members: set[str]) -> list[GrantSpec]:
             specs.append(
                 GrantSpec(PORTAL, f"{name}/offers", tuple(OFFERS.fields), "journey", contract)
             )
+            # An operator is told the journey's number and not the traveller's, so it must search.
             specs.append(
-                GrantSpec(name, f"{PORTAL}/journeys", OPERATOR_FIELDS[name], "journey", contract)
+                GrantSpec(
+                    name,
+                    f"{PORTAL}/journeys",
+                    OPERATOR_FIELDS[name],
+                    "journey",
+                    contract,
+                    mode="search",
+                    where=(("operator", name),),
+                )
             )
     for name in sorted(members):
         if name.startswith("district-"):

@@ -8,10 +8,11 @@ import msgspec
 from anyio.to_thread import run_sync
 from pydantic import ValidationError
 
-from contracts.access_modes import ALL_MODES
+from contracts.access_modes import ALL_MODES, default_modes
 from contracts.catalogue import Dataset, get_dataset, parse_description
 from contracts.grants import APPLICATIONS_MAX, Applications, check_grant_usable
 from contracts.limits import ROWS_MIN
+from contracts.state import View
 from contracts.vocabularies import get_current_terms
 from ledger.store_keys import read_document
 from node.console.i18n import N_
@@ -24,6 +25,7 @@ from node.console.page_context import (
     validate_characters,
     validation_problem,
 )
+from node.console.views.row_filter_field import parse_row_filter_field
 from node.errors import LocalizedText
 from node.http.pagination import iter_offered_datasets, open_snapshot
 from node.http.problems import Problem
@@ -118,6 +120,11 @@ async def _submit_request(ctx: PageContext) -> str:
     if not re.fullmatch("[0-9]{1,15}", rows_max) or 0 < int(rows_max) < ROWS_MIN:
         field_errors["rows"] = ctx._(N_("Enter a whole number, %(least)s or more."), least=ROWS_MIN)
     until_ms = parse_end_date(ctx, field_errors)
+    modes = [mode for mode in ALL_MODES if mode in form.getlist("mode")]
+    if not modes:
+        field_errors["mode"] = ctx._(N_("Select at least one kind of access."))
+    dataset = _get_dataset(ctx, ctx.department.node.view())
+    row_filter = parse_row_filter_field(form, dataset, ctx.translator, field_errors)
     applications = _parse_applications(ctx, field_errors)
     if field_errors:
         raise invalid_form(field_errors)
@@ -134,7 +141,8 @@ async def _submit_request(ctx: PageContext) -> str:
                 "applications": applications,
                 "valid_until_ms": until_ms,
                 "limits": {"rows_max": int(rows_max)},
-                "modes": ["lookup"] if "named" in form else list(ALL_MODES),
+                "modes": modes,
+                "row_filter": row_filter,
             }
         )
     except ValidationError as error:
@@ -160,16 +168,23 @@ def _parse_applications(ctx: PageContext, field_errors: dict[str, str]) -> list[
         return []
 
 
+def _get_dataset(ctx: PageContext, view: View) -> Dataset:
+    """Return the dataset in the page's path. Raises Problem."""
+    publisher, name = ctx.path_params["publisher"], ctx.path_params["name"]
+    dataset = get_dataset(view, publisher, name)
+    if dataset is None:
+        dataset_id = f"{publisher}/{name}"
+        raise Problem(
+            "not-found", LocalizedText("dataset %(name)s does not exist", name=dataset_id)
+        )
+    return dataset
+
+
 def _render_dataset(ctx: PageContext, problem: Problem | None) -> PageResponse:
     publisher, name = ctx.path_params["publisher"], ctx.path_params["name"]
     now_ms = ctx.department.node.ledger_clock.now_ms()
     with open_snapshot(ctx.department) as view:
-        dataset = get_dataset(view, publisher, name)
-        if dataset is None:
-            dataset_id = f"{publisher}/{name}"
-            raise Problem(
-                "not-found", LocalizedText("dataset %(name)s does not exist", name=dataset_id)
-            )
+        dataset = _get_dataset(ctx, view)
         description = parse_description(read_document(view.reader.get, dataset.document))
         grants = [
             grant
@@ -183,6 +198,9 @@ def _render_dataset(ctx: PageContext, problem: Problem | None) -> PageResponse:
         "description": description,
         "grants": sorted(grants, key=lambda grant: (grant.consumer, grant.grant_id)),
         "terms": terms,
+        "selected_modes": ctx.form.getlist("mode")
+        if ctx.submitted
+        else default_modes(dataset, limits_subjects=False),
         "may_request": ctx.token.role == "steward"
         and own_department != publisher
         and dataset.status != "withdrawn"

@@ -3,7 +3,8 @@
 from typing import NamedTuple
 
 from contracts.catalogue import get_dataset
-from contracts.grants import Grant
+from contracts.emergencies import EmergencyStart
+from contracts.grants import Grant, GrantAmend, GrantApprove, GrantRequest, PartialApproval
 from contracts.registry import CONTRACTS
 from contracts.state import grant_events_list
 from ledger import store_keys
@@ -19,6 +20,7 @@ class HistoryEntry(NamedTuple):
         record_id: In hexadecimal.
         kind: The record kind without its prefix, such as "approve".
         comment: The reason, question, answer or findings.
+        terms: What was requested or partially approved, if the action states it.
     """
 
     record_id: str
@@ -28,6 +30,7 @@ class HistoryEntry(NamedTuple):
     time_ms: int
     comment: str
     height: int
+    terms: GrantRequest | PartialApproval | None = None
 
 
 def recent_history(view: StateView, grant: Grant, count: int) -> list[HistoryEntry]:
@@ -53,9 +56,21 @@ def recent_history(view: StateView, grant: Grant, count: int) -> list[HistoryEnt
                 header.created_ms,
                 comment,
                 location.height,
+                _get_terms(body),
             )
         )
     return entries
+
+
+def _get_terms(body: object) -> GrantRequest | PartialApproval | None:
+    match body:
+        case GrantRequest():
+            return body
+        case GrantAmend() | EmergencyStart():
+            return body.request
+        case GrantApprove():
+            return body.part
+    return None
 
 
 def grant_title(view: StateView, grant: Grant) -> str:

@@ -149,8 +149,10 @@ async def _submit_decision(ctx: PageContext, grant_id: bytes) -> None:
             else grant.original_request or grant.request
         )
         now_ms = ctx.department.node.ledger_clock.now_ms()
+        dataset = get_dataset(ctx.department.node.view(), request.provider, request.dataset)
+        assert dataset is not None, "datasets are never deleted"
         partial = parse_partial_approval(
-            ctx.form, request, _allowed_terms(grant), ctx.translator, now_ms=now_ms
+            ctx.form, request, _allowed_terms(grant), ctx.translator, dataset=dataset, now_ms=now_ms
         )
         await approve_grant(ctx.department, ctx.token, grant_id.hex(), options, version, partial)
         return
@@ -240,6 +242,7 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
         context: dict[str, Any] = {
             "grant": grant,
             "request": grant.latest_request,
+            "allowed_terms": _allowed_terms(grant),
             "title": grant_title(view, grant),
             "awaited": awaited,
             "narrowed_terms": _narrowed_terms(grant),

@@ -1,4 +1,4 @@
-"""The form fields for a partial approval: fewer fields, an earlier end or lower limits.
+"""The form fields for a partial approval: fewer fields, rows or modes, or tighter limits.
 
 An empty form field leaves the requested value unchanged. `contracts.grants.PartialApproval` defines
 what may be narrowed.
@@ -12,10 +12,12 @@ from pydantic import ValidationError
 from starlette.datastructures import FormData
 
 from contracts.calendars import DAY_MS
+from contracts.catalogue import Dataset
 from contracts.grants import GrantRequest
 from contracts.limits import BYTES_MIN, MINUTES_PER_DAY, ROWS_MIN, Hours
 from node.console.i18n import N_, Translator
 from node.console.page_context import invalid_form, validation_problem
+from node.console.views.row_filter_field import parse_row_filter_field
 from node.http.schemas.sharing import PartialApprovalBody
 
 MB = 1_000_000
@@ -88,7 +90,7 @@ def rate_window_ms(allowed: GrantRequest) -> int:
 
 NARROWING_FIELDS = (
     *("rate", "exchanges_max", "rows_max", "size_bytes_max", "subjects_max"),
-    *("until", "from_time", "until_time", "no_onward"),
+    *("until", "from_time", "until_time", "no_onward", "withheld_mode", "where"),
 )
 """Names of the form fields that narrow an approval."""
 
@@ -99,6 +101,7 @@ def parse_partial_approval(
     allowed: GrantRequest,
     translator: Translator,
     *,
+    dataset: Dataset,
     now_ms: int,
 ) -> PartialApprovalBody | None:
     """Parse the form into a partial approval, or None for a full approval.
@@ -120,9 +123,21 @@ def parse_partial_approval(
     if hours is not None:
         limits["hours"] = {name: getattr(hours, name) for name in hours.__struct_fields__}
     until_ms = _parse_end(form, requested, translator, field_errors, now_ms=now_ms)
+    modes = [mode for mode in requested.modes if mode not in form.getlist("withheld_mode")]
+    if not set(modes) & set(allowed.modes):
+        field_errors["withheld_mode"] = translator(
+            N_("No kind of access is left. To withhold them all, refuse the request.")
+        )
+    row_filter = parse_row_filter_field(
+        form, dataset, translator, field_errors, existing=allowed.row_filter
+    )
     if field_errors:
         raise invalid_form(field_errors)
     partial: dict[str, Any] = {}
+    if len(modes) < len(requested.modes):
+        partial["modes"] = modes
+    if row_filter:
+        partial["row_filter"] = row_filter
     if len(fields) < len(requested.fields):
         partial["fields"] = fields
     if until_ms is not None:

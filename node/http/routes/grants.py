@@ -10,10 +10,11 @@ from fastapi import APIRouter, Query
 
 from contracts import grants as contract
 from contracts.access_modes import default_modes
-from contracts.catalogue import get_dataset
+from contracts.catalogue import Dataset, get_dataset
 from contracts.grants import get_grant as grant
 from contracts.grants import parse_grant
 from contracts.limits import Hours, Limits, Rate
+from contracts.row_filters import InvalidRowFilter, RowCondition, RowFilter, normalize_row_filter
 from contracts.state import grant_events_list, receipts_list
 from contracts.vocabularies import get_current_terms
 from ledger import store_keys
@@ -34,6 +35,7 @@ from node.http.schemas.sharing import (
     Name,
     PartialApprovalBody,
     RecordPage,
+    RowFilterCondition,
     WriteResult,
 )
 from node.http.scope import get_visible_grant, may_see_grant
@@ -196,6 +198,8 @@ async def amend_grant(
             request = msgspec.structs.replace(request, **unchanged)
         if grant_state is not None and payload.modes is None:
             request = msgspec.structs.replace(request, modes=grant_state.request.modes)
+        if grant_state is not None and payload.row_filter is None:
+            request = msgspec.structs.replace(request, row_filter=grant_state.request.row_filter)
         if grant_state is not None and payload.applications is None:
             applications = grant_state.request.applications
             request = msgspec.structs.replace(request, applications=applications)
@@ -241,7 +245,7 @@ async def approve_grant(
             if grant_state.pending is not None
             else grant_state.original_request or grant_state.request
         )
-        approved_part = build_partial_approval(request, part)
+        approved_part = build_partial_approval(department, request, part)
     body = contract.GrantApprove(bytes.fromhex(grant_id), version, approved_part)
     return await write(department, token, options, kind="grant.approve", body=body)
 
@@ -351,7 +355,21 @@ def build_grant_request(
         disclosure=payload.disclosure or "open",
         deferred_until_ms=payload.deferred_until_ms,
         modes=tuple(sorted(set(modes))),
+        row_filter=_convert_row_filter(payload.row_filter, dataset),
     )
+
+
+def _convert_row_filter(
+    conditions: Sequence[RowFilterCondition] | None, dataset: Dataset | None
+) -> RowFilter:
+    """Return the canonical filter. An invalid one is left as it is, for the contract to refuse."""
+    row_filter = tuple(
+        RowCondition(each.field, each.operator, tuple(each.values)) for each in conditions or ()
+    )
+    try:
+        return row_filter if dataset is None else normalize_row_filter(row_filter, dataset)
+    except InvalidRowFilter:
+        return row_filter
 
 
 def _convert_limits(limits: GrantLimits) -> Limits:
@@ -370,7 +388,7 @@ def _convert_limits(limits: GrantLimits) -> Limits:
 
 
 def build_partial_approval(
-    request: contract.GrantRequest, part: PartialApprovalBody
+    department: DepartmentContext, request: contract.GrantRequest, part: PartialApprovalBody
 ) -> contract.PartialApproval:
     """Convert a partial approval to the contract's type. Omitted values stay as requested."""
     limits = request.limits
@@ -379,12 +397,14 @@ def build_partial_approval(
         overrides = {name: getattr(converted, name) for name in part.limits.model_fields_set}
         limits = msgspec.structs.replace(limits, **overrides)
     until_ms = request.valid_until_ms if part.valid_until_ms is None else part.valid_until_ms
+    dataset = get_dataset(department.node.view(), request.provider, request.dataset)
     return contract.PartialApproval(
         fields=request.fields if part.fields is None else tuple(sorted(part.fields)),
         valid_until_ms=until_ms,
         limits=limits,
         onward=request.onward if part.onward is None else part.onward,
-        modes=request.modes,
+        modes=tuple(sorted(set(part.modes or request.modes))),
+        row_filter=_convert_row_filter(part.row_filter, dataset),
     )
 
 

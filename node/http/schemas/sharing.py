@@ -7,9 +7,10 @@ from typing import Annotated, Any, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
-from contracts.catalogue import AccessMode, NormalizationStep
+from contracts.catalogue import AccessMode, NormalizationStep, Operator
 from contracts.grants import APPLICATIONS_MAX, Disclosure
 from contracts.limits import BYTES_MIN, ROWS_MIN
+from contracts.row_filters import ROW_CONDITIONS_MAX, ROW_FILTER_BYTES_MAX, ROW_VALUES_MAX
 
 PATTERN_DESCRIPTIONS = {
     r"^[0-9a-f]{64}$": "64 lower-case hexadecimal digits",
@@ -189,6 +190,22 @@ class GrantLimits(RequestModel):
         return self
 
 
+class RowFilterCondition(RequestModel):
+    """A condition that every row released under a grant satisfies.
+
+    Attributes:
+        field: Need not be granted. Must not identify people, because all members can read grants.
+        values: One value, or several if the operator is `in`. Each is a string, such as `"Hill"`,
+            `"18"`, `"true"` or `"2024-01-31"`.
+    """
+
+    field: FieldName
+    operator: Operator = "="
+    values: list[Annotated[str, Field(max_length=ROW_FILTER_BYTES_MAX)]] = Field(
+        min_length=1, max_length=ROW_VALUES_MAX
+    )
+
+
 class GrantRequestBody(RequestModel):
     """A request for a grant, or for a new version of one.
 
@@ -205,6 +222,8 @@ class GrantRequestBody(RequestModel):
         modes: The kinds of query to allow: `lookup` names its data subjects, `search` has other
             conditions, and `export` has none. Null means only `lookup` for personal data, all
             modes for other data, or unchanged in an amendment.
+        row_filter: Conditions that the provider adds to every query. Null means all rows, or
+            unchanged in an amendment.
     """
 
     provider: Name
@@ -223,6 +242,7 @@ class GrantRequestBody(RequestModel):
     disclosure: Disclosure | None = None
     deferred_until_ms: int = Field(0, ge=0, lt=2**63)
     modes: list[AccessMode] | None = Field(None, min_length=1, max_length=3)
+    row_filter: list[RowFilterCondition] | None = Field(None, max_length=ROW_CONDITIONS_MAX)
 
     @model_validator(mode="after")
     def _check_periods(self) -> Self:
@@ -242,12 +262,16 @@ class PartialApprovalBody(RequestModel):
         fields: A subset of the requested fields.
         valid_until_ms: No later than the requested end.
         onward: False forbids onward sharing by the consumer.
+        modes: A subset of the requested access modes.
+        row_filter: Conditions that apply in addition to the requested ones.
     """
 
     fields: list[FieldName] | None = Field(None, min_length=1, max_length=256)
     valid_until_ms: int | None = Field(None, ge=0, lt=2**63)
     limits: GrantLimits | None = None
     onward: bool | None = None
+    modes: list[AccessMode] | None = Field(None, min_length=1, max_length=3)
+    row_filter: list[RowFilterCondition] | None = Field(None, max_length=ROW_CONDITIONS_MAX)
 
 
 class EmergencyBody(GrantRequestBody):
@@ -412,6 +436,8 @@ class GrantView(BaseModel):
     """A grant on the ledger: its current version, and any pending one.
 
     Attributes:
+        modes: The kinds of query that the grant allows.
+        row_filter: Conditions that the provider adds to every query. Empty means all rows.
         deferred_until_ms: 0 if data subjects see its exchanges immediately.
         original_request: The consumer's request if only part of it was approved, otherwise null.
         allows_exchange: Whether an exchange is possible now.
@@ -435,6 +461,8 @@ class GrantView(BaseModel):
     valid_until_ms: int
     limits: dict[str, Any]
     onward: bool
+    modes: list[AccessMode]
+    row_filter: list[RowFilterCondition]
     applications: list[str]
     disclosure: Disclosure
     deferred_until_ms: int

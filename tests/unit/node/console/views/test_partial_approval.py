@@ -6,6 +6,7 @@ import msgspec
 import pytest
 from starlette.datastructures import FormData
 
+from contracts.catalogue import Dataset, DatasetOffer
 from contracts.grants import GrantRequest
 from contracts.limits import Hours, Limits, Rate
 from node.console.i18n import Translator
@@ -31,11 +32,25 @@ REQUEST = GrantRequest(
     limits=Limits(rows_max=1_000, rate=Rate(50, 3_600_000), hours=Hours(8 * 60, 18 * 60, "+08:00")),
     onward=True,
 )
+DATASET = Dataset(
+    publisher="registry",
+    offer=DatasetOffer("residents", "personal", "conditional", authoritative=True),
+    title="Residents",
+    fields=(("born", "date"), ("name", "text")),
+    subject_field="name",
+    document=bytes(32),
+    version=1,
+    status="offered",
+    changed_height=1,
+    derivations=0,
+)
 
 
 def parse_form(request: GrantRequest = REQUEST, /, **values: str) -> PartialApprovalBody | None:
     form = FormData([*(("field", name) for name in REQUEST.fields), *values.items()])
-    return parse_partial_approval(form, request, REQUEST, TRANSLATOR, now_ms=JANUARY_MS)
+    return parse_partial_approval(
+        form, request, REQUEST, TRANSLATOR, dataset=DATASET, now_ms=JANUARY_MS
+    )
 
 
 def test_empty_form_approves_whole_request() -> None:

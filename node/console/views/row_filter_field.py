@@ -1,0 +1,48 @@
+"""The form field in which a steward enters a row filter, one condition per line."""
+
+from typing import Any
+
+from starlette.datastructures import FormData
+
+from contracts.catalogue import Dataset
+from contracts.row_filters import (
+    InvalidRowFilter,
+    RowFilter,
+    normalize_row_filter,
+    parse_row_condition,
+)
+from node.console.i18n import N_, Translator
+from node.console.page_context import validate_characters
+
+
+def parse_row_filter_field(
+    form: FormData,
+    dataset: Dataset,
+    translator: Translator,
+    field_errors: dict[str, str],
+    *,
+    existing: RowFilter = (),
+) -> list[dict[str, Any]]:
+    """Return the entered conditions as the API takes them, or add a message to `field_errors`.
+
+    Args:
+        existing: The conditions to which the entered ones will be added.
+
+    Raises:
+        Problem: The text contains characters that the ledger does not accept.
+    """
+    lines = [line for line in str(form.get("where", "")).splitlines() if line.strip()]
+    validate_characters(lines)
+    try:
+        row_filter = normalize_row_filter(map(parse_row_condition, lines), dataset)
+        normalize_row_filter(existing + row_filter, dataset)
+    except InvalidRowFilter as error:
+        field_errors["where"] = translator(
+            N_("These conditions cannot be used: %(reason)s."),
+            reason=translator(error.pattern, **error.values),
+        )
+        return []
+    return [
+        {"field": each.field, "operator": each.operator, "values": list(each.values)}
+        for each in row_filter
+    ]
