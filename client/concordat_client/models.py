@@ -177,4 +177,3 @@ class GrantRequest(TypedDict, total=False):
     applications: list[str]
     disclosure: str
     deferred_until_ms: int
-    modes: list[str]

@@ -316,3 +316,4 @@ def test_stewards_share_a_dataset(dev: DevConsortium, terminal: Terminal) -> Non
     assert "the project has ended" in history
     terminal.run(exchange[0])
     assert "revoked" in terminal.run(exchange[1], status=1)
+    terminal.run(page_section("Grant the least privilege", guide="sharing-data.md"))

@@ -16,6 +16,7 @@ from contracts.catalogue import Dataset, DatasetOffer
 from contracts.grants import GrantRequest
 from contracts.limits import Limits
 from contracts.registry import CONTRACTS
+from contracts.row_filters import parse_row_condition
 from ledger import store_keys
 from ledger.records import Record
 
@@ -110,6 +111,27 @@ def test_policy_can_restrict_applications(applications: tuple[str, ...], verdict
     policy = f"permit(principal, action, resource) when {{ {condition} }};"
     request = msgspec.structs.replace(REQUEST, applications=applications)
     assert validate_policy(policy) == []
+    result = evaluate_policy(policy, consumer="housing", request=request, dataset=OFFERED)
+    assert result.verdict == verdict
+
+
+@pytest.mark.parametrize(
+    ("conditions", "verdict"),
+    [
+        (["district=Hill"], "permit"),
+        ([], "steward"),
+        (["district in (Hill, Lake)"], "steward"),
+        (["district=Hill", "infected=true"], "steward"),
+    ],
+)
+def test_policy_sees_the_row_filter_and_its_fields(conditions: list[str], verdict: str) -> None:
+    policy = """permit(principal, action, resource) when {
+        context.modes == ["lookup"] && ["born", "district"].containsAll(context.fields) &&
+        context.row_filter.contains({field: "district", operator: "=", values: ["Hill"]})
+    };"""
+    assert validate_policy(policy) == []
+    row_filter = tuple(map(parse_row_condition, conditions))
+    request = msgspec.structs.replace(REQUEST, row_filter=row_filter)
     result = evaluate_policy(policy, consumer="housing", request=request, dataset=OFFERED)
     assert result.verdict == verdict
 
