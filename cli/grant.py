@@ -747,7 +747,7 @@ def emergency_review(
     verdict: str,
     findings: str,
 ) -> None:
-    """Record whether an emergency was justified, as the provider or a co-approver.
+    """Record whether an emergency was justified, as a co-approver or, without one, the provider.
 
     Once the review is overdue, any other department can submit it. The grant then ends.
 

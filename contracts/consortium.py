@@ -384,6 +384,12 @@ def get_member(view: View, department: str) -> Member | None:
     return read(view, department_key(department), _MEMBER)
 
 
+def is_retired(view: View, department: str) -> bool:
+    """Return True if the department was a member and has been retired."""
+    entry = get_member(view, department)
+    return entry is not None and entry.status == "retired"
+
+
 def check_department_active(view: View, department: str) -> Refusal | None:
     """Return a refusal unless the department is active, and so may provide and receive data."""
     member = get_member(view, department)

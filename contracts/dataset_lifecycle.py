@@ -5,6 +5,9 @@
 remove anything that grants rely on. A dataset derived from other departments' data lists the grants
 under which the publisher obtained that data. These origin grants must allow onward sharing, and the
 derived data is shared only while they are valid.
+
+The publisher can add co-approvers but not remove them. That takes a proposal, which the co-approver
+or the consortium decides (`contracts.governance`).
 """
 
 from hashlib import sha256
@@ -22,7 +25,7 @@ from contracts.catalogue import (
     get_dataset,
     parse_description,
 )
-from contracts.consortium import check_department_active
+from contracts.consortium import check_department_active, is_retired
 from contracts.grants import check_grant_valid, get_grant
 from contracts.refusals import Refusal
 from contracts.state import Context, dataset_key, datasets_list
@@ -72,7 +75,7 @@ def change(context: Context, body: DatasetOffer) -> Refusal | None:
         return Refusal("incompatible-change", "the grants from which it is derived")
     if body.delivery != current.offer.delivery:
         return Refusal("incompatible-change", "the delivery method")
-    refusal = _check_co_approvers(context, body)
+    refusal = _check_co_approvers_kept(context, current, body) or _check_co_approvers(context, body)
     if refusal is not None:
         return refusal
     _put_dataset(
@@ -90,6 +93,37 @@ def withdraw(context: Context, body: DatasetWithdraw) -> Refusal | None:
         return Refusal("dataset-withdrawn", f"{context.department}/{body.name}")
     withdrawn = msgspec.structs.replace(current, status="withdrawn", changed_height=context.height)
     context.state.put(dataset_key(context.department, body.name), encode(withdrawn))
+    return None
+
+
+def remove_co_approver(
+    context: Context, *, publisher: str, name: str, department: str
+) -> Refusal | None:
+    """Remove a co-approver from a dataset, as a decided proposal requires."""
+    current = get_dataset(context.state, publisher, name)
+    if current is None:
+        return Refusal("unknown-dataset", f"{publisher}/{name}")
+    remaining = tuple(other for other in current.offer.co_approvers if other != department)
+    if remaining == current.offer.co_approvers:
+        return Refusal(
+            "nothing-to-change", f"{department} is not a co-approver of {publisher}/{name}"
+        )
+    changed = msgspec.structs.replace(
+        current,
+        offer=msgspec.structs.replace(current.offer, co_approvers=remaining),
+        version=current.version + 1,
+        changed_height=context.height,
+    )
+    context.state.put(dataset_key(publisher, name), encode(changed))
+    return None
+
+
+def _check_co_approvers_kept(
+    context: Context, current: Dataset, body: DatasetOffer
+) -> Refusal | None:
+    for name in current.offer.co_approvers:
+        if name not in body.co_approvers and not is_retired(context.state, name):
+            return Refusal("co-approver-required", f"{name} must remain a co-approver")
     return None
 
 

@@ -11,6 +11,8 @@ specify their data subjects. A department cannot start another emergency while t
 earlier one is overdue. An overdue review may be done by any other department, because the provider
 and the co-approvers may have left; such a review revokes the grant. Emergencies are kept in a
 separate list so that they are easy to find.
+
+An emergency bypasses the dataset's co-approvers, so if there are any, one of them must review it.
 """
 
 from typing import Annotated, Literal
@@ -29,7 +31,14 @@ from contracts.grant_lifecycle import (
     set_status,
     update_grant,
 )
-from contracts.grants import Emergency, GrantRequest, Reason, Review, get_grant
+from contracts.grants import (
+    Emergency,
+    GrantRequest,
+    Reason,
+    Review,
+    get_emergency_reviewers,
+    get_grant,
+)
 from contracts.refusals import Refusal, format_time
 from contracts.state import Context, View, emergencies_key, emergencies_list
 from ledger.codec import Decoder, Format, encode
@@ -57,7 +66,7 @@ class EmergencyConfirm(Format, frozen=True):
 
 
 class EmergencyReview(Format, frozen=True):
-    """Body of `emergency.review`. The author is the provider or a co-approver of the dataset.
+    """Body of `emergency.review`. The author is a co-approver, or the provider if there is none.
 
     Once the review is overdue, the author may be any department that cannot sign for the consumer.
     """
@@ -113,7 +122,9 @@ def confirm(context: Context, body: EmergencyConfirm) -> Refusal | None:
         return Refusal("unknown-grant", body.grant_id.hex())
     if grant.emergency is None:
         return Refusal("not-an-emergency", "this is an ordinary grant")
-    refusal = check_is_approver(grant, context.department) or check_no_self_approval(context, grant)
+    refusal = check_is_approver(context.state, grant, context.department) or check_no_self_approval(
+        context, grant
+    )
     if refusal is not None:
         return refusal
     if grant.status != "requested":
@@ -145,8 +156,8 @@ def confirm(context: Context, body: EmergencyConfirm) -> Refusal | None:
 def review(context: Context, body: EmergencyReview) -> Refusal | None:
     """Review an emergency. The author must not be the consumer.
 
-    The grant is revoked if the verdict is `unjustified`, or if the reviewer is neither the provider
-    nor a co-approver.
+    The grant is revoked if the verdict is `unjustified`, or if the author only stands in for a
+    reviewer who has missed the deadline.
     """
     grant = get_grant(context.state, body.grant_id)
     if grant is None:
@@ -155,8 +166,11 @@ def review(context: Context, body: EmergencyReview) -> Refusal | None:
     if emergency is None:
         return Refusal("not-an-emergency", "this is an ordinary grant")
     is_overdue = emergency.confirmed is not None and context.time_ms >= emergency.review_due_ms
-    not_approver = check_is_approver(grant, context.department)
-    refusal = (None if is_overdue else not_approver) or check_no_self_approval(context, grant)
+    reviewers = get_emergency_reviewers(context.state, grant)
+    is_stand_in = context.department not in reviewers
+    if is_stand_in and not is_overdue:
+        return Refusal("not-the-provider", f"{' or '.join(reviewers)} reviews this emergency")
+    refusal = check_no_self_approval(context, grant)
     if refusal is not None:
         return refusal
     if emergency.confirmed is None or emergency.review is not None:
@@ -165,7 +179,7 @@ def review(context: Context, body: EmergencyReview) -> Refusal | None:
     event = current_event(context)
     reviewed = msgspec.structs.replace(emergency, review=Review(body.verdict, body.findings, event))
     updated = msgspec.structs.replace(grant, emergency=reviewed)
-    should_revoke = body.verdict == "unjustified" or not_approver is not None
+    should_revoke = body.verdict == "unjustified" or is_stand_in
     if should_revoke and grant.status in ("approved", "suspended"):
         set_status(context, updated, "revoked", body.findings)
     else:

@@ -10,6 +10,8 @@ approval. Each department has one ballot, which a later-signed ballot replaces. 
 triggers a tally over the active departments. The proposal is decided when approvals × 100 >
 threshold × active departments, and its action is then executed immediately, before the next record.
 If the action is not possible at that point, the ballot is refused and may be cast again later.
+
+A proposal to remove a co-approver is also decided as soon as that co-approver approves it.
 """
 
 from typing import Annotated, Literal
@@ -18,7 +20,7 @@ import msgspec
 from msgspec import Meta
 
 from contracts.consortium import DEPARTMENTS_MAX, get_active_departments, get_setting
-from contracts.membership import ACTIONS, Action, execute_action
+from contracts.membership import ACTIONS, Action, RemoveCoApprover, execute_action
 from contracts.refusals import Refusal, format_time
 from contracts.state import (
     PROPOSALS_LIST,
@@ -168,12 +170,15 @@ def tally(view: View, proposal: Proposal) -> Tally:
     """Count the ballots that currently active departments have cast on a proposal."""
     active = get_active_departments(view)
     votes = [cast.approves for cast in proposal.ballots if cast.department in active]
-    percent = threshold_percent(view, proposal.action)
+    needed = len(active) * threshold_percent(view, proposal.action) // 100 + 1
+    approvers = {cast.department for cast in proposal.ballots if cast.approves} & set(active)
+    if isinstance(proposal.action, RemoveCoApprover) and proposal.action.department in approvers:
+        needed = min(needed, len(approvers))
     return Tally(
         approvals=votes.count(True),
         rejections=votes.count(False),
         departments=len(active),
-        needed=len(active) * percent // 100 + 1,
+        needed=needed,
     )
 
 

@@ -10,7 +10,7 @@ import msgspec
 
 from contracts.access_modes import check_requested_modes
 from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, get_dataset
-from contracts.consortium import check_department_active, get_member, have_common_signer
+from contracts.consortium import check_department_active, have_common_signer, is_retired
 from contracts.grants import (
     DISCLOSURE_FIELDS,
     Deferral,
@@ -30,6 +30,7 @@ from contracts.grants import (
     Suspension,
     check_legal_basis,
     find_excess,
+    get_approvers,
     get_grant,
     intersect_approval,
     put_grant,
@@ -186,7 +187,9 @@ def approve(context: Context, body: GrantApprove) -> Refusal | None:
     if isinstance(result, Refusal):
         return result
     grant, pending = result
-    if context.department in pending.approved_by:
+    approvers = get_approvers(context.state, grant)
+    undecided = set(approvers) - set(pending.approved_by)
+    if undecided and context.department not in undecided:
         return Refusal("already-decided", f"{context.department} has already approved")
     refusal = check_no_self_approval(context, grant) or check_still_shared(
         context.state, grant.latest_request
@@ -201,8 +204,9 @@ def approve(context: Context, body: GrantApprove) -> Refusal | None:
     if allowed.valid_until_ms <= context.time_ms:
         return _expired_refusal(allowed, context.time_ms)
     partial = None if allowed == grant.latest_request else allowed
-    approved_by = tuple(sorted((*pending.approved_by, context.department)))
-    if approved_by != pending.approvers(grant.request.provider):
+    undecided.discard(context.department)
+    if undecided:
+        approved_by = tuple(name for name in approvers if name not in undecided)
         updated = msgspec.structs.replace(pending, approved_by=approved_by, allowed=partial)
         _set_stage(context, grant, updated, "in-review")
         return None
@@ -211,7 +215,7 @@ def approve(context: Context, body: GrantApprove) -> Refusal | None:
         request=allowed,
         original_request=None if partial is None else grant.latest_request,
         version=pending.version,
-        co_approvers=pending.co_approvers,
+        co_approvers=tuple(name for name in approvers if name != grant.request.provider),
         status="approved",
         reason="",
         decided=current_event(context),
@@ -279,48 +283,47 @@ def suspend(context: Context, body: GrantDecision) -> Refusal | None:
     suspenders = () if grant is None else grant.suspended_by
     if grant is None or not suspenders or context.department in suspenders:
         return _transition(context, body, ("approved",), "suspended")
-    refusal = check_is_approver(grant, context.department)
+    refusal = check_is_approver(context.state, grant, context.department)
     if refusal is not None:
         return refusal
     suspension = Suspension(body.reason, current_event(context))
-    additional = (*grant.also_suspended, suspension)
-    update_grant(context, msgspec.structs.replace(grant, also_suspended=additional))
+    _put_suspensions(context, grant, [*_get_binding_suspensions(context.state, grant), suspension])
     return None
 
 
 def resume(context: Context, body: GrantDecision) -> Refusal | None:
     """Lift the author's suspension of a grant. Lifting the last one reactivates the grant.
 
-    Suspensions by retired departments are lifted at the same time.
+    Suspensions by retired departments and by former co-approvers are lifted at the same time.
     """
     grant = get_grant(context.state, body.grant_id)
     if grant is None or grant.status != "suspended":
         return _transition(context, body, ("suspended",), "approved")
-    suspenders = [name for name in grant.suspended_by if not _is_retired(context.state, name)]
+    suspensions = _get_binding_suspensions(context.state, grant)
+    suspenders = [suspension.event.department for suspension in suspensions]
     if suspenders and context.department not in suspenders:
         return Refusal("not-the-suspender", f"{', '.join(suspenders)} suspended the grant")
     refusal = check_no_self_approval(context, grant)
     if refusal is not None:
         return refusal
-    remaining = [
-        suspension
-        for suspension in grant.suspensions
-        if suspension.event.department in suspenders
-        and suspension.event.department != context.department
-    ]
+    remaining = [each for each in suspensions if each.event.department != context.department]
     if not remaining:
         return _transition(context, body, ("suspended",), "approved")
-    first, *additional = remaining
-    still_suspended = msgspec.structs.replace(
-        grant, reason=first.reason, decided=first.event, also_suspended=tuple(additional)
-    )
-    update_grant(context, still_suspended)
+    _put_suspensions(context, grant, remaining)
     return None
 
 
-def _is_retired(view: View, department: str) -> bool:
-    entry = get_member(view, department)
-    return entry is not None and entry.status == "retired"
+def _get_binding_suspensions(view: View, grant: Grant) -> list[Suspension]:
+    approvers = [name for name in get_approvers(view, grant) if not is_retired(view, name)]
+    return [each for each in grant.suspensions if each.event.department in approvers]
+
+
+def _put_suspensions(context: Context, grant: Grant, suspensions: list[Suspension]) -> None:
+    first, *additional = suspensions
+    suspended = msgspec.structs.replace(
+        grant, reason=first.reason, decided=first.event, also_suspended=tuple(additional)
+    )
+    update_grant(context, suspended)
 
 
 def revoke(context: Context, body: GrantDecision) -> Refusal | None:
@@ -348,7 +351,9 @@ def defer(context: Context, body: GrantDefer) -> Refusal | None:
     grant = get_grant(context.state, body.grant_id)
     if grant is None:
         return Refusal("unknown-grant", body.grant_id.hex())
-    refusal = check_is_approver(grant, context.department) or check_no_self_approval(context, grant)
+    refusal = check_is_approver(context.state, grant, context.department) or check_no_self_approval(
+        context, grant
+    )
     if refusal is not None:
         return refusal
     if grant.status in ("requested", "refused"):
@@ -372,11 +377,10 @@ def defer(context: Context, body: GrantDefer) -> Refusal | None:
     return None
 
 
-def check_is_approver(grant: Grant, department: str) -> Refusal | None:
-    """Return a refusal unless the department is the grant's provider or a co-approver."""
-    provider = grant.request.provider
-    if department != provider and department not in grant.co_approvers:
-        return Refusal("not-the-provider", f"{provider} provides this grant's data")
+def check_is_approver(view: View, grant: Grant, department: str) -> Refusal | None:
+    """Return a refusal unless the department is the provider or a current co-approver."""
+    if department not in get_approvers(view, grant):
+        return Refusal("not-the-provider", f"{grant.request.provider} provides this grant's data")
     return None
 
 
@@ -397,7 +401,7 @@ def _transition(
     grant = get_grant(context.state, body.grant_id)
     if grant is None:
         return Refusal("unknown-grant", body.grant_id.hex())
-    refusal = check_is_approver(grant, context.department)
+    refusal = check_is_approver(context.state, grant, context.department)
     if refusal is not None:
         return refusal
     if grant.status not in from_statuses:
@@ -467,14 +471,8 @@ def _get_pending_for_approver(
 ) -> tuple[Grant, PendingVersion] | Refusal:
     """Return a grant and its pending version, or a refusal unless the author is an approver."""
     grant = get_grant(context.state, grant_id)
-    if grant is not None:
-        approvers = (grant.request.provider, *grant.co_approvers)
-        if grant.pending is not None:
-            approvers = grant.pending.approvers(grant.request.provider)
-        if context.department not in approvers:
-            provider = grant.request.provider
-            return Refusal("not-the-provider", f"{provider} provides this grant's data")
-    return _get_pending(context, grant_id, version, stages)
+    refusal = None if grant is None else check_is_approver(context.state, grant, context.department)
+    return refusal or _get_pending(context, grant_id, version, stages)
 
 
 def _get_pending_for_consumer(
@@ -492,15 +490,13 @@ def _build_pending(
 ) -> PendingVersion | Refusal:
     """Create a pending version, or refuse it if a co-approver has retired and can never decide."""
     for name in dataset.offer.co_approvers:
-        inactive = check_department_active(context.state, name)
-        if inactive is not None and inactive.code == "department-retired":
+        if is_retired(context.state, name):
             detail = f"{name} is a co-approver of {dataset.publisher}/{dataset.offer.name}"
             return Refusal("department-retired", detail)
     return PendingVersion(
         version=version,
         request=amendment,
         sharing=dataset.offer.sharing,
-        co_approvers=dataset.offer.co_approvers,
         stage="received",
         approved_by=(),
         requested=current_event(context),

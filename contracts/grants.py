@@ -9,7 +9,8 @@
 
 A grant's id is the record id of its request. An amendment or renewal is a new version of the same
 grant, and the current version applies until the new one is approved. The approvers are the provider
-and the dataset's co-approvers. Approval must be unanimous, so one refusal rejects the version.
+and the dataset's current co-approvers, even for a grant that is older than they are. Approval must
+be unanimous, so one refusal rejects the version.
 
 The state stores only decisions. Given a time, `check_grant_valid` computes whether a grant allows
 an exchange and `is_overdue` whether a decision is late, so a grant expires without any record.
@@ -34,7 +35,7 @@ from contracts.catalogue import (
     Sharing,
     get_dataset,
 )
-from contracts.consortium import check_department_active
+from contracts.consortium import check_department_active, is_retired
 from contracts.limits import Counts, Limits
 from contracts.refusals import Refusal, format_time
 from contracts.row_filters import InvalidRowFilter, RowFilter, normalize_row_filter
@@ -245,16 +246,11 @@ class PendingVersion(Format, frozen=True):
     version: Natural
     request: GrantRequest | None
     sharing: Sharing
-    co_approvers: Departments
     stage: Stage
     approved_by: Departments
     requested: GrantEvent
     clock_from_ms: Natural
     allowed: GrantRequest | None = None
-
-    def approvers(self, provider: str) -> tuple[str, ...]:
-        """Return all departments that must approve, sorted."""
-        return tuple(sorted((provider, *self.co_approvers)))
 
 
 class Review(Format, frozen=True):
@@ -306,7 +302,8 @@ class Grant(Format, frozen=True):
         request: The terms of the current version, or the initial request if none was approved.
         version: The number of that version.
         versions: Number of versions requested so far.
-        co_approvers: The co-approvers of the current version.
+        co_approvers: The co-approvers when the current version was decided. `get_approvers`
+            returns those who can act on the grant now.
         reason: The reason given for the status.
         decided: The event that set the status.
         pending: The version awaiting a decision, or None.
@@ -440,6 +437,24 @@ def parse_grant(value: bytes) -> Grant:
 def get_grant(view: View, grant_id: bytes) -> Grant | None:
     """Return a grant of any status, or None if it does not exist."""
     return read(view, grant_key(grant_id), _GRANT)
+
+
+def get_approvers(view: View, grant: Grant) -> tuple[str, ...]:
+    """Return the provider and the current co-approvers of a grant's dataset, sorted."""
+    dataset = get_dataset(view, grant.request.provider, grant.request.dataset)
+    assert dataset is not None, "datasets are never deleted"
+    return tuple(sorted((dataset.publisher, *dataset.offer.co_approvers)))
+
+
+def get_emergency_reviewers(view: View, grant: Grant) -> tuple[str, ...]:
+    """Return who reviews an emergency: the co-approvers whom it bypassed, or else the provider."""
+    provider = grant.request.provider
+    co_approvers = tuple(
+        name
+        for name in get_approvers(view, grant)
+        if name != provider and not is_retired(view, name)
+    )
+    return co_approvers or (provider,)
 
 
 def get_subject_tag_key(view: View, grant_id: bytes, epoch: int) -> bytes | None:
@@ -681,20 +696,21 @@ def get_next_action(view: View, grant: Grant, *, time_ms: int) -> NextAction | N
     if pending is not None:
         if pending.stage == "information-asked":
             return NextAction((grant.consumer,), "answer", None)
-        approvers = pending.approvers(grant.request.provider)
+        approvers = get_approvers(view, grant)
         remaining = tuple(name for name in approvers if name not in pending.approved_by)
-        return NextAction(remaining, "decide", decision_deadline_ms(view, pending))
+        # If the last undecided co-approver was removed, the provider approves once more.
+        deciders = remaining or (grant.request.provider,)
+        return NextAction(deciders, "decide", decision_deadline_ms(view, pending))
     if emergency is None:
         return None
-    reviewers = tuple(sorted((grant.request.provider, *grant.co_approvers)))
     if emergency.confirmed is None:
         confirm_ms = view.get(setting_key("emergency-confirm-ms"))
         assert confirm_ms is not None, "genesis sets it"
         due = grant.requested.time_ms + int.from_bytes(confirm_ms, "big")
         is_confirmable = grant.status == "requested" and time_ms < due
-        return NextAction(reviewers, "confirm", due) if is_confirmable else None
+        return NextAction(get_approvers(view, grant), "confirm", due) if is_confirmable else None
     return (
-        NextAction(reviewers, "review", emergency.review_due_ms)
+        NextAction(get_emergency_reviewers(view, grant), "review", emergency.review_due_ms)
         if emergency.review is None
         else None
     )

@@ -42,6 +42,7 @@ from contracts.consortium import (
     schedule_rules_upgrade,
     settings_for_rules,
 )
+from contracts.dataset_lifecycle import remove_co_approver
 from contracts.issuers import Issuer, issuer_from_json
 from contracts.refusals import Refusal
 from contracts.shared_documents import DocumentKind, adopt
@@ -195,6 +196,18 @@ class RemoveIssuer(Format, frozen=True, tag=14):
     url: Annotated[str, Meta(max_length=200)]
 
 
+class RemoveCoApprover(Format, frozen=True, tag=15):
+    """Action that removes a co-approver from a dataset. Its own approval is enough to decide it.
+
+    Attributes:
+        department: The co-approver.
+    """
+
+    publisher: Identifier
+    dataset: Identifier
+    department: Identifier
+
+
 Action = (
     AdmitDepartment
     | SuspendDepartment
@@ -210,6 +223,7 @@ Action = (
     | UpgradeRules
     | AddIssuer
     | RemoveIssuer
+    | RemoveCoApprover
 )
 
 
@@ -241,6 +255,7 @@ ACTIONS: dict[type[Action], ActionRule] = {
     UpgradeRules: ActionRule("upgrade-rules", "setting-threshold-percent"),
     AddIssuer: ActionRule("add-issuer", "key-threshold-percent"),
     RemoveIssuer: ActionRule("remove-issuer", "key-threshold-percent"),
+    RemoveCoApprover: ActionRule("remove-co-approver", "department-threshold-percent"),
 }
 """All governance actions."""
 
@@ -303,6 +318,10 @@ def execute_action(context: Context, action: Action) -> Refusal | None:
             return issuers.add_issuer(context, action.issuer)
         case RemoveIssuer():
             return issuers.remove_issuer(context, action.url)
+        case RemoveCoApprover(publisher, name, department):
+            return remove_co_approver(
+                context, publisher=publisher, name=name, department=department
+            )
 
 
 # Departments.

@@ -242,6 +242,11 @@ REFUSALS: dict[str, Explanation] = {
         "The grant under which the data was received does not allow onward sharing.",
         "Ask its provider for a version of the grant that does.",
     ),
+    "co-approver-required": Explanation(
+        "A publisher cannot remove a co-approver from its dataset.",
+        "Keep the co-approver in the list. To remove it, run `concordat consortium propose "
+        "remove-co-approver`; the co-approver's own ballot, or enough others, decide that.",
+    ),
     "not-shared": Explanation(
         "The dataset's sharing class allows no grants.", "Ask the publisher to change the class."
     ),

@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from audit.click_types import ExistingFile
-from cli.client import Client, connect, node_options
+from cli.client import Client, connect, node_options, parse_dataset_name
 from cli.consortium.genesis import describe_fault_tolerance
 from cli.output import CommandError, JsonOption, console, emit_json, print_fields, print_table
 from cli.write_options import Writer, governance_command, write_command
@@ -209,6 +209,21 @@ def add_issuer(writer: Writer, file: Path, reason: str) -> None:
     themselves.
     """
     _propose(writer, reason, "add-issuer", issuer=_read_json(file))
+
+
+@propose.command("remove-co-approver")
+@click.argument("dataset_name", metavar="PUBLISHER/DATASET")
+@click.argument("department")
+@ReasonOption
+@governance_command
+def remove_co_approver(writer: Writer, dataset_name: str, department: str, reason: str) -> None:
+    """Remove DEPARTMENT as a co-approver of a dataset.
+
+    This takes effect as soon as DEPARTMENT proposes or approves it, or enough others approve it.
+    """
+    publisher, name = parse_dataset_name(dataset_name)
+    target = {"publisher": publisher, "dataset": name, "department": department}
+    _propose(writer, reason, "remove-co-approver", **target)
 
 
 @propose.command("remove-issuer")

@@ -191,7 +191,6 @@ GRANT = fields(
             version=natural,
             request=optional(REQUEST),
             sharing=_SHARING,
-            co_approvers=array(NAME, maximum=9),
             stage=literal("received", "in-review", "information-asked"),
             approved_by=array(NAME, maximum=9),
             requested=_EVENT,

@@ -6,9 +6,11 @@ the blocks added since. The index stays empty until it is first used.
 
 import threading
 from collections.abc import Callable, Iterator
+from functools import cache
 from operator import itemgetter
 from typing import NamedTuple
 
+from contracts.catalogue import get_dataset
 from contracts.grants import Grant, get_grant, get_next_action, parse_grant
 from contracts.registry import CONTRACTS
 from contracts.state_machine import parse_tip
@@ -37,7 +39,6 @@ class _Summary(NamedTuple):
     """The fields of a grant that lookups filter on.
 
     Attributes:
-        departments: Consumer, provider and co-approvers.
         awaits_action: Whether a department has to act.
         until_ms: Unix time at which the grant expires.
         evict_at_ms: Unix time from which the grant is neither active nor awaits an action.
@@ -46,7 +47,6 @@ class _Summary(NamedTuple):
     consumer: str
     provider: str
     dataset: str
-    departments: frozenset[str]
     awaits_action: bool
     is_approved: bool
     until_ms: int
@@ -66,12 +66,21 @@ class GrantCache:
         self, view: StateView, department: str, *, now_ms: int, until_ms: int
     ) -> Iterator[Grant]:
         """Yield a department's grants that await an action or expire before `until_ms`."""
+
+        @cache
+        def co_approves(provider: str, name: str) -> bool:
+            dataset = get_dataset(view, provider, name)
+            return dataset is not None and department in dataset.offer.co_approvers
+
         return self._select(
             view,
             now_ms,
             lambda summary: (
-                department in summary.departments
-                and (summary.awaits_action or summary.until_ms < until_ms)
+                (summary.awaits_action or summary.until_ms < until_ms)
+                and (
+                    department in (summary.consumer, summary.provider)
+                    or co_approves(summary.provider, summary.dataset)
+                )
             ),
         )
 
@@ -148,15 +157,10 @@ class GrantCache:
         evict_at_ms: float = request.valid_until_ms
         if awaited is not None:  # of the awaited actions, only confirming an emergency lapses
             evict_at_ms = awaited.due_ms or 0 if awaited.action == "confirm" else float("inf")
-        pending_approvers = () if grant.pending is None else grant.pending.co_approvers
-        departments = frozenset(
-            (grant.consumer, request.provider, *grant.co_approvers, *pending_approvers)
-        )
         self._summaries[grant.grant_id] = _Summary(
             consumer=grant.consumer,
             provider=request.provider,
             dataset=request.dataset,
-            departments=departments,
             awaits_action=awaited is not None,
             is_approved=grant.status == "approved",
             until_ms=request.valid_until_ms,

@@ -14,6 +14,7 @@ from contracts.grants import (
     check_grant_valid,
     check_limits,
     decision_deadline_ms,
+    get_approvers,
     get_next_action,
 )
 from contracts.limits import EXCHANGE_USAGE_MIN
@@ -84,7 +85,7 @@ def grant_view(view: StateView, grant: Grant, *, time_ms: int) -> GrantView:
         disclosure=request.disclosure,
         deferred_until_ms=grant.disclosed_from_ms,
         original_request=to_jsonable(grant.original_request),
-        co_approvers=list(grant.co_approvers),
+        co_approvers=[name for name in get_approvers(view, grant) if name != request.provider],
         status=grant.status,
         reason=grant.reason,
         allows_exchange=refusal is None,
@@ -121,7 +122,7 @@ def _pending_view(
         allowed=to_jsonable(pending.allowed),
         stage=pending.stage,
         sharing=pending.sharing,
-        deciders=list(pending.approvers(grant.request.provider)),
+        deciders=list(get_approvers(view, grant)),
         approved_by=list(pending.approved_by),
         requested=_event_view(pending.requested),
         due_ms=due,

@@ -60,9 +60,7 @@ def full_grant() -> Grant:
         value,
         request=request,
         co_approvers=("transport",),
-        pending=PendingVersion(
-            2, request, "closed", ("water",), "in-review", ("health",), ACT, START_MS
-        ),
+        pending=PendingVersion(2, request, "closed", "in-review", ("health",), ACT, START_MS),
         emergency=Emergency("a flood", ACT, START_MS, Review("justified", "it was", ACT)),
     )
 

@@ -17,6 +17,7 @@ from contracts.membership import (
     AdoptDocument,
     ChangeSetting,
     ChangeVoters,
+    RemoveCoApprover,
     RemoveIssuer,
     ReplaceNode,
     ResumeDepartment,
@@ -55,6 +56,7 @@ PROPOSED_ACTIONS: tuple[Action, ...] = (
     UpgradeRules(2, cancel=True),
     AddIssuer(ISSUER),
     RemoveIssuer(ISSUER.url),
+    RemoveCoApprover("health", "residents", "housing"),
 )
 
 KEY_ADD = KeyAdd(

@@ -40,6 +40,7 @@ ACTIONS = {
     "upgrade-rules": N_("Upgrade to rules version %(what)s"),
     "add-issuer": N_("Allow sign-in to My data with %(what)s"),
     "remove-issuer": N_("Disable sign-in with %(what)s"),
+    "remove-co-approver": N_("Remove %(what)s as a co-approver of %(dataset)s"),
 }
 """Descriptions of proposal actions."""
 
@@ -122,6 +123,10 @@ class DepartmentTitles:
                 setting = translator(SETTINGS[name].meaning) if name in SETTINGS else name
                 return translator(
                     sentence, what=setting, value=format_setting(translator, name, value)
+                )
+            case {"dataset": name, "publisher": publisher, "department": department}:
+                return translator(
+                    sentence, what=self.title(department), dataset=f"{publisher}/{name}"
                 )
             case {"kind": kind, "publisher": publisher}:
                 return translator(

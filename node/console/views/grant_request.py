@@ -21,6 +21,7 @@ from contracts.grants import (
     GrantRequest,
     check_grant_active,
     check_grant_usable,
+    get_approvers,
     get_grant,
     get_next_action,
 )
@@ -237,6 +238,7 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
         published = get_dataset(view, grant.latest_request.provider, grant.latest_request.dataset)
         has_subjects = published is not None and published.subject_field is not None
         is_valid = check_grant_active(grant, time_ms=now_ms) is None
+        can_revoke = is_valid and own_department in get_approvers(view, grant)
         rows = _field_rows(view, grant, active_grants)
         row_count = max(FIELD_ROWS_MAX, sum(row.readable_now or row.readable_after for row in rows))
         context: dict[str, Any] = {
@@ -256,7 +258,7 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
             "co_approvers": () if published is None else published.offer.co_approvers,
             "disclosed_from_ms": grant.disclosed_from_ms,
             "has_narrowing_input": any(ctx.form.get(name) for name in NARROWING_FIELDS),
-            "unsent": "" if must_act else _unsent_comment(ctx, can_revoke=is_valid and is_provider),
+            "unsent": "" if must_act else _unsent_comment(ctx, can_revoke=can_revoke),
             "must_act": must_act,
             "is_provider": is_provider,
             "now_ms": now_ms,
@@ -274,6 +276,7 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
             "problem": problem,
             "idempotency_key": ctx.idempotency_key(problem),
             "is_valid": is_valid,
+            "can_revoke": can_revoke,
             "is_readable": check_grant_usable(view, grant, time_ms=now_ms) is None,
         }
     return ctx.render("grant_request.html", status=200 if problem is None else 409, **context)

@@ -207,7 +207,7 @@ async def change_dataset(
     offer: DatasetBody,
     options: Options,
 ) -> PublishResult | PublishDryRunResult:
-    """Change a dataset of this department. Fields may be added, but not removed."""
+    """Change a dataset of this department. Fields and co-approvers may be added, not removed."""
     if offer.name != name:
         raise Problem(
             "invalid-request", f"the name is {offer.name} in the body but {name} in the URL"

@@ -87,7 +87,9 @@ async def review_emergency(
     verdict: EmergencyVerdict,
     options: Options,
 ) -> WriteResult | DryRunResult:
-    """Review an emergency as the provider or a co-approver. An unjustified one ends the grant.
+    """Review an emergency as a co-approver, or as the provider if there is none.
+
+    An unjustified emergency ends the grant.
 
     Once the review is overdue, any other department may perform it, which ends the grant.
     """

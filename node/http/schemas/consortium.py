@@ -159,6 +159,15 @@ class RemoveIssuerJson(RequestModel):
     url: str = Field(max_length=200)
 
 
+class RemoveCoApproverJson(RequestModel):
+    """Removes `department` as a co-approver of a dataset. Its own approval is enough."""
+
+    action: Literal["remove-co-approver"]
+    publisher: Name
+    dataset: Name
+    department: Name
+
+
 ActionJson = Annotated[
     AdmitDepartmentJson
     | SuspendDepartmentJson
@@ -173,7 +182,8 @@ ActionJson = Annotated[
     | AdoptDocumentJson
     | UpgradeRulesJson
     | AddIssuerJson
-    | RemoveIssuerJson,
+    | RemoveIssuerJson
+    | RemoveCoApproverJson,
     Field(discriminator="action"),
 ]
 

@@ -45,5 +45,6 @@ def test_terms_are_shown_before_confirmation(
 def test_version_reaches_node_beside_other_parameters(monkeypatch: pytest.MonkeyPatch) -> None:
     send = Mock(side_effect=lambda request, **_: httpx2.Response(200, json={}, request=request))
     monkeypatch.setattr(httpx2.Client, "send", send)
-    connect("http://127.0.0.1:1", "cct_x").post("/v1/grants/ab/approve?version=2", dry_run=True)
+    with click.Context(click.Command("approve")):
+        connect("http://127.0.0.1:1", "cct_x").post("/v1/grants/ab/approve?version=2", dry_run=True)
     assert send.call_args.args[0].url.query == b"version=2&dry_run=true"

@@ -526,7 +526,8 @@ class Oracle:
             return {"not-an-emergency"}
         codes = set()
         is_late = self._is_review_overdue(grant, time_ms)
-        if by not in grant.approvers and not is_late:
+        reviewers = grant.approvers - {grant.request.provider} or grant.approvers
+        if by not in reviewers and not is_late:
             codes.add("not-the-provider")
         if by == grant.consumer and is_late:
             codes.add("self-approval")
@@ -534,7 +535,7 @@ class Oracle:
             codes.add("already-decided")
         if not codes:
             grant.reviewed = True
-            ends = body.verdict == "unjustified" or by not in grant.approvers
+            ends = body.verdict == "unjustified" or by not in reviewers
             if ends and grant.status in ("approved", "suspended"):
                 grant.status = "revoked"
         return codes

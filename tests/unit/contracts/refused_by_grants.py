@@ -517,3 +517,9 @@ def suspension_of_unknown_grant(scenario: Scenario) -> Submission:
 @refused("consent-not-supported")
 def request_for_personal_data_based_on_consent(scenario: Scenario) -> Submission:
     return scenario.sign(CONSUMER, "grant.request", grant_request(legal_basis="dpv:Consent"))
+
+
+@refused("co-approver-required")
+def change_that_drops_co_approver(scenario: Scenario) -> Submission:
+    body = offer(publish_co_approved(scenario))
+    return scenario.sign(PROVIDER, "dataset.change", body, document=description())

@@ -214,16 +214,6 @@ def test_co_approver_may_refuse_and_stop_grant(scenario: Scenario, word: str) ->
     assert scenario.grant(granted).decided.department == THIRD_PARTY
 
 
-def test_changing_co_approvers_does_not_affect_pending_request(scenario: Scenario) -> None:
-    from unit.contracts.harness import description, offer
-
-    grant_id = scenario.add_request()
-    body = offer(co_approvers=(THIRD_PARTY,))
-    scenario.accept(scenario.sign(PROVIDER, "dataset.change", body, document=description()))
-    scenario.accept(scenario.reply(PROVIDER, "approve", grant_id))
-    assert scenario.grant(grant_id).status == "approved"
-
-
 def test_active_version_applies_while_amendment_is_pending(scenario: Scenario) -> None:
     scenario.accept(amendment(scenario, fields=("insured",), exchanges_max=9))
     scenario.accept(scenario.receipts())
@@ -286,9 +276,6 @@ def test_closed_dataset_allows_neither_renewals_nor_new_grants(scenario: Scenari
     body = offer(sharing="closed")
     scenario.accept(scenario.sign(PROVIDER, "dataset.change", body, document=description()))
     assert scenario.codes(amendment(scenario)) == ["not-shared"]
-    pending = scenario.grant().pending
-    assert pending is not None
-    assert pending.sharing == "closed"
 
 
 def test_ending_grant_discards_pending_version(scenario: Scenario) -> None:

@@ -38,7 +38,7 @@ def test_request_creates_grant_with_record_id_on_both_lists(scenario: Scenario) 
     scenario.accept(record)
     known = scenario.grant(record.record_id)
     asked = GrantEvent(scenario.tip.height, scenario.tip.time_ms, CONSUMER, "clerk-7")
-    waits = PendingVersion(1, None, "conditional", (), "received", (), asked, scenario.tip.time_ms)
+    waits = PendingVersion(1, None, "conditional", "received", (), asked, scenario.tip.time_ms)
     assert known == Grant(
         grant_id=record.record_id,
         consumer=CONSUMER,
@@ -102,9 +102,7 @@ def test_request_may_list_all_fields_of_largest_dataset(scenario: Scenario) -> N
         reason="因" * 500,
         requested=act,
         decided=act,
-        pending=PendingVersion(
-            2**62, full, "conditional", deciders, "in-review", deciders, act, 2**62, full
-        ),
+        pending=PendingVersion(2**62, full, "conditional", "in-review", deciders, act, 2**62, full),
         emergency=None,
         deferral=Deferral(2**62, "因" * 500, act),
         also_suspended=(Suspension("因" * 500, act),) * 8,

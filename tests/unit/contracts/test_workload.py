@@ -88,7 +88,7 @@ def test_contracts_match_oracle_over_two_busy_months(seed: int) -> None:
 BROKEN_RULES = {
     "approver is not checked": (
         "contracts.grant_lifecycle.check_is_approver",
-        lambda known, department: None,
+        lambda view, known, department: None,
     ),
     "limits are ignored": (
         "contracts.exchanges.check_limits",

@@ -140,6 +140,10 @@ COMMANDS: dict[str, tuple[tuple[str, ...], dict[str, Any]]] = {
         {"kind": "calendar", "publisher": "health", "document": "d" * 64},
     ),
     "change-setting": (("voters-min", "1"), {"name": "voters-min", "value": 1}),
+    "remove-co-approver": (
+        ("health/residents", "housing"),
+        {"publisher": "health", "dataset": "residents", "department": "housing"},
+    ),
     "remove-issuer": (("https://id.example",), {"url": "https://id.example"}),
 }
 

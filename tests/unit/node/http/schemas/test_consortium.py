@@ -81,6 +81,10 @@ CASES: list[tuple[dict[str, Any], Action]] = [
         {"action": "add-issuer", "issuer": id_tokens.issuer_json()},
         membership.AddIssuer(id_tokens.issuer()),
     ),
+    (
+        {"action": "remove-co-approver", "publisher": "a", "dataset": "b", "department": "c"},
+        membership.RemoveCoApprover("a", "b", "c"),
+    ),
     ({"action": "remove-issuer", "url": id_tokens.URL}, membership.RemoveIssuer(id_tokens.URL)),
 ]
 
