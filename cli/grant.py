@@ -118,8 +118,8 @@ def request_options(
         ),
         click.option("--hours", type=click.IntRange(0, 23), default=0, help="Added to --days."),
         limit("--exchanges-max", "exchanges", unlimited),
-        limit("--rows-max", "rows (10 or more)"),
-        limit("--size-bytes-max", "bytes (10,000 or more)"),
+        limit("--rows-max", "rows"),
+        limit("--size-bytes-max", "bytes"),
         limit("--subjects-max", "data subjects over the grant's lifetime"),
         click.option("--onward", is_flag=True, help="Request permission for onward sharing."),
         click.option(
@@ -288,11 +288,13 @@ def grant_show(url: str, token: str | None, grant_id: str, as_json: bool) -> Non
 def _summarize_grant(details: dict[str, Any]) -> dict[str, str | list[str] | None]:
     """Return the labelled lines of `grant show`."""
     denial_code, original = details["denial_code"], details["original_request"]
-    usage = [
-        format_count(details[name], noun)
-        for name, noun in (("exchanges", "exchange"), ("rows", "row"), ("size_bytes", "byte"))
-        if details[name]
-    ]
+    usage = []
+    if details["exchanges"]:
+        usage = [
+            format_count(details["exchanges"], "exchange"),
+            f"at most {format_count(details['rows_at_most'], 'row')}",
+            f"at most {format_count(details['size_bytes_at_most'], 'byte')}",
+        ]
     usage += [
         f"{details[name]} {name}" for name in ("acknowledged", "voided", "denied") if details[name]
     ]

@@ -81,7 +81,7 @@ def emit_json(value: Any) -> None:
     )
 
 
-ROUNDED_FIELDS = frozenset({"rows", "rows_used", "size_bytes", "size_bytes_used", "subjects"})
+ROUNDED_FIELDS = frozenset({"rows", "rows_at_most", "people_at_most", "size_bytes", "subjects"})
 """Columns and fields whose values are rounded up in receipts."""
 
 
@@ -92,9 +92,7 @@ def print_rounding_note(names: Iterable[str]) -> None:
     """Print a note on rounding if any of these columns can exceed the amount actually sent."""
     rounded = [name for name in names if name in ROUNDED_FIELDS]
     if rounded:
-        console.print(
-            f"{' and '.join(rounded)}: as counted in receipts. {ROUNDING_NOTE}", markup=False
-        )
+        console.print(f"{' and '.join(rounded)}: upper bounds. {ROUNDING_NOTE}", markup=False)
 
 
 def print_table(title: str, columns: Sequence[str], rows: Sequence[Sequence[Any]]) -> None:

@@ -93,7 +93,7 @@ class ReceiptLine(Format, frozen=True):
 
 
 class SummaryLine(Format, frozen=True):
-    """The summary of a record's acknowledgements, voids or denials under one grant.
+    """The summary of a record's acknowledgements or voids under one grant.
 
     Attributes:
         count: Number of items.
@@ -103,6 +103,17 @@ class SummaryLine(Format, frozen=True):
     grant_id: Hash
     count: Count
     items_root: Hash
+
+
+class DenialLine(SummaryLine, frozen=True):
+    """The summary of a record's denials under one grant.
+
+    Attributes:
+        requests: Number of denied requests, at least `count`: the sum of the items' counts, as
+            stated by the author.
+    """
+
+    requests: Annotated[int, Meta(ge=1, le=2**32)]
 
 
 class Receipts(Format, frozen=True):
@@ -142,7 +153,7 @@ class Denials(Format, frozen=True):
         lines: One per grant, sorted by grant id.
     """
 
-    lines: Annotated[tuple[SummaryLine, ...], Meta(min_length=1, max_length=LINES_MAX)]
+    lines: Annotated[tuple[DenialLine, ...], Meta(min_length=1, max_length=LINES_MAX)]
 
 
 class Receipt(Format, frozen=True, tag=1):
@@ -508,9 +519,11 @@ def record_denials(context: Context, body: Denials) -> Refusal | None:
     if refusal is not None:
         return refusal
     for line in body.lines:
+        if line.requests < line.count:
+            return Refusal("invalid-lines", "each denial stands for at least one request")
         grant = get_grant(context.state, line.grant_id)
         if grant is not None and grant.request.provider == context.department:
-            denied = msgspec.structs.replace(grant, denied=grant.denied + line.count)
+            denied = msgspec.structs.replace(grant, denied=grant.denied + line.requests)
             put_grant(context, denied)
     return None
 

@@ -313,7 +313,7 @@ class Grant(Format, frozen=True):
         in_window: Number of exchanges in that window.
         acknowledged: Number of exchanges that the consumer acknowledged.
         voided: Number of exchanges whose data was not sent, according to the provider.
-        denied: Number of requests denied under the grant.
+        denied: Number of requests that the provider refused or could not serve.
         events: Head of the list `list/acts/` ‖ grant id. Its items are the ids of the records that
             changed the grant.
         receipts: Head of the list `list/receipts/` ‖ grant id. Each item is a record id (32 bytes)
@@ -393,16 +393,16 @@ class Grant(Format, frozen=True):
 
     @property
     def rows(self) -> int:
-        """The number of rows so far, over all versions."""
+        """An upper bound on the rows so far, over all versions."""
         return self.total.rows
 
     @property
     def size_bytes(self) -> int:
-        """The size of the content so far in bytes, over all versions."""
+        """An upper bound on the bytes of content so far, over all versions."""
         return self.total.size_bytes
 
     def used(self) -> Counts:
-        """Return the usage that counts against the current version's limits."""
+        """Return the sums over the current version's receipts."""
         return Counts(
             self.total.exchanges - self.before.exchanges,
             self.total.rows - self.before.rows,
@@ -579,7 +579,7 @@ def check_grant_usable(view: View, grant: Grant, *, time_ms: int) -> Refusal | N
     short_id = grant.grant_id.hex()[:16]
     return (
         check_grant_active(grant, time_ms=time_ms)
-        or grant.request.limits.check_quotas(grant.used(), Counts(1), name=short_id)
+        or grant.request.limits.check_quotas(Counts(grant.used().exchanges + 1), name=short_id)
         or _check_parties(
             view, grant, get_dataset(view, grant.request.provider, grant.request.dataset)
         )
@@ -646,10 +646,10 @@ def check_legal_basis(view: View, request: GrantRequest, dataset: Dataset) -> Re
 
 
 def check_limits(grant: Grant, added: Counts, *, time_ms: int) -> Refusal | None:
-    """Return a refusal if `added` usage would exceed a quota or the rate limit at `time_ms`."""
+    """Return a refusal if receipts for `added` would certainly exceed a quota or the rate limit."""
     limits = grant.request.limits
     short_id = grant.grant_id.hex()[:16]
-    refusal = limits.check_quotas(grant.used(), added, name=short_id)
+    refusal = limits.check_quotas(grant.used().plus(added).lower_bound(), name=short_id)
     if refusal is not None or limits.rate is None:
         return refusal
     window = time_ms // limits.rate.window_ms

@@ -1,9 +1,10 @@
 """Grant limits: the quotas, rate limit and hours that contracts enforce from record headers.
 
-Quotas on exchanges, rows and bytes count from the time at which the grant version took effect. Rows
-and bytes are counted as rounded up in receipts (`round_up_count`). The rate limit uses fixed
-windows aligned to the Unix epoch. Hours are an interval of the local day. Limits that depend on the
-content, such as the number of distinct data subjects, are enforced by the provider's node.
+Quotas on exchanges, rows and bytes count from the time at which the grant version took effect.
+Receipts round rows and bytes up, so contracts enforce those two by a lower bound
+(`Counts.lower_bound`), and the provider's node enforces them exactly, as it does the number of
+distinct data subjects. The rate limit uses fixed windows aligned to the Unix epoch. Hours are an
+interval of the local day.
 """
 
 from bisect import bisect_left
@@ -21,8 +22,7 @@ from ledger.types import Natural
 #     rows, data subjects   10, 20, 50, 100, 200, 500, 1,000 …
 #     bytes                 10,000, 20,000, 50,000, 100,000 …
 #
-# A receipt for no rows looks the same as one for ten rows. Quotas also count the rounded numbers,
-# so that all nodes agree. The true amount is never higher.
+# A receipt for no rows looks the same as one for ten rows. The true amount is never higher.
 
 ROWS_MIN = 10
 """The smallest bucket for rows and data subjects."""
@@ -44,6 +44,16 @@ def round_up_count(number: int) -> int:
 def round_up_bytes(size_bytes: int) -> int:
     """Round a non-negative size up to its bucket, at most 5 × 10¹⁸."""
     return _BUCKETS[bisect_left(_BUCKETS, size_bytes, _FIRST_BYTES_BUCKET, _LAST_BUCKET)]
+
+
+def _least_total(rounded_total: int, *, receipts: int, smallest_bucket: int) -> int:
+    """Return a number that the true total is never below, given the sum of its rounded parts."""
+    excess = rounded_total - receipts * smallest_bucket
+    if excess <= 0 or not receipts:
+        return 0
+    # Buckets grow by a factor of at most 2.5, and the largest receipt is at least the mean.
+    mean = -(-rounded_total // receipts)
+    return max(excess * 2 // 5, _BUCKETS[bisect_left(_BUCKETS, mean) - 1] + 1)
 
 
 RATE_WINDOW_MS_MAX = 31 * DAY_MS
@@ -119,7 +129,7 @@ class Hours(Format, frozen=True):
 
 
 class Counts(Format, frozen=True):
-    """Numbers of exchanges, rows and content bytes, as stated in receipts."""
+    """Numbers of exchanges, rows and content bytes. On the ledger, sums of rounded amounts."""
 
     exchanges: Natural = 0
     rows: Natural = 0
@@ -141,17 +151,25 @@ class Counts(Format, frozen=True):
             max(0, self.size_bytes - other.size_bytes),
         )
 
+    def lower_bound(self) -> "Counts":
+        """Given sums over receipts, return amounts that the true ones are never below."""
+        return Counts(
+            self.exchanges,
+            _least_total(self.rows, receipts=self.exchanges, smallest_bucket=ROWS_MIN),
+            _least_total(self.size_bytes, receipts=self.exchanges, smallest_bucket=BYTES_MIN),
+        )
+
 
 EXCHANGE_USAGE_MIN = Counts(1, ROWS_MIN, BYTES_MIN)
-"""The minimum usage charged for one exchange, whatever its content."""
+"""The amounts in the smallest receipt. Their lower bound is 0 rows and 0 bytes."""
 
 
 class Limits(Format, frozen=True):
     """The limits of one grant version. 0 or None means unlimited.
 
     Attributes:
-        rows_max: Quota on the rounded row counts in receipts (`round_up_count`).
-        size_bytes_max: Quota on the rounded sizes in receipts.
+        rows_max: Quota on the rows in all responses.
+        size_bytes_max: Quota on the encoded size of all responses.
         subjects_max: Quota on distinct data subjects over the grant's lifetime, including those
             whom a query specifies without a match. Enforced by the provider's node, because record
             headers do not identify data subjects.
@@ -199,8 +217,8 @@ class Limits(Format, frozen=True):
             subjects_max=_stricter(self.subjects_max, other.subjects_max),
         )
 
-    def check_quotas(self, used: Counts, added: Counts, *, name: str) -> Refusal | None:
-        """Return a refusal if `used` plus `added` exceeds a quota.
+    def check_quotas(self, total: Counts, *, name: str) -> Refusal | None:
+        """Return a refusal if `total` exceeds a quota.
 
         The message states only the quota, because the amounts would reveal something about the
         data.
@@ -208,17 +226,17 @@ class Limits(Format, frozen=True):
         Args:
             name: The abbreviated grant id, for the message.
         """
-        if self.exchanges_max and used.exchanges + added.exchanges > self.exchanges_max:
+        if self.exchanges_max and total.exchanges > self.exchanges_max:
             return Refusal(
                 "exchanges-exhausted",
                 f"grant {name}… allows {self.exchanges_max} exchanges in total",
             )
-        if self.rows_max and used.rows + added.rows > self.rows_max:
+        if self.rows_max and total.rows > self.rows_max:
             return Refusal(
                 "rows-exhausted",
                 f"grant {name}… allows {self.rows_max} rows in total",
             )
-        if self.size_bytes_max and used.size_bytes + added.size_bytes > self.size_bytes_max:
+        if self.size_bytes_max and total.size_bytes > self.size_bytes_max:
             return Refusal(
                 "bytes-exhausted",
                 f"grant {name}… allows {self.size_bytes_max} bytes in total",

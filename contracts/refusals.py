@@ -411,11 +411,11 @@ REFUSALS: dict[str, Explanation] = {
         "Ask for a renewal of the grant: `concordat grant amend`.",
     ),
     "rows-exhausted": Explanation(
-        "The grant's row quota would be exceeded. Each exchange counts as at least 10 rows.",
+        "The grant's row quota would be exceeded.",
         "Narrow the query, or ask for a version with a higher limit.",
     ),
     "bytes-exhausted": Explanation(
-        "The grant's byte quota would be exceeded. Each exchange counts as at least 10,000 bytes.",
+        "The grant's byte quota would be exceeded.",
         "Narrow the query, or ask for a version with a higher limit.",
     ),
     "rate-exceeded": Explanation(

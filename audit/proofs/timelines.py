@@ -50,7 +50,7 @@ def check_timeline(grant: Grant, records: Sequence[tuple[int, Record]]) -> None:
                 count + amount for count, amount in zip(receipt_totals, amounts, strict=True)
             ]
         else:
-            totals[subkind] += line.count
+            totals[subkind] += line.requests if subkind == "denials" else line.count
     if not matches_head(grant.events, event_ids):
         raise InvalidProof("timeline", "its events do not match the list that the state commits to")
     if not matches_head(grant.receipts, receipt_items):

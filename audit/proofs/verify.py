@@ -402,8 +402,8 @@ def _describe_grant(grant: Grant) -> Description:
             )
             for suspension in grant.also_suspended
         ),
-        f"Usage as of this proof: {format_count(grant.exchanges, 'exchange')}, {grant.rows} rows, "
-        f"{grant.size_bytes} bytes; "
+        f"Usage as of this proof: {format_count(grant.exchanges, 'exchange')}, "
+        f"at most {grant.rows} rows, at most {grant.size_bytes} bytes; "
         f"{grant.acknowledged} acknowledged, {grant.voided} voided, {grant.denied} denied.",
     ), facts
 
@@ -503,11 +503,11 @@ def _verify_receipts(statement: ReceiptsStatement, certified: _CertifiedView) ->
     }
     return (
         f"These are all receipts under grant {statement.grant_id}: {exchanges} exchanges in "
-        f"{len(record_lines)} records, {rows} rows, {size_bytes} bytes.",
+        f"{len(record_lines)} records, at most {rows} rows, at most {size_bytes} bytes.",
         f"{grant.consumer} read {grant.request.provider}/{grant.request.dataset} under it; "
         f"{grant.voided} of the exchanges are voided, {grant.acknowledged} acknowledged.",
         *(
-            f"Record {record.record_id.hex()}: {line.count} exchanges, {line.rows} rows."
+            f"Record {record.record_id.hex()}: {line.count} exchanges, at most {line.rows} rows."
             for record, line in record_lines
         ),
     ), facts
@@ -532,7 +532,7 @@ def _verify_grants(statement: GrantsStatement, certified: _CertifiedView) -> Des
         f"These are all {len(grants)} grants on {publisher}/{name}, regardless of status.",
         *(
             f"Grant {grant.grant_id.hex()} of {grant.consumer} is {grant.status}: "
-            f"{grant.exchanges} exchanges, {grant.rows} rows."
+            f"{grant.exchanges} exchanges, at most {grant.rows} rows."
             for grant in grants
         ),
     ), facts
@@ -612,7 +612,7 @@ def _verify_emergencies(statement: EmergenciesStatement, certified: _CertifiedVi
         *(
             f"Grant {grant.grant_id.hex()} of {grant.consumer} on {grant.request.provider}/"
             f"{grant.request.dataset}, declared {format_time(grant.requested.time_ms)}, is "
-            f"{grant.status}: {grant.exchanges} exchanges, {grant.rows} rows."
+            f"{grant.status}: {grant.exchanges} exchanges, at most {grant.rows} rows."
             for grant in grants
         ),
     ), {"grants": [_describe_grant(grant)[1] for grant in grants]}

@@ -22,7 +22,7 @@ CYCLES_MAX = 1_000
 
 
 DATASET_COLUMNS = ("title", "classification", "sharing", "status", "fields")
-GRANT_COLUMNS = ("purpose", "legal_basis", "fields", "status", "onward", "exchanges", "rows")
+GRANT_COLUMNS = ("purpose", "legal_basis", "fields", "status", "onward", "exchanges")
 """Columns of `audit.reports.tables` that become attributes of nodes and edges."""
 
 
@@ -76,6 +76,7 @@ def build_sharing_graph(lineage: Lineage) -> "nx.MultiDiGraph":
             graph.add_edge(origin, name, key=grant_id, kind="derived")
     for grant_id, grant in lineage.grants.items():
         attributes = {column: grant[column] for column in GRANT_COLUMNS} | {
+            "rows_at_most": grant["rows"],
             "active": lineage.is_active(grant_id)
         }
         graph.add_edge(

@@ -32,7 +32,7 @@ class DataFlow:
     dataset: str
     time_ms: int
     exchanges: int
-    rows: int
+    rows_at_most: int
     exposed_fields: frozenset[DatasetField]
 
 
@@ -53,7 +53,7 @@ class Exposure:
     legal_basis: str
     path: tuple[str, ...]
     exchanges: int = 0
-    rows: int = 0
+    rows_at_most: int = 0
     first_ms: int | None = None
     last_ms: int | None = None
 
@@ -68,7 +68,7 @@ class ExposedData:
     fields: tuple[str, ...]
     grants: tuple[str, ...]
     exchanges: int = 0
-    rows: int = 0
+    rows_at_most: int = 0
     first_ms: int | None = None
     last_ms: int | None = None
 
@@ -180,7 +180,7 @@ class Lineage:
                 dataset=dataset,
                 time_ms=row["time_ms"],
                 exchanges=row["exchanges"],
-                rows=row["rows"],
+                rows_at_most=row["rows"],
                 exposed_fields=exposed_fields,
             )
 
@@ -233,7 +233,7 @@ class Lineage:
             legal_basis=grant["legal_basis"],
             path=self._find_path(dataset, grant["dataset"]),
             exchanges=sum(flow.exchanges for flow in flows),
-            rows=sum(flow.rows for flow in flows),
+            rows_at_most=sum(flow.rows_at_most for flow in flows),
             first_ms=min((flow.time_ms for flow in flows), default=None),
             last_ms=max((flow.time_ms for flow in flows), default=None),
         )
@@ -306,7 +306,7 @@ class Lineage:
                     fields=tuple(sorted(fields)),
                     grants=tuple(sorted({flow.grant_id for flow in flows})),
                     exchanges=sum(flow.exchanges for flow in flows),
-                    rows=sum(flow.rows for flow in flows),
+                    rows_at_most=sum(flow.rows_at_most for flow in flows),
                     first_ms=min(flow.time_ms for flow in flows),
                     last_ms=max(flow.time_ms for flow in flows),
                 )

@@ -64,7 +64,7 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
     "readers": NamedQuery(
         "Who read a dataset, when, under which grant, purpose and legal basis.",
         """SELECT g.consumer, grant_id, l.version, l.purpose, l.legal_basis, v.fields,
-                  sum(l.exchanges)::BIGINT AS exchanges, sum(l.rows)::BIGINT AS rows,
+                  sum(l.exchanges)::BIGINT AS exchanges, sum(l.rows)::BIGINT AS rows_at_most,
                   min(l.time_ms) AS first_ms, max(l.time_ms) AS last_ms
            FROM receipt_lines l JOIN grants g USING (grant_id)
            JOIN grant_versions v USING (grant_id, version)
@@ -77,7 +77,7 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
     "field-readers": NamedQuery(
         "Who read a field of a dataset.",
         """SELECT g.consumer, grant_id, l.version, l.purpose, l.legal_basis, v.fields,
-                  sum(l.exchanges)::BIGINT AS exchanges, sum(l.rows)::BIGINT AS rows,
+                  sum(l.exchanges)::BIGINT AS exchanges, sum(l.rows)::BIGINT AS rows_at_most,
                   min(l.time_ms) AS first_ms, max(l.time_ms) AS last_ms
            FROM receipt_lines l JOIN grants g USING (grant_id)
            JOIN grant_versions v USING (grant_id, version)
@@ -147,14 +147,15 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
            WHERE status = 'approved' AND exchanges = 0 ORDER BY decided_ms, grant_id""",
     ),
     "over-used": NamedQuery(
-        "Grants that have used at least four fifths of a limit.",
-        """SELECT grant_id, consumer, dataset, exchanges_used, exchanges_max, rows_used, rows_max,
-                  size_bytes_used, size_bytes_max
+        "Grants whose receipts prove that they have used at least four fifths of a limit.",
+        """SELECT grant_id, consumer, dataset, exchanges_used, exchanges_max, rows_used_at_least,
+                  rows_max, size_bytes_used_at_least, size_bytes_max
            FROM grants
            WHERE (exchanges_max > 0 AND 5::HUGEINT * exchanges_used >= 4::HUGEINT * exchanges_max)
-              OR (rows_max > 0 AND 5::HUGEINT * rows_used >= 4::HUGEINT * rows_max)
+              OR (rows_max > 0
+                  AND 5::HUGEINT * rows_used_at_least >= 4::HUGEINT * rows_max)
               OR (size_bytes_max > 0
-                  AND 5::HUGEINT * size_bytes_used >= 4::HUGEINT * size_bytes_max)
+                  AND 5::HUGEINT * size_bytes_used_at_least >= 4::HUGEINT * size_bytes_max)
            ORDER BY grant_id""",
     ),
     "expiring": NamedQuery(
@@ -192,7 +193,8 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
     ),
     "emergencies": NamedQuery(
         "Grants that began as an emergency, and what was read under them.",
-        """SELECT grant_id, consumer, dataset, status, requested_ms, exchanges, rows
+        """SELECT grant_id, consumer, dataset, status, requested_ms, exchanges,
+                  rows AS rows_at_most
            FROM (SELECT *, requested_ms AS time_ms FROM grants WHERE emergency)
            WHERE time_ms >= $from_ms AND time_ms < $to_ms ORDER BY requested_ms, grant_id""",
         has_period=True,

@@ -76,11 +76,11 @@ SCHEMA: dict[str, tuple[tuple[str, str, str], ...]] = {
         ("requested_ms", _INT, "time of the request"),
         ("decided_ms", _INT, "time of the last status change"),
         ("exchanges", _INT, "receipted exchanges, over all versions"),
-        ("rows", _INT, "receipted rows, rounded up"),
-        ("size_bytes", _INT, "receipted bytes of content, rounded up"),
+        ("rows", _INT, "upper bound on the rows: the sum of the rounded amounts"),
+        ("size_bytes", _INT, "upper bound on the bytes of content"),
         ("exchanges_used", _INT, "exchanges counted towards the current version's exchanges_max"),
-        ("rows_used", _INT, "rows counted towards rows_max"),
-        ("size_bytes_used", _INT, "bytes counted towards size_bytes_max"),
+        ("rows_used_at_least", _INT, "lower bound on the rows that count towards rows_max"),
+        ("size_bytes_used_at_least", _INT, "lower bound on the bytes that count towards the limit"),
         ("acknowledged", _INT, "acknowledged exchanges"),
         ("voided", _INT, "voided exchanges"),
         ("denied", _INT, "denied requests"),
@@ -459,7 +459,7 @@ class TableWriter:
 
 
 def _grant_row(grant: Grant) -> Row:
-    request, used = grant.request, grant.used()
+    request, used = grant.request, grant.used().lower_bound()
     return (
         grant.grant_id.hex(),
         grant.consumer,

@@ -54,7 +54,7 @@ def _print_emergencies(report: EmergencyReport) -> None:
             f"  {facts['situation']}",
             f"  started by {facts['started_by']}, confirmed by {facts['confirmed_by'] or 'nobody'}",
             f"  {facts['consumer']} read {facts['dataset']}: {facts['exchanges']} exchanges "
-            f"of at most {facts['rows']} rows",
+            f"of at most {facts['rows_at_most']} rows",
             f"  review: {facts['findings'] or 'none'}",
         ):
             console.print(line, markup=False)
@@ -77,7 +77,7 @@ def _as_json(report: EmergencyReport, grant: Grant) -> dict[str, Any]:
         "findings": None if review is None else review.findings,
         "reviewed_by": None if review is None else _format_actor(review.event),
         "exchanges": grant.exchanges,
-        "rows": grant.rows,
+        "rows_at_most": grant.rows,
         "height": grant.requested.height,
     }
 

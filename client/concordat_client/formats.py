@@ -153,7 +153,9 @@ EXCHANGE_BODIES = {
         mode=_MODE,
     ),
     "exchange.acknowledgements": _LINES,
-    "exchange.denials": _LINES,
+    "exchange.denials": _body_with_lines(
+        grant_id=HASH, count=natural, items_root=HASH, requests=natural
+    ),
     "exchange.voids": _LINES,
 }
 RECEIPT = fields(

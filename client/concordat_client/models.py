@@ -140,7 +140,7 @@ class Grant(TypedDict):
     pending: dict[str, Any] | None
     emergency: dict[str, Any] | None
     exchanges: int
-    rows: int
+    rows_at_most: int
 
 
 class PartialApproval(TypedDict, total=False):

@@ -235,15 +235,9 @@ def _get_grant_denial(grant: Any, time_ms: int) -> str | None:
         return "grant-expired"
     if emergency and emergency["review"] is None and time_ms >= emergency["review_due_ms"]:
         return "review-missing"
-    limits, total, before = request["limits"], grant["total"], grant["before"]
-    for name, increment, code in (
-        ("exchanges", 1, "exchanges-exhausted"),
-        ("rows", 0, "rows-exhausted"),
-        ("size_bytes", 0, "bytes-exhausted"),
-    ):
-        limit = limits[f"{name}_max"]
-        if limit and total[name] - before[name] + increment > limit:
-            return code
+    used = grant["total"]["exchanges"] - grant["before"]["exchanges"]
+    if 0 < request["limits"]["exchanges_max"] <= used:
+        return "exchanges-exhausted"
     return None
 
 
@@ -356,7 +350,7 @@ def _verify_timeline(block: _CertifiedBlock, statement: Any) -> Any:
         if action == "receipts":
             receipts.append((item, line))
         else:
-            counts[action] += line["count"]
+            counts[action] += line["requests" if action == "denials" else "count"]
     _verify_receipt_lines(grant, receipts)
     if list_head(event_ids) != grant["events"]:
         raise InvalidProof("it does not contain all events of the grant")

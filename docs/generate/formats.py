@@ -352,7 +352,8 @@ GENERATORS: dict[str, Callable[[], str]] = {
         "contracts.inquiries:InquiryOpen InquiryReply",
         "contracts.subjects:SubjectsKey",
         "contracts.usage_index:SubjectsIndex SubjectsRecount",
-        "contracts.exchanges:Receipts ReceiptLine Acknowledgements Voids Denials SummaryLine",
+        "contracts.exchanges:Receipts ReceiptLine Acknowledgements Voids Denials SummaryLine "
+        "DenialLine",
     ),
     "actions": actions_table,
     "action formats": partial(

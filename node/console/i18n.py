@@ -178,7 +178,10 @@ class Translator:
             parts.append(
                 self("at most %(count)s people", count=self.format_number(limits.subjects_max))
             )
-        if limits.size_bytes_max:
+        if limits.size_bytes_max % 100_000:
+            size = self.format_number(limits.size_bytes_max)
+            parts.append(self("at most %(size)s bytes", size=size))
+        elif limits.size_bytes_max:
             size = self.format_number(round(limits.size_bytes_max / 1_000_000, 1))
             parts.append(self("at most %(size)s MB", size=size))
         if limits.rate is not None:

@@ -21,6 +21,7 @@ from contracts.catalogue import AccessMode
 from contracts.exchanges import (
     LINES_MAX,
     Acknowledgements,
+    DenialLine,
     Denials,
     ReceiptLine,
     Receipts,
@@ -102,6 +103,7 @@ class _Item:
     data: bytes
     rows: int
     size_bytes: int
+    requests: int
     terms: ReceiptTerms | None
     vault_entry: PendingEntry | None
     precheck: Callable[[], ports.Rejected | None] | None
@@ -145,6 +147,7 @@ class Batcher:
         *,
         rows: int = 0,
         size_bytes: int = 0,
+        requests: int = 0,
         terms: ReceiptTerms | None = None,
         vault_entry: PendingEntry | None = None,
         precheck: Callable[[], ports.Rejected | None] | None = None,
@@ -154,6 +157,7 @@ class Batcher:
 
         Args:
             data: The encoded item.
+            requests: For a denial, the number of requests that it stands for.
             terms: For a receipt, the terms of its grant.
             vault_entry: For a receipt, the entry to persist before submission.
             precheck: Called in the loop iteration that submits the batch. If it returns a
@@ -170,7 +174,7 @@ class Batcher:
             done.set_result(ports.Rejected("busy", busy, retry_after_ms=1_000))
             return done
         self._queue.append(
-            _Item(grant_id, data, rows, size_bytes, terms, vault_entry, precheck, done)
+            _Item(grant_id, data, rows, size_bytes, requests, terms, vault_entry, precheck, done)
         )
         if len(self._queue) == 1:
             self._deadline_s = loop.time() + self._delay_s()  # bounds the total delay
@@ -282,7 +286,7 @@ class Batcher:
         for _, group in itertools.groupby(items, key=_grant_of):
             grant_items = list(group)
             amounts = [(item.rows, item.size_bytes) for item in grant_items]
-            build_line = partial(_build_line, grant_items[0], bytes(32))
+            build_line = partial(_build_line, grant_items, bytes(32))
             rejections = predict_rejections(
                 self._node, self._author.department, self._kind, amounts, build_line
             )
@@ -356,15 +360,17 @@ def _build_lines(items: Sequence[_Item]) -> tuple[ReceiptLine | SummaryLine, ...
         root = items_root([item.data for item in grant_items])
         rows = sum(item.rows for item in grant_items)
         size_bytes = sum(item.size_bytes for item in grant_items)
-        lines.append(_build_line(grant_items[0], root, len(grant_items), rows, size_bytes))
+        lines.append(_build_line(grant_items, root, len(grant_items), rows, size_bytes))
     return tuple(lines)
 
 
 def _build_line(
-    item: _Item, root: bytes, count: int, rows: int, size_bytes: int
+    items: Sequence[_Item], root: bytes, count: int, rows: int, size_bytes: int
 ) -> ReceiptLine | SummaryLine:
-    """Build the line for a grant's items, given any one of them."""
-    terms = item.terms
+    """Build the line for a grant's items."""
+    item, terms = items[0], items[0].terms
+    if item.requests:
+        return DenialLine(item.grant_id, count, root, sum(each.requests for each in items))
     if terms is None:
         return SummaryLine(item.grant_id, count, root)
     fields = (terms.version, terms.purpose, terms.legal_basis)

@@ -10,9 +10,10 @@ from contracts.exchanges import (
 from ledger.codec import encode
 from ledger.quotas import FairQuota
 from node.credentials.record_signer import RecordSigner
-from node.exchange.batcher import Batcher
+from node.exchange.batcher import TRANSIENT_REJECTIONS, Batcher
 from node.exchange.release_clock import ReleaseClock
 from node.exchange.task_set import TaskSet
+from node.replica.ports import Rejected
 from node.runtime.node import Node
 
 DENIAL_DELAY_S = 0.2
@@ -20,6 +21,9 @@ DENIAL_DELAY_S = 0.2
 
 FAILURE_INTERVAL_S = 60.0
 """Interval at which the failures of all grants, such as an unavailable source, are submitted."""
+
+RETRY_S = 1.0
+"""Delay before a denial that the ledger could not accept is submitted again."""
 
 PENDING_MAX = 1_000
 """Maximum number of distinct denials that wait for submission, shared fairly among consumers."""
@@ -63,18 +67,25 @@ class DenialRecorder:
         await self._batcher.stop()
 
     def _aggregate(self, request: ExchangeRequest, code: str, delay_s: float) -> None:
-        key = (b"" if code == "unknown-grant" else request.grant_id, request.consumer, code)
+        commitment = request_commitment(self._node.ledger_id, request)
+        denial = Denial(request.exchange_id, request.consumer, commitment, code, 1)
+        self._add(request.grant_id, denial, delay_s)
+
+    def _add(self, grant_id: bytes, denial: Denial, delay_s: float) -> None:
+        key = (b"" if denial.code == "unknown-grant" else grant_id, denial.consumer, denial.code)
         if key in self._pending:
-            grant_id, denial = self._pending[key]
-            self._pending[key] = grant_id, msgspec.structs.replace(denial, count=denial.count + 1)
-        elif self._quota.acquire(request.consumer):
-            commitment = request_commitment(self._node.ledger_id, request)
-            denial = Denial(request.exchange_id, request.consumer, commitment, code, 1)
-            self._pending[key] = request.grant_id, denial
+            grant_id, first = self._pending[key]
+            count = first.count + denial.count
+            self._pending[key] = grant_id, msgspec.structs.replace(first, count=count)
+        elif self._quota.acquire(denial.consumer):
+            self._pending[key] = grant_id, denial
             self._tasks.spawn(self._submit_after(delay_s, key))
 
     async def _submit_after(self, delay_s: float, key: _Key) -> None:
         await self._tasks.sleep(delay_s)
         grant_id, denial = self._pending.pop(key)
         self._quota.release(denial.consumer)
-        await self._batcher.add(grant_id, encode(denial))
+        outcome = await self._batcher.add(grant_id, encode(denial), requests=denial.count)
+        is_transient = isinstance(outcome, Rejected) and outcome.code in TRANSIENT_REJECTIONS
+        if is_transient and not self._tasks.is_stopping:
+            self._add(grant_id, denial, RETRY_S)

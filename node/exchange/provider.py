@@ -24,7 +24,6 @@ from contracts.exchanges import (
     ExchangeRequest,
 )
 from contracts.grants import Grant, get_grant
-from contracts.limits import EXCHANGE_USAGE_MIN
 from ledger.codec import encode
 from ledger.errors import Malformed
 from node.credentials.record_signer import RecordSigner
@@ -77,7 +76,7 @@ class Provider:
         self._vault = vault
         self._clock = ReleaseClock(node)
         self._tasks = TaskSet()
-        self._reservations = Reservations()
+        self._reservations = Reservations(vault)
         self._starting: dict[bytes, tuple[str, asyncio.Task[ProviderExchange]]] = {}
         self.tag_keys = tag_keys
         self.revocations = RevocationSubmitter(
@@ -255,20 +254,21 @@ class Provider:
     async def _fetch_within_limits(
         self, request: ExchangeRequest, authorized: Grant
     ) -> PreparedResponse:
-        """Read the data and reserve its amounts. Excess data becomes a refusal with a receipt."""
+        """Read the data and charge its amounts. Excess data becomes a refusal with a receipt."""
         clock = self._node.ledger_clock
-        refusal = self._reservations.begin(self._refresh(authorized), time_ms=clock.now_ms())
+        try:
+            refusal = self._reservations.begin(self._refresh(authorized), time_ms=clock.now_ms())
+        except Unavailable:
+            raise RpcError("disk-unavailable", DISK_UNAVAILABLE) from None
         if refusal is not None:
             raise Denied(refusal.code, refusal.detail)
         try:
             prepared = await self._builder.prepare(request, authorized)
-            refusal = self._reservations.enlarge(
-                self._refresh(authorized), prepared.counts, time_ms=clock.now_ms()
-            )
+            refusal = self._reservations.charge(prepared.grant, prepared.exact_amount)
             if refusal is not None:
                 prepared = self._builder.replace_with_refusal(prepared, refusal)
         except BaseException:
-            self._reservations.end(request.grant_id, EXCHANGE_USAGE_MIN)
+            self._reservations.end(request.grant_id, has_receipt=False)
             raise
         return prepared
 

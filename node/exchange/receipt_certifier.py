@@ -6,7 +6,6 @@ from collections.abc import Iterator
 
 import structlog
 
-from contracts.limits import Counts
 from contracts.refusals import Refusal
 from ledger.codec import encode
 from node.credentials.record_signer import RecordSigner
@@ -123,13 +122,14 @@ class ReceiptCertifier:
         if self._resubmit_as_refusal(exchange, outcome):
             return
         prepared, request = exchange.prepared, exchange.prepared.request
+        is_rejected = isinstance(outcome, ports.Rejected)
+        self._reservations.settle(prepared.grant, prepared.exact_amount, refund=is_rejected)
+        self._reservations.end(request.grant_id, has_receipt=isinstance(outcome, CertifiedItem))
         if isinstance(outcome, CertifiedItem):
-            self._reservations.end(request.grant_id, Counts())
             if prepared.denied is not None:
                 self._denials.record_denial(request, prepared.denied.code)
             self._table.open(exchange, outcome)
             return
-        self._reservations.end(request.grant_id, prepared.counts)
         if isinstance(outcome, OutcomeUnknown):
             # The node is stopping. Recovery settles the exchange after the restart.
             outcome = TIMED_OUT
@@ -144,9 +144,8 @@ class ReceiptCertifier:
     def _resubmit_as_refusal(self, exchange: ProviderExchange, outcome: Outcome) -> bool:
         """Replace a receipt that was rejected for its amounts by one for the smallest amount.
 
-        Such a rejection reveals something about the data, so it has to count against the grant. It
-        occurs if another node of the department used the grant meanwhile, or if a new version
-        lowered the limits.
+        Such a rejection reveals something about the data, so it needs a receipt and tags too. It
+        occurs if another node of the department has used the grant.
 
         Returns:
             True if a replacement was submitted.
@@ -164,7 +163,7 @@ class ReceiptCertifier:
                 "cannot prepare a receipt for a refusal", code=error.code, detail=error.detail
             )
             return False
-        self._reservations.reduce(prepared.grant.grant_id, prepared.counts)
+        self._reservations.settle(prepared.grant, prepared.exact_amount, refund=True)
         self.submit(exchange)
         return True
 

@@ -1,72 +1,107 @@
-"""Reservations against a grant's limits for exchanges that have no receipt yet.
+"""A provider node's exact accounting against the limits of its grants.
 
 The ledger counts an exchange with its receipt, after the source was read. Without reservations, a
 burst of requests would pass a limit that allows only one of them, and the rejections of their
-receipts would reveal something about the data. So each exchange reserves the smallest amount before
-its source is read, which also leaves capacity for the receipt of a refusal caused by the data.
+receipts would reveal something about the data. So each exchange is reserved before its source is
+read, which also leaves capacity for the receipt of a refusal caused by the data.
 
-Each node of a department has its own reservations. The contract decides between the nodes.
+Receipts round rows and bytes, so the node keeps the exact totals of each limited grant version in
+its vault. A response is charged once it is read. The charge is on disk before the receipt is
+submitted, and is refunded only if the receipt is known to be rejected.
+
+Each node of a department counts for itself. Between the nodes, the contract enforces the number of
+exchanges exactly, and rows and bytes by their lower bound.
 """
 
 from dataclasses import dataclass
 
 from contracts.grants import Grant, check_limits
-from contracts.limits import EXCHANGE_USAGE_MIN, Counts
+from contracts.limits import Counts
 from contracts.refusals import Refusal
+from node.exchange.vault import Vault
 
 
 @dataclass(slots=True)
 class _Account:
-    """Usage of one grant. `total` includes the reservations of the exchanges in progress."""
+    """Usage of one grant.
 
-    total: Counts
+    Attributes:
+        exchanges: Those on the ledger and those in progress.
+        unsettled: The charges for responses whose receipts are not certified yet.
+    """
+
+    exchanges: int
     in_progress: int = 0
+    unsettled: Counts = Counts()
 
 
 class Reservations:
-    """One node's reservations. A grant is tracked only while it has exchanges in progress."""
+    """One node's reservations. A grant is in memory only while it has exchanges in progress."""
 
-    def __init__(self) -> None:
+    def __init__(self, vault: Vault) -> None:
+        self._vault = vault
         self._accounts: dict[bytes, _Account] = {}
 
     def begin(self, grant: Grant, *, time_ms: int) -> Refusal | None:
-        """Reserve the smallest amount for a new exchange, or return the refusal if over a limit.
+        """Reserve a new exchange, or return the refusal if a limit has been reached.
 
         The grant must come from the latest state that this node has executed.
+
+        Raises:
+            Unavailable: The vault cannot be read.
         """
-        refusal = self._reserve(grant, EXCHANGE_USAGE_MIN, Counts(), time_ms)
+        account = self._accounts.get(grant.grant_id) or _Account(grant.exchanges)
+        reserved = Counts(max(0, account.exchanges - grant.exchanges) + 1)
+        # This refusal gets no receipt, so it must not depend on responses that have none yet.
+        settled = self._get_charged(grant).minus(account.unsettled)
+        refusal = check_limits(grant, reserved, time_ms=time_ms) or _check_exact(
+            grant, settled.plus(Counts(rows=1, size_bytes=1))
+        )
         if refusal is None:
-            self._accounts[grant.grant_id].in_progress += 1
+            account.exchanges += 1
+            account.in_progress += 1
+            self._accounts[grant.grant_id] = account
         return refusal
 
-    def enlarge(self, grant: Grant, amount: Counts, *, time_ms: int) -> Refusal | None:
-        """Replace the minimal reservation with `amount`.
+    def charge(self, grant: Grant, amount: Counts) -> Refusal | None:
+        """Charge a response's exact rows and bytes, or return the refusal if they do not fit."""
+        total = self._get_charged(grant).plus(amount)
+        refusal = _check_exact(grant, total)
+        if refusal is None:
+            self._put_charged(grant, total)
+            account = self._accounts[grant.grant_id]
+            account.unsettled = account.unsettled.plus(amount)
+        return refusal
 
-        Returns:
-            None, or the refusal if a limit would be exceeded. The minimal reservation then remains.
-        """
-        return self._reserve(grant, amount, EXCHANGE_USAGE_MIN, time_ms)
+    def settle(self, grant: Grant, amount: Counts, *, refund: bool) -> None:
+        """Make a charge final, or refund it because its receipt was rejected."""
+        account = self._accounts[grant.grant_id]
+        account.unsettled = account.unsettled.minus(amount)
+        if refund:
+            self._put_charged(grant, self._get_charged(grant).minus(amount))
 
-    def reduce(self, grant_id: bytes, reserved: Counts) -> None:
-        """Shrink an exchange's reservation from `reserved` to the smallest amount."""
+    def end(self, grant_id: bytes, *, has_receipt: bool) -> None:
+        """End an exchange. Without a receipt, its reservation is released."""
         account = self._accounts[grant_id]
-        account.total = account.total.minus(reserved).plus(EXCHANGE_USAGE_MIN)
-
-    def end(self, grant_id: bytes, unused: Counts) -> None:
-        """End an exchange, and release the `unused` amounts that no receipt counts."""
-        account = self._accounts[grant_id]
-        account.total = account.total.minus(unused)
+        if not has_receipt:
+            account.exchanges -= 1
         account.in_progress -= 1
         if not account.in_progress:
             del self._accounts[grant_id]
 
-    def _reserve(
-        self, grant: Grant, amount: Counts, reserved: Counts, time_ms: int
-    ) -> Refusal | None:
-        account = self._accounts.get(grant.grant_id) or _Account(grant.total)
-        others = account.total.minus(reserved)
-        refusal = check_limits(grant, others.minus(grant.total).plus(amount), time_ms=time_ms)
-        if refusal is None:
-            account.total = others.plus(amount)
-            self._accounts[grant.grant_id] = account
-        return refusal
+    def _get_charged(self, grant: Grant) -> Counts:
+        if not _limits_amounts(grant):
+            return Counts()
+        return self._vault.get_charged(grant.grant_id, grant.version)
+
+    def _put_charged(self, grant: Grant, total: Counts) -> None:
+        if _limits_amounts(grant):
+            self._vault.put_charged(grant.grant_id, grant.version, total)
+
+
+def _limits_amounts(grant: Grant) -> bool:
+    return bool(grant.request.limits.rows_max or grant.request.limits.size_bytes_max)
+
+
+def _check_exact(grant: Grant, total: Counts) -> Refusal | None:
+    return grant.request.limits.check_quotas(total, name=grant.grant_id.hex()[:16])

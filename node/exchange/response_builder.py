@@ -141,11 +141,12 @@ class PreparedResponse:
     subject_proofs: SubjectProofs | None = None
     next_offset: int | None = None
     denied: Denied | None = None
+    row_count: int = 0
 
     @property
-    def counts(self) -> Counts:
-        """The amounts that the receipt counts against the grant's limits."""
-        return Counts(1, self.receipt.rows, self.receipt.size_bytes)
+    def exact_amount(self) -> Counts:
+        """The rows and bytes to charge to the grant's limits. A refusal has none."""
+        return Counts() if self.denied else Counts(0, self.row_count, self.result.size_bytes)
 
     @property
     def retained_bytes(self) -> int:
@@ -395,6 +396,7 @@ class ResponseBuilder:
         self._tag_subjects(grant, key, job)
         amount = Counts(1, round_up_count(limited_rows.count), round_up_bytes(result.size_bytes))
         prepared = self._build_response(request, grant, job.mode, result, amount, job.subjects)
+        prepared.row_count = limited_rows.count
         if limited_rows.more:
             prepared.next_offset = (job.query.offset or 0) + limited_rows.count
         return prepared
@@ -483,7 +485,7 @@ class ResponseBuilder:
         """Build the receipt and the vault entry for a finished result.
 
         Args:
-            amount: What the exchange counts against the grant's limits.
+            amount: The rounded amounts for the receipt.
             subjects: None if the dataset has no subject field.
         """
         blinding, subjects_blinding = secrets.token_bytes(32), secrets.token_bytes(32)

@@ -14,6 +14,7 @@ as keyed hashes, written H() below, so the files identify nobody.
 | `c` H(case), exchange id  | empty: index of the consumer's exchanges by case number          |
 | `a` H(actor), exchange id | empty: index of the consumer's exchanges by actor                |
 | `f` H(grant)              | `FieldUsage` as JSON                                             |
+| `l` H(grant, version)     | exact rows and bytes charged to the version's limits, as JSON    |
 | `q` commitment            | a data subject's inquiry or its reply (`node.privacy.inquiries`) |
 | `p` H(person), commitment | empty: index of inquiries by person                              |
 | `u` exchange id           | plaintext: grant id and height of an unfinished exchange         |
@@ -35,6 +36,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
 from contracts.exchanges import TagGroup
+from contracts.limits import Counts
 from contracts.subjects import TAG_BYTES, subject_tag, tag_from_proof, tag_proof
 from ledger.records import Record, parse_record
 from ledger.vrf import VrfKey
@@ -59,7 +61,8 @@ _NONCE_BYTES = 12
 
 LOSS_CONSEQUENCES = (
     "The receipts of earlier exchanges can then no longer be opened. Data subjects get new tags, "
-    "which is visible on the ledger, and limits on subjects start again from zero."
+    "which is visible on the ledger, and limits on subjects, rows and bytes start again from "
+    "zero."
 )
 
 CORRUPTION_REMEDY = (
@@ -186,7 +189,7 @@ class FieldUsage(NamedTuple):
 
 
 CACHED_GRANTS_MAX = 2_000
-"""Maximum number of grants whose field usage is cached in memory."""
+"""Maximum number of grants whose field usage, or whose charged amounts, are cached in memory."""
 
 
 MARKER_FILE = "vault.made"
@@ -243,6 +246,7 @@ class Vault:
         self._store = KeyValueStore(path, corruption_remedy=CORRUPTION_REMEDY, alarms=alarms)
         self._writer = GroupCommitWriter(self._store.write)
         self._field_usage: LRUCache[bytes, FieldUsage] = LRUCache(CACHED_GRANTS_MAX)
+        self._charged: LRUCache[bytes, Counts] = LRUCache(CACHED_GRANTS_MAX)
 
     async def ready(self) -> None:
         """Prepare the vault for writes and for reads on the event loop, or raise `Unavailable`."""
@@ -298,6 +302,25 @@ class Vault:
         usage = FieldUsage(usage.exchanges + 1, first)
         self._field_usage[grant_id] = usage
         return usage
+
+    def get_charged(self, grant_id: bytes, version: int) -> Counts:
+        """Return the exact rows and bytes that this node has charged to a grant version."""
+        store_key = self._charged_key(grant_id, version)
+        if store_key not in self._charged:
+            content = self._get_plaintext(store_key)
+            rows, size_bytes = (0, 0) if content is None else json.loads(content)
+            self._charged[store_key] = Counts(0, rows, size_bytes)
+        return self._charged[store_key]
+
+    def put_charged(self, grant_id: bytes, version: int, total: Counts) -> None:
+        """Replace the charged amounts. They are on disk once any later write has succeeded."""
+        store_key = self._charged_key(grant_id, version)
+        self._charged[store_key] = total
+        content = json.dumps([total.rows, total.size_bytes]).encode()
+        self._writer.write_later({store_key: self._encrypt(store_key, content)})
+
+    def _charged_key(self, grant_id: bytes, version: int) -> bytes:
+        return b"l" + self._identity.derive("charged", grant_id, version.to_bytes(8, "big"))
 
     def end(self, exchange_id: bytes) -> None:
         """Mark an exchange as released or voided, so that recovery skips it. Written lazily."""

@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 from demo.cluster import Cluster, Department
 from support.in_process_cluster import bootstrap_cluster
+from support.lines import summarize
 
 from bench.cluster import RecordSigner
 from bench.prefill import Block, extend
@@ -251,7 +252,7 @@ class ActivityGenerator:
         provider, consumer = FAILING
         grant_id, _ = self._grants[FAILING]
         item = Denial(os.urandom(32), slugify(consumer), os.urandom(32), "source-unavailable", 7)
-        line = SummaryLine(grant_id, 1, items_root([encode(item)]))
+        line = summarize(grant_id, [item])
         return self._authors.record(
             slugify(provider), "exchange.denials", Denials((line,)), (encode(item),), now_ms=now_ms
         )

@@ -37,6 +37,7 @@ for folder in (ROOT, ROOT / "tests"):
 from support.factories import START_MS, Consortium  # noqa: E402
 from support.forged_ledgers import cosign  # noqa: E402
 from support.leveldb_ledger import dataset, grant_request, receipts  # noqa: E402
+from support.lines import summarize
 
 from audit.sources.spill_store import LevelDbScratchStore  # noqa: E402
 from audit.verify.replay import Replay  # noqa: E402
@@ -49,7 +50,6 @@ from contracts.grants import GrantApprove  # noqa: E402
 from contracts.refusals import Refusal  # noqa: E402
 from contracts.state_machine import BlockExecution, Candidate  # noqa: E402
 from ledger import store_keys  # noqa: E402
-from ledger.attachments import items_root  # noqa: E402
 from ledger.blocks import BlockHeader, parse_any_leaf  # noqa: E402
 from ledger.checkpoints import Certificate, Checkpoint  # noqa: E402
 from ledger.codec import encode  # noqa: E402
@@ -179,10 +179,10 @@ class RecordMix:
         return result
 
     def _lines(
-        self, author: str, kind: str, body_type: type, grant_id: bytes, item: object
+        self, author: str, kind: str, body_type: type, grant_id: bytes, item: exchanges.Item
     ) -> Record:
         items = (encode(item),)
-        body = body_type((exchanges.SummaryLine(grant_id, 1, items_root(items)),))
+        body = body_type((summarize(grant_id, [item]),))
         return self._consortium.record(
             author, f"exchange.{kind}", body, items=items, created_ms=START_MS + 9_000
         )

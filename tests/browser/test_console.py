@@ -321,7 +321,7 @@ def test_forms_show_errors_next_to_fields(city: City) -> None:
     desk.set_viewport_size({"width": 390, "height": 900})
     desk.goto("/console/catalogue/tax-office/companies")
     desk.locator("form").evaluate_all("forms => forms.forEach(form => form.noValidate = true)")
-    desk.get_by_label("Total rows").fill("9")
+    desk.get_by_label("Total rows").fill("many")
     desk.get_by_label("Law and section").fill("x" * 301)
     desk.get_by_label("Applications").fill("Bus passes")
     desk.get_by_label("Valid until").fill("2020-01-31")
@@ -333,7 +333,7 @@ def test_forms_show_errors_next_to_fields(city: City) -> None:
         "reference": "You entered 301",
         "applications": "lower-case letters",
         "until": "This date is in the past",
-        "rows": "10 or more",
+        "rows": "1 or more",
     }.items():
         assert word in desk.locator(f"#{name}-error").inner_text()
     assert find_accessibility_violations(desk) == []

@@ -103,7 +103,7 @@ REFUSALS = (
     Row("query-refused", where={"unknown": "x"}),
 )
 
-DATA_DEPENDENT_CODES = ("subjects-exhausted",)
+DATA_DEPENDENT_CODES = ("rows-exhausted", "bytes-exhausted", "subjects-exhausted")
 """Refusals that a dry run cannot predict, because it does not contact the provider."""
 
 
@@ -225,7 +225,7 @@ class Harness:
             attached = store.get(store_keys.attached_key(index))
             assert attached is not None
             items = iter(parse_items(attached))
-            for grant_id, count, _ in msgspec.msgpack.decode(bytes(header.body))[0]:
+            for grant_id, count, *_ in msgspec.msgpack.decode(bytes(header.body))[0]:
                 for _ in range(count):
                     item = parse_item(next(items))
                     assert isinstance(item, Denial)
@@ -338,10 +338,10 @@ def test_missing_source_table_does_not_consume_grant(tmp_path: Path) -> None:
 def test_burst_exceeds_no_limit_and_refusals_reveal_only_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, another_node_uses_the_grant: bool
 ) -> None:
-    """Half of the queries match 10 rows and half match 11, which a receipt rounds up to 20."""
+    """Each query matches 11 rows, which a receipt rounds up to 20. Four of them fit."""
     limit = 50
-    if another_node_uses_the_grant:  # this node's reservations then do not reflect it
-        monkeypatch.setattr("node.exchange.reservations.check_limits", lambda *_, **__: None)
+    if another_node_uses_the_grant:  # this node's exact count then does not reflect it
+        monkeypatch.setattr("node.exchange.reservations._check_exact", lambda *_: None)
 
     async def scenario(harness: Harness) -> None:
         grant = [f"SYN-8{number:03}" for number in range(11)]
@@ -355,7 +355,7 @@ def test_burst_exceeds_no_limit_and_refusals_reveal_only_limit(
         grant_id = await harness.create_grant(Row("", limits=Limits(rows_max=limit)))
 
         async def ask(number: int) -> str | None:
-            ids = grant[: 10 + number % 2]
+            ids = grant
             request = DataRequest(
                 grant_id,
                 PURPOSE,
@@ -375,12 +375,15 @@ def test_burst_exceeds_no_limit_and_refusals_reveal_only_limit(
         assert refusals == {
             f"rows-exhausted: grant {grant_id.hex()[:16]}… allows {limit} rows in total"
         }
+        served = answers.count(None)
+        assert served == (12 if another_node_uses_the_grant else 4)
         async for _ in harness.provider.node.events.heights(-1, certified=True):
             found = get_grant(harness.provider.node.view(), grant_id)
-            assert found is not None and found.rows <= limit
-            if found.exchanges - found.voided == answers.count(None):
+            assert found is not None and found.used().lower_bound().rows <= limit
+            if found.exchanges - found.voided == served and found.denied >= 24 - served:
                 break
-        assert found.rows == limit, "each question whose rows were read counts"
+        assert found.exchanges == 24, "each refusal that the data caused has a receipt"
+        assert found.denied == 24 - served, "equal refusals are all counted"
 
     run(tmp_path, scenario)
 

@@ -11,7 +11,6 @@ from pydantic import ValidationError
 from contracts.access_modes import ALL_MODES, default_modes
 from contracts.catalogue import Dataset, get_dataset, parse_description
 from contracts.grants import APPLICATIONS_MAX, Applications, check_grant_usable
-from contracts.limits import ROWS_MIN
 from contracts.state import View
 from contracts.vocabularies import get_current_terms
 from ledger.store_keys import read_document
@@ -117,8 +116,8 @@ async def _submit_request(ctx: PageContext) -> str:
     if "field" not in form:
         field_errors["field"] = ctx._(N_("Select at least one field."))
     rows_max = str(form.get("rows", "")).strip() or "0"
-    if not re.fullmatch("[0-9]{1,15}", rows_max) or 0 < int(rows_max) < ROWS_MIN:
-        field_errors["rows"] = ctx._(N_("Enter a whole number, %(least)s or more."), least=ROWS_MIN)
+    if not re.fullmatch("[0-9]{1,15}", rows_max):
+        field_errors["rows"] = ctx._(N_("Enter a whole number, %(least)s or more."), least=1)
     until_ms = parse_end_date(ctx, field_errors)
     modes = [mode for mode in ALL_MODES if mode in form.getlist("mode")]
     if not modes:

@@ -14,7 +14,7 @@ from starlette.datastructures import FormData
 from contracts.calendars import DAY_MS
 from contracts.catalogue import Dataset
 from contracts.grants import GrantRequest
-from contracts.limits import BYTES_MIN, MINUTES_PER_DAY, ROWS_MIN, Hours
+from contracts.limits import MINUTES_PER_DAY, Hours
 from node.console.i18n import N_, Translator
 from node.console.page_context import invalid_form, validation_problem
 from node.console.views.row_filter_field import parse_row_filter_field
@@ -32,7 +32,6 @@ class LimitField(NamedTuple):
     Attributes:
         name: Name of the limit.
         requested: The requested limit. 0 is unlimited.
-        minimum: Lowest input that still allows an exchange.
         unit: Factor that converts the input to the limit's unit.
         maximum: Highest input that a record accepts.
     """
@@ -40,7 +39,6 @@ class LimitField(NamedTuple):
     name: str
     label: str
     requested: int
-    minimum: int = 1
     unit: int = 1
     maximum: int = NUMBER_MAX
 
@@ -64,13 +62,11 @@ def limit_fields(
             maximum=RATE_MAX,
         ),
         LimitField("exchanges_max", translator(N_("Total exchanges")), limits.exchanges_max),
-        LimitField("rows_max", translator(N_("Total rows")), limits.rows_max, ROWS_MIN),
+        LimitField("rows_max", translator(N_("Total rows")), limits.rows_max),
         LimitField(
             "size_bytes_max",
             translator(N_("Total megabytes")),
-            limits.size_bytes_max,
-            max(1, BYTES_MIN // MB),
-            MB,
+            limits.size_bytes_max, unit=MB,
         ),
     ]
     if has_subjects:
@@ -169,9 +165,9 @@ def _parse_limits(
         if not text:
             continue
         number = int(text) if re.fullmatch("[0-9]{1,15}", text) else 0
-        if number < field.minimum:
+        if number < 1:
             field_errors[field.name] = translator(
-                N_("Enter a whole number, %(least)s or more."), least=field.minimum
+                N_("Enter a whole number, %(least)s or more."), least=1
             )
         elif field.requested and number * field.unit > field.requested:
             maximum = translator.format_number(field.requested / field.unit)

@@ -32,9 +32,9 @@ class UsageCounts(BaseModel):
 
     Attributes:
         exchanges: Number of receipts.
-        rows, size_bytes, subjects: Rounded up as in the receipts. A person who appears in two
-            receipts counts twice.
-        subjects_max: The most data subjects in one exchange.
+        rows_at_most, size_bytes_at_most, subjects_at_most: Sums of the rounded amounts in the
+            receipts. A person who appears in two receipts counts twice.
+        subjects_max: The most data subjects in one exchange, rounded up.
         denied: Requests that a rule denied.
         failed: Requests that the provider could not serve.
         fields: The number of granted fields, summed over all exchanges.
@@ -44,9 +44,9 @@ class UsageCounts(BaseModel):
     """
 
     exchanges: int
-    rows: int
-    size_bytes: int
-    subjects: int
+    rows_at_most: int
+    size_bytes_at_most: int
+    subjects_at_most: int
     subjects_max: int
     acknowledged: int
     voided: int
@@ -174,9 +174,9 @@ def _interval_view(interval: UsageBucket) -> UsageInterval:
 def _counts_view(usage: Usage) -> UsageCounts:
     return UsageCounts(
         exchanges=usage.exchanges,
-        rows=usage.rows,
-        size_bytes=usage.size_bytes,
-        subjects=usage.people,
+        rows_at_most=usage.rows,
+        size_bytes_at_most=usage.size_bytes,
+        subjects_at_most=usage.people,
         subjects_max=usage.people_max,
         acknowledged=usage.acknowledged,
         voided=usage.voided,

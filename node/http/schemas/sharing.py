@@ -9,7 +9,6 @@ from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from contracts.catalogue import AccessMode, NormalizationStep, Operator
 from contracts.grants import APPLICATIONS_MAX, Disclosure
-from contracts.limits import BYTES_MIN, ROWS_MIN
 from contracts.row_filters import ROW_CONDITIONS_MAX, ROW_FILTER_BYTES_MAX, ROW_VALUES_MAX
 
 PATTERN_DESCRIPTIONS = {
@@ -168,10 +167,7 @@ class GrantHours(RequestModel):
 
 
 class GrantLimits(RequestModel):
-    """The limits of one version of a grant. 0 or null means unlimited.
-
-    Receipts round rows and bytes up, so a limit below the rounded size of one exchange is rejected.
-    """
+    """The limits of one version of a grant. 0 or null means unlimited."""
 
     exchanges_max: int = Field(0, ge=0, lt=2**63)
     rows_max: int = Field(0, ge=0, lt=2**63)
@@ -179,15 +175,6 @@ class GrantLimits(RequestModel):
     rate: GrantRate | None = None
     hours: GrantHours | None = None
     subjects_max: int = Field(0, ge=0, lt=2**63)
-
-    @model_validator(mode="after")
-    def _check_allows_an_exchange(self) -> Self:
-        for name, minimum in (("rows_max", ROWS_MIN), ("size_bytes_max", BYTES_MIN)):
-            if 0 < getattr(self, name) < minimum:
-                raise ValueError(
-                    f"{name} allows no exchange, because each counts as at least {minimum}"
-                )
-        return self
 
 
 class RowFilterCondition(RequestModel):
@@ -440,11 +427,15 @@ class GrantView(BaseModel):
         row_filter: Conditions that the provider adds to every query. Empty means all rows.
         deferred_until_ms: 0 if data subjects see its exchanges immediately.
         original_request: The consumer's request if only part of it was approved, otherwise null.
-        allows_exchange: Whether an exchange is possible now.
+        allows_exchange: Whether the ledger allows an exchange now. Only the provider's node knows
+            whether a limit on rows, bytes or data subjects has been reached.
         denial_code: If not, the error code that an exchange would get.
         suspended_by: The departments that suspended it. Each of them has to resume it.
         next_action: Null if the grant awaits no action.
         overdue: Whether the decision on the pending version is overdue.
+        rows_at_most, size_bytes_at_most: Sums of the rounded amounts in the receipts. One row
+            appears as ten, so these are not what counts against the limits.
+        denied: Number of requests that the provider refused or could not serve.
     """
 
     grant_id: Hex32
@@ -480,8 +471,8 @@ class GrantView(BaseModel):
     overdue: bool
     emergency: EmergencyView | None
     exchanges: int
-    rows: int
-    size_bytes: int
+    rows_at_most: int
+    size_bytes_at_most: int
     acknowledged: int
     voided: int
     denied: int

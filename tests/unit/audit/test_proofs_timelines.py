@@ -12,6 +12,7 @@ from click.testing import CliRunner
 from support.factories import START_MS, Consortium
 from support.forged_ledgers import Branch, write_store
 from support.leveldb_ledger import TAG_KEY, dataset, grant_request, receipts
+from support.lines import summarize
 
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.format import InvalidProof, Proof, RecordPart, TimelineStatement, parse_proof
@@ -21,7 +22,6 @@ from contracts import exchanges as forms
 from contracts.grants import GrantApprove, GrantDecision
 from contracts.inquiries import InquiryOpen
 from contracts.subjects import SubjectsKey
-from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.records import Record, parse_leaf
 from unit.audit.reports.test_emergencies import EmergencyLedger
@@ -49,7 +49,7 @@ def exchange_record(
 ) -> Record:
     """Return an exchange record other than receipts, under one grant."""
     data = tuple(map(encode, items))
-    line = forms.SummaryLine(grant_id, len(data), items_root(data))
+    line = summarize(grant_id, items)
     return consortium.record(
         by, f"exchange.{kind}", body((line,)), created_ms=START_MS + 9_000, items=data
     )

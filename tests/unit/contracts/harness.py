@@ -16,6 +16,7 @@ from typing import Any, Self
 
 import msgspec
 from support.factories import START_MS, Consortium
+from support.lines import summarize
 
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.consortium import RULES_SUPPORTED, genesis_state
@@ -52,7 +53,6 @@ from contracts.state_machine import (
     parse_candidate,
 )
 from contracts.subjects import SubjectsKey
-from ledger.attachments import items_root
 from ledger.blocks import ConfigChange, Entry, block_hash, parse_block_header
 from ledger.codec import encode
 from ledger.records import Record
@@ -200,7 +200,7 @@ class Ledger:
             assert matches_head(heads[key], items)
         assert len(self.record_ids) == len(set(self.record_ids)) == len(self.nonces)
         for grant in self.grants():
-            limits, used = grant.request.limits, grant.used()
+            limits, used = grant.request.limits, grant.used().lower_bound()
             assert not limits.exchanges_max or used.exchanges <= limits.exchanges_max
             assert not limits.rows_max or used.rows <= limits.rows_max
             assert not limits.size_bytes_max or used.size_bytes <= limits.size_bytes_max
@@ -322,12 +322,7 @@ def items_of(batches: Batches) -> tuple[bytes, ...]:
 
 def lines_of(batches: Batches) -> tuple[SummaryLine, ...]:
     """Build one line per grant."""
-    return tuple(
-        SummaryLine(
-            grant_id, len(batches[grant_id]), items_root(items_of({grant_id: batches[grant_id]}))
-        )
-        for grant_id in sorted(batches)
-    )
+    return tuple(summarize(grant_id, batches[grant_id]) for grant_id in sorted(batches))
 
 
 def receipt_lines(

@@ -83,11 +83,15 @@ class Grant:
 
     @property
     def is_exhausted(self) -> bool:
-        """Whether the exchange, row or byte limit has been reached."""
-        limits = self.request.limits
-        used = [total - before for total, before in zip(self.total, self.before, strict=True)]
-        maxima = (limits.exchanges_max, limits.rows_max, limits.size_bytes_max)
-        return any(limit and got >= limit for got, limit in zip(used, maxima, strict=True))
+        """Whether the limit on exchanges has been reached."""
+        return bool(0 < self.request.limits.exchanges_max <= self.total[0] - self.before[0])
+
+
+def _least(total: int, count: int, smallest: int) -> int:
+    """Return the lower bound on a true amount whose `count` rounded parts add up to `total`."""
+    steps = [digit * 10**power for power in range(1, 10) for digit in (1, 2, 5)]
+    below_mean = [step + 1 for step in steps if smallest <= step < total / count]
+    return max(0, (total - count * smallest) * 2 // 5, *below_mean)
 
 
 def _minutes(hours: Any) -> set[int]:
@@ -611,10 +615,13 @@ class Oracle:
                 request.limits.size_bytes_max,
             )
             limit_codes = ("exchanges-exhausted", "rows-exhausted", "bytes-exhausted")
-            for code, used, old, new, limit in zip(
-                limit_codes, grant.total, grant.before, added, maxima, strict=True
-            ):
-                if limit and used - old + new > limit:
+            count, rows, size = (
+                used - old + new
+                for used, old, new in zip(grant.total, grant.before, added, strict=True)
+            )
+            least = (count, _least(rows, count, 10), _least(size, count, 10_000))
+            for code, amount, limit in zip(limit_codes, least, maxima, strict=True):
+                if limit and amount > limit:
                     codes.add(code)
             rate = request.limits.rate
             if rate is not None and not is_external:
@@ -671,7 +678,7 @@ class Oracle:
         [line] = body.lines
         grant = self.grants[line.grant_id]
         if by == grant.request.provider:
-            grant.denied += line.count
+            grant.denied += line.requests
         return set()
 
     # Deadlines.

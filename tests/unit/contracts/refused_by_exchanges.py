@@ -74,8 +74,7 @@ def batch_over_exchange_limit(scenario: Scenario) -> Submission:
 
 @refused("rows-exhausted")
 def one_row_over_limit(scenario: Scenario) -> Submission:
-    scenario.accept(scenario.receipts(rows=50))
-    return scenario.receipts()
+    return scenario.receipts(rows=100)  # at least 51
 
 
 @refused("invalid-lines")
@@ -174,7 +173,9 @@ def derived_receipt_after_onward_sharing_ended(scenario: Scenario) -> Submission
 
 @refused("bytes-exhausted")
 def receipt_over_byte_limit(scenario: Scenario) -> Submission:
-    return scenario.receipts(rows=3, grant_id=scenario.add_grant(size_bytes_max=299))
+    return scenario.receipts(
+        rows=200, grant_id=scenario.add_grant(rows_max=0, size_bytes_max=10_000)
+    )
 
 
 @refused("rate-exceeded")

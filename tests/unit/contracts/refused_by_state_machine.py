@@ -12,7 +12,7 @@ import msgspec
 from support.factories import Consortium, signer
 
 from contracts.catalogue import DatasetWithdraw
-from contracts.exchanges import Denials, Receipts, SummaryLine
+from contracts.exchanges import DenialLine, Denials, Receipts
 from contracts.grants import GrantApprove
 from ledger.attachments import items_root
 from ledger.codec import encode
@@ -219,7 +219,7 @@ def line_with_wrong_items_root(scenario: Scenario) -> Submission:
 @refused("attachment-mismatch")
 def implausible_item_count(scenario: Scenario) -> Submission:
     items = (b"",) * 10_000
-    body = Denials((SummaryLine(scenario.grant_id, len(items), items_root(items)),))
+    body = Denials((DenialLine(scenario.grant_id, len(items), items_root(items), len(items)),))
     return scenario.sign(PROVIDER, "exchange.denials", body, items=items)
 
 

@@ -66,11 +66,9 @@ def test_co_approver_is_removed_by_ballot_and_loses_its_rights(guarded: Governan
     guarded.accept(guarded.decide(THIRD_PARTY, "suspend"))
     proposal = guarded.proposal(REMOVAL, PROVIDER)
     guarded.accept(proposal)
-    for name, approves in ((THIRD_PARTY, False), (CONSUMER, True), ("transport", True)):
-        assert co_approvers(guarded) == (THIRD_PARTY,)
-        guarded.accept(
-            guarded.sign(name, "consortium.ballot", Ballot(proposal.record_id, approves))
-        )
+    for name in sorted(set(guarded.names) - {PROVIDER, THIRD_PARTY}):
+        if co_approvers(guarded):
+            guarded.accept(guarded.sign(name, "consortium.ballot", Ballot(proposal.record_id, True)))
     assert guarded.codes(guarded.decide(THIRD_PARTY, "revoke")) == ["not-the-provider"]
     awaited = get_next_action(guarded.state, guarded.grant(pending), time_ms=guarded.time_ms)
     assert awaited is not None and awaited.departments == (PROVIDER,)

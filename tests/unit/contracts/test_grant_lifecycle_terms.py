@@ -40,7 +40,7 @@ def test_amendment_and_emergency_are_refused_like_request(
 ) -> None:
     scenario = Scenario()
     change(scenario, **dataset)
-    request = grant_request(subjects_named=True, **terms)
+    request = grant_request(**terms)
     for kind, body in (
         ("grant.request", request),
         ("grant.amend", GrantAmend(scenario.grant_id, request)),

@@ -158,7 +158,7 @@ def test_unset_limits_are_unlimited(scenario: Scenario) -> None:
 def test_limits_are_inclusive(scenario: Scenario) -> None:
     known = scenario.grant()
     assert check_limits(known, Counts(5, 50), time_ms=START_MS) is None
-    for exchanges, rows, code in ((6, 50, "exchanges-exhausted"), (5, 51, "rows-exhausted")):
+    for exchanges, rows, code in ((6, 50, "exchanges-exhausted"), (1, 100, "rows-exhausted")):
         refusal = check_limits(known, Counts(exchanges, rows), time_ms=START_MS)
         assert refusal is not None
         assert refusal.code == code

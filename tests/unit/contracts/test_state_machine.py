@@ -233,7 +233,7 @@ def test_complete_exchange_fits_in_one_block(ledger: Ledger) -> None:
 
 def test_batch_is_accepted_atomically(scenario: Scenario) -> None:
     other = scenario.add_grant(rows_max=1)
-    fits, exceeds = [receipt(1)], [receipt(2, rows=2)]
+    fits, exceeds = [receipt(1)], [receipt(2, rows=20)]
     record = scenario.receipts_for({scenario.grant_id: fits, other: exceeds})
     assert scenario.codes(record) == ["rows-exhausted"]
     assert scenario.grant().exchanges == scenario.grant(other).exchanges == 0

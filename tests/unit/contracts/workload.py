@@ -233,7 +233,7 @@ class Workload:
         start = now + pick((0, 0, 0, HOUR_MS, 2 * DAY_MS))
         limits = Limits(
             exchanges_max=pick((0, 0, 10, 100, 1_000)),
-            rows_max=pick((0, 0, 20, 1_000, 10_000)),
+            rows_max=pick((0, 0, 20, 20_000, 200_000)),
             size_bytes_max=pick((0, 0, 0, 0, 9_000)),
             rate=pick((None, None, None, None, Rate(2, HOUR_MS), Rate(20, HOUR_MS))),
             hours=pick((*6 * (None,), Hours(480, 1_020, "+00:00"), Hours(1_200, 300, "+00:00"))),
@@ -400,7 +400,7 @@ class Workload:
         entries = []
         for _ in range(self.rng.randint(1, self.batch_size_max) + (self.rng.random() < 0.2)):
             self.sequence += 1
-            entries.append(receipt(self.sequence, rows=self.rng.choice((0, 1, 3))))
+            entries.append(receipt(self.sequence, rows=self.rng.choice((0, 10, 20, 200))))
         stated = {
             "version": grant.version,
             "purpose": grant.request.purpose,

@@ -58,7 +58,7 @@ def test_reach_follows_derived_data_in_ledger_order(sharing: Lineage) -> None:
     (health,) = [
         each for each in sharing.find_exposures(RESIDENTS, "name") if each.department == "health"
     ]
-    assert (health.exchanges, health.rows) == (2, 4), "only version 2 names the field"
+    assert (health.exchanges, health.rows_at_most) == (2, 4), "only version 2 names the field"
     (tourism,) = [
         each for each in sharing.find_exposures(RESIDENTS) if each.department == "tourism"
     ]
@@ -109,7 +109,7 @@ def test_leak_exposes_published_and_received_data(sharing: Lineage) -> None:
         (RESIDENTS, "derived"),
     }
     assert held[RESIDENTS, "derived"].fields == ("id_number", "name")
-    assert held[TENANTS, "read"].rows == 10
+    assert held[TENANTS, "read"].rows_at_most == 10
 
 
 def test_suspected_onward_sharing_is_reported_with_fields(

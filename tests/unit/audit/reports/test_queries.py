@@ -23,7 +23,7 @@ from audit.sources.directory import DirectorySource
 from audit.verify.verifier import Verifier
 from cli.main import main
 from contracts.calendars import DAY_MS
-from contracts.exchanges import Denial, Denials, SummaryLine
+from contracts.exchanges import Denial, DenialLine, Denials
 from contracts.grants import GrantAmend, GrantApprove, GrantRequest
 from contracts.limits import Limits
 from contracts.registry import CONTRACTS
@@ -67,7 +67,7 @@ def test_tables_match_ledger(world: World, tables: Tables) -> None:
 
 def test_each_named_query_returns_expected_rows(world: World, tables: Tables) -> None:
     (reader,) = query_results(tables, "readers", dataset="health/vaccinations")
-    assert (reader["consumer"], reader["exchanges"], reader["rows"]) == ("housing", 10, 10)
+    assert (reader["consumer"], reader["exchanges"], reader["rows_at_most"]) == ("housing", 10, 10)
     (reader,) = query_results(tables, "field-readers", dataset="health/vaccinations", field="name")
     assert reader["grant_id"] == world.used.hex()
     assert query_results(tables, "field-readers", dataset="health/vaccinations", field="nam") == []
@@ -112,7 +112,7 @@ def test_grant_usage_is_compared_with_limits_of_active_version() -> None:
     network.key("it", "health")
     network.send("health", "grant.approve", GrantApprove(grant_id, 1))
     network.read("it", "health", 9)
-    assert over_used() == [(9, 10, 18, 0, 180, 0)]
+    assert over_used() == [(9, 10, 0, 0, 0, 0)]
     again = GrantAmend(grant_id, limited(exchanges_max=10, size_bytes_max=10_000))
     network.send("housing", "grant.amend", again)
     network.send("health", "grant.approve", GrantApprove(grant_id, 2))
@@ -121,7 +121,7 @@ def test_grant_usage_is_compared_with_limits_of_active_version() -> None:
     network.send("housing", "grant.amend", last)
     network.send("health", "grant.approve", GrantApprove(grant_id, 3))
     network.read("it", "health", 400, version=3)
-    assert over_used() == [(400, 0, 800, 0, 8_000, 10_000)]
+    assert over_used() == [], "small receipts prove nothing about the bytes"
 
 
 def test_deferred_grants_and_usage_indexes_are_listed() -> None:
@@ -256,7 +256,7 @@ def deny(world: World, number: int) -> None:
     """Add a block in which health denies three requests."""
     denial = Denial(bytes([number]) * 32, "housing", bytes(32), "grant-revoked", 3)
     items = (encode(denial),)
-    body = Denials((SummaryLine(world.used, 1, items_root(items)),))
+    body = Denials((DenialLine(world.used, 1, items_root(items), 1),))
     world.branch.block(world.record("health", "exchange.denials", body, items=items))
 
 

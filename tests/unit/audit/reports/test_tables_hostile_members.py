@@ -17,6 +17,7 @@ from contracts.exchanges import (
     Acknowledgement,
     Acknowledgements,
     Denial,
+    DenialLine,
     Denials,
     Item,
     Receipt,
@@ -65,6 +66,8 @@ def write(network: SampleLedger, department: str, kind: str, name: str, *items: 
     """Write an exchange record with arbitrary items under the given grant."""
     encoded = tuple(map(encode, items))
     line = SummaryLine(network.grants[name], len(encoded), items_root(encoded))
+    if kind == "exchange.denials":
+        line = DenialLine(line.grant_id, line.count, line.items_root, line.count)
     network.send(department, kind, BODIES[kind]((line,)), items=encoded)
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from support.factories import START_MS
 from support.leveldb_ledger import LedgerBuilder
 
-from contracts.exchanges import Denials, SummaryLine
+from contracts.exchanges import DenialLine, Denials
 from ledger import store_keys
 from ledger.attachments import ITEMS_MAX, items_root
 from ledger.records import Record
@@ -40,7 +40,7 @@ def denials(builder: LedgerBuilder, number: int, items: int) -> Record:
     return builder.consortium.record(
         "health",
         "exchange.denials",
-        Denials((SummaryLine(bytes(32), items, items_root(content)),)),
+        Denials((DenialLine(bytes(32), items, items_root(content), items),)),
         items=content,
         created_ms=START_MS + 9_000,
         nonce=number.to_bytes(16, "big"),

@@ -157,7 +157,7 @@ class UsageLedger:
         item = encode(
             exchanges.Denial(self.random.randbytes(32), "housing", bytes(32), code, number)
         )
-        body = exchanges.Denials((exchanges.SummaryLine(grant_id, 1, items_root([item])),))
+        body = exchanges.Denials((exchanges.DenialLine(grant_id, 1, items_root([item]), number),))
         self.put("health", "exchange.denials", body, (item,))
 
     def advance_clock(self, time_ms: int) -> None:

@@ -93,8 +93,8 @@ def test_limits_reuse_window_and_offset_of_earlier_approval() -> None:
 @pytest.mark.parametrize(
     ("values", "word"),
     [
-        ({"rows_max": "many"}, "whole number, 10 or more"),
-        ({"rows_max": "9"}, "10 or more"),
+        ({"rows_max": "many"}, "whole number, 1 or more"),
+        ({"rows_max": "0"}, "1 or more"),
         ({"rows_max": "٣٠"}, "whole number"),
         ({"rows_max": "1001"}, "limit is 1,000."),
         ({"rate": "51"}, "limit is 50."),
