@@ -77,7 +77,7 @@ def build_sharing_graph(lineage: Lineage) -> "nx.MultiDiGraph":
     for grant_id, grant in lineage.grants.items():
         attributes = {column: grant[column] for column in GRANT_COLUMNS} | {
             "rows_at_most": grant["rows"],
-            "active": lineage.is_active(grant_id)
+            "active": lineage.is_active(grant_id),
         }
         graph.add_edge(
             grant["dataset"], grant["consumer"], key=grant_id, kind="grant", **attributes

@@ -37,7 +37,7 @@ for folder in (ROOT, ROOT / "tests"):
 from support.factories import START_MS, Consortium  # noqa: E402
 from support.forged_ledgers import cosign  # noqa: E402
 from support.leveldb_ledger import dataset, grant_request, receipts  # noqa: E402
-from support.lines import summarize
+from support.lines import summarize  # noqa: E402
 
 from audit.sources.spill_store import LevelDbScratchStore  # noqa: E402
 from audit.verify.replay import Replay  # noqa: E402

@@ -66,7 +66,8 @@ def limit_fields(
         LimitField(
             "size_bytes_max",
             translator(N_("Total megabytes")),
-            limits.size_bytes_max, unit=MB,
+            limits.size_bytes_max,
+            unit=MB,
         ),
     ]
     if has_subjects:

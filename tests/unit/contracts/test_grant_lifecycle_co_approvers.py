@@ -14,7 +14,6 @@ from ledger.records import Record
 from unit.contracts.builders import emergency
 from unit.contracts.governance_harness import GovernanceScenario
 from unit.contracts.harness import (
-    CONSUMER,
     DATASET,
     PROVIDER,
     THIRD_PARTY,
@@ -68,7 +67,9 @@ def test_co_approver_is_removed_by_ballot_and_loses_its_rights(guarded: Governan
     guarded.accept(proposal)
     for name in sorted(set(guarded.names) - {PROVIDER, THIRD_PARTY}):
         if co_approvers(guarded):
-            guarded.accept(guarded.sign(name, "consortium.ballot", Ballot(proposal.record_id, True)))
+            guarded.accept(
+                guarded.sign(name, "consortium.ballot", Ballot(proposal.record_id, True))
+            )
     assert guarded.codes(guarded.decide(THIRD_PARTY, "revoke")) == ["not-the-provider"]
     awaited = get_next_action(guarded.state, guarded.grant(pending), time_ms=guarded.time_ms)
     assert awaited is not None and awaited.departments == (PROVIDER,)
