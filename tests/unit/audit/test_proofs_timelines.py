@@ -60,7 +60,7 @@ def exchange_id(number: int) -> bytes:
 
 
 def denial(number: int) -> forms.Denial:
-    return forms.Denial(exchange_id(number), "housing", bytes(32), "purpose-mismatch", 1)
+    return forms.Denial(exchange_id(number), "housing", bytes(32), "purpose-mismatch", 3)
 
 
 @pytest.fixture(scope="module")

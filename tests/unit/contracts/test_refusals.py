@@ -9,7 +9,7 @@ import pytest
 from support.factories import Consortium
 
 from contracts.catalogue import DatasetWithdraw
-from contracts.exchanges import ExchangeRequest, check_exchange_request
+from contracts.exchanges import DenialLine, ExchangeRequest, check_exchange_request
 from contracts.refusals import REFUSALS, Refusal
 from contracts.registry import CONTRACTS, Contract
 from contracts.state import Context
@@ -84,6 +84,8 @@ def test_record_is_refused_with_expected_code_and_changes_nothing(code: str, cas
 @pytest.mark.parametrize("kind", ["acknowledgements", "voids", "denials"])
 def test_every_batch_kind_requires_sorted_lines(scenario: Scenario, kind: str) -> None:
     line = lines_of({scenario.grant_id: [receipt(1)]})[0]
+    if kind == "denials":
+        line = DenialLine(line.grant_id, line.count, line.items_root, 1)
     items = 2 * items_of({scenario.grant_id: [receipt(1)]})
     record = scenario.sign(PROVIDER, f"exchange.{kind}", [[line, line]], items=items)
     assert scenario.codes(record) == ["invalid-lines"]
