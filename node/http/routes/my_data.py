@@ -52,8 +52,8 @@ from node.http.schemas.my_data import (
     PersonView,
     ProviderView,
     ReceiptView,
-    RowFilterCondition,
 )
+from node.http.schemas.sharing import RowFilterCondition
 from node.peers.rpc import RpcError
 from node.privacy.access_log import (
     ACCESS_LOG_RESPONSE,

@@ -4,10 +4,10 @@ from typing import Literal
 
 from pydantic import BaseModel, Field
 
-from contracts.catalogue import AccessMode, Operator
+from contracts.catalogue import AccessMode
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
 from contracts.row_filters import RowCondition, RowFilter
-from node.http.schemas.sharing import RequestModel
+from node.http.schemas.sharing import RequestModel, RowFilterCondition
 
 ENTRIES_MAX = 1_000
 """Maximum entries in one response."""
@@ -119,14 +119,6 @@ class AccessLogEntry(BaseModel):
     outcome: Literal["received", "failed"] | None
     grant_id: str
     receipts: list[ReceiptView]
-
-
-class RowFilterCondition(BaseModel):
-    """A condition of a grant's row filter."""
-
-    field: str
-    operator: Operator
-    values: list[str]
 
 
 class GrantNotice(BaseModel):
