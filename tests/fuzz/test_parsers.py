@@ -39,11 +39,12 @@ from node.exchange.spool import (
 )
 from node.peers import frames
 from node.privacy.access_log import (
-    ACCESS_LOG,
+    ACCESS_LOG_RESPONSE,
     DETAILS_REQUEST,
     DETAILS_RESPONSE,
     AccessDetails,
     AccessDetailsRequest,
+    AccessLogResponse,
 )
 from node.replica.messages import PEER_MESSAGE, Forward
 
@@ -94,9 +95,14 @@ SAMPLES: dict[str, tuple[Callable[[bytes], Any], bytes]] = {
         encode((AccessDetails("A-17", True, False), None)),
     ),
     "uses of a person's data": (
-        ACCESS_LOG.decode,
+        ACCESS_LOG_RESPONSE.decode,
         encode(
-            VerifiableAccessLog(5, AccessListProof(ZERO, (), StateProof((), None)), ("ada",), ((),))
+            AccessLogResponse(
+                VerifiableAccessLog(
+                    5, AccessListProof(ZERO, (), StateProof((), None)), ("ada",), ((),)
+                ),
+                (),
+            )
         ),
     ),
     "signed request": (
