@@ -53,7 +53,7 @@ class Outgoing:
         self._no_proxy = no_proxy.lower().replace(",", " ").split()
         self._proxies: dict[str, httpx2.Proxy] = {}
         for scheme in ("http", "https"):
-            names = (f"{scheme}_proxy", f"{scheme.upper()}_PROXY", "all_proxy", "ALL_PROXY")
+            names = (f"{scheme}_proxy", f"{scheme.upper()}_PROXY")
             candidates = {"outgoing.proxy": settings.proxy} | {
                 name: variables.get(name, "") for name in names
             }

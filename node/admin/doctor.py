@@ -181,7 +181,7 @@ async def _check_issuers(config: Config) -> list[HealthCheck]:
         urls = await asyncio.to_thread(read_stored_state, config, partial(list_issuer_urls, config))
     urls = urls or list_issuer_urls(config, None)
     keys = IssuerKeys(Outgoing.from_config(config), config.jwks_mirrors)
-    await keys.refresh_due(urls)
+    await asyncio.gather(*map(keys.refresh, urls))
     return check_issuers([keys.get_status(url) for url in urls])
 
 

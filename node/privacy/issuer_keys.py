@@ -144,19 +144,21 @@ class IssuerKeys:
             else:
                 entry.succeeded_s = entry.started_s
                 error = "" if entry.keys else "its JWK Set has no supported signing key"
-            if error and error != entry.error:
-                log.warning("cannot get an issuer's keys", issuer=issuer, error=error)
             entry.error, entry.completed_s = error, entry.started_s
 
     async def refresh_due(self, issuers: Collection[str]) -> None:
         """Fetch the keys of those issuers whose refresh or retry interval has passed."""
 
-        def is_due(issuer: str) -> bool:
+        async def refresh_if_due(issuer: str) -> None:
             entry = self._get_entry(issuer)
-            interval_s = RETRY_INTERVAL_S if entry.error else REFRESH_INTERVAL_S
-            return self._clock() - entry.completed_s >= interval_s
+            last_error = entry.error
+            interval_s = RETRY_INTERVAL_S if last_error else REFRESH_INTERVAL_S
+            if self._clock() - entry.completed_s >= interval_s:
+                await self.refresh(issuer)
+            if entry.error not in ("", last_error):
+                log.warning("cannot get an issuer's keys", issuer=issuer, error=entry.error)
 
-        await asyncio.gather(*map(self.refresh, filter(is_due, issuers)))
+        await asyncio.gather(*map(refresh_if_due, issuers))
 
     def _get_entry(self, issuer: str) -> _Entry:
         if issuer not in self._entries:

@@ -141,9 +141,9 @@ class _Backend(httpcore2.SyncBackend):
 
 class _Pool(httpx2.HTTPTransport):
     def __init__(self, context: ssl.SSLContext, due: _Due, proxy: httpx2.Proxy | None) -> None:
-        via = proxy and httpcore2.Proxy(
-            str(proxy.url), auth=proxy.raw_auth, ssl_context=proxy.ssl_context
-        )
+        via = None
+        if proxy is not None:
+            via = httpcore2.Proxy(str(proxy.url), proxy.raw_auth, ssl_context=proxy.ssl_context)
         self._pool = httpcore2.ConnectionPool(
             ssl_context=context,
             proxy=via,

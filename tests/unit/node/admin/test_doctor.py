@@ -365,6 +365,7 @@ def test_unreachable_identity_provider_is_named_but_does_not_fail_validation(
     path, issuer = bootstrap_single_node(tmp_path) / "node.toml", "https://127.0.0.1:1"
     with path.open("a", encoding="utf-8") as file:
         file.write(f'[console]\nissuer = "{issuer}"\nclient_id = "a"\npublic_url = "https://b"\n')
-    [check] = [check for check in run_checks(path) if check.name == "issuers"]
-    assert (check.state, issuer in check.text) == ("failed", True)
+    report = CliRunner().invoke(main, ["doctor", "--json", "--config", str(path)]).stdout
+    [check] = [check for check in json.loads(report)["checks"] if check["name"] == "issuers"]
+    assert (check["state"], issuer in check["text"]) == ("failed", True)
     assert "issuers" not in {check.name for check in run_checks(path, live=False)}
