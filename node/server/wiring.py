@@ -8,7 +8,7 @@ from functools import partial
 from itertools import chain
 
 from node.config import Config, load_hosted_config
-from node.credentials.identity import load_identity
+from node.credentials.identity import Identity, load_identity
 from node.credentials.record_signer import RecordSigner
 from node.credentials.tokens import TokenStore
 from node.errors import Unavailable
@@ -194,6 +194,21 @@ def _assemble(node: Node, config: Config) -> DepartmentContext:
     return owner
 
 
+def _create_signers(
+    node: Node, config: Config, identity: Identity
+) -> tuple[RecordSigner, RecordSigner]:
+    """Return a department's signer for ordinary records, and the one for bulk imports."""
+    create_signer = partial(
+        RecordSigner,
+        ledger_id=node.ledger_id,
+        department=config.node.department,
+        identity=identity,
+        clock=node.ledger_clock,
+        store=node.store,
+    )
+    return create_signer(), create_signer(valid_ms=BULK_VALID_MS)
+
+
 def _assemble_department(
     shared: SharedComponents, *, hosted_config: Config | None
 ) -> DepartmentContext:
@@ -209,19 +224,8 @@ def _assemble_department(
     make_private_directory(spool_dir)
     vault = open_vault(spool_dir / "vault", identity, keys=keys, alarms=node.alarms)
     journal = BulkJournal(spool_dir / "bulk", node.alarms)
-
-    def create_spool() -> Spool:
-        return Spool(spool_dir, bytes_max=config.limits.spool_bytes_max)
-
-    create_signer = partial(
-        RecordSigner,
-        ledger_id=node.ledger_id,
-        department=config.node.department,
-        identity=identity,
-        clock=node.ledger_clock,
-        store=node.store,
-    )
-    signer, bulk_signer = create_signer(), create_signer(valid_ms=BULK_VALID_MS)
+    create_spool = partial(Spool, spool_dir, bytes_max=config.limits.spool_bytes_max)
+    signer, bulk_signer = _create_signers(node, config, identity)
     consumer = Consumer(node=node, author=signer, vault=vault, spool=create_spool())
     idempotency_store = IdempotencyStore(
         spool_dir / "retained", identity, node.alarms, node.clock.now_ms

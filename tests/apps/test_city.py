@@ -1,6 +1,7 @@
 """Simulates a short day in the example city and audits the resulting ledger."""
 
 import asyncio
+import html
 import json
 import re
 import shutil
@@ -69,12 +70,18 @@ def get_usage(town: Town) -> list[dict[str, Any]]:
 
 
 def open_my_data(town: Town) -> None:
-    """Follow the application's link to the My data page, like a browser."""
+    """Follow the application's link to the My data page and sign out, like a browser."""
     with httpx2.Client(follow_redirects=True, trust_env=False, timeout=60) as browser:
         browser.post(f"{town.app}/sign-in", data={"card": VISITOR}).raise_for_status()
         pages = f"{town['city-services'].url}/my-data"
         browser.get(f"{pages}/sign-in").raise_for_status()
-        assert "Sign out" in browser.get(pages).text
+        page = browser.get(pages).text
+        assert "Sign out" in page
+        form = {"csrf_token": re.findall(r'name="csrf_token" value="([^"]+)"', page)[0]}
+        origin = {"Sec-Fetch-Site": "same-origin"}
+        forward = browser.post(f"{pages}/sign-out", data=form, headers=origin).text
+        browser.get(html.unescape(re.findall(r'url=([^"]+)"', forward)[0])).raise_for_status()
+        assert "person" not in browser.cookies, "the application's session has ended too"
 
 
 @pytest.mark.slow
