@@ -57,6 +57,8 @@ _RSA_MODULUS_LENGTHS = range(342, 1_368)
 
 _ENDPOINTS_REQUIRED = ("authorization_endpoint", "token_endpoint", "jwks_uri")
 _ENDPOINTS_OPTIONAL = ("userinfo_endpoint", "end_session_endpoint")
+_ENDPOINTS_OF_BROWSER = ("authorization_endpoint", "end_session_endpoint")
+"""Endpoints that the node never calls itself. On the loopback interface they need no TLS."""
 
 PublicKey: TypeAlias = ECKey | OKPKey | RSAKey
 
@@ -213,7 +215,8 @@ async def discover(outgoing: Outgoing, issuer: str) -> dict[str, Any]:
         raise IssuerUnavailable(f"it reports the issuer {reported} instead of {issuer}")
     schemes = ("https://", "http://") if issuer.startswith("http://") else ("https://",)
     for name in (*_ENDPOINTS_REQUIRED, *filter(metadata.get, _ENDPOINTS_OPTIONAL)):
-        if not str(metadata.get(name)).startswith(schemes):
+        local = ("http://127.0.0.1:", "http://localhost:") if name in _ENDPOINTS_OF_BROWSER else ()
+        if not str(metadata.get(name)).startswith((*schemes, *local)):
             raise IssuerUnavailable(f"its discovery document has no {name} with an HTTPS URL")
     return metadata
 
