@@ -66,9 +66,9 @@ _DISTRICTS = ("Harbour", "Hill", "Old Town", "Riverside")
 
 _SMALL_REQUESTS_POLICY = (
     b'@id("few-rows") permit(principal, action, resource) '
-    b"when { context.rows_max > 0 && context.rows_max <= 100 };"
+    b'when { context.modes == ["lookup"] && context.rows_max > 0 && context.rows_max <= 100 };'
 )
-"""The registry's policy: requests for up to 100 rows are approved, others wait for a steward."""
+"""The registry's policy: lookups of up to 100 rows are approved, and a steward decides the rest."""
 
 
 async def run_dev(directory: Path | None, *, http_listen: str) -> None:

@@ -4,10 +4,12 @@ import json
 from collections.abc import Callable
 
 import pytest
+from click.testing import CliRunner
 from concordat_client import Client, GrantRequest, Problem
 from demo.cluster import DemoFailed, build_command, run
 
 from apps.dev_consortium import PURPOSE, DevConsortium
+from cli.main import main
 
 REQUEST_OPTIONS = ("--field", "name", "--purpose", PURPOSE, "--legal-basis", "dpv:PublicInterest")
 COMPANIES = ("tax-office/companies", *REQUEST_OPTIONS)
@@ -74,3 +76,31 @@ def test_pending_request_explains_why_policy_cannot_approve_it(node: DevConsorti
     request(*few)
     assert "A second grant with limits is never approved" in request(*few)
     assert "policy" not in request(*COMPANIES)
+
+
+def test_row_filter_and_modes_are_requested_tightened_and_kept(node: DevConsortium) -> None:
+    def grant(department: str, *words: str, exit_code: int = 0) -> str:
+        offset = 4 if department == "registry" else 0
+        url = f"http://127.0.0.1:{int(node.url.rpartition(':')[2]) + offset}"
+        at = ("--url", url, "--token", f"cct_dev-{department}-steward")
+        result = CliRunner().invoke(main, ["grant", *words, *at])
+        assert result.exit_code == exit_code, result.output
+        return " ".join(result.output.split())
+
+    terms = ("registry/residents", *REQUEST_OPTIONS)
+    refused = grant("service-desk", "request", *terms, "--where=id_number=SYN-1", exit_code=1)
+    assert "id_number identifies people" in refused
+    wide = ("--mode=export", "--mode=search", "--where=born>=1950-01-01", "--json")
+    grant_id = json.loads(grant("service-desk", "request", *terms, *wide))["record_id"]
+    assert "can download everybody" in grant("registry", "show", grant_id)
+    tighter = ("--mode=search", "--where=registered=true", "--where=born>=1900-01-01")
+    approved = grant("registry", "approve", grant_id, "--version=1", *tighter)
+    assert "can search everybody" in approved
+    assert "no export, only rows where born >= 1950-01-01 and registered = true" in approved
+    shown = json.loads(grant("service-desk", "show", grant_id, "--json"))
+    for version, options, row_filter in ((2, (), shown["row_filter"]), (3, ("--all-rows",), [])):
+        grant("service-desk", "amend", grant_id, *terms, *options)
+        pending = json.loads(grant("service-desk", "show", grant_id, "--json"))["pending"]
+        assert pending["request"]["row_filter"] == row_filter
+        assert pending["request"]["modes"] == ["search"]
+        grant("service-desk", "retract", grant_id, f"--version={version}", "--reason=a test")
