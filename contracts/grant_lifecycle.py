@@ -37,7 +37,7 @@ from contracts.grants import (
 )
 from contracts.limits import Limits
 from contracts.refusals import Refusal, format_time
-from contracts.row_filters import find_row_filter_error
+from contracts.row_filters import InvalidRowFilter, find_row_filter_error, normalize_row_filter
 from contracts.state import Context, View, consumer_grants_list, grant_events_list, grants_list
 from contracts.vocabularies import check_terms
 
@@ -246,9 +246,14 @@ def _intersect_approvals(
     excess = find_excess(grant.latest_request, body.part)
     if excess is not None:
         return Refusal("exceeds-request", excess)
-    intersection = intersect_approval(approved_so_far, body.part, dataset)
+    intersection = intersect_approval(approved_so_far, body.part)
     if isinstance(intersection, str):
         return Refusal("approvals-disjoint", intersection)
+    try:
+        row_filter = normalize_row_filter(intersection.row_filter, dataset)
+    except InvalidRowFilter as error:
+        return Refusal("approvals-disjoint", f"row filter: {error}")
+    intersection = msgspec.structs.replace(intersection, row_filter=row_filter)
     if intersection.valid_until_ms <= intersection.valid_from_ms:
         return Refusal(
             "approvals-disjoint",

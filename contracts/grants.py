@@ -38,7 +38,7 @@ from contracts.catalogue import (
 from contracts.consortium import check_department_active, is_retired
 from contracts.limits import Counts, Limits
 from contracts.refusals import Refusal, format_time
-from contracts.row_filters import InvalidRowFilter, RowFilter, normalize_row_filter
+from contracts.row_filters import RowFilter
 from contracts.state import Context, View, grant_key, read, setting_key, subjects_key
 from contracts.vocabularies import TermName, is_consent
 from ledger.codec import Decoder, Format
@@ -467,12 +467,11 @@ def put_grant(context: Context, grant: Grant) -> None:
     context.state.put_value(grant_key(grant.grant_id), grant)
 
 
-def intersect_approval(
-    request: GrantRequest, part: PartialApproval, dataset: Dataset
-) -> GrantRequest | str:
+def intersect_approval(request: GrantRequest, part: PartialApproval) -> GrantRequest | str:
     """Return the intersection of a request and a partial approval, or a message if there is none.
 
-    Does not check whether the resulting validity period is already over.
+    Does not check whether the resulting validity period is already over. The resulting row filter
+    has the conditions of both, and is not normalized.
     """
     fields = tuple(name for name in request.fields if name in part.fields)
     if not fields:
@@ -483,15 +482,11 @@ def intersect_approval(
     modes = tuple(mode for mode in request.modes if mode in part.modes)
     if not modes:
         return f"no access mode is in both {', '.join(request.modes)} and {', '.join(part.modes)}"
-    try:
-        row_filter = normalize_row_filter((*request.row_filter, *part.row_filter), dataset)
-    except InvalidRowFilter as error:
-        return f"row filter: {error}"
     return msgspec.structs.replace(
         request,
         fields=fields,
         modes=modes,
-        row_filter=row_filter,
+        row_filter=request.row_filter + part.row_filter,
         valid_until_ms=min(request.valid_until_ms, part.valid_until_ms),
         limits=limits,
         onward=request.onward and part.onward,
