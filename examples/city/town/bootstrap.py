@@ -93,6 +93,7 @@ class Town(Cluster):
         for index, (name, title) in enumerate(self.hosted_departments.items()):
             self._enrol_hosted(name, title, self[list(NODES)[index % len(NODES)]])
         for name in NODES:
+            self._add_token(self[name], "app")  # the application that the grants name
             self._add_token(self[name], "delegate")
         self._create_sources(people, systems_port)
         portal, key = self[PORTAL], generate_key()
