@@ -638,7 +638,7 @@ def test_timed_out_read_counts_no_subject(tmp_path: Path, monkeypatch: pytest.Mo
         pack = provider._builder._run_job
 
         def late(*given: Any) -> Any:
-            given[3].started_s = time.monotonic()
+            given[2].started_s = time.monotonic()
             proceed.wait()
             try:
                 return pack(*given)

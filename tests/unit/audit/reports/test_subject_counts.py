@@ -232,7 +232,7 @@ def test_duplicate_tag_in_one_receipt_is_miscount() -> None:
     ],
 )
 def test_response_about_subjects_not_in_query_is_reported(query: str, code: str | None) -> None:
-    provider = Provider()
+    provider = Provider(exchanges_max=100)
     provider.answer(1, people(1, 2), query=query)
     assert reported(provider.counted()) == ([] if code is None else [(code, number(1))])
 
@@ -252,7 +252,7 @@ def test_search_that_is_reported_as_lookup_is_found() -> None:
 
 
 def test_tags_without_valid_proof_count_as_other_subjects() -> None:
-    provider = Provider()
+    provider = Provider(exchanges_max=100)
     provider.answer(1, people(1, 2))
     shown = provider.shown[1]
     assert shown.request is not None
@@ -264,7 +264,7 @@ def test_tags_without_valid_proof_count_as_other_subjects() -> None:
 
 
 def test_query_counts_only_if_receipt_commits_to_it() -> None:
-    provider = Provider()
+    provider = Provider(exchanges_max=100)
     provider.answer(1, people(1), query="{}")
     shown = provider.shown[1]
     assert shown.request is not None
@@ -279,7 +279,7 @@ def test_query_counts_only_if_receipt_commits_to_it() -> None:
 
 
 def test_openings_without_queries_count_only_tags() -> None:
-    provider = Provider()
+    provider = Provider(exchanges_max=100)
     provider.answer(1, people(1), query="{}")
     provider.shown[1] = msgspec.structs.replace(provider.shown[1], request=None)
     found = provider.counted()
@@ -308,7 +308,7 @@ def test_missing_items_accuse_nobody() -> None:
 
 
 def test_query_without_dataset_description_is_counted_separately() -> None:
-    provider = Provider()
+    provider = Provider(exchanges_max=100)
     provider.answer(1, people(1), query="{}")
     values = provider.book.branch.values
     del values[store_keys.attached_key(LeafIndex(0))]
