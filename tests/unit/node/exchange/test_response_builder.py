@@ -1,6 +1,5 @@
 """Whom a request tags, and the guarantee that no value is read without a trace."""
 
-import gc
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing
 from itertools import count
@@ -33,7 +32,6 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def pipeline(directory: Path) -> Iterator[Pipeline]:
     with closing(Pipeline(directory, PEOPLE)) as opened:
         yield opened
-    gc.collect()  # DuckDB reports connections that are still in a reference cycle at exit
 
 
 def new_source(directory: Path, rows: Sequence[Any] = COUPLES, suffix: str = "db") -> Source:
@@ -170,11 +168,11 @@ VALUES: dict[str, Sequence[Any]] = {
     "spouse": [*PEOPLE, "cx ", "dx "],
     "spouse_income": [0, 1],
 }
-ROW_FILTERS = [
-    (),
-    (RowCondition("district", "=", ("Hill",)),),
-    (RowCondition("spouse_income", ">=", ("1",)),),
-]
+ROW_FILTERS: dict[str | None, tuple[RowCondition, ...]] = {
+    "district": (RowCondition("district", "=", ("Hill",)),),
+    "income": (RowCondition("income", "<", ("1",)),),
+    "spouse_income": (RowCondition("spouse_income", ">=", ("1",)),),
+}
 WINDOWS: list[dict[str, int]] = [{}, {}, {"limit": 1}, {"offset": 1}, {"limit": 1, "offset": 0}]
 REQUESTS_PER_EXAMPLE = 16
 
@@ -203,8 +201,8 @@ def neighbouring_tables(rng: Random, name: str | None) -> tuple[list[Any], list[
     return first, [*rows[:index], changed, *rows[index:]], normalized(row[owner], changed[owner])
 
 
-def random_terms(rng: Random, modes: tuple[str, ...]) -> dict[str, Any]:
-    """Return a grant's terms and the node's limit on rows."""
+def random_terms(rng: Random, modes: tuple[str, ...], changed: str | None) -> dict[str, Any]:
+    """Return a grant's terms and the node's limit on rows. The filter often uses `changed`."""
     limits = [Limits(), Limits(), Limits(), Limits(rows_max=rng.choice([2, 100]))]
     if "export" not in modes:
         limits.append(Limits(subjects_max=rng.randint(1, 3)))
@@ -212,7 +210,7 @@ def random_terms(rng: Random, modes: tuple[str, ...]) -> dict[str, Any]:
         "modes": modes,
         "fields": tuple(sorted(rng.sample(FIELDS, rng.choice([3, 5, 5])))),
         "limits": rng.choice(limits),
-        "row_filter": rng.choice(ROW_FILTERS),
+        "row_filter": ROW_FILTERS.get(rng.choice([changed, changed, None, rng.choice(FIELDS)]), ()),
         "rows_max": rng.choice([100, 100, 1, 2]),
     }
 
@@ -244,7 +242,7 @@ def find_differences(
         cause the difference, so the earlier receipts count too.
     """
     first_table, second_table, concerned = neighbouring_tables(rng, changed)
-    terms, suffix = random_terms(rng, modes), rng.choice(["db"] * 9 + ["csv"])
+    terms, suffix = random_terms(rng, modes, changed), rng.choice(["db"] * 9 + ["csv"])
     sent = [random_request(rng, terms["fields"], first_table) for _ in range(REQUESTS_PER_EXAMPLE)]
     note(f"{first_table=}\n{second_table=}\n{terms=}\n{suffix=}")
     runs = []

@@ -79,6 +79,8 @@ DECIMALS = ["0", "0.1", "1.50", "-2.5", "12345678.91", "0.01", "100"]
 FLOATS = ["0", "0.1", "2.5", "-1e-7", "16777216", "3.3333333", "1e20", "1234567.9"]
 MAX_TIMESTAMP = "9999-12-31 23:59:59"
 """The expiry of a permanent permit. In Tallinn time, it falls in the year 10000."""
+SPELLINGS_MAX = 16
+"""Number of identifiers looked up per column. That covers the spellings of `A` and `K`."""
 LARGEST = "1.7976931348623157e308"
 DAYS = ["2024-01-31", "1970-01-01", "9999-12-31", "1000-01-01"]
 TIMES = [
@@ -96,10 +98,21 @@ def read(source: Source, field: SourceField, query: Query, *, rows_max: int = 1_
     return [value for (value,) in found.rows]
 
 
+def assert_every_spelling_is_found(source: Source, column: str) -> None:
+    """Assert that a lookup of a normalized identifier finds the rows with any of its spellings."""
+    field = SourceField(column, "text", True, ("trim", "uppercase"))
+    values = read(source, field, Query())
+    for value in sorted(set(values) - {None})[:SPELLINGS_MAX]:
+        found = read(source, field, Query((Condition(field, "=", value),)))
+        assert found == [value] * values.count(value), column
+
+
 def assert_round_trip(source: Source, *, in_depth: bool) -> None:
     """Assert the round trip for each column as its own type, or as every type if `in_depth`."""
     counts: Counter[str] = Counter()
     for column in source.describe():
+        if column.type == "text":
+            assert_every_spelling_is_found(source, column.name)
         for kind in TYPES if in_depth else (column.type or "text",):
             field = SourceField(column.name, kind)
             fault = source.sample([field], timeout_s=30).get(column.name)
