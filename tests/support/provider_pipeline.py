@@ -161,10 +161,10 @@ class Session:
             prepared = self.runner.run(self.builder.prepare(request, self.grant))
         except (Denied, RpcError) as error:
             return Outcome((error.code, error.detail), [], (), None, {})
-        refusal = terms.limits.check_quotas(self.used, prepared.counts, name="grant")
+        refusal = terms.limits.check_quotas(self.used.plus(prepared.exact_amount), name="grant")
         if refusal is not None:
             prepared = self.builder.replace_with_refusal(prepared, refusal)
-        self.used = self.used.plus(prepared.counts)
+        self.used = self.used.plus(prepared.exact_amount)
         return self._observe(prepared)
 
     def _observe(self, prepared: PreparedResponse) -> Outcome:

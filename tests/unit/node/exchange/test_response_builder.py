@@ -203,7 +203,7 @@ def neighbouring_tables(rng: Random, name: str | None) -> tuple[list[Any], list[
 
 def random_terms(rng: Random, modes: tuple[str, ...], changed: str | None) -> dict[str, Any]:
     """Return a grant's terms and the node's limit on rows. The filter often uses `changed`."""
-    limits = [Limits(), Limits(), Limits(), Limits(rows_max=rng.choice([2, 100]))]
+    limits = [Limits(), Limits(), Limits(), Limits(rows_max=rng.choice([2, 10]))]
     if "export" not in modes:
         limits.append(Limits(subjects_max=rng.randint(1, 3)))
     return {
