@@ -162,10 +162,10 @@ def test_result_that_overflows_spool_has_receipt(
 # are drawn uniformly: Hypothesis prefers the simplest ones, which rarely make a difference visible.
 
 VALUES: dict[str, Sequence[Any]] = {
-    "person": [*PEOPLE, "ax ", "bx "],
+    "person": ["AX", "ax ", "BX", "bx ", "CX"],
     "district": ["Hill", "Lake"],
     "income": [0, 1],
-    "spouse": [*PEOPLE, "cx ", "dx "],
+    "spouse": ["AX", "CX", "cx ", "DX", "dx "],
     "spouse_income": [0, 1],
 }
 ROW_FILTERS: dict[str | None, tuple[RowCondition, ...]] = {
@@ -174,7 +174,7 @@ ROW_FILTERS: dict[str | None, tuple[RowCondition, ...]] = {
     "spouse_income": (RowCondition("spouse_income", ">=", ("1",)),),
 }
 WINDOWS: list[dict[str, int]] = [{}, {}, {"limit": 1}, {"offset": 1}, {"limit": 1, "offset": 0}]
-REQUESTS_PER_EXAMPLE = 16
+RANDOM_REQUESTS = 12
 
 
 def normalized(*identifiers: Any) -> set[str]:
@@ -211,7 +211,7 @@ def random_terms(rng: Random, modes: tuple[str, ...], changed: str | None) -> di
         "fields": tuple(sorted(rng.sample(FIELDS, rng.choice([3, 5, 5])))),
         "limits": rng.choice(limits),
         "row_filter": ROW_FILTERS.get(rng.choice([changed, changed, None, rng.choice(FIELDS)]), ()),
-        "rows_max": rng.choice([100, 100, 1, 2]),
+        "rows_max": rng.choice([100, 100, 100, 2]),
     }
 
 
@@ -243,7 +243,11 @@ def find_differences(
     """
     first_table, second_table, concerned = neighbouring_tables(rng, changed)
     terms, suffix = random_terms(rng, modes, changed), rng.choice(["db"] * 9 + ["csv"])
-    sent = [random_request(rng, terms["fields"], first_table) for _ in range(REQUESTS_PER_EXAMPLE)]
+    sent = [random_request(rng, terms["fields"], first_table) for _ in range(RANDOM_REQUESTS)]
+    # Simple lookups of the whole table are the most likely to show a difference, so they go first.
+    everybody = {"where": {"person": {"in": sorted({row[0] for row in first_table})}}}
+    simple = [([name], everybody | window) for name in terms["fields"] for window in WINDOWS[1:4]]
+    sent[:0] = rng.sample(simple, 8)
     note(f"{first_table=}\n{second_table=}\n{terms=}\n{suffix=}")
     runs = []
     for table in (first_table, second_table):
