@@ -171,7 +171,6 @@ VALUES: dict[str, Sequence[Any]] = {
 ROW_FILTERS: dict[str | None, tuple[RowCondition, ...]] = {
     "district": (RowCondition("district", "=", ("Hill",)),),
     "income": (RowCondition("income", "<", ("1",)),),
-    "spouse_income": (RowCondition("spouse_income", ">=", ("1",)),),
 }
 WINDOWS: list[dict[str, int]] = [{}, {}, {"limit": 1}, {"offset": 1}, {"limit": 1, "offset": 0}]
 RANDOM_REQUESTS = 12
@@ -247,12 +246,16 @@ def find_differences(
     # Simple lookups of the whole table are the most likely to show a difference, so they go first.
     everybody = {"where": {"person": {"in": sorted({row[0] for row in first_table})}}}
     simple = [([name], everybody | window) for name in terms["fields"] for window in WINDOWS[1:4]]
-    sent[:0] = rng.sample(simple, 8)
+    sent[:0] = rng.sample(simple, 4)
+    if changed is not None:
+        probe = {"where": {changed: rng.choice(VALUES[changed])} | everybody["where"]}
+        sent[:0] = [([rng.choice(terms["fields"])], probe | window) for window in WINDOWS[1:]]
     note(f"{first_table=}\n{second_table=}\n{terms=}\n{suffix=}")
     runs = []
     for table in (first_table, second_table):
         with pipeline.session(new_source(directory, table, suffix), **terms) as session:
             runs.append([session.request(*request) for request in sent])
+    assert "invalid-row-filter" not in map(error_code, runs[0]), "the example would test nothing"
     earlier: list[Outcome] = []
     for request, first, second in zip(sent, *runs, strict=True):
         outcomes = [*earlier, first, second]
