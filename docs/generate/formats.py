@@ -250,15 +250,17 @@ def _add_constraints(description: str, meta: msgspec.Meta) -> str:
     minimum = meta.ge if meta.min_length is None else meta.min_length
     maximum = meta.le if meta.max_length is None else meta.max_length
     maximum = maximum if meta.lt is None else meta.lt - 1
-    limits = _format_limit(maximum)
-    if minimum != maximum:
-        limits = f"{_format_limit(minimum or 0)} to {limits}"
+    if maximum is None:
+        limits = f"at least {_format_limit(minimum or 0)}"
+    elif minimum == maximum:
+        limits = _format_limit(maximum)
+    else:
+        limits = f"{_format_limit(minimum or 0)} to {_format_limit(maximum)}"
     kind, _, rest = description.partition(" ")
     return " ".join(filter(None, (kind, f"({limits})", rest)))
 
 
-def _format_limit(value: float | None) -> str:
-    assert value is not None, "a constrained type has no upper limit"
+def _format_limit(value: float) -> str:
     return "2⁶³ − 1" if value == 2**63 - 1 else f"{value:,}"
 
 

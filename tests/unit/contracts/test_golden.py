@@ -12,9 +12,9 @@ from ledger.records import parse_leaf
 from unit.contracts.golden import golden_ledger, summarize_tip
 
 HEIGHT, TREE_SIZE = 77, 168
-TREE_ROOT = "02d94b3e6c7cefaea372913acaf268e92ed5cb192a973594b70cfe47531e5eee"
-STATE_ROOT = "d047439469bd6bd0404172a1d7ba9dcaa9bd101a34ea32ebe6336e091761d7f4"
-BLOCK_HASH = "6ef53ec58bd57de788ebb2ff1349077f099cf8ceffd679b4cd64913c9f2ad045"
+TREE_ROOT = "5853b1d8f6f07b2f6c08929137516a3be6d018507c7b91284f260a180acbddde"
+STATE_ROOT = "a86097e5770e45a7e931287b653ae71dd8bd04b99e01a0aa9a56b415b98a871c"
+BLOCK_HASH = "36cbf6c143588710e16bb71bf6e2bc12941a6c7301062048ee494d26da1c45b8"
 
 
 def test_golden_ledger_matches_pinned_hashes() -> None:

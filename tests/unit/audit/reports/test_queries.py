@@ -286,7 +286,9 @@ def test_commands_output_table_json_csv_and_parquet(world: World, tmp_path: Path
     written = tmp_path / "readers.parquet"
     done = run(main, [*readers, "--as", "parquet", "-o", str(written)])
     assert done.exit_code == 0, done.output
-    assert duckdb.sql(f"SELECT consumer, rows_at_most FROM '{written}'").fetchall() == [("housing", 10)]
+    assert duckdb.sql(f"SELECT consumer, rows_at_most FROM '{written}'").fetchall() == [
+        ("housing", 10)
+    ]
     metadata = f"SELECT key, value FROM parquet_kv_metadata('{written}')"
     said = {key.decode(): value.decode() for key, value in duckdb.sql(metadata).fetchall()}
     assert said["root"] == shown["root"] and said["complete"] == shown["complete"]
