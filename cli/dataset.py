@@ -136,8 +136,9 @@ def dataset_propose(
     for line in (
         f"next: complete {file_name}. Remove the fields that must not be shared, describe the "
         "others,",
-        "and set classification, sharing and subject_field. If a row names further persons, set about",
-        "in their fields. If identifiers vary in case or spacing, set normalization. Then run:",
+        "and set classification, sharing and subject_field. If a row names further persons, set",
+        "about in their fields. If identifiers vary in case or spacing, set normalization.",
+        "Then run:",
         f"concordat dataset publish {output or 'FILE'}",
     ):
         console.print(line, markup=False)
