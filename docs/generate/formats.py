@@ -348,6 +348,7 @@ GENERATORS: dict[str, Callable[[], str]] = {
         "contracts.catalogue:DatasetOffer Description Field DatasetWithdraw",
         "contracts.grants:GrantRequest GrantAmend GrantAccept GrantApprove PartialApproval "
         "GrantReply GrantDecision GrantDefer",
+        "contracts.row_filters:RowCondition",
         "contracts.limits:Limits Rate Hours",
         "contracts.policies:PolicyPublish PolicyWithdraw GrantPermit GrantForbid PolicyReference",
         "contracts.emergencies:EmergencyStart EmergencyConfirm EmergencyReview",
@@ -386,7 +387,7 @@ GENERATORS: dict[str, Callable[[], str]] = {
     "consortium settings": settings_table,
     "exchange formats": partial(
         describe_formats,
-        "contracts.exchanges:SignedRequest ExchangeRequest",
+        "contracts.exchanges:SignedRequest ExchangeRequest TagGroup",
         "node.exchange.spool",
         "node.exchange.subject_tags",
         "audit.usage_index:OpenedTags",

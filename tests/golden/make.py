@@ -118,6 +118,7 @@ def exchange_dataset(cluster: Cluster, name: str) -> str:
         "valid_from_ms": now_ms - 60_000,
         "valid_until_ms": now_ms + (VALIDITY_DAYS - 1) * DAY_MS,
         "limits": {"subjects_max": 1_000},
+        "applications": ["demo-app"],
     }
     wait_for(lambda: has_converged(cluster), "the dataset to be at housing")
     steward = housing.client("steward")
