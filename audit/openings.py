@@ -67,7 +67,6 @@ class Opening(JsonObject, frozen=True):
         subjects: The subject tags, without duplicates, grouped by the fields about them.
         blinding: The blinding factor of the receipt's tags.
         request: The opened request, if the auditor may see personal identifiers.
-        application: The consumer's application, for information. The receipt proves it.
     """
 
     exchange_id: HexId
@@ -75,7 +74,6 @@ class Opening(JsonObject, frozen=True):
     subjects: list[OpenedGroup]
     blinding: HexId
     request: RequestOpening | None = None
-    application: str | None = None
 
     def to_line(self) -> bytes:
         """Encode the opening as one JSON line, including the newline."""

@@ -47,7 +47,6 @@ def export_openings(
             subjects=[OpenedGroup.from_group(group) for group in entry.subjects],
             blinding=entry.subjects_blinding.hex(),
             request=_open_request(vault, view, entry) if queries else None,
-            application=entry.application,
         )
 
 

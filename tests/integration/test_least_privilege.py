@@ -12,7 +12,6 @@ import pytest
 from concordat_client import AsyncClient
 from support.console_client import console_session
 
-from audit.openings import parse_openings
 from contracts.catalogue import DatasetOffer
 from contracts.grants import GrantApprove, get_grant
 from integration.test_refused_exchanges import Harness, run
@@ -133,8 +132,6 @@ async def check_application_is_proven_and_shown(harness: Harness, grants: Grants
     async with console_session(harness.consumer, "auditor") as visit:
         page = await visit("/console/exchange", search=result.exchange_id)
     assert "through the application parking" in page.text
-    lines = await Caller(harness.provider, "auditor").send("GET", "/v1/openings")
-    assert [each.application for each in parse_openings(lines.content.splitlines())] == ["parking"]
 
 
 async def check_application_sees_only_its_grants(harness: Harness, grants: Grants) -> None:
