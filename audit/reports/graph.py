@@ -76,7 +76,7 @@ def build_sharing_graph(lineage: Lineage) -> "nx.MultiDiGraph":
             graph.add_edge(origin, name, key=grant_id, kind="derived")
     for grant_id, grant in lineage.grants.items():
         attributes = {column: grant[column] for column in GRANT_COLUMNS} | {
-            "rows_at_most": grant["rows"],
+            "rows_at_most": grant["rows_at_most"],
             "active": lineage.is_active(grant_id),
         }
         graph.add_edge(

@@ -180,7 +180,7 @@ class Lineage:
                 dataset=dataset,
                 time_ms=row["time_ms"],
                 exchanges=row["exchanges"],
-                rows_at_most=row["rows"],
+                rows_at_most=row["rows_at_most"],
                 exposed_fields=exposed_fields,
             )
 

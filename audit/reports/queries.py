@@ -64,7 +64,8 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
     "readers": NamedQuery(
         "Who read a dataset, when, under which grant, purpose and legal basis.",
         """SELECT g.consumer, grant_id, l.version, l.purpose, l.legal_basis, v.fields,
-                  sum(l.exchanges)::BIGINT AS exchanges, sum(l.rows)::BIGINT AS rows_at_most,
+                  sum(l.exchanges)::BIGINT AS exchanges,
+                  sum(l.rows_at_most)::BIGINT AS rows_at_most,
                   min(l.time_ms) AS first_ms, max(l.time_ms) AS last_ms
            FROM receipt_lines l JOIN grants g USING (grant_id)
            JOIN grant_versions v USING (grant_id, version)
@@ -77,7 +78,8 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
     "field-readers": NamedQuery(
         "Who read a field of a dataset.",
         """SELECT g.consumer, grant_id, l.version, l.purpose, l.legal_basis, v.fields,
-                  sum(l.exchanges)::BIGINT AS exchanges, sum(l.rows)::BIGINT AS rows_at_most,
+                  sum(l.exchanges)::BIGINT AS exchanges,
+                  sum(l.rows_at_most)::BIGINT AS rows_at_most,
                   min(l.time_ms) AS first_ms, max(l.time_ms) AS last_ms
            FROM receipt_lines l JOIN grants g USING (grant_id)
            JOIN grant_versions v USING (grant_id, version)
@@ -103,7 +105,8 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
         """SELECT *, CASE WHEN void_ms IS NOT NULL THEN 'voided'
                          WHEN acknowledged_ms IS NULL THEN 'not acknowledged'
                          ELSE 'complete' END AS outcome
-           FROM (SELECT exchange_id, r.application, r.rows, r.size_bytes, r.time_ms AS receipt_ms,
+           FROM (SELECT exchange_id, r.application, r.rows_at_most, r.size_bytes_at_most,
+                   r.time_ms AS receipt_ms,
                    min(o.time_ms) FILTER (WHERE kind = 'acknowledgement') AS acknowledged_ms,
                    min(o.time_ms) FILTER (WHERE kind = 'void') AS void_ms,
                    min(o.delivered_bytes) AS delivered_bytes,
@@ -193,8 +196,7 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
     ),
     "emergencies": NamedQuery(
         "Grants that began as an emergency, and what was read under them.",
-        """SELECT grant_id, consumer, dataset, status, requested_ms, exchanges,
-                  rows AS rows_at_most
+        """SELECT grant_id, consumer, dataset, status, requested_ms, exchanges, rows_at_most
            FROM (SELECT *, requested_ms AS time_ms FROM grants WHERE emergency)
            WHERE time_ms >= $from_ms AND time_ms < $to_ms ORDER BY requested_ms, grant_id""",
         has_period=True,

@@ -6,9 +6,9 @@
 
 | count                             | table           | aggregation                              |
 |-----------------------------------|-----------------|------------------------------------------|
-| `exchanges`, `rows`, `size_bytes` | `receipt_lines` | sums of the columns with these names     |
-| `people`                          | `receipts`      | sum of `subjects`                        |
-| `people_max`                      | `receipts`      | maximum of `subjects`                    |
+| `exchanges`, `rows`, `size_bytes` | `receipt_lines` | sums of `exchanges` and `*_at_most`      |
+| `people`                          | `receipts`      | sum of `subjects_at_most`                |
+| `people_max`                      | `receipts`      | maximum of `subjects_at_most`            |
 | `fields`                          | `receipt_lines` | `exchanges`, for each field of the grant |
 | `acknowledged`, `voided`          | `outcomes`      | number of rows                           |
 | `denied`, `failed`                | `outcomes`      | sum of `count` of the denials, by `code` |

@@ -354,7 +354,7 @@ def sql(
     files. To join them with other data, export them with `audit tables`.
 
     \b
-    concordat audit sql "SELECT consumer, sum(rows) FROM grants GROUP BY ALL" \\
+    concordat audit sql "SELECT consumer, sum(exchanges) FROM grants GROUP BY ALL" \\
         node-a/data --genesis genesis.json
     concordat audit sql "SELECT * FROM receipts" node-a/data \\
         --genesis genesis.json --as parquet -o receipts.parquet

@@ -35,9 +35,9 @@ ALL_TIME = (0, START_MS + 100 * DAY_MS)
 REFERENCE_QUERY = """
     SELECT grant_id,
         (SELECT sum(exchanges) FROM receipt_lines l WHERE l.grant_id = g.grant_id),
-        (SELECT sum(rows) FROM receipt_lines l WHERE l.grant_id = g.grant_id),
-        (SELECT sum(size_bytes) FROM receipt_lines l WHERE l.grant_id = g.grant_id),
-        (SELECT sum(subjects) FROM receipts r WHERE r.grant_id = g.grant_id),
+        (SELECT sum(rows_at_most) FROM receipt_lines l WHERE l.grant_id = g.grant_id),
+        (SELECT sum(size_bytes_at_most) FROM receipt_lines l WHERE l.grant_id = g.grant_id),
+        (SELECT sum(subjects_at_most) FROM receipts r WHERE r.grant_id = g.grant_id),
         (SELECT count(*) FROM outcomes WHERE grant_id = g.grant_id AND kind = 'acknowledgement'),
         (SELECT count(*) FROM outcomes WHERE grant_id = g.grant_id AND kind = 'void'),
         (SELECT sum(count) FROM outcomes WHERE grant_id = g.grant_id AND kind = 'denial'
