@@ -47,6 +47,7 @@ from contracts.catalogue import get_dataset
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, parse_item
 from contracts.grants import Grant, check_grant_usable, parse_grant
 from contracts.refusals import format_count, format_time
+from contracts.row_filters import format_row_filter
 from contracts.state import (
     INDEXES_LIST,
     consumer_grants_list,
@@ -393,6 +394,9 @@ def _describe_grant(grant: Grant) -> Description:
         f"until {format_time(request.valid_until_ms)}.",
         f"Purpose: {_format_term(request.purpose, request.description)}. "
         f"Legal basis: {_format_term(request.legal_basis, request.legal_reference)}.",
+        f"Access modes: {', '.join(request.modes)}. "
+        f"Row filter: {format_row_filter(request.row_filter) or 'none'}. "
+        f"Applications: {', '.join(request.applications) or 'none (stewards only)'}.",
         f"It was {grant.status} at height {grant.decided.height} by "
         f"{grant.decided.department} ({grant.decided.actor}){reason}.",
         *(

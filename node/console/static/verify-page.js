@@ -30,6 +30,7 @@ const list = (parts) => new Intl.ListFormat(language).format(parts);
 const formatDateTime = (time) =>
   new Intl.DateTimeFormat(language, { dateStyle: "long", timeStyle: "short" }).format(time);
 const formatDate = (time) => new Intl.DateTimeFormat(language, { dateStyle: "long" }).format(time);
+const formatCondition = ([field, operator, values]) => `${field} ${operator} ${values.join(", ")}`;
 
 /** Substitutes values, in bold, for a message's placeholders. */
 const interpolate = (text, values) =>
@@ -78,7 +79,7 @@ function listAccessLog({ accesses, notices }) {
   created.className = "plain";
   for (const notice of notices) {
     const { searches, exports, amended } = notice;
-    const rows = notice.row_filter.map(({ field, operator, values }) => `${field} ${operator} ${values.join(", ")}`);
+    const rows = notice.row_filter.map(({ field, operator, values }) => formatCondition([field, operator, values]));
     const applies = { searches, exports, permitted: true, "row-filter": rows.length, amended };
     created.append(item(notice, applies, { searches, exports, day: formatDate(notice.exported_ms), rows: list(rows) }));
   }
@@ -130,6 +131,12 @@ function details({ kind, facts, voters, height, time_ms: time, fingerprint, anch
   if (kind === "grant") {
     const { description, legal_reference: law, purpose, legal_basis: basis } = facts.request;
     rows.push(["why", [description || label(purpose)]], ["law", [law || label(basis)]]);
+    const { modes, row_filter: conditions, applications } = facts.request;
+    rows.push(
+      ["modes", [list(modes.map(label))]],
+      ["conditions", [list(conditions.map(formatCondition)) || message("all-rows")]],
+      ["users", interpolate(message(applications.length ? "applications" : "stewards"), { names: list(applications) })],
+    );
   }
   if (kind === "access-log") return [...rows, ["ledger", [element("code", fingerprint)]]];
   const id = facts.exchange_id ?? facts.grant_id ?? facts.record_id;
