@@ -96,6 +96,8 @@ def test_subject_verifies_access_opens_inquiry_and_receives_reply(city: City) ->
     page = city.open()
     sign_in_until_complete(page, lambda: sign_in(page, city.person))
     expect(page.locator("h1")).to_contain_text("1 department accessed your data 2 times")
+    expect(page.locator("#anchor")).to_be_visible()
+    expect(page.locator("#anchor")).not_to_contain_text("{time}")
     assert find_accessibility_violations(page) == []
 
     page.get_by_role("link", name="full name").first.click()

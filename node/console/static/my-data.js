@@ -9,6 +9,15 @@ function showState(state) {
   for (const item of status.children) item.hidden = item.dataset.state !== state;
 }
 
+/** Shows the date of the trust anchor, on which the verdict depends. */
+function showAnchor({ time_ms: time }) {
+  const language = document.documentElement.lang.replace(/^en$/, "en-GB");
+  const date = new Intl.DateTimeFormat(language, { dateStyle: "long", timeStyle: "short" }).format(time);
+  const anchor = document.getElementById("anchor");
+  anchor.textContent = anchor.textContent.replace("{time}", date);
+  anchor.hidden = false;
+}
+
 async function fetchText(url) {
   const response = await fetch(url);
   if (!response.ok) throw new Error(`${url}: ${response.status}`);
@@ -49,10 +58,12 @@ async function check() {
     document.getElementById("counted")?.toggleAttribute("hidden", !isConfirmed);
     document.getElementById("uncounted")?.toggleAttribute("hidden", isConfirmed);
     document.getElementById("seal").replaceChildren(ring(result.voters));
+    showAnchor(result.anchor);
     return showState(facts.is_whole && !isPartial ? "valid" : "partial");
   } catch (error) {
-    if (error instanceof Unconfirmed) return showState("unconfirmed");
-    return showState(error instanceof InvalidProof ? "invalid" : "unchecked");
+    if (!(error instanceof Unconfirmed)) return showState(error instanceof InvalidProof ? "invalid" : "unchecked");
+    showAnchor(error.values.anchor);
+    return showState("unconfirmed");
   }
 }
 
