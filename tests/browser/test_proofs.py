@@ -56,6 +56,9 @@ def test_proofs_are_verified_locally_without_upload(
             expect(result).to_contain_text("of 3 voters")
             drop(page, proof.replace(b'"root": "', b'"root": "A', 1))
             expect(result).to_contain_text("This proof is invalid")
+        drop(page, proofs["may read"])
+        expect(result).to_contain_text("none: all rows")
+        expect(result).to_contain_text("the applications developer-app")
         drop(page, b"a letter")
         expect(result).to_contain_text("The file is damaged.")
         assert find_accessibility_violations(page) == []
