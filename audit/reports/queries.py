@@ -255,7 +255,8 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
              JOIN grants USING (grant_id)
              WHERE l.time_ms >= $from_ms AND l.time_ms < $to_ms GROUP BY dataset),
            covered AS (
-             SELECT dataset, sum(subjects) AS people FROM receipts r JOIN grants USING (grant_id)
+             SELECT dataset, sum(subjects_at_most) AS people
+             FROM receipts r JOIN grants USING (grant_id)
              WHERE r.time_ms >= $from_ms AND r.time_ms < $to_ms GROUP BY dataset)
            SELECT dataset, coalesce(people, 0)::BIGINT AS people_at_most,
                   coalesce(requests, 0)::BIGINT AS requests, coalesce(services, 0) AS services,
