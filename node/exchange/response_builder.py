@@ -8,6 +8,7 @@ the ledger records for an exchange without data depends on the cause:
 | refused before the source is read     | a denial                                           |
 | refused because of the data           | a denial, and a receipt that counts and is voided  |
 | any failure after the first row       | the same, because it reveals that a row exists     |
+| an error response to this query       | the same, because a row may have caused it         |
 | source down or broken, or node busy   | no receipt; only an aggregated count of failures   |
 
 So every response that depends on the data has a receipt and counts against the grant's limits. A
@@ -26,7 +27,7 @@ from typing import Protocol
 
 import structlog
 
-from contracts.access_modes import accessed_fields, check_query, classify_query
+from contracts.access_modes import accessed_fields, check_query, classify_query, named_subjects
 from contracts.catalogue import (
     ACCESS_LOG_DATASET,
     AccessMode,
@@ -84,6 +85,7 @@ from node.sources.base import (
     Source,
     SourceConfigError,
     SourceDataError,
+    SourceQueryFailed,
     SourceRegistry,
     SourceUnavailable,
 )
@@ -268,7 +270,8 @@ class ResponseBuilder:
             if isinstance(error, SourceUnavailable | SourceDataError | TimeoutError):
                 metrics.source_errors.labels(name).inc()
             failure = _translate_error(error, name)
-            if job.has_rows and not timed_out and isinstance(failure, RpcError):
+            reveals_data = (job.has_rows and not timed_out) or _may_depend_on_data(error)
+            if reveals_data and isinstance(failure, RpcError):
                 failure = Denied(failure.code, failure.detail)
             if not isinstance(failure, Denied) or (job.collector.named and job.subjects is None):
                 raise failure from None
@@ -579,7 +582,7 @@ def _write_chunks(fields: tuple[str, ...], rows: Iterable[Row], result: SpooledR
 
 def _may_depend_on_data(error: Exception) -> bool:
     """Return True if a row may have caused an error, even though none was returned."""
-    is_refusal = isinstance(error, QueryRefused | SourceDataError)
+    is_refusal = isinstance(error, QueryRefused | SourceDataError | SourceQueryFailed)
     return is_refusal and not isinstance(error, SourceConfigError)
 
 
@@ -623,7 +626,8 @@ def parse_request_query(request: ExchangeRequest, grant: Grant, dataset: Dataset
     A query may filter only by granted fields and the subject field, because a filter on any other
     field would reveal its values. A query without conditions must request all rows explicitly, so
     that a whole dataset is never fetched by accident. For a dataset without a subject field, an
-    empty `where` is explicit enough.
+    empty `where` is explicit enough. A blank identifier names nobody, and would let a lookup select
+    every row in which a subject field is empty.
 
     Raises:
         QueryRefused: The query is invalid, or the request lists a field twice.
@@ -634,6 +638,8 @@ def parse_request_query(request: ExchangeRequest, grant: Grant, dataset: Dataset
     fields = source_fields(dataset)
     filterable = [field for field in fields if field.name in filterable_names]
     query = parse_query(request.query, filterable, published=fields)
+    if not all(identifier.strip() for identifier in named_subjects(query)):
+        raise QueryRefused("an identifier is blank: name each person whose rows you need")
     requests_all = query.select_all or (query.has_where and dataset.subject_field is None)
     if not query.conditions and not requests_all:
         raise QueryRefused(

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Any, TypeVar
 
+from contracts.access_modes import naming_conditions
 from contracts.catalogue import FieldType, Query, QueryRefused, SourceField, Value
 from node.errors import did_you_mean
 from node.sources.coercion import CoercionError, build_matchers, to_value
@@ -54,6 +55,13 @@ class SourceUnavailable(Exception):
     """The source is down, too slow, or rejects the login."""
 
     remedy = "Try again later. The provider's operator can find the cause in the node's log."
+
+
+class SourceQueryFailed(SourceUnavailable):
+    """The source answered a query with an error that the requested rows may have caused.
+
+    A register may withhold protected persons, for example. So this failure gets a receipt.
+    """
 
 
 class SourceDataError(Exception):
@@ -345,6 +353,9 @@ def convert_and_filter(
 ) -> Iterator[Row]:
     """Convert raw rows to canonical values, and apply the query's conditions, offset and limit.
 
+    A lookup skips the rows of other persons before it examines their values. These persons are not
+    tagged, so they must not be able to cause an error.
+
     Args:
         raw: Rows with the values of `required_fields(fields, query)` in that order, optionally
             followed by values that only `position` and `key` use.
@@ -362,6 +373,8 @@ def convert_and_filter(
     notations = [(field, notation_for(field)) for field in columns]
     indexes = {field.name: index for index, field in enumerate(columns)}
     matchers = [(indexes[name], matches) for name, matches in build_matchers(query)]
+    naming = build_matchers(Query(tuple(naming_conditions(query))))
+    naming_matchers = [(indexes[name], matches) for name, matches in naming]
     is_aware_by_column: dict[int, bool | None] = {
         index: None for index, field in enumerate(columns) if field.type == "timestamp"
     }
@@ -370,6 +383,11 @@ def convert_and_filter(
         if number % DEADLINE_CHECK_ROWS == 0 and time.monotonic() > deadline_s:
             raise SourceUnavailable("the query timed out; a narrower one may be faster")
         try:
+            if not all(
+                matches(to_value(columns[index], values[index], notations[index][1]))
+                for index, matches in naming_matchers
+            ):
+                continue
             converted = [
                 to_value(field, value, notation)
                 for (field, notation), value in zip(notations, values, strict=False)

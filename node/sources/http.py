@@ -38,6 +38,7 @@ from node.sources.base import (
     Source,
     SourceConfigError,
     SourceDataError,
+    SourceQueryFailed,
     SourceUnavailable,
     convert_and_filter,
     find_column,
@@ -744,8 +745,10 @@ class HttpSource(Source):
         self._client.set_deadline(budget.deadline_s)
         try:
             with self._client.stream("GET", address, timeout=None) as answer:
-                if answer.status_code >= 500 or answer.status_code in (401, 403, 429):
+                if answer.status_code in (401, 429, 502, 503, 504):
                     raise SourceUnavailable(f"{self.name}: status {answer.status_code}")
+                if answer.status_code >= 500 or answer.status_code == 403:
+                    raise SourceQueryFailed(f"{self.name}: status {answer.status_code}")
                 if answer.status_code == 204:
                     return _Page(address, answer, [], [])
                 if answer.status_code not in (200, 206):

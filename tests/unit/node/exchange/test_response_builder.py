@@ -6,6 +6,7 @@ from itertools import count
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given, note, settings
@@ -16,7 +17,7 @@ from contracts.access_modes import ALL_MODES
 from contracts.limits import Limits
 from contracts.row_filters import RowCondition
 from node.exchange.spool import SpooledResult, SpoolFull
-from node.sources.base import Row, Source, SourceConfigError, SourceUnavailable
+from node.sources.base import Row, Source, SourceConfigError, SourceQueryFailed, SourceUnavailable
 
 PEOPLE = ("AX", "BX", "CX", "DX")
 COUPLES = [("AX", "Hill", 1, "BX", 2), ("CX", "Lake", 3, "DX", 4)]
@@ -104,6 +105,16 @@ def test_range_cannot_pin_an_identifier(pipeline: Pipeline, directory: Path, ter
     assert (error_code(outcome), outcome.mode) == ("mode-not-granted", None)
 
 
+@pytest.mark.parametrize("operand", ["", " ", {"in": ["BX", ""]}])
+def test_blank_identifier_cannot_select_everybody_without_spouse(
+    pipeline: Pipeline, directory: Path, operand: Any
+) -> None:
+    singles = [(person, "Hill", 1, "", None) for person in PEOPLE]
+    with pipeline.session(new_source(directory, singles)) as session:
+        outcome = session.request(["income", "person"], {"where": {"spouse": operand}})
+    assert (error_code(outcome), outcome.mode) == ("query-refused", None)
+
+
 def test_persons_beyond_limit_are_tagged_but_not_counted(
     pipeline: Pipeline, directory: Path
 ) -> None:
@@ -143,6 +154,20 @@ def test_source_failure_has_receipt_once_a_row_was_read(
         outcome = session.request(["person"], {"where": {"person": "AX"}})
     assert outcome.error is not None and not outcome.rows
     assert set(outcome.tagged) == ({"AX"} if has_row else set())
+
+
+@pytest.mark.parametrize(
+    ("where", "mode"), [({"person": "AX"}, "lookup"), ({"income": 1}, "search")]
+)
+def test_error_response_of_source_has_receipt(
+    pipeline: Pipeline, directory: Path, monkeypatch: pytest.MonkeyPatch, where: Any, mode: str
+) -> None:
+    source = new_source(directory)
+    monkeypatch.setattr(source, "stream", Mock(side_effect=SourceQueryFailed("status 403")))
+    with pipeline.session(source, modes=ALL_MODES) as session:
+        outcome = session.request(["person"], {"where": where})
+    assert (error_code(outcome), outcome.mode) == ("source-unavailable", mode)
+    assert set(outcome.tagged) == ({"AX"} if mode == "lookup" else set())
 
 
 def test_result_that_overflows_spool_has_receipt(

@@ -24,6 +24,7 @@ from node.sources.base import (
     Notations,
     SourceConfigError,
     SourceDataError,
+    SourceQueryFailed,
     SourceUnavailable,
 )
 from node.sources.config import load_sources
@@ -769,7 +770,8 @@ def test_a_compressed_answer_is_counted_as_it_unfolds(
 @pytest.mark.parametrize(
     ("status", "error"),
     [
-        (500, SourceUnavailable),
+        (403, SourceQueryFailed),
+        (500, SourceQueryFailed),
         (503, SourceUnavailable),
         (429, SourceUnavailable),
         (404, SourceDataError),
@@ -780,8 +782,9 @@ def test_a_status_tells_whose_turn_it_is(
     source: HttpSource, upstream: Upstream, status: int, error: type[Exception]
 ) -> None:
     upstream.status, upstream.body = status, b""
-    with pytest.raises(error):
+    with pytest.raises(error) as raised:
         read(source, {})
+    assert isinstance(raised.value, SourceQueryFailed) == (error is SourceQueryFailed)
 
 
 @pytest.mark.parametrize(
