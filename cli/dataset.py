@@ -205,7 +205,7 @@ def _write_offer(
     Returns:
         The same as `Writer.post`.
     """
-    if not skip_source_check and not writer.dry_run:
+    if not skip_source_check and not (writer.dry_run and writer.as_json):
         dry_run = writer.client.write("PUT" if change else "POST", path, body, dry_run=True)
         if dry_run["warnings"]:
             reasons = "".join(f"\n  {warning}" for warning in dry_run["warnings"])

@@ -158,11 +158,17 @@ def _submit(writer: Writer, path: str, body: Any, grant_id: str | None = None) -
     details = writer.client.get(f"/v1/grants/{grant_id or result['record_id']}")
     short_id, next_action = details["grant_id"][:16], details["next_action"]
     console.print(f"grant {details['grant_id']}: {_format_status(details)}", markup=False)
-    if details["original_request"] is not None:
+    pending, version = details["pending"], details["version"]
+    is_amending = pending is not None and pending["version"] != version
+    if is_amending:
+        changes = "; ".join(_list_term_changes(details, pending["request"]))
+        console.print(f"version {pending['version']} is not approved yet: {changes}", markup=False)
+    elif details["original_request"] is not None:
         console.print(
             f"less than requested: {', '.join(_list_restrictions(details))}", markup=False
         )
-    if details["allows_exchange"] and {"search", "export"} & set(details["modes"]):
+    is_broad = {"search", "export"} & set(details["modes"])
+    if is_broad and details["allows_exchange"] and not is_amending:
         console.print(f"{details['consumer']} {_describe_scope(details)}", markup=False)
     if next_action is not None:
         console.print(f"next: {_format_next_action(next_action)}, for example with:")
@@ -283,11 +289,27 @@ def grant_show(url: str, token: str | None, grant_id: str, as_json: bool) -> Non
         print_summary(f"grant {details['grant_id']}", _summarize_grant(details))
         if details["exchanges"]:
             console.print(f"Rows and bytes are upper bounds. {ROUNDING_NOTE}")
+            if details["limits"]["rows_max"] or details["limits"]["size_bytes_max"]:
+                console.print("Only the exact amounts count against the limits.")
+
+
+def _format_availability(details: dict[str, Any]) -> str:
+    """State whether the grant allows an exchange, as far as the ledger can tell."""
+    if details["denial_code"] is not None:
+        return f"not allowed now ({details['denial_code']})"
+    units = {"rows_max": "rows", "size_bytes_max": "bytes", "subjects_max": "data subjects"}
+    limited = [unit for name, unit in units.items() if details["limits"][name]]
+    if not limited or not details["exchanges"]:
+        return "allowed now"
+    return (
+        f"allowed unless the limit on {' or '.join(limited)} has been reached, "
+        "which the ledger does not show"
+    )
 
 
 def _summarize_grant(details: dict[str, Any]) -> dict[str, str | list[str] | None]:
     """Return the labelled lines of `grant show`."""
-    denial_code, original = details["denial_code"], details["original_request"]
+    original = details["original_request"]
     usage = []
     if details["exchanges"]:
         usage = [
@@ -304,7 +326,7 @@ def _summarize_grant(details: dict[str, Any]) -> dict[str, str | list[str] | Non
         "Consumer": details["consumer"],
         "Status": f"{details['status']}, version {details['version']}",
         "Reason": details["reason"],
-        "Exchanges": "allowed now" if denial_code is None else f"not allowed now ({denial_code})",
+        "Exchanges": _format_availability(details),
         "Next": _format_next_action(details["next_action"]),
         **_summarize_terms(details),
         "Disclosure": _format_disclosure(details),
@@ -450,7 +472,8 @@ def grant_amend(
 ) -> None:
     """Request an amendment or renewal of a grant, as the consumer.
 
-    Without --mode and --where, the access modes and the row filter stay as they are.
+    Without --mode and --where, the access modes and the row filter stay as they are. Limits are not
+    kept: repeat those that the new version should have.
 
     \b
     concordat grant amend $GRANT civil-affairs/residents --field name \\

@@ -62,7 +62,7 @@ class Writer:
             emit_json(result)
             return None
         for warning in result.get("warnings", ()):
-            console.print(f"warning: the source cannot provide {warning}")
+            console.print(f"warning: the source does not match the description: {warning}")
         if self.dry_run:
             allowed = result["allowed"]
             message = "would be accepted" if allowed else f"{result['code']}: {result['detail']}"

@@ -96,6 +96,20 @@ def test_grant_commands_show_status_and_next_action(node: DevConsortium) -> None
     assert "a mistake" in history and " UTC " in history
 
 
+def test_grant_show_makes_no_promise_once_a_row_limit_is_in_use(node: DevConsortium) -> None:
+    asked = ("--field", "name", "--purpose", PURPOSE, "--legal-basis", "dpv:PublicInterest")
+    done = run_cli(node, "grant", "request", "registry/residents", *asked, "--rows-max", "1")
+    [grant_id] = re.findall(r"^grant ([0-9a-f]{64}): ", done.output, re.MULTILINE)
+    assert "allowed now" in run_cli(node, "grant", "show", grant_id).output
+    lookup = ("--purpose", PURPOSE, "--case", "L-1", "--where", "id_number=SYN-0001")
+    run_cli(node, "exchange", "get", grant_id, *lookup)
+    shown = run_cli(node, "grant", "show", grant_id).output
+    assert "allowed unless the limit on rows has been reached" in shown
+    assert "Only the exact amounts count against the limits." in shown
+    done = run_cli(node, "grant", "amend", grant_id, "registry/residents", *asked)
+    assert re.search(r"version 2 is not approved yet: .*limits: none", done.output)
+
+
 def test_auditor_opens_inquiry_and_department_replies(node: DevConsortium) -> None:
     asked = ("inquiry", "open", "service-desk", "--grant", node.grant_id[:16])
     done = run_cli(
@@ -139,6 +153,7 @@ def test_incompatible_source_is_reported_before_publishing(
         field["meaning"] = "as in the file"
     offer["fields"][1]["type"] = "integer"
     draft.write_text(json.dumps(offer))
+    assert ask("publish", str(draft), "--dry-run").exit_code == 1
     done = ask("publish", str(draft))
     assert done.exit_code == 1 and "nothing was written" in done.output
     assert "line 2 of the file" in done.output and "systemctl reload" in done.output

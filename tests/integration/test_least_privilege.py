@@ -232,7 +232,7 @@ async def check_applications_change_by_amendment(harness: Harness, grants: Grant
         async with console_session(harness.provider, "steward") as visit:
             page = await visit(f"/console/requests/{grants.parking}")
         harness.provider.tokens.revoke("ann")
-        assert f"the applications {expected[0]}," in page.text
+        assert f"the application {expected[0]}," in page.text
         assert ("adds applications: permits" in page.text) == bool(change)
         approval = GrantApprove(bytes.fromhex(grants.parking), version)
         await harness.write(harness.provider, "grant.approve", approval)

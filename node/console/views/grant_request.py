@@ -79,10 +79,15 @@ Each requested field needs its checkbox, because an approval excludes unchecked 
 
 
 class FieldRow(NamedTuple):
-    """A dataset field, and whether the consumer can read it now and after an approval."""
+    """A dataset field, and whether the consumer can read it now and after an approval.
+
+    Attributes:
+        about: The field that identifies the further person whom this field is about, if any.
+    """
 
     name: str
     meaning: str
+    about: str | None
     readable_now: bool
     readable_after: bool
 
@@ -308,10 +313,9 @@ def _field_rows(view: StateView, grant: Grant, active_grants: Sequence[Grant]) -
     """Return the dataset's fields, starting with those that are granted or requested."""
     request = grant.latest_request
     published = get_dataset(view, request.provider, request.dataset)
-    meanings: dict[str, str] = {}
-    if published is not None:
-        description = parse_description(read_document(view.reader.get, published.document))
-        meanings = {field.name: field.meaning for field in description.fields}
+    if published is None:
+        return []
+    description = parse_description(read_document(view.reader.get, published.document))
     readable = {
         name
         for other in active_grants
@@ -327,9 +331,13 @@ def _field_rows(view: StateView, grant: Grant, active_grants: Sequence[Grant]) -
     }
     rows = [
         FieldRow(
-            name, meaning, name in readable, name in request.fields or name in readable_elsewhere
+            field.name,
+            field.meaning,
+            None if field.about == description.subject_field else field.about,
+            field.name in readable,
+            field.name in request.fields or field.name in readable_elsewhere,
         )
-        for name, meaning in meanings.items()
+        for field in description.fields
     ]
     return sorted(rows, key=lambda row: not (row.readable_now or row.readable_after))
 
