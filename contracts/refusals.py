@@ -465,6 +465,12 @@ REFUSALS: dict[str, Explanation] = {
         "The department has already recounted this usage index.",
         "No action is needed: the first recount is final.",
     ),
+    "mode-not-granted": Explanation(
+        "The grant does not allow this kind of query: a lookup names its data subjects, a search "
+        "has other conditions, and an export has none.",
+        "Name the data subjects with = or in on a subject field, or request the mode in an "
+        "amendment.",
+    ),
     "delivered-externally": Explanation(
         "The publisher delivers this dataset through its own system, not through the nodes.",
         "Request the data from that system. The publisher submits the receipts in bulk.",
@@ -477,12 +483,6 @@ REFUSALS: dict[str, Explanation] = {
         "The exchange requests a field that the grant does not include.",
         "Request only granted fields.",
     ),
-    "mode-not-granted": Explanation(
-        "The grant does not allow this kind of query: a lookup names its data subjects, a search "
-        "has other conditions, and an export has none.",
-        "Name the data subjects with = or in on a subject field, or request the mode in an "
-        "amendment.",
-    ),
     "subjects-exhausted": Explanation(
         "The grant's quota of distinct data subjects would be exceeded.",
         "Ask for a version of the grant with a higher limit.",
@@ -494,4 +494,4 @@ REFUSALS: dict[str, Explanation] = {
         QueryRefused.remedy,
     ),
 }
-"""All refusal codes. Providers use the last four in denials, and contracts use the rest."""
+"""All refusal codes. Only providers use the last five, in denials. Contracts use the rest."""

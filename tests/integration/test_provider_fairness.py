@@ -98,7 +98,7 @@ def stall_long_queries(provider: DepartmentContext) -> Iterator[None]:
     pack = preparer._run_job
 
     def late(*given: Any) -> Any:
-        if len(given[3].named) > SHORT_QUERY_SUBJECTS_MAX:
+        if len(given[3].collector.named) > SHORT_QUERY_SUBJECTS_MAX:
             go_on.wait()
         return pack(*given)
 

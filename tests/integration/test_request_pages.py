@@ -25,7 +25,7 @@ from node.server.app import make_app
 
 def emergency(harness: Harness) -> EmergencyStart:
     """Declare an emergency as the consumer, with the narrow scope that the rules require."""
-    narrow = {"limits": Limits(exchanges_max=5), "fields": ("born",)}
+    narrow = {"limits": Limits(exchanges_max=5), "fields": ("born",), "modes": ("lookup",)}
     until_ms = harness.provider.node.clock.now_ms() + 2 * DAY_MS
     return EmergencyStart(
         msgspec.structs.replace(harness.sample_request, valid_until_ms=until_ms, **narrow),

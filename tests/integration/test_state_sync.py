@@ -35,7 +35,7 @@ async def _http_get(
     """Send a GET request for each path to the node's HTTP API."""
     tokens = TokenStore(config.base / config.node.tokens)
     secret = tokens.add(
-        name=f"reader {department.node.clock.now_ms()}",
+        name=f"reader-{department.node.clock.now_ms()}",
         role=role,
         expires_at_ms=department.node.clock.now_ms() + DAY_MS,
     )

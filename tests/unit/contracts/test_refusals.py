@@ -33,8 +33,8 @@ from unit.contracts.refused_by_governance import ALL_CASES
 from unit.contracts.refused_by_state_machine import Case
 
 PROVIDER_SIDE = (
-    "application-not-granted",
     "delivered-externally",
+    "application-not-granted",
     "field-not-granted",
     "subjects-exhausted",
     "query-refused",
@@ -152,7 +152,7 @@ def test_every_refusal_code_has_test_case() -> None:
     by_contracts = {code for code, _ in ALL_CASES}
     assert by_contracts.isdisjoint(PROVIDER_SIDE)
     assert by_contracts | set(PROVIDER_SIDE) == set(REFUSALS)
-    assert tuple(REFUSALS)[-5:] == PROVIDER_SIDE
+    assert tuple(REFUSALS)[-len(PROVIDER_SIDE) :] == PROVIDER_SIDE
 
 
 def test_every_refusal_code_has_meaning_and_remedy() -> None:
