@@ -60,6 +60,9 @@ NormalizationStep = Literal["lowercase", "trim", "uppercase"]
 Normalization = Annotated[tuple[NormalizationStep, ...], Meta(max_length=2)]
 """How identifiers are normalized (`normalize_identifier`). Sorted and unique."""
 
+TagNormalization = Annotated[tuple[Literal[NormalizationStep, "unpad"], ...], Meta(max_length=3)]
+"""A dataset's normalization, followed by `unpad` if its subject fields are integers."""
+
 TRIMMED_CHARACTERS = " \t\n\r\u00a0\u3000"
 """What `trim` removes: space, tab, line breaks, no-break space and ideographic space."""
 
@@ -67,14 +70,17 @@ _TO_UPPERCASE = str.maketrans(string.ascii_lowercase, string.ascii_uppercase)
 _TO_LOWERCASE = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 
 
-def normalize_identifier(identifier: str, normalization: Normalization) -> str:
+def normalize_identifier(identifier: str, normalization: TagNormalization) -> str:
     """Return the spelling of an identifier that is compared and tagged.
 
     Applies to source rows, queries and sign-in tokens alike. Only the letters A to Z change case,
-    so the result depends on neither a locale nor a Unicode version.
+    so the result depends on neither a locale nor a Unicode version. `unpad` removes the leading
+    zeros of an identifier that consists of the digits 0 to 9.
     """
     if "trim" in normalization:
         identifier = identifier.strip(TRIMMED_CHARACTERS)
+    if "unpad" in normalization and re.fullmatch("[0-9]+", identifier):
+        return identifier.lstrip("0") or "0"
     if "uppercase" in normalization:
         return identifier.translate(_TO_UPPERCASE)
     return identifier.translate(_TO_LOWERCASE) if "lowercase" in normalization else identifier
@@ -194,6 +200,12 @@ class Dataset(Format, frozen=True):
     def subject_fields(self) -> tuple[str, ...]:
         """All fields that identify a data subject, the primary one first."""
         return tuple(dict.fromkeys(filter(None, (self.subject_field, *dict(self.about).values()))))
+
+    @property
+    def tag_normalization(self) -> TagNormalization:
+        """The steps that convert the identifier in a sign-in token to the one that is tagged."""
+        is_integer = (self.subject_field, "integer") in self.fields
+        return (*self.normalization, "unpad") if is_integer else self.normalization
 
     @property
     def needs_tags(self) -> bool:

@@ -162,6 +162,8 @@ def _find_invalid_subjects(description: Description) -> str | None:
             return f"the subject field {name} is not among the fields"
         if types[name] not in SUBJECT_TYPES:
             return f"{name} is a subject field, so its type must be {' or '.join(SUBJECT_TYPES)}"
+        if types[name] != types[description.subject_field]:
+            return f"{name} is a subject field, so it needs the type of {description.subject_field}"
         if about.get(name, description.subject_field) != name:
             return f'{name} identifies a person, so it must have "about": "{name}"'
     return None

@@ -91,7 +91,7 @@ def build_grant(
         decided=event,
         pending=pending,
         emergency=emergency,
-        normalization=dataset.normalization,
+        normalization=dataset.tag_normalization,
     )
 
 

@@ -87,6 +87,7 @@ const listGrantIds = (log) => log.covered.items.map((item) => hex(item.slice(0, 
 function normalizeIdentifier(identifier, steps) {
   const padding = /^[ \t\n\r\u00a0\u3000]+|[ \t\n\r\u00a0\u3000]+$/g;
   const text = steps.includes("trim") ? identifier.replace(padding, "") : identifier;
+  if (steps.includes("unpad") && /^[0-9]+$/.test(text)) return text.replace(/^0+/, "") || "0";
   if (steps.includes("uppercase")) return text.replace(/[a-z]/g, (letter) => letter.toUpperCase());
   return steps.includes("lowercase") ? text.replace(/[A-Z]/g, (letter) => letter.toLowerCase()) : text;
 }

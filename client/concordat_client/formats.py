@@ -226,7 +226,7 @@ GRANT = fields(
     searches=natural,
     exports=natural,
     exported_ms=natural,
-    normalization=NORMALIZATION,
+    normalization=array(literal("lowercase", "trim", "unpad", "uppercase"), maximum=3),
 )
 DATASET = fields(
     publisher=NAME,

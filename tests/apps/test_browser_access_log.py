@@ -150,6 +150,17 @@ def test_identifiers_are_normalized_and_counted_once(
     assert len(facts["accesses"]) == 2
 
 
+@pytest.mark.parametrize(("id_type", "count"), [("integer", 1), ("text", 0)])
+def test_leading_zeros_are_ignored_for_integer_identifiers(
+    project: Path, id_type: Any, count: int
+) -> None:
+    register = PatientRegister(id_type)
+    register.exchange(register.add_grant(), {"123": ("name",)})
+    register.publish_index()
+    facts = show_in_both(project, register, register.prove(register.build_log(" 0123")))
+    assert len(facts["accesses"]) == count
+
+
 def test_folded_accesses_keep_all_fields_and_deferred_grants_appear_later(project: Path) -> None:
     register, later_ms = PatientRegister(), UNTIL_MS + DAY_MS
     folded = register.add_grant(disclosure="folded")

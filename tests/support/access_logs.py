@@ -24,10 +24,11 @@ from contracts.catalogue import (
     DatasetOffer,
     Description,
     Field,
+    FieldType,
     normalize_identifier,
 )
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, group_tags, subjects_root
-from contracts.grants import GrantApprove
+from contracts.grants import GrantApprove, get_grant
 from contracts.registry import CONTRACTS
 from contracts.row_filters import RowCondition
 from contracts.subjects import SubjectsKey, subject_tag
@@ -52,12 +53,14 @@ class PatientRegister:
         index: The store of the usage index, once it is published.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, id_type: FieldType = "text") -> None:
         self.branch = Branch(Consortium(("civil-affairs", "health", "housing"), voter_count=3))
         self.index: dict[bytes, bytes] = {}
         self._keys: dict[bytes, VrfKey] = {}
         self._openings: dict[bytes, OpenedTags | None] = {}
-        fields = tuple(Field(name, "text", name) for name in FIELDS)
+        fields = tuple(
+            Field(name, id_type if name == "id_number" else "text", name) for name in FIELDS
+        )
         document = encode(Description("Patients", "", fields, "id_number", NORMALIZATION))
         offer = DatasetOffer("patients", "personal", "conditional", True)
         self._write("health", "dataset.publish", offer, document=document)
@@ -124,13 +127,20 @@ class PatientRegister:
         covered = prove_access_list(get, COVERED_GRANTS_KEY)
         accesses = tuple(
             tuple(
-                prove_subject_accesses(get, self._keys[grant_id], grant_id, epoch, normalized)
+                prove_subject_accesses(
+                    get, self._keys[grant_id], grant_id, epoch, self._normalize(each, grant_id)
+                )
                 for grant_id, epoch in parse_tag_keys(covered)
             )
-            for normalized in (normalize_identifier(each, NORMALIZATION) for each in identifiers)
+            for each in identifiers
         )
         terms = read_terms(get, (proof for proofs in accesses for proof in proofs))
         return VerifiableAccessLog(until_ms, covered, identifiers, accesses, terms)
+
+    def _normalize(self, identifier: str, grant_id: bytes) -> str:
+        grant = get_grant(self.branch.replay.view(), grant_id)
+        assert grant is not None
+        return normalize_identifier(identifier, grant.normalization)
 
     def prove(self, log: VerifiableAccessLog | None) -> bytes:
         """Return the file that a person downloads. `log` is None if the provider is silent."""

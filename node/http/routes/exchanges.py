@@ -77,7 +77,7 @@ async def create_exchange(
     grant_state = get_grant(department.node.executed_view(), bytes.fromhex(payload.grant_id))
     if grant_state is None:
         raise Problem("not-found", f"there is no grant {payload.grant_id}")
-    _check_may_use(token, grant_state)
+    _check_may_use(department.name, token, grant_state)
     if dry_run:
         try:
             return _dry_run(department, token, payload)
@@ -114,15 +114,17 @@ async def create_exchange(
     return page
 
 
-def _check_may_use(token: Token, grant: Grant) -> None:
+def _check_may_use(consumer: str, token: Token, grant: Grant) -> None:
     """Raise Problem unless the grant names the token's application and is within its scope.
 
+    Application names are unique only within a department, so `consumer` must hold the grant.
     The provider checks the application too. Checking it here keeps an application from learning
     about other grants through their errors, and from adding denials to them.
     """
     check_scope(token, grant.request.dataset_name)
-    if token.application not in (None, *grant.request.applications):
-        detail = f"the grant does not name {token.application}"
+    applications = grant.request.applications if grant.consumer == consumer else ()
+    if token.application not in (None, *applications):
+        detail = f"the grant does not name {token.application} of {consumer}"
         raise Problem("denied", detail, code="application-not-granted")
 
 
@@ -307,7 +309,7 @@ async def get_exchange_rows(
         raise Problem("not-found", detail)
     grant_state = get_grant(department.node.executed_view(), received.grant_id)
     assert grant_state is not None, "every received result has a grant"
-    _check_may_use(token, grant_state)
+    _check_may_use(department.name, token, grant_state)
     timeout_s = department.node.config.http.wait_timeout_ms / 1000
     try:
         await department.consumer.check_grant_valid(

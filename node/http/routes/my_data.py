@@ -113,6 +113,7 @@ async def get_access_log(
             return await _query_provider(department, token, payload.sign_in, person, provider)
 
     results = await asyncio.gather(*map(query, providers))
+    await run_sync(_report_unindexed_providers, department, results)
     log = await run_sync(_build_entries, department, results, payload)
     await _add_consumer_details(department, payload.sign_in, log.named)
     proof, notices = await _prove_access_log(department, results)
@@ -269,6 +270,28 @@ async def _query_provider(
         since = format_time(newest.index.until_ms)
         late = _index_late(f"{provider} has not published a usage index since {since}")
     return _ProviderResult(provider, response.log, late, frozenset(response.named))
+
+
+def _report_unindexed_providers(
+    department: DepartmentContext, results: Sequence[_ProviderResult]
+) -> None:
+    """Set `missing` for providers without an index whose data was used in the log's period. Blocks.
+
+    The log is presented as complete up to the end of its earliest index. Departments publish at
+    different moments, so a first index can be absent although it is not yet overdue.
+    """
+    ends_ms = [result.response.until_ms for result in results if result.response is not None]
+    for result in results:
+        is_unindexed = result.response is None and result.missing is None
+        if (
+            is_unindexed
+            and ends_ms
+            and department.usage_indexer.has_accesses(result.provider, min(ends_ms))
+        ):
+            detail = f"{result.provider} has not published its first usage index yet"
+            result.missing = MissingView(
+                code="index-late", detail=detail, remedy="Try again later."
+            )
 
 
 def _failed_result(provider: str, code: str, detail: str) -> _ProviderResult:

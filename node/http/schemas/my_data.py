@@ -66,7 +66,7 @@ class ProviderView(BaseModel):
     """A department that provides personal data.
 
     Attributes:
-        index: Null if its data was never used, or if `missing` gives a reason.
+        index: Null if its data was not used in the log's period, or if `missing` gives a reason.
         missing: Why the index is absent or, if it is present, why later entries are missing.
     """
 

@@ -76,6 +76,7 @@ def with_field(field: Field) -> dict[str, Any]:
     ("changes", "code"),
     [
         (with_field(Field("child", "text", "", "child")), None),
+        (with_field(Field("child", "integer", "", "child")), "invalid-dataset"),
         (with_field(Field("age", "integer", "", "nobody")), "invalid-dataset"),
         (with_field(Field("age", "integer", "", "district")), "invalid-dataset"),
         (with_field(Field("born", "date", "", "born")), "invalid-dataset"),
