@@ -299,7 +299,7 @@ def test_stewards_share_a_dataset(dev: DevConsortium, terminal: Terminal) -> Non
         return path.exists()
 
     wait_for(is_drafted, "the node to reload its sources")
-    [completed] = code_blocks("Publish a dataset", "json", guide="sharing-data.md")
+    completed, _ = code_blocks("Publish a dataset", "json", guide="sharing-data.md")
     assert json.loads(completed).keys() == json.loads(path.read_text()).keys()
     path.write_text(completed)
     assert "is certified" in terminal.run(publish)
