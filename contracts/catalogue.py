@@ -258,7 +258,7 @@ Value = str | int | bool | None
 
 INTEGER = re.compile("0|-?[1-9][0-9]{0,18}")
 
-QUERY_KEYS = ("where", "all", "limit", "offset")
+QUERY_KEYS = ("where", "all", "limit")
 """The top-level keys allowed in a query."""
 
 OPERATORS: tuple[Operator, ...] = ("=", "<", "<=", ">", ">=", "in")
@@ -317,7 +317,6 @@ class Query:
 
     Attributes:
         limit: Maximum number of rows to return, or None for all.
-        offset: Number of matching rows to skip, or None if not specified.
         select_all: Whether the query explicitly requests all rows ("all").
         has_where: Whether the query has a "where" key, even an empty one.
         published: All fields of the dataset, or empty if they are unknown.
@@ -325,7 +324,6 @@ class Query:
 
     conditions: tuple[Condition, ...] = ()
     limit: int | None = None
-    offset: int | None = None
     select_all: bool = False
     has_where: bool = False
     published: tuple[SourceField, ...] = ()
@@ -334,7 +332,7 @@ class Query:
 def parse_query(
     text: bytes, filterable: Sequence[SourceField], *, published: Sequence[SourceField] = ()
 ) -> Query:
-    """Parse a query: {"where": {field: value or {operator: value}}, "limit", "offset"}.
+    """Parse a query: {"where": {field: value or {operator: value}}, "limit"}.
 
     "all": true may be given instead of "where".
 
@@ -351,6 +349,11 @@ def parse_query(
         raise QueryRefused(f"the query is not JSON: {error}") from None
     if not isinstance(content, dict):
         raise QueryRefused("the query is not a JSON object")
+    if "offset" in content:
+        raise QueryRefused(
+            "offset is not supported, because paging loses rows when the table changes; request an "
+            "export (POST /v1/exports) to copy a large table"
+        )
     for key in content:
         if key not in QUERY_KEYS:
             raise QueryRefused(
@@ -359,9 +362,6 @@ def parse_query(
     limit = content.get("limit")
     if limit is not None and (type(limit) is not int or limit < 1):
         raise QueryRefused("limit is not a positive integer")
-    offset = content.get("offset")
-    if offset is not None and (type(offset) is not int or not 0 <= offset < 2**53):
-        raise QueryRefused("offset is not 0 or a positive integer")
     where = content.get("where", {})
     if not isinstance(where, dict):
         raise QueryRefused("where is not a JSON object")
@@ -391,7 +391,7 @@ def parse_query(
         raise QueryRefused(
             '"all": true cannot be combined with conditions: remove either all or where'
         )
-    return Query(tuple(conditions), limit, offset, select_all, "where" in content, tuple(published))
+    return Query(tuple(conditions), limit, select_all, "where" in content, tuple(published))
 
 
 def _parse_condition(field: SourceField, operator: str, value: object) -> Condition:

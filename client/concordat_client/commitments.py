@@ -72,7 +72,3 @@ def verify_request_commitment(
     has_other_fields = bool(fields) and list(fields or ()) != result.fields
     if has_other_fields or digest(tag, ledger_id, blinding, content).hex() != receipt["request"]:
         raise InvalidProof("the result belongs to another query")
-    if result.next_offset is not None:
-        end = (query.get("offset") or 0) + len(result.rows)
-        if not result.rows or result.next_offset != end:
-            raise InvalidProof("the next window does not follow this result")

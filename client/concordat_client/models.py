@@ -15,8 +15,6 @@ class ExchangeResult:
     Attributes:
         rows: All rows, each with one value for each of `fields`.
         leaf_index: The position of the receipt's record on the ledger.
-        next_offset: Offset of the query's next window, which requires a separate exchange. The
-            receipt proves where that window starts, but not whether there is one.
         response_blinding: Opens the receipt's commitment to the rows.
         request_blinding: Opens the receipt's commitment to the request.
         receipt: The verified receipt, or None if the client has no genesis file.
@@ -27,7 +25,6 @@ class ExchangeResult:
     rows: list[list[Value]]
     receipt_record: str
     leaf_index: int
-    next_offset: int | None = None
     response_blinding: str = ""
     request_blinding: str = ""
     receipt: dict[str, Any] | None = field(default=None, compare=False)

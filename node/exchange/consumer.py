@@ -93,7 +93,6 @@ class DataResponse:
     Read it chunk by chunk, then call `close`.
 
     Attributes:
-        next_offset: Offset of the next window of rows, or None if there are no more.
         version: Version of the grant.
         blinding: Opens the receipt's commitment to the content.
         request_blinding: Opens its commitment to the fields and the query.
@@ -105,7 +104,6 @@ class DataResponse:
     receipt_record: bytes
     height: int
     leaf_index: int
-    next_offset: int | None
     grant_id: bytes
     version: int
     blinding: bytes
@@ -259,11 +257,9 @@ class Consumer:
         receipt, height, leaf_index = await self._verifier.verify(request, grant, header, timeout_s)
         await stored
         if result.is_small:
-            single_chunk = verify_content(request, receipt, result, header.next_offset)
+            single_chunk = verify_content(request, receipt, result)
         else:
-            single_chunk = await asyncio.to_thread(
-                verify_content, request, receipt, result, header.next_offset
-            )
+            single_chunk = await asyncio.to_thread(verify_content, request, receipt, result)
         if is_retry:
             self.acknowledger.acknowledge_retry(attempt, header.receipt_record, receipt)
         else:
@@ -274,7 +270,6 @@ class Consumer:
             header.receipt_record,
             height,
             leaf_index,
-            header.next_offset,
             request.grant_id,
             request.grant_version,
             header.response_blinding,

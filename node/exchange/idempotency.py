@@ -180,7 +180,6 @@ class IdempotentExchanges:
             stored.receipt_record,
             stored.height,
             stored.leaf_index,
-            stored.next_offset,
             request.grant_id,
             request.grant_version,
             stored.blinding,

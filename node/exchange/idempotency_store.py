@@ -55,7 +55,6 @@ class StoredResponse(msgspec.Struct, frozen=True):
     receipt_record: bytes
     height: int
     leaf_index: int
-    next_offset: int | None
     chunks: int
     size_bytes: int
     blinding: bytes
@@ -133,7 +132,6 @@ class IdempotencyStore:
             response.receipt_record,
             response.height,
             response.leaf_index,
-            response.next_offset,
             result.count,
             result.size_bytes,
             response.blinding,

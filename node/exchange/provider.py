@@ -323,7 +323,6 @@ class Provider:
                 exchange.item,
                 prepared.blinding,
                 tuple(result.hashes),
-                prepared.next_offset,
                 prepared.subject_proofs,
             )
         )

@@ -3,7 +3,6 @@
 The receipt is read from the consumer's own copy of the ledger, so the provider is not trusted.
 """
 
-import json
 from collections.abc import Mapping
 
 from contracts.access_modes import accessed_fields, classify_query, named_subjects
@@ -155,12 +154,11 @@ class ReceiptVerifier:
 
 
 def verify_content(
-    request: ExchangeRequest, receipt: Receipt, result: SpooledResult, next_offset: int | None
+    request: ExchangeRequest, receipt: Receipt, result: SpooledResult
 ) -> Chunk | None:
-    """Verify the fields of each chunk, the totals against the receipt, and `next_offset`.
+    """Verify the fields of each chunk, and the totals against the receipt.
 
-    The next window must start right after these rows, or an application could read the same window
-    forever. Blocking unless the result is small.
+    Blocking unless the result is small.
 
     Returns:
         The decoded chunk if the result is small and has only one, otherwise None.
@@ -185,8 +183,4 @@ def verify_content(
         size += len(content)
     if (round_up_count(rows), round_up_bytes(size)) != (receipt.rows, receipt.size_bytes):
         raise ExchangeRefused("receipt-mismatch", "rows or bytes differ from the receipt")
-    if next_offset is not None:
-        offset = json.loads(request.query).get("offset") or 0
-        if not rows or next_offset != offset + rows:
-            raise ExchangeRefused("malformed-response", "the next window does not follow this one")
     return chunk if result.count == 1 and result.is_small else None

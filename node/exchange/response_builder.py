@@ -128,7 +128,6 @@ class PreparedResponse:
         subjects: None if the dataset has no subject field, and once the receipt is certified.
         vault_entry: Persisted before the receipt is submitted. None once the receipt is queued.
         subject_proofs: Proofs of the tags of the data subjects that the query names, if any.
-        next_offset: Offset of the next window of rows, or None if there are no more.
         denied: A refusal caused by the data. The result is then empty and is not released.
     """
 
@@ -141,7 +140,6 @@ class PreparedResponse:
     subjects: "_Subjects | None"
     vault_entry: PendingEntry | None
     subject_proofs: SubjectProofs | None = None
-    next_offset: int | None = None
     denied: Denied | None = None
     row_count: int = 0
 
@@ -400,8 +398,6 @@ class ResponseBuilder:
         amount = Counts(1, round_up_count(limited_rows.count), round_up_bytes(result.size_bytes))
         prepared = self._build_response(request, grant, job.mode, result, amount, job.subjects)
         prepared.row_count = limited_rows.count
-        if limited_rows.more:
-            prepared.next_offset = (job.query.offset or 0) + limited_rows.count
         return prepared
 
     def _spool_rows(
@@ -409,21 +405,17 @@ class ResponseBuilder:
     ) -> RowLimiter:
         """Stream the rows into the result, and collect their subjects. Blocking."""
         query, collector, rows_max = job.query, job.collector, self._limits.result_rows_max
-        limit_rows = partial(RowLimiter, bytes_max=self._limits.result_bytes_max)
-        if query.offset is not None and query.limit is not None:  # an extra row detects more data
-            rows_max = min(rows_max, query.limit)
-            query = replace(query, limit=query.limit + 1)
+        limit_rows = partial(RowLimiter, rows_max=rows_max, bytes_max=self._limits.result_bytes_max)
         widened = collector.widened_query
         if widened is None:
-            with contextlib.closing(self._fetch(job, query, job.row_filter, rows_max)) as rows:
-                released = limit_rows(rows, query, rows_max=rows_max)
+            with contextlib.closing(self._fetch(job, query, job.row_filter)) as rows:
+                released = limit_rows(rows)
                 _write_chunks(request.fields, collector.collect(released), result)
         else:
-            scanned_max = self._limits.result_rows_max
-            with contextlib.closing(self._fetch(job, widened, (), scanned_max)) as rows:
-                scanned = iter(limit_rows(collector.collect(rows), widened, rows_max=scanned_max))
+            with contextlib.closing(self._fetch(job, widened, ())) as rows:
+                scanned = iter(limit_rows(collector.collect(rows)))
                 filtered = replace(query, conditions=job.row_filter + query.conditions)
-                released = limit_rows(collector.narrow(scanned, filtered), query, rows_max=rows_max)
+                released = limit_rows(collector.narrow(scanned, filtered))
                 _write_chunks(request.fields, released, result)
                 for _ in scanned:  # the rows beyond the query's limit have subjects too
                     pass
@@ -431,7 +423,7 @@ class ResponseBuilder:
         return released
 
     def _fetch(
-        self, job: _ReadJob, query: Query, row_filter: tuple[Condition, ...], rows_max: int
+        self, job: _ReadJob, query: Query, row_filter: tuple[Condition, ...]
     ) -> Generator[Row, None, None]:
         """Yield the source's rows. The caller must close the generator. Blocking."""
         rows = stream_filtered(
@@ -439,7 +431,7 @@ class ResponseBuilder:
             row_filter,
             fields=job.collector.columns,
             query=query,
-            rows_max=rows_max,
+            rows_max=self._limits.result_rows_max,
             bytes_max=self._limits.result_bytes_max,
             timeout_s=self._limits.source_timeout_ms / 1000,
         )

@@ -21,7 +21,7 @@ def stream_filtered(
 ) -> Generator[Row, None, None]:
     """Yield the rows that match both the row filter and the query, like `Source.stream`.
 
-    The source receives the filter as part of the query, so that offset and limit count only
+    The source receives the filter as part of the query, so that the limit counts only
     permitted rows. Each row is then checked again, so a faulty source cannot widen a grant.
     """
     filter_query = Query(row_filter)

@@ -85,8 +85,6 @@ class ReleaseHeader(Format, frozen=True):
         item: The encoded receipt, as in that record's attachment.
         response_blinding: Opens the commitment to the response.
         hashes: Leaf hashes of all chunks, in order.
-        next_offset: Offset of the next window of rows, which is a separate exchange; None if there
-            are no more rows.
         subjects: None unless the query alone determines the data subjects.
     """
 
@@ -94,7 +92,6 @@ class ReleaseHeader(Format, frozen=True):
     item: Annotated[bytes, Meta(max_length=4096)]
     response_blinding: Hash
     hashes: Annotated[tuple[Hash, ...], Meta(min_length=1, max_length=CHUNKS_MAX)]
-    next_offset: Natural | None
     subjects: SubjectProofs | None = None
 
 

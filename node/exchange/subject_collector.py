@@ -55,7 +55,7 @@ class SubjectCollector:
         self.columns = list(dict.fromkeys([*fields, *identifying]))
         self.widened_query = None
         if naming and len(accessed) > 1:
-            self.widened_query = replace(query, conditions=(naming[0],), limit=None, offset=None)
+            self.widened_query = replace(query, conditions=(naming[0],), limit=None)
             self.columns = required_fields(self.columns, query)
 
     def collect(self, rows: Iterable[Row]) -> Iterator[Row]:
@@ -78,7 +78,7 @@ class SubjectCollector:
             yield row
 
     def narrow(self, rows: Iterable[Row], query: Query) -> Iterator[Row]:
-        """Apply a query's conditions, offset and limit to the rows of `widened_query`.
+        """Apply a query's conditions and limit to the rows of `widened_query`.
 
         Raises:
             QueryRefused: A condition depends on an unspecified time zone.
@@ -86,8 +86,7 @@ class SubjectCollector:
         names = [field.name for field in self.columns]
         matchers = [(names.index(name), matches) for name, matches in build_matchers(query)]
         matching = (row for row in rows if all(matches(row[index]) for index, matches in matchers))
-        remaining = islice(matching, query.offset, None)
-        return islice(remaining, None if query.limit is None else min(query.limit, sys.maxsize))
+        return islice(matching, None if query.limit is None else min(query.limit, sys.maxsize))
 
     def _add(self, identifier: str, fields: frozenset[str]) -> None:
         known = self.subjects.get(identifier, fields)

@@ -54,7 +54,6 @@ QUERY: Schema = {
         },
         "all": {"type": "boolean"},
         "limit": {"type": "integer", "minimum": 1},
-        "offset": {"type": "integer", "minimum": 0},
     },
 }
 

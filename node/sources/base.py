@@ -154,9 +154,8 @@ class Source(ABC):
     ) -> Generator[Row, None, None]:
         """Yield the values of `fields` for the rows that match the query.
 
-        The order is deterministic for the same data, except that a query with a limit and no offset
-        may return any matching rows in any order. The caller must close the generator, because it
-        may hold a connection and locks.
+        The order is unspecified. The caller must close the generator, because it may hold a
+        connection and locks.
 
         Args:
             rows_max: The most rows that the caller will use.
@@ -203,7 +202,7 @@ class Source(ABC):
             fields=fields, query=query, rows_max=rows_max, bytes_max=bytes_max, timeout_s=timeout_s
         )
         with closing(rows):
-            limited = RowLimiter(rows, query, rows_max=rows_max, bytes_max=bytes_max)
+            limited = RowLimiter(rows, rows_max=rows_max, bytes_max=bytes_max)
             return Rows(tuple(field.name for field in fields), tuple(limited))
 
     def sample(
@@ -289,21 +288,15 @@ class SourceRegistry:
 class RowLimiter:
     """An iterator that enforces the row and size limits of one exchange.
 
-    A paginated query (one with an `offset`) gets as many rows as the limits allow. Any other query
-    that exceeds them is refused.
-
     Attributes:
         count: The number of rows yielded so far.
-        more: Whether further rows remain after this page.
     """
 
-    def __init__(self, rows: Iterable[Row], query: Query, *, rows_max: int, bytes_max: int) -> None:
+    def __init__(self, rows: Iterable[Row], *, rows_max: int, bytes_max: int) -> None:
         self._rows = rows
-        self._is_paginated = query.offset is not None
         self._rows_max = rows_max
         self._bytes_max = bytes_max
         self.count = 0
-        self.more = False
 
     def __iter__(self) -> Iterator[Row]:
         """Yield the rows. Raises QueryRefused, and propagates the source's errors."""
@@ -316,10 +309,7 @@ class RowLimiter:
             elif size > self._bytes_max:
                 exceeded = f"more than {self._bytes_max} bytes match"
             if exceeded is not None:
-                if self._is_paginated and self.count:
-                    self.more = True
-                    return
-                raise QueryRefused(f"{exceeded}; narrow the query, or paginate with offset")
+                raise QueryRefused(f"{exceeded}; narrow the query, or request an export")
             self.count += 1
             yield row
 
@@ -351,7 +341,7 @@ def convert_and_filter(
     position: Callable[[Sequence[object]], str] | None = None,
     key: Callable[[Sequence[object]], str | None] = lambda _: None,
 ) -> Iterator[Row]:
-    """Convert raw rows to canonical values, and apply the query's conditions, offset and limit.
+    """Convert raw rows to canonical values, and apply the query's conditions and limit.
 
     A lookup skips the rows of other persons before it examines their values. These persons are not
     tagged, so they must not be able to cause an error.
@@ -378,7 +368,7 @@ def convert_and_filter(
     is_aware_by_column: dict[int, bool | None] = {
         index: None for index, field in enumerate(columns) if field.type == "timestamp"
     }
-    skipped = yielded = 0
+    yielded = 0
     for number, values in enumerate(raw):
         if number % DEADLINE_CHECK_ROWS == 0 and time.monotonic() > deadline_s:
             raise SourceUnavailable("the query timed out; a narrower one may be faster")
@@ -401,9 +391,6 @@ def convert_and_filter(
             row = key(values) or _describe_by_subject(columns, values) or ""
             raise SourceDataError(f"{error} ({where})", public_detail=str(error), row=row) from None
         if not all(matches(converted[index]) for index, matches in matchers):
-            continue
-        if skipped < (query.offset or 0):
-            skipped += 1
             continue
         yielded += 1
         yield tuple(converted[: len(fields)])

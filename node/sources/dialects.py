@@ -814,15 +814,12 @@ def build_select(
     kinds: Mapping[str, ColumnKind],
     predicates: Sequence[Predicate],
     *,
-    order: Sequence[str] | None,
     is_limited: bool,
 ) -> sqlalchemy.Select[Any]:
     """Build the SELECT statement for the given columns and predicates.
 
     Args:
-        order: The key columns to sort by; empty to sort by all selected columns; None for no
-            sorting.
-        is_limited: Whether to add parameters for LIMIT and, if the rows are sorted, OFFSET.
+        is_limited: Whether to add a parameter for LIMIT.
     """
     select = sqlalchemy.select(
         *(_select_expression(dialect, table.c[name], kinds[name]) for name in selected)
@@ -834,22 +831,10 @@ def build_select(
         select = select.where(
             _where_clause(dialect, column, kinds[predicate.column], predicate.operator, binds)
         )
-    sort_keys: list[Any] = []
-    if order is not None:
-        names = [name for name in order or selected if kinds[name] != "long"]
-        sort_keys = [
-            table.c[n] if order else _sort_key(dialect, table.c[n], kinds[n]) for n in names
-        ]
-        if dialect == "sqlite" and predicates:  # or it would scan the whole table in index order
-            sort_keys = [_without_index(column) for column in sort_keys]
-        select = select.order_by(*sort_keys)
-    if is_limited and dialect == "mssql" and not sort_keys:  # its LIMIT requires an ORDER BY
+    if is_limited and dialect == "mssql":  # its LIMIT requires an ORDER BY
         select = select.order_by(sqlalchemy.literal_column("(SELECT NULL)"))
     if is_limited:
         select = select.limit(sqlalchemy.bindparam("row_limit", type_=types.BigInteger()))
-        if order is not None:
-            skipped = sqlalchemy.bindparam("row_offset", type_=types.BigInteger())
-            select = select.offset(skipped)
     return select
 
 
@@ -867,17 +852,6 @@ def _select_expression(dialect: str, column: Any, kind: ColumnKind) -> Any:
     if dialect == "postgresql" and kind == "zoned":
         return sqlalchemy.func.timezone(sqlalchemy.literal_column("'UTC'"), column).label(None)
     return column
-
-
-def _sort_key(dialect: str, column: Any, kind: ColumnKind) -> Any:
-    """Return a sort key for a column under which different strings never compare equal."""
-    if kind not in ("text", "padded", "other"):
-        return column
-    return (
-        _binary_collated(dialect, column, kind)
-        if dialect in ("sqlite", "postgresql", "mysql")
-        else column
-    )
 
 
 def _binary_collated(dialect: str, column: Any, kind: ColumnKind) -> Any:

@@ -247,9 +247,8 @@ class FileSource(Source):
                     values += pushed.parameters
             suffix = f"WHERE {' AND '.join(clauses)}" if clauses else ""
             if is_exact:
-                suffix += " LIMIT ? OFFSET ?"
-                values += [min(query.limit or rows_max + 1, rows_max + 1), query.offset or 0]
-                query = replace(query, offset=None)
+                suffix += " LIMIT ?"
+                values.append(min(query.limit or rows_max + 1, rows_max + 1))
             selected = [
                 _select_expression(indexes[field.name], table.types[indexes[field.name]], field)
                 for field in columns

@@ -240,9 +240,9 @@ class HttpSource(Source):
         names = [
             self._columns.get(field.name, field.name) for field in required_fields(fields, query)
         ]
-        rows_asked = (query.offset or 0) + rows_max + 1
+        rows_asked = rows_max + 1
         if not query.conditions and query.limit is not None:
-            rows_asked = min(rows_asked, (query.offset or 0) + query.limit)
+            rows_asked = min(rows_asked, query.limit)
         listed = ",".join(names)  # a name with a comma would count as two, and its column be empty
         is_listed = listed.split(",") == names and self._habits.takes_fields
         parameters = [("fields", listed)] if is_listed else []

@@ -4,7 +4,7 @@ It selects only the required columns, with bound parameters.
 
 `dialects` contains everything database-specific, including predicate pushdown. `convert_and_filter`
 evaluates the conditions again, so the database may return more rows than match, but never fewer.
-LIMIT and OFFSET are pushed down only if all predicates are exact.
+LIMIT is pushed down only if all predicates are exact.
 
 SQLite, PostgreSQL and MariaDB are tested. Other databases work through SQLAlchemy if the operator
 installs a driver, with fewer conditions pushed down.
@@ -14,7 +14,7 @@ import threading
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from itertools import takewhile
 from typing import Any
@@ -54,7 +54,7 @@ KEY_LOOKUP_S = 0.5
 NOTATION_SAMPLE_ROWS = 100_000
 """Number of rows sampled to detect the notation of decimals in a string column."""
 
-_QueryShape = tuple[tuple[str, ...], tuple[tuple[str, str, int], ...], tuple[str, ...] | None, bool]
+_QueryShape = tuple[tuple[str, ...], tuple[tuple[str, str, int], ...], bool]
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,7 +121,7 @@ class SqlSource(Source):
         bytes_max: int,
         timeout_s: float,
     ) -> Generator[Row, None, None]:
-        """Yield the matching rows, sorted unless the query has a limit and no offset."""
+        """Yield the matching rows in the database's order."""
         deadline_s = time.monotonic() + timeout_s
         table = self._get_table()
         available = list(table.kinds)
@@ -141,16 +141,11 @@ class SqlSource(Source):
         pushed = [predicate for predicate in predicates if predicate is not None]
         values = dialects.bind_values(pushed)
         primary_key = tuple(column.name for column in table.columns if column.is_key)
-        is_unordered = query.limit is not None and query.offset is None
-        order = None if is_unordered else primary_key if set(primary_key) <= set(names) else ()
         is_exact = all(predicate is not None and predicate.is_exact for predicate in predicates)
         if is_exact:
             values["row_limit"] = min(query.limit or rows_max + 1, rows_max + 1)
-            if order is not None:
-                values["row_offset"] = query.offset or 0
-            query = replace(query, offset=None)
 
-        read = partial(self._read, table, pushed, values, order, is_limited=is_exact)
+        read = partial(self._read, table, pushed, values, is_limited=is_exact)
         with read(names, timeout_s) as raw:
             yield from convert_and_filter(
                 fields,
@@ -190,7 +185,7 @@ class SqlSource(Source):
             table = self._get_table()
             name = self._columns.get(field.name, field.name)
             column = find_column(name, list(table.kinds), source=self.name)
-            statement = self._get_statement(table, (column,), [], None, is_limited=True)
+            statement = self._get_statement(table, (column,), [], is_limited=True)
             with self._execute(
                 statement, {"row_limit": NOTATION_SAMPLE_ROWS}, PROBE_TIMEOUT_S
             ) as rows:
@@ -222,14 +217,13 @@ class SqlSource(Source):
         table: Table,
         predicates: Sequence[Predicate],
         values: Mapping[str, Any],
-        order: tuple[str, ...] | None,
         names: tuple[str, ...],
         timeout_s: float,
         *,
         is_limited: bool,
     ) -> Iterator[Iterable[Sequence[Any]]]:
         """Provide the given columns of the rows that satisfy the predicates."""
-        statement = self._get_statement(table, names, predicates, order, is_limited=is_limited)
+        statement = self._get_statement(table, names, predicates, is_limited=is_limited)
         with self._execute(statement, values, timeout_s) as rows:
             yield dialects.correct_values(
                 rows, self._dialect, [table.kinds[name] for name in names]
@@ -240,7 +234,6 @@ class SqlSource(Source):
         table: Table,
         names: tuple[str, ...],
         predicates: Sequence[Predicate],
-        order: tuple[str, ...] | None,
         *,
         is_limited: bool,
     ) -> _Statement:
@@ -248,7 +241,6 @@ class SqlSource(Source):
         shape = (
             names,
             tuple((each.column, each.operator, len(each.values)) for each in predicates),
-            order,
             is_limited,
         )
         with self._cache_lock:
@@ -260,7 +252,6 @@ class SqlSource(Source):
                     names,
                     table.kinds,
                     predicates,
-                    order=order,
                     is_limited=is_limited,
                 )
                 compiled = select.compile(self._engine)

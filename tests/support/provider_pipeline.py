@@ -176,7 +176,7 @@ class Session:
         return Outcome(
             None if denied is None else (denied.code, denied.detail),
             [list(row) for chunk in chunks for row in chunk.rows],
-            (*counts, prepared.next_offset, prepared.subject_proofs is not None),
+            (*counts, prepared.subject_proofs is not None),
             prepared.terms.mode,
             {
                 self.people[tag]: group.fields

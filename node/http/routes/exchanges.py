@@ -367,7 +367,6 @@ def _read_page(received: DataResponse, start: int) -> ExchangeResult:
         height=received.height,
         leaf_index=received.leaf_index,
         next=stop if stop < received.chunks else None,
-        next_offset=received.next_offset,
         response_blinding=received.blinding.hex(),
         request_blinding=received.request_blinding.hex(),
     )

@@ -483,7 +483,6 @@ class ExchangeResult(BaseModel):
 
     Attributes:
         next: `start` for the next page of a large result, under the same receipt.
-        next_offset: `offset` of the next query window, which is a separate exchange.
         response_blinding: Opens the receipt's commitment to the rows.
         request_blinding: Opens its commitment to the fields and the query.
     """
@@ -495,7 +494,6 @@ class ExchangeResult(BaseModel):
     height: int
     leaf_index: int
     next: int | None = None
-    next_offset: int | None = None
     response_blinding: Hex32
     request_blinding: Hex32
 
