@@ -16,8 +16,8 @@ from typing import Any, TypeVar
 from contracts.access_modes import naming_conditions
 from contracts.catalogue import FieldType, Query, QueryRefused, SourceField, Value
 from node.errors import did_you_mean
-from node.sources.coercion import CoercionError, build_matchers, to_value
-from node.sources.locale_formats import Notation, NotationDetector
+from node.sources.coercion import CoercionError, build_matchers, check_not_rounded, to_value
+from node.sources.locale_formats import Notation
 
 Row = tuple[Value, ...]
 Result = TypeVar("Result")
@@ -122,10 +122,29 @@ class Rows:
 
 @dataclass(frozen=True, slots=True)
 class Notations:
-    """A source's configured number and date formats, each None if not configured."""
+    """How a source writes its values, as its configuration declares.
+
+    Attributes:
+        numbers: The format of numbers in strings, or None for the plain format.
+        dates: The format of dates in strings, or None for ISO 8601.
+        null_values: Placeholders that are read as null in every field. They are compared with a
+            value's text, without surrounding whitespace and with regard to case.
+        may_be_rounded: Whether a spreadsheet may have written the strings, so that text such as
+            `1.23457E+11` is an identifier that has lost digits.
+    """
 
     numbers: Notation | None = None
     dates: Notation | None = None
+    null_values: frozenset[str] = frozenset()
+    may_be_rounded: bool = False
+
+    def convert(self, field: SourceField, raw: object) -> Value:
+        """Convert a source's value to the canonical value of a field. Raises CoercionError."""
+        if self.null_values and str(raw).strip() in self.null_values:
+            return None
+        if self.may_be_rounded and field.type == "text":
+            check_not_rounded(field, raw)
+        return to_value(field, raw, self.for_field(field))
 
     def for_field(self, field: SourceField) -> Notation | None:
         """Return the notation of a field's values, or None. Text and boolean fields have none."""
@@ -337,7 +356,7 @@ def convert_and_filter(
     *,
     query: Query,
     deadline_s: float,
-    notation_for: Callable[[SourceField], Notation | NotationDetector | None],
+    notations: Notations = NO_NOTATIONS,
     position: Callable[[Sequence[object]], str] | None = None,
     key: Callable[[Sequence[object]], str | None] = lambda _: None,
 ) -> Iterator[Row]:
@@ -350,7 +369,8 @@ def convert_and_filter(
         raw: Rows with the values of `required_fields(fields, query)` in that order, optionally
             followed by values that only `position` and `key` use.
         deadline_s: A `time.monotonic` value.
-        notation_for: Returns a field's `notation` argument for `to_value`.
+        notations: If it has null values, a row that matches in the source may not match here, so
+            the caller must not apply the limit or offset of a query with conditions itself.
         position: Describes a row's location for error messages. The default is the row number.
         key: Identifies a row for the operator. The fallback is the row's data subject.
 
@@ -360,7 +380,6 @@ def convert_and_filter(
         QueryRefused: A condition depends on an unspecified time zone.
     """
     columns = required_fields(fields, query)
-    notations = [(field, notation_for(field)) for field in columns]
     indexes = {field.name: index for index, field in enumerate(columns)}
     matchers = [(indexes[name], matches) for name, matches in build_matchers(query)]
     naming = build_matchers(Query(tuple(naming_conditions(query))))
@@ -374,13 +393,13 @@ def convert_and_filter(
             raise SourceUnavailable("the query timed out; a narrower one may be faster")
         try:
             if not all(
-                matches(to_value(columns[index], values[index], notations[index][1]))
+                matches(notations.convert(columns[index], values[index]))
                 for index, matches in naming_matchers
             ):
                 continue
             converted = [
-                to_value(field, value, notation)
-                for (field, notation), value in zip(notations, values, strict=False)
+                notations.convert(field, value)
+                for field, value in zip(columns, values, strict=False)
             ]
             for index, previous in is_aware_by_column.items():
                 is_aware_by_column[index] = _check_time_zone(
@@ -454,10 +473,10 @@ def get_codec(encoding: str) -> str:
     """Return Python's codec name for an encoding. Raises LookupError if it is unknown.
 
     Latin-1 is read as Windows-1252, which has `€`, `Š` and `–` where Latin-1 has control characters
-    (WHATWG Encoding §4.2).
+    (WHATWG Encoding §4.2). Likewise, GB 2312 and GBK are read as GB 18030, which includes them.
     """
     name = codecs.lookup(encoding).name
-    return "cp1252" if name == "iso8859-1" else name
+    return {"iso8859-1": "cp1252", "gb2312": "gb18030", "gbk": "gb18030"}.get(name, name)
 
 
 def _fold_name(name: str) -> str:

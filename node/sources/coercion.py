@@ -32,7 +32,7 @@ from contracts.catalogue import (
     canonicalize,
 )
 from node.sources import locale_formats
-from node.sources.locale_formats import Notation, NotationDetector
+from node.sources.locale_formats import Notation
 
 VARIANTS_MAX = 128
 """Maximum number of Unicode variants of one string that are sent to a database."""
@@ -74,35 +74,30 @@ class CoercionError(ValueError):
     """A value is invalid for its field. The message gives field and remedy, but never the value."""
 
 
-def to_value(
-    field: SourceField, raw: object, notation: Notation | NotationDetector | None = None
-) -> Value:
+def to_value(field: SourceField, raw: object, notation: Notation | None = None) -> Value:
     """Convert a source's value to the canonical value of a field.
 
     A blank string becomes None, unless the field's type is text.
 
     Args:
-        notation: The format of numbers and dates in strings, a detector for it, or None for the
-            plain format. For a text field, any notation enables the check for numbers that a
-            spreadsheet has rounded.
+        notation: The format of numbers and dates in strings, or None for the plain format.
 
     Raises:
         CoercionError: The value is invalid or ambiguous.
     """
     if raw is None:
         return None
-    may_be_rounded = field.type == "integer" or (field.type == "text" and isinstance(notation, str))
-    if may_be_rounded and isinstance(raw, str) and "+" in raw:
-        _check_not_rounded(field, raw)
+    if field.type == "integer":
+        check_not_rounded(field, raw)
     try:
         if isinstance(raw, str) and field.type != "text":
             raw = raw.strip()
             if not raw:
                 return None
-            if isinstance(notation, str):
+            if notation is not None:
                 raw = locale_formats.to_plain(notation, raw)
             elif field.type != "boolean":
-                locale_formats.check_unambiguous(field, raw, notation)
+                locale_formats.check_unambiguous(field, raw)
         return canonicalize(field, _CONVERTERS[field.type](raw))
     except locale_formats.AmbiguousNotation as error:
         raise CoercionError(f"{field.name} is ambiguous: {error}") from None
@@ -113,12 +108,12 @@ def to_value(
         ) from None
 
 
-def _check_not_rounded(field: SourceField, text: str) -> None:
-    """Raise CoercionError if the string is a long number that has lost its trailing digits.
+def check_not_rounded(field: SourceField, raw: object) -> None:
+    """Raise CoercionError if the value is a long number that has lost its trailing digits.
 
     Spreadsheets save 123456789012 as `1.23457E+11`. Shorter numbers are saved in full.
     """
-    match = _SCIENTIFIC.fullmatch(text.strip())
+    match = _SCIENTIFIC.fullmatch(raw.strip()) if isinstance(raw, str) and "+" in raw else None
     digits = int(match[2]) + 1 if match else 0
     if match and digits >= ROUNDED_DIGITS and len(match[1] or ".") < digits:
         raise CoercionError(

@@ -43,12 +43,14 @@ class SourceSettings:
     columns: dict[str, str] | None = None
     decimal_sign: Literal[",", "."] | None = None
     dates: Literal["year-first", "day-first", "month-first"] | None = None
+    null_values: tuple[str, ...] = ()
 
     @property
     def notations(self) -> Notations:
-        """The configured number and date formats."""
+        """The configured number and date formats, and placeholders for null."""
         numbers: Mapping[str | None, Notation] = {",": "comma", ".": "point"}
-        return Notations(numbers.get(self.decimal_sign), self.dates)
+        null_values = frozenset(text.strip() for text in self.null_values)
+        return Notations(numbers.get(self.decimal_sign), self.dates, null_values)
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -15,13 +15,13 @@ import shutil
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
 from decimal import Decimal
 from functools import cached_property
-from itertools import compress, islice, tee
+from itertools import islice, tee
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
@@ -208,11 +208,7 @@ class FileSource(Source):
         self._delimiter = delimiter
         self._encoding = get_codec(encoding)
         self._skip_lines = skip_lines
-        self._notations = notations
-        self._detection_lock = threading.Lock()
-        self._notation_cache: tuple[
-            object, dict[_StringColumn, Notation | locale_formats.AmbiguousNotation]
-        ] = (None, {})
+        self._notations = replace(notations, may_be_rounded=file_format == "csv")
 
     def stream(
         self,
@@ -227,7 +223,7 @@ class FileSource(Source):
         columns = required_fields(fields, query)
         with self._open(timeout_s) as table:
             indexes = {field.name: self._column_index(table, field.name) for field in columns}
-            notations = self._get_notations(table, columns, query.published, timeout_s)
+            notations = {field.name: self._notations.for_field(field) for field in columns}
             deadline_s = time.monotonic() + timeout_s
             clauses: list[str] = []
             # A condition already excludes blank rows; without one, exclude them here.
@@ -259,7 +255,7 @@ class FileSource(Source):
                 _iter_rows(cursor, table.check_unchanged),
                 query=query,
                 deadline_s=deadline_s,
-                notation_for=lambda field: notations[field.name],
+                notations=self._notations,
                 position=lambda row: self._describe_position(table, int(str(row[-1]))),
             )
 
@@ -326,93 +322,6 @@ class FileSource(Source):
                 f"{error}; if other characters separate the cells, set delimiter = "
                 + " or ".join(f'"{each}"' for each in sorted(others))
             ) from None
-
-    def _get_notations(
-        self,
-        table: _Table,
-        columns: Sequence[SourceField],
-        published: Iterable[SourceField],
-        timeout_s: float,
-    ) -> dict[str, Notation | None]:
-        """Return the notation of each field, or None if its values need no parsing.
-
-        The first read of a new file scans all of it, which may take longer than an exchange waits.
-        The scan still completes, and `timeout_s` restarts after it, so that the next exchange can
-        use the cached result.
-
-        Raises:
-            SourceUnavailable: The scan timed out, or another one is in progress.
-            SourceConfigError: A column's notation is ambiguous.
-        """
-        notations = {field.name: self._notations.for_field(field) for field in columns}
-        undetected: dict[str, _StringColumn] = {}
-        for field in columns:
-            index = self._column_index(table, field.name)
-            if table.types[index] != "VARCHAR":
-                notations[field.name] = None
-            elif field.type == "text" and self._file_format == "csv":
-                # Text is not parsed, but any notation makes `to_value` reject identifiers that
-                # a spreadsheet has rounded.
-                notations[field.name] = "point"
-            elif notations[field.name] is None and field.type not in ("text", "boolean"):
-                undetected[field.name] = index, field.type
-        if not undetected:
-            return notations
-        numeric: set[int] = set()
-        other: set[int] = set()
-        for field in published:
-            with suppress(SourceDataError):
-                indexes = numeric if field.type in _NUMBERS else other
-                indexes.add(self._column_index(table, field.name))
-        non_numeric = frozenset(other - numeric)
-        if not self._detection_lock.acquire(timeout=timeout_s):
-            raise SourceUnavailable(f"{self.name}: the new file is being scanned; try again")
-        try:
-            detected = self._detect_notations(table, undetected.values(), non_numeric)
-        except duckdb.InterruptException:
-            raise SourceUnavailable(
-                f"{self.name}: the file is too large to detect its number and date formats; set "
-                "decimal_sign and dates in the source's configuration"
-            ) from None
-        finally:
-            self._detection_lock.release()
-        for name, (index, kind) in undetected.items():
-            notation = detected[index, kind]
-            if isinstance(notation, locale_formats.AmbiguousNotation):
-                raise SourceConfigError(
-                    f"{self.name}: {table.names[index]} is ambiguous: {notation}"
-                )
-            notations[name] = notation
-        table.reset_timeout(timeout_s)
-        return notations
-
-    def _detect_notations(
-        self, table: _Table, columns: Iterable[_StringColumn], non_numeric: frozenset[int]
-    ) -> Mapping[_StringColumn, Notation | locale_formats.AmbiguousNotation]:
-        """Return the notation of each column or its ambiguity error, cached per file version.
-
-        Args:
-            non_numeric: The indexes of columns that are published, but not as numbers.
-        """
-        version = self.version(), non_numeric
-        table.check_unchanged()  # never cache an old file's results under a new file's version
-        cached_version, detected = self._notation_cache
-        if cached_version != version:
-            detected = {}
-            self._notation_cache = (version, detected)
-        unknown = [each for each in dict.fromkeys(columns) if each not in detected]
-        if unknown:
-            table.reset_timeout(DETECTION_TIMEOUT_S)
-            matching = _match_notations(table, _find_localized_columns(table, unknown), non_numeric)
-            for string_column in unknown:
-                _, kind = string_column
-                try:
-                    detected[string_column] = locale_formats.choose_notation(
-                        _candidate_notations(kind), matching.get(string_column, ())
-                    )
-                except locale_formats.AmbiguousNotation as error:
-                    detected[string_column] = error
-        return detected
 
     @contextmanager
     def _open(self, timeout_s: float) -> Iterator[_Table]:
@@ -785,82 +694,6 @@ def _range_clause(
         clause += f" OR NOT regexp_full_match({cell}, ?)"
         values = [*values, locale_formats.PATTERNS[notation]]
     return _Clause(clause, values)
-
-
-def _candidate_notations(field_type: str) -> tuple[Notation, ...]:
-    return locale_formats.NUMBERS if field_type in _NUMBERS else locale_formats.DATES
-
-
-def _find_localized_columns(
-    table: _Table, columns: Sequence[_StringColumn]
-) -> Sequence[_StringColumn]:
-    """Scan the file once for columns that may use a local notation, such as `1.000` for 1000."""
-    if not columns:
-        return ()
-    clauses = [
-        f"bool_or(contains(c{index}, ',') OR c{index} LIKE '%.___%')"
-        if kind in _NUMBERS
-        else f"bool_or(trim(c{index}) NOT LIKE '____-%')"
-        for index, kind in columns
-    ]
-    row = table.select(", ".join(clauses)).fetchone()
-    return [column for column, is_localized in zip(columns, row, strict=True) if is_localized]
-
-
-def _match_notations(
-    table: _Table, columns: Sequence[_StringColumn], non_numeric: Collection[int]
-) -> Mapping[_StringColumn, Collection[Collection[Notation]]]:
-    """Return, for each column, the distinct non-empty sets of notations that its cells match.
-
-    Numbers without a point or comma give no evidence. If the delimiter is a comma and no cell has a
-    decimal comma, points in decimal columns are not thousands separators, though those in integer
-    columns may be. This scans the file once or twice.
-
-    Args:
-        non_numeric: The indexes of columns that do not contain numbers.
-    """
-    if not columns:
-        return {}
-    point_is_decimal_separator = (
-        table.delimiter == ","
-        and any(kind == "decimal" for _, kind in columns)
-        and not _has_decimal_comma(table, non_numeric)
-    )
-    aggregates = []
-    patterns = []
-    for index, kind in columns:
-        is_number = kind in _NUMBERS
-        notations = _candidate_notations(kind)
-        clauses = dict.fromkeys(notations, f"regexp_full_match(c{index}, ?)")
-        if kind == "decimal" and point_is_decimal_separator:
-            clauses["comma"] += f" AND contains(c{index}, ',')"
-        matches = ", ".join(clauses.values())
-        has_separator = f"contains(c{index}, '.') OR contains(c{index}, ',')"
-        is_evidence = has_separator if is_number else f"c{index} IS NOT NULL"
-        aggregates.append(f"list(DISTINCT [{matches}]) FILTER ({is_evidence})")
-        patterns += [f"{_BLANK}({locale_formats.PATTERNS[each]}){_BLANK}" for each in notations]
-    row = table.select(", ".join(aggregates), select_values=patterns).fetchone()
-    return {
-        (index, kind): [
-            tuple(compress(_candidate_notations(kind), matches))
-            for matches in combinations or ()
-            if any(matches)
-        ]
-        for (index, kind), combinations in zip(columns, row, strict=True)
-    }
-
-
-def _has_decimal_comma(table: _Table, non_numeric: Collection[int]) -> bool:
-    """Return whether any cell outside `non_numeric` is a number only with a decimal comma."""
-    clauses = [
-        f"(contains(c{index}, ',') AND regexp_full_match(c{index}, ?) "
-        f"AND NOT regexp_full_match(c{index}, ?))"
-        for index in range(len(table.names))
-        if index not in non_numeric
-    ]
-    patterns = [locale_formats.PATTERNS["comma"], locale_formats.PATTERNS["point"]] * len(clauses)
-    cursor = table.select("1", suffix=f"WHERE {' OR '.join(clauses)} LIMIT 1", values=patterns)
-    return cursor.fetchone() is not None
 
 
 def _infer_types(table: _Table) -> list[FieldType]:

@@ -46,7 +46,6 @@ from node.sources.base import (
     required_fields,
 )
 from node.sources.coercion import CoercionError, to_value, unicode_variants
-from node.sources.locale_formats import DETECTION_TTL_S, NotationDetector
 from node.sources.pagination import (
     DEFAULT_PAGINATION,
     IncompleteResponse,
@@ -215,9 +214,8 @@ class HttpSource(Source):
         self._paging = paging
         self._filters = frozenset(filters) - {"limit"}  # that would limit the rows
         self._notations = notations
-        self._text_columns = NotationDetector(self._look)
         self._most_rows = 0  # of all answers so far
-        self._habits = _Habits(time.monotonic() + DETECTION_TTL_S)
+        self._habits = _Habits(time.monotonic() + 3_600.0)
         headers = {"Accept": "application/json", "Prefer": "count=exact"}
         outgoing = outgoing or Outgoing()
         context = outgoing.create_ssl_context(ca_file=ca_file)
@@ -236,7 +234,7 @@ class HttpSource(Source):
     ) -> Generator[Row, None, None]:
         """See `port.Source.stream`. Rows come in the upstream's order."""
         if time.monotonic() >= self._habits.until_s:
-            self._habits = _Habits(time.monotonic() + DETECTION_TTL_S)
+            self._habits = _Habits(time.monotonic() + 3_600.0)
         names = [
             self._columns.get(field.name, field.name) for field in required_fields(fields, query)
         ]
@@ -259,7 +257,7 @@ class HttpSource(Source):
             self._cut(entries, names),
             query=query,
             deadline_s=budget.deadline_s,
-            notation_for=lambda field: self._notations.for_field(field) or self._text_columns,
+            notations=self._notations,
         )
 
     def sample(self, fields: Sequence[SourceField], **options: Any) -> dict[str, str]:
@@ -298,15 +296,6 @@ class HttpSource(Source):
     def close(self) -> None:
         """Close all connections."""
         self._client.close()
-
-    def _look(self, field: SourceField) -> Sequence[object]:
-        """Return values of a field for `NotationDetector`."""
-        found: list[object] = []
-        names = [self._columns.get(field.name, field.name)]
-        with suppress(SourceUnavailable, SourceDataError):
-            for values in self._cut(self._first(SAMPLE_ROWS), names):
-                found += values
-        return found
 
     def _first(self, rows: int) -> Iterator[dict[str, Any]]:
         """Yield so many rows, or fewer if the upstream does not send all of them."""

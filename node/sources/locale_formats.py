@@ -3,16 +3,12 @@
 Such a format is called a notation. Number notations are named after their decimal separator
 (`point`, `comma`), and date notations after their first component.
 
-The notation comes from the source's configuration. For a file, it can also be detected, if exactly
-one notation matches all cells of a column. Other strings are parsed in the plain format (`1234.5`,
-`2024-01-31`) and rejected if they are ambiguous. Strings in databases and JSON are usually
-machine-generated, so there `59.437` is read as less than 60, unless another value in the column has
-a comma or several points.
+The notation comes from the source's configuration. Without one, only the plain format (`1234.5`,
+`2024-01-31`) is read, and only where no notation gives it another meaning, as one does to `1.234`.
 """
 
 import re
-import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Mapping
 from typing import Literal
 
 from contracts.catalogue import SourceField
@@ -49,105 +45,31 @@ UNREADABLE = "?"
 NUMBERS: tuple[Notation, ...] = ("point", "comma")
 DATES: tuple[Notation, ...] = ("year-first", "day-first", "month-first")
 
-DETECTION_TTL_S = 3_600.0
-"""How long a source's detected notation or pagination behaviour is cached, in seconds."""
+GROUPED = rf"[+-]?{_LEAD}\.[0-9]{{3}}"
+"""A pattern for the plain numbers whose point may also separate thousands."""
+
+_GROUPED = re.compile(GROUPED)
+_LOCAL_NUMBER = re.compile(rf"[,{_BLANKS}]|\..*\.")
 
 
 class AmbiguousNotation(ValueError):
-    """A column's notation is ambiguous. The message says which setting resolves it."""
+    """A value needs a declared notation. The message says which setting declares it."""
 
 
-class NotationDetector:
-    """Detects whether decimals that a database or JSON stores as strings use the plain format.
+def check_unambiguous(field: SourceField, cell: str) -> None:
+    """Raise AmbiguousNotation if a number or date string cannot be read without a notation.
 
-    It is used if no notation is configured. The first ambiguous value triggers a sample of its
-    column, and the result is cached for DETECTION_TTL_S. Once any value of the column is seen in a
-    local notation, all its ambiguous values are rejected.
-
-    Args:
-        sample_column: Returns many values of a field's column, or none if the source cannot be
-            read.
-    """
-
-    def __init__(self, sample_column: Callable[[SourceField], Sequence[object]]) -> None:
-        self._sample_column = sample_column
-        self._localized_fields: set[str] = set()
-        self._plain_until_s: dict[str, float] = {}
-
-    def is_plain(self, field: SourceField, cell: str) -> bool:
-        """Return whether an ambiguous string should be read in the plain format.
-
-        This is never so for integers, because software does not write 1 as `1.000`.
-        """
-        if field.type != "decimal":
-            return False
-        if _is_localized(cell):
-            self._localized_fields.add(field.name)
-        if field.name in self._localized_fields:
-            return False
-        if time.monotonic() < self._plain_until_s.get(field.name, 0.0):
-            return True
-        values = self._sample_column(field)
-        if any(map(_is_localized, values)):
-            self._localized_fields.add(field.name)
-        elif values:
-            self._plain_until_s[field.name] = time.monotonic() + DETECTION_TTL_S
-        return bool(values) and field.name not in self._localized_fields
-
-
-def _is_localized(value: object) -> bool:
-    """Return whether a value is a string with a comma or with several points."""
-    return isinstance(value, str) and ("," in value or value.count(".") > 1)
-
-
-def choose_notation(
-    notations: tuple[Notation, ...], matches_by_cell: Collection[Collection[Notation]]
-) -> Notation:
-    """Return the only notation that all cells match, or the first one if there are no cells.
-
-    Args:
-        matches_by_cell: The notations that each cell matches, omitting cells that match none.
-
-    Raises:
-        AmbiguousNotation: Several notations match all cells, or none does.
-    """
-    if not matches_by_cell:
-        return notations[0]
-    common = [
-        notation
-        for notation in notations
-        if all(notation in matches for matches in matches_by_cell)
-    ]
-    if len(common) == 1:
-        return common[0]
-    reason = "" if common else "the cells use different formats; "
-    raise AmbiguousNotation(f"{reason}{_HINTS[notations]} in the source's configuration")
-
-
-_HINTS = {
-    NUMBERS: 'is a comma its decimal sign? Set decimal_sign = "," or "."',
-    DATES: 'does the day or the month come first? Set dates = "day-first" or another',
-}
-
-
-def check_unambiguous(
-    field: SourceField, cell: str, detector: NotationDetector | None = None
-) -> None:
-    """Raise AmbiguousNotation if a number or date string has two possible meanings.
-
-    For example, `1.234` may be more than a thousand, and `01/02/2024` may be in January. A
-    `detector` can resolve ambiguous decimals.
+    For example, `1.234` may be more than a thousand, and `01/02/2024` may be in January.
     """
     if field.type in ("integer", "decimal"):
-        alternatives = NUMBERS if "," in cell else ("comma",) if "." in cell else ()
-        notations = NUMBERS
+        is_local = bool(_GROUPED.fullmatch(cell) or _LOCAL_NUMBER.search(cell))
+        notations, advice = NUMBERS, 'is a comma its decimal sign? Set decimal_sign = "," or "."'
     else:
-        alternatives = () if cell[4:5] == "-" else ("day-first", "month-first")
+        is_local = not ((cell[4:5] == cell[7:8] == "-" and cell[8:10].isdigit()) or cell.isdigit())
         notations = DATES
-    if not any(_COMPILED[notation].fullmatch(cell) for notation in alternatives):
-        return
-    if detector is None or not detector.is_plain(field, cell):
-        raise AmbiguousNotation(f"{_HINTS[notations]} in the source's configuration")
+        advice = 'which part comes first? Set dates = "day-first", "month-first" or "year-first"'
+    if is_local and any(_COMPILED[notation].fullmatch(cell) for notation in notations):
+        raise AmbiguousNotation(f"{advice} in the source's configuration")
 
 
 def to_plain(notation: Notation, cell: str) -> str:

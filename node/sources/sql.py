@@ -40,7 +40,6 @@ from node.sources.base import (
     required_fields,
 )
 from node.sources.dialects import Predicate, Table
-from node.sources.locale_formats import NotationDetector
 
 STATEMENTS_MAX = 128
 """Size of the compiled statement cache. Queries that differ only in their values share an entry."""
@@ -50,9 +49,6 @@ SCHEMA_TTL_S = 10.0
 
 KEY_LOOKUP_S = 0.5
 """Minimum time allowed for finding an invalid row's key, even after the query's deadline."""
-
-NOTATION_SAMPLE_ROWS = 100_000
-"""Number of rows sampled to detect the notation of decimals in a string column."""
 
 _QueryShape = tuple[tuple[str, ...], tuple[tuple[str, str, int], ...], bool]
 
@@ -107,7 +103,6 @@ class SqlSource(Source):
         self._schema = schema
         self._columns = dict(columns or {})
         self._notations = notations
-        self._notation_detector = NotationDetector(self._sample_column)
         self._cache_lock = threading.Lock()
         self._table: Table | None = None
         self._statements: LRUCache[_QueryShape, _Statement] = LRUCache(STATEMENTS_MAX)
@@ -142,6 +137,8 @@ class SqlSource(Source):
         values = dialects.bind_values(pushed)
         primary_key = tuple(column.name for column in table.columns if column.is_key)
         is_exact = all(predicate is not None and predicate.is_exact for predicate in predicates)
+        if predicates and self._notations.null_values:
+            is_exact = False  # the database also counts the placeholders that match
         if is_exact:
             values["row_limit"] = min(query.limit or rows_max + 1, rows_max + 1)
 
@@ -152,9 +149,7 @@ class SqlSource(Source):
                 raw,
                 query=query,
                 deadline_s=deadline_s,
-                notation_for=lambda field: (
-                    self._notations.for_field(field) or self._notation_detector
-                ),
+                notations=self._notations,
                 key=lambda row: _describe_by_key(
                     row, names, primary_key, read, deadline_s=deadline_s
                 ),
@@ -178,19 +173,6 @@ class SqlSource(Source):
         """Close all connections."""
         self._engine.dispose()
         self._reflection_engine.dispose()
-
-    def _sample_column(self, field: SourceField) -> Sequence[object]:
-        """Return a sample of the field's values for `NotationDetector`."""
-        with suppress(SourceUnavailable, SourceDataError):
-            table = self._get_table()
-            name = self._columns.get(field.name, field.name)
-            column = find_column(name, list(table.kinds), source=self.name)
-            statement = self._get_statement(table, (column,), [], is_limited=True)
-            with self._execute(
-                statement, {"row_limit": NOTATION_SAMPLE_ROWS}, PROBE_TIMEOUT_S
-            ) as rows:
-                return [value for (value,) in rows]
-        return []
 
     def _get_table(self, *, refresh: bool = False) -> Table:
         """Return the table's schema, from the cache unless it has expired."""

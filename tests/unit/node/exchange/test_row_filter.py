@@ -24,9 +24,7 @@ def ignore_query(*, fields: Sequence[SourceField], **_: Any) -> Iterator[Row]:
 
 def evaluate_query(*, fields: Sequence[SourceField], query: Query, **_: Any) -> Iterator[Row]:
     raw = ignore_query(fields=required_fields(fields, query))
-    yield from convert_and_filter(
-        fields, raw, query=query, deadline_s=float("inf"), notation_for=lambda _: None
-    )
+    yield from convert_and_filter(fields, raw, query=query, deadline_s=float("inf"))
 
 
 def read_hill(stream: Any, query: Query) -> list[Row]:

@@ -20,9 +20,7 @@ def test_row_of_another_person_cannot_fail_a_lookup(seen: str, error: type[Excep
     def look_up(person: str) -> list[Row]:
         text = json.dumps({"where": {"seen": "2024-03-05T09:00:00", "person": person}})
         query = parse_query(text.encode(), FIELDS, published=FIELDS)
-        rows = convert_and_filter(
-            FIELDS, [("A", seen)], query=query, deadline_s=math.inf, notation_for=lambda _: None
-        )
+        rows = convert_and_filter(FIELDS, [("A", seen)], query=query, deadline_s=math.inf)
         return list(rows)
 
     assert look_up("B") == []

@@ -1080,7 +1080,7 @@ def test_texts_are_decimals_as_programs_write_them(upstream: Upstream) -> None:
             )
         return found.rows[0][0]
 
-    assert first(["12.345", "7.5"]) == "12.345"
+    assert first(["12.345", "7.5"], Notations("point")) == "12.345"
     with pytest.raises(SourceDataError, match="decimal_sign"):
         first(["1.234", "1.234,56"])
     assert first(["1.234", "1.234,56"], Notations("comma")) == "1234"

@@ -4,7 +4,6 @@ import json
 import re
 import socket
 import sqlite3
-import time
 import tracemalloc
 from collections.abc import Iterator
 from contextlib import closing, nullcontext
@@ -28,7 +27,6 @@ from contracts.catalogue import Condition, Query, QueryRefused, SourceField, par
 from node.sources import dialects
 from node.sources.base import Notations, SourceConfigError, SourceDataError, SourceUnavailable
 from node.sources.config import load_sources
-from node.sources.locale_formats import DETECTION_TTL_S
 from node.sources.sql import SqlSource
 
 NAME, AGE = SourceField("name", "text"), SourceField("age", "integer")
@@ -235,36 +233,17 @@ def test_invalid_date_string_is_rejected(tmp_path: Path, sqlite_source: SqlSourc
         read(sqlite_source, [DAY], {})
 
 
-def test_decimal_strings_default_to_point_notation(
-    tmp_path: Path, sqlite_source: SqlSource
-) -> None:
-    create_table(tmp_path / "r.db", [("Anna", 1, "59.437", None), ("Zoe", 2, "24.7", None)])
-    assert read(sqlite_source, [AMOUNT], {}) == (("24.7",), ("59.437",))
-    assert read(sqlite_source, [AMOUNT], {"where": {"amount": "59.437"}}) == (("59.437",),)
-    with closing(sqlite3.connect(tmp_path / "r.db")) as connection:
-        connection.execute("INSERT INTO residents VALUES ('Ove', 3, '12,5', NULL)")
-        connection.commit()
-    assert read(sqlite_source, [AMOUNT], {"where": {"name": "Anna"}}) == (("59.437",),)
-    # a conflicting value, once seen, is remembered
-    for content in ({}, {"where": {"name": "Anna"}}):
-        with pytest.raises(SourceDataError, match="decimal_sign"):
-            read(sqlite_source, [AMOUNT], content)
-
-
-def test_change_to_local_notation_is_detected_after_cache_expires(
-    tmp_path: Path, sqlite_source: SqlSource, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    create_table(tmp_path / "r.db", [("Anna", 1, "59.437", None), ("Zoe", 2, "1.5", None)])
-    first = {"where": {"name": "Anna"}}
-    assert read(sqlite_source, [AMOUNT], first) == (("59.437",),)
-    with closing(sqlite3.connect(tmp_path / "r.db")) as connection:
-        connection.execute("UPDATE residents SET amount = '1.000' WHERE age = 1")
-        connection.execute("UPDATE residents SET amount = '2.500,50' WHERE age = 2")
-        connection.commit()
-    now_s = time.monotonic()
-    monkeypatch.setattr(time, "monotonic", lambda: now_s + DETECTION_TTL_S)
-    with pytest.raises(SourceDataError, match="decimal_sign"):
-        read(sqlite_source, [AMOUNT], first)
+def test_placeholders_are_null_and_do_not_count_towards_limit(tmp_path: Path) -> None:
+    rows = [(" none", -1, "n/a", "0000-00-00"), ("None", 2, "1.5", None)]
+    create_table(tmp_path / "r.db", rows)
+    notations = Notations(null_values=frozenset({"none", "-1", "n/a", "0000-00-00"}))
+    url = f"sqlite:///{tmp_path / 'r.db'}"
+    with closing(SqlSource("r", url=url, table="residents", notations=notations)) as source:
+        assert set(read(source, [NAME, AGE, AMOUNT, DAY], {})) == {
+            (None, None, None, None),
+            ("None", 2, "1.5", None),
+        }
+        assert read(source, [AGE], {"where": {"age": {"<": 9}}, "limit": 1}) == ((2,),)
 
 
 def test_local_notation_is_rejected_until_configured(
