@@ -13,5 +13,6 @@ before releasing it.
 | SQL databases                                     | `sql`, `dialects`                       |
 | CSV and Parquet files                             | `files`                                 |
 | HTTP APIs                                         | `http`, `pagination`                    |
+| export a whole table as Parquet or CSV            | `export`, `snapshots`                   |
 | draft a dataset from a source's columns           | `schema_inference`                      |
 """

@@ -8,7 +8,7 @@ import unicodedata
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import AbstractContextManager, closing, nullcontext
 from dataclasses import dataclass
 from itertools import chain
 from typing import Any, TypeVar
@@ -18,6 +18,7 @@ from contracts.catalogue import FieldType, Query, QueryRefused, SourceField, Val
 from node.errors import did_you_mean
 from node.sources.coercion import CoercionError, build_matchers, check_not_rounded, to_value
 from node.sources.locale_formats import Notation
+from node.sources.snapshots import Snapshot
 
 Row = tuple[Value, ...]
 Result = TypeVar("Result")
@@ -198,6 +199,22 @@ class Source(ABC):
             SourceUnavailable: The source is down or timed out.
             SourceDataError: The source does not match its configuration.
         """
+
+    def open_snapshot(
+        self, *, fields: Sequence[SourceField], query: Query, timeout_s: float
+    ) -> AbstractContextManager[Snapshot | None]:
+        """Provide the columns of `required_fields(fields, query)` in bulk, for an export.
+
+        The default provides None. The export then calls `stream` once, inside the context and
+        without limits, which must read one consistent state of the table. Errors of the export,
+        including DuckDB's, pass through the context, and leaving it may still fail the export.
+
+        Raises:
+            QueryRefused: The source cannot provide a consistent state.
+            SourceUnavailable: The source is down, timed out, or changed while it was read.
+            SourceDataError: The source does not match the dataset's description.
+        """
+        return nullcontext()
 
     def version(self) -> object:
         """Return a value that changes when the source is modified, or None if unknown."""

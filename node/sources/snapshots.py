@@ -1,0 +1,58 @@
+"""The forms in which a source can hand a whole table to `export`, without Python code per row."""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+
+from node.sources.locale_formats import Notation
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotColumn:
+    """The column that supplies a field.
+
+    Attributes:
+        sql: Its name or expression in a `FileSnapshot`. A `CsvSnapshot` goes by position.
+        type: Its DuckDB type, such as `VARCHAR`, `DECIMAL(12,2)` or `TIMESTAMP WITH TIME ZONE`.
+        notation: For a `VARCHAR` column, the argument that a lookup passes to `to_value`.
+    """
+
+    sql: str = ""
+    type: str = "VARCHAR"
+    notation: Notation | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class FileSnapshot:
+    """A file that DuckDB reads by itself, possibly more than once.
+
+    Attributes:
+        path: The only file that `relation` may open.
+        relation: The SQL that follows FROM, without parameters.
+        columns: By field name.
+        null_values: The strings that stand for null.
+    """
+
+    path: str
+    relation: str
+    columns: Mapping[str, SnapshotColumn]
+    null_values: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class CsvSnapshot:
+    """The output of a database's bulk interface. It may include rows that fail the conditions.
+
+    Attributes:
+        chunks: UTF-8 CSV (RFC 4180) without a header, cut anywhere, with line feeds. Null is an
+            empty cell without quotation marks. Values of types other than `VARCHAR` are written
+            as PostgreSQL writes them with `DateStyle = ISO`. Iterated on the caller's thread.
+        columns: By field name, in the order of the cells.
+        null_values: The strings that stand for null.
+    """
+
+    chunks: Iterable[bytes]
+    columns: Mapping[str, SnapshotColumn]
+    null_values: tuple[str, ...] = ()
+
+
+Snapshot = FileSnapshot | CsvSnapshot
