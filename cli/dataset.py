@@ -70,6 +70,7 @@ def dataset_show(url: str, token: str | None, name: str, as_json: bool) -> None:
         "Authoritative": "yes" if value["authoritative"] else None,
         "Subject field": value["subject_field"],
         "Normalization": ", ".join(value["normalization"]),
+        "Change column": value["change_field"],
         "Further persons": [f"{field} is about {of}" for field, of in value["about"].items()],
         "Co-approvers": ", ".join(value["co_approvers"]),
         "Derived from": [f"grant {grant_id}" for grant_id in value["derived_from"]],

@@ -7,7 +7,7 @@ who learns of a request:
 |----------|--------------------------------|----------------------------------------------------|
 | `lookup` | `=` or `in` on a subject field | the named persons, and the others in their rows    |
 | `search` | any other conditions           | the persons in the response; everybody, as a count |
-| `export` | no conditions                  | everybody                                          |
+| `export` | no conditions, or only `since` | everybody                                          |
 
 A dataset without a subject field has nobody to name. There, `=` or `in` on any field is a lookup.
 
@@ -29,7 +29,7 @@ _EQUALITY = ("=", "in")
 
 def classify_query(query: Query) -> AccessMode:
     """Return the access mode of a query that was parsed with the dataset's `published` fields."""
-    if not query.conditions:
+    if query.select_all or not query.conditions:
         return "export"
     if any(field.is_subject for field in query.published):
         return "lookup" if naming_conditions(query) else "search"

@@ -47,6 +47,9 @@ Values of these types have a single representation, so each data subject has exa
 and one tag (`contracts.subjects`).
 """
 
+CHANGE_TYPES = ("date", "timestamp", "integer")
+"""Allowed types of a change column."""
+
 FieldName = Annotated[str, Meta(pattern=r"\A[a-z][a-z0-9_]{0,62}\Z")]
 """The name of a dataset field."""
 
@@ -109,6 +112,9 @@ class Description(Format, frozen=True):
         subject_field: The text or integer field that identifies the person or entity that a row is
             about (the primary subject), or None. Required for personal data.
         normalization: Applies to the values of all subject fields. Immutable.
+        change_field: The change column: a date, timestamp or integer field that increases whenever
+            a row is inserted or updated, or None. It enables incremental exports (`since`). It can
+            be declared in a later version, and is immutable from then on.
     """
 
     title: Annotated[str, Meta(min_length=1, max_length=200)]
@@ -116,6 +122,7 @@ class Description(Format, frozen=True):
     fields: Annotated[tuple[Field, ...], Meta(min_length=1, max_length=FIELDS_MAX)]
     subject_field: FieldName | None
     normalization: Normalization = ()
+    change_field: FieldName | None = None
 
     @property
     def about(self) -> tuple[tuple[str, str], ...]:
@@ -176,6 +183,7 @@ class Dataset(Format, frozen=True):
         derivations: 0 for original data, otherwise one more than the highest among its origins.
         about: Each field that is not about the primary subject, with its subject field.
         normalization: Copied from the description.
+        change_field: Copied from the description.
     """
 
     publisher: Identifier
@@ -190,6 +198,7 @@ class Dataset(Format, frozen=True):
     derivations: Natural
     about: tuple[tuple[FieldName, FieldName], ...] = ()
     normalization: Normalization = ()
+    change_field: FieldName | None = None
 
     @property
     def is_personal(self) -> bool:
@@ -258,7 +267,7 @@ Value = str | int | bool | None
 
 INTEGER = re.compile("0|-?[1-9][0-9]{0,18}")
 
-QUERY_KEYS = ("where", "all", "limit")
+QUERY_KEYS = ("where", "all", "since", "limit")
 """The top-level keys allowed in a query."""
 
 OPERATORS: tuple[Operator, ...] = ("=", "<", "<=", ">", ">=", "in")
@@ -276,12 +285,14 @@ class SourceField(NamedTuple):
     Attributes:
         is_subject: Whether the field's values identify data subjects.
         normalization: Applied by `canonicalize`. Empty unless this is a subject field of type text.
+        is_change_field: Whether the field is the dataset's change column.
     """
 
     name: str
     type: str
     is_subject: bool = False
     normalization: Normalization = ()
+    is_change_field: bool = False
 
 
 def source_fields(dataset: Dataset | Description) -> tuple[SourceField, ...]:
@@ -294,7 +305,7 @@ def source_fields(dataset: Dataset | Description) -> tuple[SourceField, ...]:
     return tuple(
         SourceField(name, kind, True, dataset.normalization if kind == "text" else ())
         if name in subjects
-        else SourceField(name, kind)
+        else SourceField(name, kind, is_change_field=name == dataset.change_field)
         for name, kind in types.items()
     )
 
@@ -317,7 +328,8 @@ class Query:
 
     Attributes:
         limit: Maximum number of rows to return, or None for all.
-        select_all: Whether the query explicitly requests all rows ("all").
+        select_all: Whether the query explicitly requests all rows ("all"). Its only possible
+            condition is then the one that "since" stands for.
         has_where: Whether the query has a "where" key, even an empty one.
         published: All fields of the dataset, or empty if they are unknown.
     """
@@ -334,7 +346,8 @@ def parse_query(
 ) -> Query:
     """Parse a query: {"where": {field: value or {operator: value}}, "limit"}.
 
-    "all": true may be given instead of "where".
+    "all": true may be given instead of "where". With it, "since" selects the rows whose change
+    column is at least that value.
 
     Args:
         filterable: The fields that conditions may use.
@@ -391,7 +404,31 @@ def parse_query(
         raise QueryRefused(
             '"all": true cannot be combined with conditions: remove either all or where'
         )
+    if content.get("since") is not None:
+        if not select_all:
+            raise QueryRefused('since applies only to exports, which have "all": true')
+        conditions.append(_parse_since(content["since"], filterable, published))
     return Query(tuple(conditions), limit, select_all, "where" in content, tuple(published))
+
+
+def _parse_since(
+    value: object, filterable: Sequence[SourceField], published: Sequence[SourceField]
+) -> Condition:
+    field = next((each for each in (*filterable, *published) if each.is_change_field), None)
+    if field is None:
+        raise QueryRefused(
+            "since needs a change column, and the dataset declares none; export all rows, or ask "
+            "the publisher to declare change_field"
+        )
+    if field not in filterable:
+        raise QueryRefused(
+            f"since needs the field {field.name!r}, which the grant does not include; export all "
+            "rows, or request an amendment that adds the field"
+        )
+    try:
+        return _parse_condition(field, ">=", value)
+    except QueryRefused as error:
+        raise QueryRefused(f"invalid since: {error}") from None
 
 
 def _parse_condition(field: SourceField, operator: str, value: object) -> Condition:

@@ -15,6 +15,7 @@ from hashlib import sha256
 import msgspec
 
 from contracts.catalogue import (
+    CHANGE_TYPES,
     DERIVATIONS_MAX,
     PERSONAL_CLASSIFICATIONS,
     SUBJECT_TYPES,
@@ -71,6 +72,8 @@ def change(context: Context, body: DatasetOffer) -> Refusal | None:
         return Refusal("incompatible-change", "whom an existing field is about")
     if description.normalization != current.normalization:
         return Refusal("incompatible-change", "the normalization of identifiers")
+    if current.change_field not in (None, description.change_field):
+        return Refusal("incompatible-change", "the change column")
     if body.derived_from != current.offer.derived_from:
         return Refusal("incompatible-change", "the grants from which it is derived")
     if body.delivery != current.offer.delivery:
@@ -137,7 +140,7 @@ def _validate_description(context: Context, body: DatasetOffer) -> Description |
     names = [field.name for field in description.fields]
     if len(set(names)) != len(names):
         return Refusal("invalid-dataset", "a field name occurs twice")
-    problem = _find_invalid_subjects(description)
+    problem = _find_invalid_subjects(description) or _find_invalid_change_field(description)
     if problem is not None:
         return Refusal("invalid-dataset", problem)
     if description.subject_field is None and body.classification in PERSONAL_CLASSIFICATIONS:
@@ -166,6 +169,22 @@ def _find_invalid_subjects(description: Description) -> str | None:
             return f"{name} is a subject field, so it needs the type of {description.subject_field}"
         if about.get(name, description.subject_field) != name:
             return f'{name} identifies a person, so it must have "about": "{name}"'
+    return None
+
+
+def _find_invalid_change_field(description: Description) -> str | None:
+    """Describe why a field cannot be the change column, or return None."""
+    name, types = description.change_field, {field.name: field.type for field in description.fields}
+    if name is None:
+        return None
+    if name not in types:
+        return f"the change column {name} is not among the fields"
+    if types[name] not in CHANGE_TYPES:
+        return f"{name} is the change column, so its type must be date, timestamp or integer"
+    if name == description.subject_field:
+        return f"{name} identifies a person, so it cannot be the change column"
+    if name in dict(description.about):
+        return f"{name} is about a further person, so it cannot be the change column"
     return None
 
 
@@ -232,5 +251,6 @@ def _put_dataset(
         derivations=derivations,
         about=description.about,
         normalization=description.normalization,
+        change_field=description.change_field,
     )
     context.state.put(dataset_key(context.department, body.name), encode(value))

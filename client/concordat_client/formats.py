@@ -254,6 +254,7 @@ DATASET = fields(
     derivations=natural,
     about=array(fields(name=FIELD_NAME, subject_field=FIELD_NAME)),
     normalization=NORMALIZATION,
+    change_field=optional(FIELD_NAME),
 )
 MEMBER = fields(
     title=text(maximum=200),

@@ -79,6 +79,7 @@ class Dataset(TypedDict):
     subject_field: str | None
     about: dict[str, str]
     normalization: list[str]
+    change_field: str | None
     classification: str
     sharing: str
     authoritative: bool

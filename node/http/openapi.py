@@ -53,6 +53,10 @@ QUERY: Schema = {
             },
         },
         "all": {"type": "boolean"},
+        "since": {
+            "type": ["string", "integer"],
+            "description": "With `all`: only the rows whose change column is at least this value.",
+        },
         "limit": {"type": "integer", "minimum": 1},
     },
 }

@@ -42,6 +42,7 @@ def dataset_view(dataset: Dataset) -> DatasetView:
         subject_field=dataset.subject_field,
         about=dict(dataset.about),
         normalization=list(dataset.normalization),
+        change_field=dataset.change_field,
         classification=dataset.offer.classification,
         sharing=dataset.offer.sharing,
         authoritative=dataset.offer.authoritative,

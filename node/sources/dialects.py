@@ -430,7 +430,7 @@ ColumnKind = Literal[
 """A database-independent classification of column types.
 
 `single` is a 32-bit float, `naive` and `zoned` are timestamps without and with a time zone,
-`padded` is char(n), and `long` is a text type that Oracle or SQL Server cannot compare or sort.
+`padded` is char(n), and `long` is a text type that Oracle or SQL Server cannot compare.
 """
 
 FIELD_TYPES: Mapping[ColumnKind, FieldType] = {

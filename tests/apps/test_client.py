@@ -460,11 +460,7 @@ def test_changed_exchange_response_is_refused_or_returned_unchanged(
                 )
             except ConcordatError:
                 return None
-            return (
-                replace(result, next_offset=None),
-                result.receipt,
-                result.next_offset or len(result.rows),
-            )
+            return result, result.receipt
 
         show(None)
         assert find_misleading_mutations(transport.page, show) == []

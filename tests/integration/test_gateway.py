@@ -748,44 +748,6 @@ def test_whole_dataset_is_returned_only_on_explicit_request(tmp_path: Path) -> N
     run(tmp_path, scenario)
 
 
-def test_limited_query_returns_next_offset_while_rows_remain(tmp_path: Path) -> None:
-    async def scenario(pair: Pair) -> None:
-        found, offset = [], 0
-        following: list[int | None] = []
-        while offset is not None:
-            with closing(await pair.exchange({}, limit=1, offset=offset)) as received:
-                found += [row[0] for row in received.read_chunk().rows]
-                following.append(offset := received.next_offset)
-        assert found == ["SYN-0001", "SYN-0002", "SYN-0003"] and following == [1, 2, None]
-        with closing(await pair.exchange({}, limit=1)) as received:
-            assert received.next_offset is None, "no window was asked for"
-
-    run(tmp_path, scenario)
-
-
-def test_next_offset_that_does_not_advance_is_rejected(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def scenario(pair: Pair) -> None:
-        release = Provider._release
-
-        async def lying(
-            self: Provider, exchange: Any, *, start: int
-        ) -> AsyncIterator[ResponsePart]:
-            exchange.prepared.next_offset = 1
-            async for part in release(self, exchange, start=start):
-                yield part
-
-        with closing(await pair.exchange({}, offset=1, limit=1)) as received:
-            assert received.next_offset == 2
-        monkeypatch.setattr(Provider, "_release", lying)
-        for offset in (1, 3):  # one row, then no rows
-            with pytest.raises(ExchangeRefused, match="does not follow this one"):
-                await pair.exchange({}, offset=offset, limit=1)
-
-    run(tmp_path, scenario)
-
-
 def test_endless_release_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(pair: Pair) -> None:
         fetcher = pair.consumer.consumer._fetcher

@@ -19,6 +19,7 @@ from contracts.grants import get_grant
 from integration.test_gateway import PURPOSE, Pair, run
 from ledger.codec import encode
 from node.exchange.consumer import DataResponse
+from node.exchange.errors import ExchangeRefused
 from node.exchange.spool import RESUME, Chunk, Row
 from node.peers.rpc import ResponsePart
 from node.server.app import make_app
@@ -107,7 +108,7 @@ def test_release_resumes_after_disconnect_under_same_receipt(
     )
 
 
-def test_oversized_result_is_read_in_windows_with_separate_receipts(tmp_path: Path) -> None:
+def test_oversized_result_is_refused_and_cannot_be_read_by_offset(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
         assert await pair.refused({"id_number": {"<": "S"}}) == "query-refused"
         assert pair.provider.provider.denied == 1, "the data decided, so the ledger has a denial"
@@ -115,17 +116,11 @@ def test_oversized_result_is_read_in_windows_with_separate_receipts(tmp_path: Pa
         # refused reads left no lock on it
         with closing(sqlite3.connect(source)) as database, database:
             database.execute("UPDATE residents SET registered = registered")
-        offset: int | None = 0
-        found: list[Any] = []
-        windows = 0
-        while offset is not None:
-            received = await pair.exchange({"id_number": {"<": "S"}}, offset=offset)
-            offset = received.next_offset
-            found += first_column(received)
-            windows += 1
-        assert found == [f"ROW-{number:06d}" for number in range(25)]
-        assert windows == 3
-        await wait_for_counters(pair, 3, voided=1)
+        # A row would be lost if an earlier one were deleted between two requests.
+        with pytest.raises(ExchangeRefused, match="request an export"):
+            await pair.exchange({"id_number": {"<": "S"}}, offset=10)
+        assert first_column(await pair.exchange(ONE)) == ["SYN-0001"]
+        await wait_for_counters(pair, 1, voided=1)
 
     def prepare(folder: Path) -> None:
         insert_residents(folder, rows=25)

@@ -44,6 +44,7 @@ MARRIAGES = Description(
     ),
     subject_field="person",
     normalization=("trim", "uppercase"),
+    change_field="income",
 )
 FIELDS = tuple(field.name for field in MARRIAGES.fields)
 
@@ -68,7 +69,7 @@ class Outcome:
 
     Attributes:
         error: The code and detail of a refusal or failure.
-        header: The receipt's counts, the next offset, and whether the tags are opened.
+        header: The receipt's counts, and whether the tags are opened.
         mode: The access mode of the receipt, or None if there is no receipt.
         tagged: The fields in the receipt's subject leaves, by identifier.
     """

@@ -139,6 +139,8 @@ def _parse_dataset(ctx: PageContext, name: str, dataset: Dataset | None) -> Data
         field_errors["subject"] = ctx._(
             N_("This dataset is about individuals. Select the field that identifies them.")
         )
+    if form.get("change_field") and form["change_field"] not in selected:
+        field_errors["change_field"] = ctx._(N_("Publish this field too, or select another one."))
     if field_errors:
         raise invalid_form(field_errors)
     try:
@@ -158,6 +160,7 @@ def _parse_dataset(ctx: PageContext, name: str, dataset: Dataset | None) -> Data
                 ],
                 "subject_field": subject or None,
                 "normalization": [str(step) for step in form.getlist("normalization") if step],
+                "change_field": str(form.get("change_field", "")) or None,
                 "classification": str(form.get("classification", "")),
                 "sharing": str(form.get("sharing", "")),
                 "authoritative": "authoritative" in form,
@@ -193,6 +196,7 @@ def _build_context(ctx: PageContext, name: str, draft: DatasetDraft) -> dict[str
             "description": description.description,
             "subject_field": description.subject_field,
             "normalization": description.normalization,
+            "change_field": description.change_field,
             "classification": dataset.offer.classification,
             "sharing": dataset.offer.sharing,
             "authoritative": dataset.offer.authoritative,
@@ -205,6 +209,7 @@ def _build_context(ctx: PageContext, name: str, draft: DatasetDraft) -> dict[str
             "description": form.get("description", ""),
             "subject_field": form.get("subject", ""),
             "normalization": form.getlist("normalization"),
+            "change_field": form.get("change_field", ""),
             "classification": form.get("classification"),
             "sharing": form.get("sharing"),
             "authoritative": "authoritative" in form,

@@ -159,6 +159,7 @@ def get_dataset_description(
         "description": description.description,
         "subject_field": description.subject_field,
         "normalization": list(description.normalization),
+        "change_field": description.change_field,
         "fields": [
             {"name": field.name, "type": field.type, "meaning": field.meaning, "about": field.about}
             for field in description.fields
@@ -269,6 +270,7 @@ async def _write_dataset(
         ),
         subject_field=offer.subject_field,
         normalization=tuple(sorted(set(offer.normalization))),
+        change_field=offer.change_field,
     )
     body = catalogue.DatasetOffer(
         name=offer.name,

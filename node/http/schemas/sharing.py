@@ -92,6 +92,8 @@ class DatasetBody(RequestModel):
     Attributes:
         normalization: Applied to identifiers in source rows, queries and sign-in tokens before they
             are compared. It cannot be changed later.
+        change_field: The date, timestamp or integer field that increases whenever a row is inserted
+            or updated. Exports compare it with `since`. Once declared, it cannot be changed.
     """
 
     name: Name
@@ -100,6 +102,7 @@ class DatasetBody(RequestModel):
     fields: list[DatasetField] = Field(min_length=1, max_length=256)
     subject_field: FieldName | None = None
     normalization: list[NormalizationStep] = Field(default_factory=list, max_length=2)
+    change_field: FieldName | None = None
     classification: Literal["public", "internal", "personal", "sensitive"]
     sharing: Literal["open", "conditional", "closed"]
     authoritative: bool = False
@@ -344,6 +347,7 @@ class DatasetView(BaseModel):
 
     Attributes:
         about: For each field that is about a further person, the field that identifies her.
+        change_field: The change column, which exports compare with `since`.
     """
 
     publisher: str
@@ -353,6 +357,7 @@ class DatasetView(BaseModel):
     subject_field: str | None
     about: dict[str, str]
     normalization: list[NormalizationStep]
+    change_field: str | None
     classification: str
     sharing: str
     authoritative: bool

@@ -82,9 +82,13 @@ def with_field(field: Field) -> dict[str, Any]:
         (with_field(Field("born", "date", "", "born")), "invalid-dataset"),
         (with_field(Field("person", "text", "", "spouse")), "invalid-dataset"),
         ({"normalization": ("lowercase", "uppercase")}, "invalid-dataset"),
-        (with_field(Field("income", "integer", "", "spouse")), "incompatible-change"),
+        (with_field(Field("district", "text", "", "spouse")), "incompatible-change"),
         (with_field(Field("spouse_income", "integer", "")), "incompatible-change"),
         ({"normalization": ("trim",)}, "incompatible-change"),
+        ({"change_field": "missing"}, "invalid-dataset"),
+        ({"change_field": "district"}, "invalid-dataset"),
+        ({"change_field": "spouse_income"}, "invalid-dataset"),
+        ({"change_field": None}, "incompatible-change"),
     ],
 )
 def test_subject_declarations_are_valid_and_immutable(changes: Any, code: str | None) -> None:
@@ -96,3 +100,17 @@ def test_subject_declarations_are_valid_and_immutable(changes: Any, code: str | 
         scenario.accept(change)
     else:
         assert scenario.codes(change) == [code]
+
+
+def test_change_column_can_be_declared_later_but_is_no_identifier() -> None:
+    scenario = Scenario()
+    scenario.accept(
+        scenario.sign(PROVIDER, "dataset.publish", offer("trees"), document=encode(IMPERSONAL))
+    )
+    declared = msgspec.structs.replace(IMPERSONAL, change_field="number")
+    scenario.accept(
+        scenario.sign(PROVIDER, "dataset.change", offer("trees"), document=encode(declared))
+    )
+    personal = msgspec.structs.replace(declared, subject_field="number")
+    submission = scenario.sign(PROVIDER, "dataset.publish", offer("x"), document=encode(personal))
+    assert scenario.codes(submission) == ["invalid-dataset"]

@@ -36,7 +36,9 @@ FIELDS = [
         (b'{"where": {"id_number": "a\\u0000"}}', "NUL"),
         (b'{"limit": 0}', "limit is not"),
         (b'{"limit": true}', "limit is not"),
-        (b'{"offset": -1}', "offset is not"),
+        (b'{"all": true, "offset": 0}', "offset is not supported.*request an export"),
+        (b'{"where": {"age": 1}, "since": 1}', "since applies only to exports"),
+        (b'{"all": true, "since": 1}', "the dataset declares none"),
         (b'{"all": 1}', "must be true or false"),
         (b'{"all": true, "where": {"age": 1}}', "cannot be combined with conditions"),
         (
@@ -59,6 +61,24 @@ def test_invalid_query_is_refused_with_reason(text: bytes, why: str) -> None:
 )
 def test_decimal_is_canonicalized_without_exponent(given: str, travels: str) -> None:
     assert canonicalize(SourceField("fee", "decimal"), given) == travels
+
+
+@pytest.mark.parametrize(
+    ("kind", "since", "value", "invalid"),
+    [
+        ("integer", "0", 0, '"7"'),
+        ("date", '"2026-01-31"', "2026-01-31", '""'),
+        ("timestamp", '"2026-01-31T08:00:00+08:00"', "2026-01-31T00:00:00+00:00", "false"),
+    ],
+)
+def test_since_is_a_lower_bound_on_the_change_column(
+    kind: str, since: str, value: object, invalid: str
+) -> None:
+    changed = SourceField("changed", kind, is_change_field=True)
+    query = parse_query(f'{{"all": true, "since": {since}}}'.encode(), [*FIELDS, changed])
+    assert query.conditions == ((changed, ">=", value),)
+    with pytest.raises(QueryRefused, match="invalid since: changed"):
+        parse_query(f'{{"all": true, "since": {invalid}}}'.encode(), [changed])
 
 
 def test_empty_where_differs_from_missing_where() -> None:

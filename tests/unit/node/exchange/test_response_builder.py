@@ -39,6 +39,33 @@ def new_source(directory: Path, rows: Sequence[Any] = COUPLES, suffix: str = "db
     return write_source(directory / f"{next(_FILE_NUMBERS)}.{suffix}", rows)
 
 
+def test_incremental_export_is_an_export_within_the_row_filter(
+    pipeline: Pipeline, directory: Path
+) -> None:
+    changes = [("Hill", 1), ("Hill", 2), ("Hill", 3), ("Hill", None), ("Lake", 4)]
+    rows = [(f"P{index}", *change, None, None) for index, change in enumerate(changes)]
+    hill = (RowCondition("district", "=", ("Hill",)),)
+    with pipeline.session(new_source(directory, rows), modes=("export",), row_filter=hill) as run:
+        outcome = run.request(["person"], {"all": True, "since": 2})
+    assert (outcome.rows, outcome.mode, outcome.tagged) == ([["P1"], ["P2"]], "export", {})
+
+
+@pytest.mark.parametrize(
+    ("terms", "error"),
+    [
+        ({"modes": ("lookup", "search")}, "not export"),
+        ({"modes": ALL_MODES, "fields": ("person",)}, "since needs the field 'income'"),
+    ],
+)
+def test_incremental_export_needs_the_mode_and_the_field(
+    pipeline: Pipeline, directory: Path, terms: dict[str, Any], error: str
+) -> None:
+    with pipeline.session(new_source(directory), **terms) as session:
+        outcome = session.request(["person"], {"all": True, "since": 2})
+    assert outcome.error is not None and error in outcome.error[1]
+    assert outcome.mode is None
+
+
 def error_code(outcome: Outcome) -> str | None:
     return None if outcome.error is None else outcome.error[0]
 
@@ -197,7 +224,7 @@ ROW_FILTERS: dict[str | None, tuple[RowCondition, ...]] = {
     "district": (RowCondition("district", "=", ("Hill",)),),
     "income": (RowCondition("income", "<", ("1",)),),
 }
-WINDOWS: list[dict[str, int]] = [{}, {}, {"limit": 1}, {"offset": 1}, {"limit": 1, "offset": 0}]
+ROW_LIMITS: list[dict[str, int]] = [{}, {}, {"limit": 1}, {"limit": 2}]
 RANDOM_REQUESTS = 12
 
 
@@ -252,7 +279,7 @@ def random_request(
         operator = rng.choice(["=", "=", "<", "<=", ">", ">="])
         where.setdefault(name, {})[operator] = rng.choice(VALUES[name])
     query: dict[str, Any] = {"where": where} if where else {"all": True}
-    return rng.sample(granted, rng.choice([1, 1, 2, 3])), query | rng.choice(WINDOWS)
+    return rng.sample(granted, rng.choice([1, 1, 2, 3])), query | rng.choice(ROW_LIMITS)
 
 
 def find_differences(
@@ -270,11 +297,11 @@ def find_differences(
     sent = [random_request(rng, terms["fields"], first_table) for _ in range(RANDOM_REQUESTS)]
     # Simple lookups of the whole table are the most likely to show a difference, so they go first.
     everybody = {"where": {"person": {"in": sorted({row[0] for row in first_table})}}}
-    simple = [([name], everybody | window) for name in terms["fields"] for window in WINDOWS[1:4]]
+    simple = [([name], everybody | limit) for name in terms["fields"] for limit in ROW_LIMITS[1:]]
     sent[:0] = rng.sample(simple, 4)
     if changed is not None:
         probe = {"where": {changed: rng.choice(VALUES[changed])} | everybody["where"]}
-        sent[:0] = [([rng.choice(terms["fields"])], probe | window) for window in WINDOWS[1:]]
+        sent[:0] = [([rng.choice(terms["fields"])], probe | limit) for limit in ROW_LIMITS[1:]]
     note(f"{first_table=}\n{second_table=}\n{terms=}\n{suffix=}")
     runs = []
     for table in (first_table, second_table):

@@ -37,8 +37,8 @@ def test_source_that_ignores_the_filter_releases_no_other_rows() -> None:
     assert read_hill(ignore_query, Query()) == [("Bo",), ("Di",)]
 
 
-def test_offset_and_limit_count_only_permitted_rows() -> None:
-    assert read_hill(evaluate_query, Query(limit=1, offset=1)) == [("Di",)]
+def test_limit_counts_only_permitted_rows() -> None:
+    assert read_hill(evaluate_query, Query(limit=2)) == [("Bo",), ("Di",)]
 
 
 def test_query_cannot_replace_the_filter() -> None:

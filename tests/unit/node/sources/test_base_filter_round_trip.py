@@ -3,7 +3,7 @@
 Each kind of source gets a table with one column per common type, filled with edge-case values. Each
 column is read without conditions as each field type. Either the read fails with an error that
 identifies the column, or filtering by each value with each operator returns the same rows as a
-reference filter. Limits and offsets count only matching rows. A condition on an invalid column must
+reference filter. Limits count only matching rows. A condition on an invalid column must
 not hide the error.
 """
 
@@ -173,7 +173,7 @@ def assert_values_found(source: Source, field: SourceField, shown: Sequence[Any]
             assert operator in "<>" or value in found, case
             if operator == ">=":
                 assert_limits(
-                    source, field, query, matching, variant=count // len(OPERATORS) % 3, case=case
+                    source, field, query, matching, variant=count // len(OPERATORS) % 2, case=case
                 )
             count += 1
     return count
@@ -188,17 +188,11 @@ def assert_limits(
     variant: int,
     case: str,
 ) -> None:
-    """Assert that only matching rows count towards `limit` (variant 0), `offset` (1) or `rows_max`
-    (2).
-    """
+    """Assert that only matching rows count towards `limit` (variant 0) or `rows_max` (1)."""
     half = len(matching) // 2
     if variant == 0:
         found = read(source, field, replace(query, limit=half + 1))
         assert len(found) == min(half + 1, len(matching)), f"{case}, limited"
-    elif variant == 1:
-        found = read(source, field, replace(query, offset=0, limit=half or 1))
-        found += read(source, field, replace(query, offset=half or 1))
-        assert Counter(found) == Counter(matching), f"{case}, in windows"
     elif half:
         too_many = f"more than {len(matching) - 1} rows|not be complete"
         with pytest.raises((QueryRefused, SourceDataError), match=too_many):

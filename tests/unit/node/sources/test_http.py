@@ -742,12 +742,6 @@ def test_an_endless_answer_is_cut_off(source: HttpSource, upstream: Upstream) ->
         read(source, {})
 
 
-def test_an_offset_allows_no_larger_page(source: HttpSource, upstream: Upstream) -> None:
-    upstream.body = b" " * 2_000_000
-    with pytest.raises(SourceDataError, match="bytes came"):
-        read(source, {"offset": 2**40})
-
-
 @pytest.mark.parametrize("value", ["[]", "0", '{"a":0}'])
 @pytest.mark.parametrize("form", ["[%s]", '[{"name": [%s]}]', '{"data": [%s]}'])
 def test_an_answer_with_too_many_small_values_is_refused_before_it_is_parsed(

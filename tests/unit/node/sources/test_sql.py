@@ -323,45 +323,30 @@ def test_statement_is_bound_only_with_its_own_parameters(
     asked = []
     executed = dialects.execute
     monkeypatch.setattr(dialects, "execute", lambda *how: asked.append(how) or executed(*how))
-    for content in ({}, {"limit": 1}, {"offset": 0}, {"limit": 1, "where": {"age": 1}}):
+    for content in ({}, {"limit": 1}, {"limit": 1, "where": {"age": 1}}):
         read(sqlite_source, [AGE], content)
     for _, _, text, values, _ in asked:
         assert set(re.findall(r":(\w+)", text)) == set(values)
-    assert len(asked) == 4
+    assert len(asked) == 3
 
 
 OTHER_DIALECTS = {"mssql": mssql.dialect(), "oracle": oracle.dialect()}  # type: ignore[no-untyped-call]
 
 
 @pytest.mark.parametrize("dialect", OTHER_DIALECTS)
-def test_mssql_and_oracle_limit_rows_with_or_without_ordering(dialect: str) -> None:
+def test_mssql_and_oracle_limit_rows(dialect: str) -> None:
     table = sqlalchemy.table("residents", sqlalchemy.column("age"))
-    for order in (None, (), ("age",)):
-        select = dialects.build_select(
-            dialect, table, ("age",), {"age": "integer"}, [], order=order, is_limited=True
-        )
-        compiled = select.compile(dialect=OTHER_DIALECTS[dialect])
-        assert ("row_offset" in compiled.params) == (order is not None)
+    select = dialects.build_select(
+        dialect, table, ("age",), {"age": "integer"}, [], is_limited=True
+    )
+    assert "row_limit" in select.compile(dialect=OTHER_DIALECTS[dialect]).params
 
 
 @pytest.mark.parametrize("dialect", OTHER_DIALECTS)
-def test_mssql_and_oracle_neither_compare_nor_sort_long_text(dialect: str) -> None:
-    kinds = {"age": dialects.classify_type(dialect, types.Integer())}
-    kinds["name"] = dialects.classify_type(dialect, types.Text())
-    assert dialects.FIELD_TYPES[kinds["name"]] == "text"
-    condition = Condition(NAME, "=", "AB")
-    assert dialects.push_down(dialect, condition, "name", kinds["name"], "utf-8") is None
-    table = sqlalchemy.table("residents", *map(sqlalchemy.column, kinds))
-    for chosen, order in ((("name", "age"), "ORDER BY residents.age"), (("name",), "")):
-        select = dialects.build_select(
-            dialect, table, chosen, kinds, [], order=(), is_limited=False
-        )
-        assert (
-            str(select.compile(dialect=OTHER_DIALECTS[dialect]))
-            .partition("\nFROM residents")[2]
-            .strip()
-            == order
-        )
+def test_mssql_and_oracle_do_not_compare_long_text(dialect: str) -> None:
+    kind = dialects.classify_type(dialect, types.Text())
+    assert dialects.FIELD_TYPES[kind] == "text"
+    assert dialects.push_down(dialect, Condition(NAME, "=", "AB"), "name", kind, "utf-8") is None
 
 
 @pytest.mark.parametrize("dialect", OTHER_DIALECTS)
@@ -373,7 +358,7 @@ def test_mssql_and_oracle_match_padded_strings_and_rounded_times(dialect: str) -
         assert test is not None and not test.is_exact
         table = sqlalchemy.table("residents", sqlalchemy.column("name"))
         select = dialects.build_select(
-            dialect, table, ("name",), {"name": kind}, [test], order=None, is_limited=False
+            dialect, table, ("name",), {"name": kind}, [test], is_limited=False
         )
         assert "rtrim(residents.name) IN" in str(select.compile(dialect=OTHER_DIALECTS[dialect]))
     assert dialects.push_down(dialect, Condition(NAME, "=", ""), "name", "text", "utf-8") is None
@@ -715,20 +700,18 @@ def test_timed_out_read_does_not_interrupt_next_read(tmp_path: Path) -> None:
     source.close()
 
 
-@pytest.mark.parametrize("content", [{}, {"offset": 0}, {"limit": 1}, {"offset": 19, "limit": 3}])
+@pytest.mark.parametrize("content", [{}, {"limit": 1}, {"limit": 19}])
 def test_strings_in_integer_column_do_not_count_towards_limits(
     tmp_path: Path, sqlite_source: SqlSource, content: dict[str, int]
 ) -> None:
     ages = ["", 50] * 20
     create_table(tmp_path / "r.db", [("x", age, None, None) for age in ages])
     asked = {"where": {"age": {">=": 18}}, **content}
-    first = content.get("offset", 0)
     wanted = ((50,),) * 20
-    assert read(sqlite_source, [AGE], asked) == wanted[first:][: content.get("limit")]
+    assert read(sqlite_source, [AGE], asked) == wanted[: content.get("limit")]
     if not content:
         with pytest.raises(QueryRefused, match="more than 10 rows"):
             read(sqlite_source, [AGE], asked, rows_max=10)
-        assert len(read(sqlite_source, [AGE], {**asked, "offset": 0}, rows_max=10)) == 10
 
 
 def test_view_mixing_numbers_and_strings_is_filtered_numerically(tmp_path: Path) -> None:

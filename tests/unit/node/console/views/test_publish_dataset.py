@@ -25,7 +25,7 @@ PUBLISHED = Dataset(
     publisher="taxes",
     offer=OFFER,
     title="Spans",
-    fields=(("span", "text"),),
+    fields=(("span", "integer"),),
     subject_field=None,
     document=bytes(32),
     version=3,
@@ -61,7 +61,8 @@ def submit_form(version: int, *, first_try: object = None) -> None:
         "version": str(version),
         "idempotency_key": "k",
         "field": "span",
-        "type.span": "text",
+        "type.span": "integer",
+        "change_field": "span",
         **terms,
     }
     author = SimpleNamespace(find_first_attempt=lambda *_: first_try)
@@ -79,7 +80,7 @@ def test_edit_preserves_lineage_and_delivery_mode(
 ) -> None:
     submit_form(3)
     [(kind, body)] = sent
-    assert (kind, body.title) == ("change", "Bridges")
+    assert (kind, body.title, body.change_field) == ("change", "Bridges", "span")
     assert (body.derived_from, body.delivery) == (["07" * 32], "external")
 
 
