@@ -103,14 +103,10 @@ def test_subject_declarations_are_valid_and_immutable(changes: Any, code: str | 
 
 
 def test_change_column_can_be_declared_later_but_is_no_identifier() -> None:
-    scenario = Scenario()
-    scenario.accept(
-        scenario.sign(PROVIDER, "dataset.publish", offer("trees"), document=encode(IMPERSONAL))
-    )
+    scenario, body = Scenario(), msgspec.structs.replace(offer("trees"), classification="public")
+    scenario.accept(scenario.sign(PROVIDER, "dataset.publish", body, document=encode(IMPERSONAL)))
     declared = msgspec.structs.replace(IMPERSONAL, change_field="number")
-    scenario.accept(
-        scenario.sign(PROVIDER, "dataset.change", offer("trees"), document=encode(declared))
-    )
+    scenario.accept(scenario.sign(PROVIDER, "dataset.change", body, document=encode(declared)))
     personal = msgspec.structs.replace(declared, subject_field="number")
     submission = scenario.sign(PROVIDER, "dataset.publish", offer("x"), document=encode(personal))
     assert scenario.codes(submission) == ["invalid-dataset"]
