@@ -76,8 +76,8 @@ def dataset_show(url: str, token: str | None, name: str, as_json: bool) -> None:
         "Derived from": [f"grant {grant_id}" for grant_id in value["derived_from"]],
     }
     print_summary(f"dataset {name}", summary)
-    rows = [(f["name"], f["type"], f["meaning"]) for f in description["fields"]]
-    print_table("fields", ("field", "type", "meaning"), rows)
+    rows = [(f["name"], f["title"], f["type"], f["meaning"]) for f in description["fields"]]
+    print_table("fields", ("field", "title", "type", "meaning"), rows)
 
 
 @dataset.command("propose")
@@ -177,8 +177,9 @@ def dataset_publish(writer: Writer, offer: Any, skip_source_check: bool) -> None
 def dataset_change(writer: Writer, offer: Any, skip_source_check: bool) -> None:
     """Update this department's dataset to match the JSON file OFFER.
 
-    Edit the file that was passed to `dataset publish`. Fields can be added but not removed.
-    Existing grants are unaffected: a consumer that needs a new field must amend its grant.
+    Edit the file that was passed to `dataset publish`. Fields can be added and their types
+    corrected, but none can be removed. Existing grants remain valid: a consumer that needs a new
+    field must amend its grant.
 
     \b
     concordat dataset change residents.json

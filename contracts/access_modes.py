@@ -44,7 +44,7 @@ def naming_conditions(query: Query) -> list[Condition]:
 def named_identifiers(condition: Condition) -> list[str]:
     """Return the normalized identifiers in one of the `naming_conditions`."""
     values = condition.value if condition.operator == "in" else (condition.value,)
-    return [str(value) for value in values]
+    return [condition.field.to_identifier(value) for value in values]
 
 
 def named_subjects(query: Query) -> frozenset[str]:

@@ -25,6 +25,9 @@ from ledger.types import Hash, Identifier, Natural
 FIELDS_MAX = 256
 """Maximum number of fields in a dataset."""
 
+FIELD_TITLE_LENGTH_MAX = 200
+"""Maximum length of a field's title, in characters."""
+
 CO_APPROVERS_MAX = 8
 """Maximum number of departments that approve grants in addition to the publisher."""
 
@@ -59,12 +62,13 @@ Delivery = Literal["nodes", "external"]
 AccessMode = Literal["lookup", "search", "export"]
 FreeText = Annotated[str, Meta(max_length=2000)]
 
-NormalizationStep = Literal["lowercase", "trim", "uppercase"]
-Normalization = Annotated[tuple[NormalizationStep, ...], Meta(max_length=2)]
-"""How identifiers are normalized (`normalize_identifier`). Sorted and unique."""
+NormalizationStep = Literal["lowercase", "trim", "unpad", "uppercase"]
+Normalization = Annotated[tuple[NormalizationStep, ...], Meta(max_length=3)]
+"""How identifiers are normalized (`normalize_identifier`).
 
-TagNormalization = Annotated[tuple[Literal[NormalizationStep, "unpad"], ...], Meta(max_length=3)]
-"""A dataset's normalization, followed by `unpad` if its subject fields are integers."""
+`unpad` affects only subject tags. It is implied for integer subject fields, and stays when they
+are corrected to text, so that each person keeps her tags.
+"""
 
 TRIMMED_CHARACTERS = " \t\n\r\u00a0\u3000"
 """What `trim` removes: space, tab, line breaks, no-break space and ideographic space."""
@@ -73,7 +77,7 @@ _TO_UPPERCASE = str.maketrans(string.ascii_lowercase, string.ascii_uppercase)
 _TO_LOWERCASE = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 
 
-def normalize_identifier(identifier: str, normalization: TagNormalization) -> str:
+def normalize_identifier(identifier: str, normalization: Normalization) -> str:
     """Return the spelling of an identifier that is compared and tagged.
 
     Applies to source rows, queries and sign-in tokens alike. Only the letters A to Z change case,
@@ -97,12 +101,20 @@ class Field(Format, frozen=True):
         meaning: A human-readable description.
         about: The subject field of the person whom this field is about, or None for the primary
             subject. A field that is about itself, such as `spouse`, is a further subject field.
+        title: The name that people see, in any script, such as the heading of the source's column.
+            If it is empty, they see `name`.
     """
 
     name: FieldName
     type: FieldType
     meaning: FreeText
     about: FieldName | None = None
+    title: Annotated[str, Meta(max_length=FIELD_TITLE_LENGTH_MAX)] = ""
+
+    @property
+    def label(self) -> str:
+        """The title followed by the name in parentheses, or the name if there is no title."""
+        return f"{self.title} ({self.name})" if self.title else self.name
 
 
 class Description(Format, frozen=True):
@@ -111,7 +123,8 @@ class Description(Format, frozen=True):
     Attributes:
         subject_field: The text or integer field that identifies the person or entity that a row is
             about (the primary subject), or None. Required for personal data.
-        normalization: Applies to the values of all subject fields. Immutable.
+        normalization: Applies to the values of all subject fields. Sorted and unique. Immutable,
+            except that `unpad` is added when the subject fields are corrected to text.
         change_field: The change column: a date, timestamp or integer field that increases whenever
             a row is inserted or updated, or None. It enables incremental exports (`since`). It can
             be declared in a later version, and is immutable from then on.
@@ -184,6 +197,8 @@ class Dataset(Format, frozen=True):
         about: Each field that is not about the primary subject, with its subject field.
         normalization: Copied from the description.
         change_field: Copied from the description.
+        filtered: Each field in the row filter of a grant that is requested, approved or suspended,
+            with the number of such grants. Sorted.
     """
 
     publisher: Identifier
@@ -199,6 +214,7 @@ class Dataset(Format, frozen=True):
     about: tuple[tuple[FieldName, FieldName], ...] = ()
     normalization: Normalization = ()
     change_field: FieldName | None = None
+    filtered: tuple[tuple[FieldName, Natural], ...] = ()
 
     @property
     def is_personal(self) -> bool:
@@ -211,10 +227,12 @@ class Dataset(Format, frozen=True):
         return tuple(dict.fromkeys(filter(None, (self.subject_field, *dict(self.about).values()))))
 
     @property
-    def tag_normalization(self) -> TagNormalization:
+    def tag_normalization(self) -> Normalization:
         """The steps that convert the identifier in a sign-in token to the one that is tagged."""
         is_integer = (self.subject_field, "integer") in self.fields
-        return (*self.normalization, "unpad") if is_integer else self.normalization
+        if is_integer and "unpad" not in self.normalization:
+            return (*self.normalization, "unpad")
+        return self.normalization
 
     @property
     def needs_tags(self) -> bool:
@@ -286,6 +304,7 @@ class SourceField(NamedTuple):
         is_subject: Whether the field's values identify data subjects.
         normalization: Applied by `canonicalize`. Empty unless this is a subject field of type text.
         is_change_field: Whether the field is the dataset's change column.
+        is_unpadded: Whether subject tags ignore the leading zeros that the values keep.
     """
 
     name: str
@@ -293,6 +312,11 @@ class SourceField(NamedTuple):
     is_subject: bool = False
     normalization: Normalization = ()
     is_change_field: bool = False
+    is_unpadded: bool = False
+
+    def to_identifier(self, value: Value) -> str:
+        """Return the identifier that is tagged for a canonical value of this subject field."""
+        return normalize_identifier(str(value), ("unpad",)) if self.is_unpadded else str(value)
 
 
 def source_fields(dataset: Dataset | Description) -> tuple[SourceField, ...]:
@@ -302,8 +326,10 @@ def source_fields(dataset: Dataset | Description) -> tuple[SourceField, ...]:
         types = {field.name: field.type for field in dataset.fields}
     else:
         types = dict(dataset.fields)
+    steps = tuple(step for step in dataset.normalization if step != "unpad")
+    is_unpadded = "unpad" in dataset.normalization
     return tuple(
-        SourceField(name, kind, True, dataset.normalization if kind == "text" else ())
+        SourceField(name, kind, True, steps if kind == "text" else (), is_unpadded=is_unpadded)
         if name in subjects
         else SourceField(name, kind, is_change_field=name == dataset.change_field)
         for name, kind in types.items()

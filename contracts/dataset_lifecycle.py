@@ -1,15 +1,18 @@
 """Contracts that publish, change and withdraw datasets.
 
 `dataset.publish` and `dataset.change` attach a `Description` document.
-`dataset.withdraw` is permanent. A change may add fields and edit descriptions, but may not
-remove anything that grants rely on. A dataset derived from other departments' data lists the grants
-under which the publisher obtained that data. These origin grants must allow onward sharing, and the
-derived data is shared only while they are valid.
+`dataset.withdraw` is permanent. A change may add fields, correct their types and edit descriptions,
+but may not remove anything that grants rely on, nor alter what a row filter or a subject tag means.
+
+A dataset derived from other departments' data lists the grants under which the publisher obtained
+that data. These origin grants must allow onward sharing, and the derived data is shared only while
+they are valid.
 
 The publisher can add co-approvers but not remove them. That takes a proposal, which the co-approver
 or the consortium decides (`contracts.governance`).
 """
 
+from collections.abc import Mapping
 from hashlib import sha256
 
 import msgspec
@@ -23,6 +26,7 @@ from contracts.catalogue import (
     DatasetOffer,
     DatasetWithdraw,
     Description,
+    FieldType,
     get_dataset,
     parse_description,
 )
@@ -41,6 +45,8 @@ def publish(context: Context, body: DatasetOffer) -> Refusal | None:
     description = _validate_description(context, body)
     if isinstance(description, Refusal):
         return description
+    if "unpad" in description.normalization:
+        return Refusal("invalid-dataset", "unpad is only for identifiers that were integers before")
     refusal = _check_co_approvers(context, body)
     if refusal is not None:
         return refusal
@@ -62,16 +68,17 @@ def change(context: Context, body: DatasetOffer) -> Refusal | None:
     description = _validate_description(context, body)
     if isinstance(description, Refusal):
         return description
-    new_fields = {(field.name, field.type) for field in description.fields}
-    removed = [name for name, kind in current.fields if (name, kind) not in new_fields]
+    types = {field.name: field.type for field in description.fields}
+    removed = [name for name, _ in current.fields if name not in types]
     if removed or current.subject_field != description.subject_field:
         detail = f"fields {', '.join(removed)}" if removed else "the subject field"
         return Refusal("incompatible-change", detail)
     about = {name: subject for name, subject in description.about if name in dict(current.fields)}
     if about != dict(current.about):
         return Refusal("incompatible-change", "whom an existing field is about")
-    if description.normalization != current.normalization:
-        return Refusal("incompatible-change", "the normalization of identifiers")
+    problem = _find_changed_tags(current, description) or _find_changed_filter(current, types)
+    if problem is not None:
+        return Refusal("incompatible-change", problem)
     if current.change_field not in (None, description.change_field):
         return Refusal("incompatible-change", "the change column")
     if body.derived_from != current.offer.derived_from:
@@ -82,7 +89,12 @@ def change(context: Context, body: DatasetOffer) -> Refusal | None:
     if refusal is not None:
         return refusal
     _put_dataset(
-        context, body, description, version=current.version + 1, derivations=current.derivations
+        context,
+        body,
+        description,
+        version=current.version + 1,
+        derivations=current.derivations,
+        filtered=current.filtered,
     )
     return None
 
@@ -118,6 +130,45 @@ def remove_co_approver(
         changed_height=context.height,
     )
     context.state.put(dataset_key(publisher, name), encode(changed))
+    return None
+
+
+def _find_changed_tags(current: Dataset, description: Description) -> str | None:
+    """Describe why people would get other tags, which would hide accesses, or return None."""
+    steps, was_unpadded = set(description.normalization), "unpad" in current.tag_normalization
+    is_integer = any(
+        (field.name, field.type) == (description.subject_field, "integer")
+        for field in description.fields
+    )
+    if is_integer and not was_unpadded:
+        return (
+            f"{current.subject_field} identifies people and must remain text: as an integer it "
+            "would lose its leading zeros, and access logs would miss accesses"
+        )
+    if was_unpadded and not is_integer and "unpad" not in steps:
+        return (
+            f"{current.subject_field} was an integer, so the normalization must include unpad, "
+            "or access logs would miss accesses"
+        )
+    if steps | ({"unpad"} if is_integer else set()) != set(current.tag_normalization):
+        return "the normalization of identifiers"
+    return None
+
+
+def _find_changed_filter(current: Dataset, types: Mapping[str, FieldType]) -> str | None:
+    """Describe why a row filter could match other rows, or return None.
+
+    As text, for example, 9 is greater than 18, and 01067 differs from 1067.
+    """
+    old_types = dict(current.fields)
+    for name, grants in current.filtered:
+        old, new = old_types[name], types[name]
+        if old != new and (old, new) != ("integer", "decimal"):
+            return (
+                f"as {new}, {name} could match other rows in the row filter of {grants} "
+                f"grant{'s' * (grants > 1)}; first end or amend each, or add the column again as "
+                "a new field"
+            )
     return None
 
 
@@ -236,6 +287,7 @@ def _put_dataset(
     *,
     version: int,
     derivations: int,
+    filtered: tuple[tuple[str, int], ...] = (),
 ) -> None:
     assert context.document is not None
     value = Dataset(
@@ -252,5 +304,6 @@ def _put_dataset(
         about=description.about,
         normalization=description.normalization,
         change_field=description.change_field,
+        filtered=filtered,
     )
     context.state.put(dataset_key(context.department, body.name), encode(value))

@@ -6,6 +6,8 @@ number, so that nobody approves terms that they have not read. A record that sus
 whole grant specifies only the grant.
 """
 
+from collections import Counter
+
 import msgspec
 
 from contracts.access_modes import check_requested_modes
@@ -38,8 +40,16 @@ from contracts.grants import (
 from contracts.limits import Limits
 from contracts.refusals import Refusal, format_time
 from contracts.row_filters import InvalidRowFilter, find_row_filter_error, normalize_row_filter
-from contracts.state import Context, View, consumer_grants_list, grant_events_list, grants_list
+from contracts.state import (
+    Context,
+    View,
+    consumer_grants_list,
+    dataset_key,
+    grant_events_list,
+    grants_list,
+)
 from contracts.vocabularies import check_terms
+from ledger.codec import encode
 
 
 def current_event(context: Context) -> GrantEvent:
@@ -52,7 +62,32 @@ def update_grant(context: Context, grant: Grant) -> None:
     head = context.state.append_embedded(
         grant_events_list(grant.grant_id), grant.events, context.record_id
     )
+    _count_row_filter(context, grant)
     put_grant(context, msgspec.structs.replace(grant, events=head))
+
+
+def _count_row_filter(context: Context, grant: Grant) -> None:
+    """Update `Dataset.filtered` for a grant that is about to be stored."""
+    before, after = (
+        _filtered_fields(get_grant(context.state, grant.grant_id)),
+        _filtered_fields(grant),
+    )
+    if before == after:
+        return
+    provider, name = grant.request.provider, grant.request.dataset
+    dataset = get_dataset(context.state, provider, name)
+    assert dataset is not None, "datasets are never deleted"
+    counts = Counter(dict(dataset.filtered)) + Counter(after) - Counter(before)
+    updated = msgspec.structs.replace(dataset, filtered=tuple(sorted(counts.items())))
+    context.state.put(dataset_key(provider, name), encode(updated))
+
+
+def _filtered_fields(grant: Grant | None) -> set[str]:
+    """Return the fields in the row filters that a grant applies now, or may apply later."""
+    if grant is None or grant.status not in ("requested", "approved", "suspended"):
+        return set()
+    versions = (grant.request, grant.latest_request, grant.pending and grant.pending.allowed)
+    return {condition.field for terms in versions if terms for condition in terms.row_filter}
 
 
 def request(context: Context, body: GrantRequest) -> Refusal | None:

@@ -31,8 +31,8 @@ from contracts.catalogue import (
     AccessMode,
     Dataset,
     FieldName,
+    Normalization,
     Sharing,
-    TagNormalization,
     get_dataset,
 )
 from contracts.consortium import check_department_active, is_retired
@@ -356,7 +356,7 @@ class Grant(Format, frozen=True):
     searches: Natural = 0
     exports: Natural = 0
     exported_ms: Natural = 0
-    normalization: TagNormalization = ()
+    normalization: Normalization = ()
 
     @property
     def suspensions(self) -> tuple[Suspension, ...]:

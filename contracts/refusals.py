@@ -235,8 +235,8 @@ REFUSALS: dict[str, Explanation] = {
         "Correct the problem described in the detail.",
     ),
     "incompatible-change": Explanation(
-        "The change would remove a field or alter its type, which grants rely on.",
-        "Withdraw the dataset and publish another one.",
+        "The change would remove or alter something that grants or access logs rely on.",
+        "Leave that part as it is, or withdraw the dataset and publish another one.",
     ),
     "onward-not-allowed": Explanation(
         "The grant under which the data was received does not allow onward sharing.",

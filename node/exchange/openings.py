@@ -3,11 +3,13 @@
 Each export scans the whole vault. Exports are rare, so there is no index for them.
 """
 
+import json
 from collections.abc import Iterator
+from contextlib import suppress
 
 from audit.openings import OpenedGroup, Opening, RequestOpening
 from contracts.access_modes import named_subjects
-from contracts.catalogue import QueryRefused, get_dataset, parse_query, source_fields
+from contracts.catalogue import SUBJECT_TYPES, QueryRefused, get_dataset, parse_query, source_fields
 from contracts.grants import get_grant, get_subject_tag_key
 from contracts.state import View
 from node.exchange.vault import Entry, ProviderEntry, Vault
@@ -51,16 +53,25 @@ def export_openings(
 
 
 def queried_subjects(view: View, entry: Entry) -> frozenset[str]:
-    """Return the identifiers of the data subjects that an exchange's query names, if any."""
+    """Return the identifiers of the data subjects that an exchange's query names, if any.
+
+    Field types may have been corrected since the exchange. So only the conditions on subject fields
+    are parsed, with each type that these fields can have.
+    """
     grant = get_grant(view, entry.grant_id)
     assert grant is not None, "the grant of an exchange exists"
     dataset = get_dataset(view, grant.request.provider, grant.request.dataset)
     assert dataset is not None, "the dataset of an approved grant exists"
     try:
-        query = parse_query(entry.query, source_fields(dataset))
-    except QueryRefused:
+        where = dict(json.loads(entry.query)["where"])
+    except (ValueError, LookupError, TypeError, RecursionError):
         return frozenset()
-    return named_subjects(query)
+    fields = [field for field in source_fields(dataset) if field.is_subject and field.name in where]
+    naming = json.dumps({"where": {field.name: where[field.name] for field in fields}}).encode()
+    for kind in SUBJECT_TYPES:
+        with suppress(QueryRefused):
+            return named_subjects(parse_query(naming, [f._replace(type=kind) for f in fields]))
+    return frozenset()
 
 
 def _open_request(vault: Vault, view: View, entry: ProviderEntry) -> RequestOpening:

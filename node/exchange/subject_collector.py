@@ -65,16 +65,18 @@ class SubjectCollector:
             SourceDataError: A lookup returned a row without any named person.
         """
         indexes = [
-            (index, self._accessed[field.name])
+            (index, field.to_identifier, self._accessed[field.name])
             for index, field in enumerate(self.columns)
             if field.name in self._accessed
         ]
         for row in rows:
-            if self.named and self.named.isdisjoint(str(row[index]) for index, _ in indexes):
+            if self.named and self.named.isdisjoint(
+                identify(row[index]) for index, identify, _ in indexes
+            ):
                 raise SourceDataError("the source returned subjects that were not requested")
-            for index, fields in indexes:
+            for index, identify, fields in indexes:
                 if row[index] not in (None, ""):
-                    self._add(str(row[index]), fields)
+                    self._add(identify(row[index]), fields)
             yield row
 
     def narrow(self, rows: Iterable[Row], query: Query) -> Iterator[Row]:

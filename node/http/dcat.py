@@ -77,7 +77,7 @@ def _dataset_triples(
     rights = "NON_PUBLIC" if dataset.offer.sharing == "closed" else "RESTRICTED"
     changed = datetime.fromtimestamp(entry.changed_ms // 1000, UTC).isoformat()
     fields = "\n".join(
-        f"{field.name}: {field.meaning}" if field.meaning else field.name
+        f"{field.label}: {field.meaning}" if field.meaning else field.label
         for field in description.fields
     )
     distribution = BNode()

@@ -38,8 +38,8 @@ _CONNECTION_REMEDY = (
     "`systemctl reload concordat`."
 )
 _SCHEMA_REMEDY = (
-    "Correct the source, or its `columns` setting. The type of a published field cannot change; "
-    "publish a new dataset instead."
+    "Correct the source, or its `columns` setting. If a field has the wrong type, correct it "
+    "with `concordat dataset change`."
 )
 
 log = structlog.get_logger("concordat")

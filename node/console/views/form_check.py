@@ -95,7 +95,7 @@ def _published_fields(department: DepartmentContext) -> Iterator[DatasetField]:
                     dataset=f"{dataset.publisher}/{dataset.offer.name}",
                     title=dataset.title,
                     field=field.name,
-                    meaning=field.meaning,
+                    meaning=field.meaning or field.title,
                     authoritative=dataset.offer.authoritative,
                 )
 

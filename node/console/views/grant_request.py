@@ -86,6 +86,7 @@ class FieldRow(NamedTuple):
     """
 
     name: str
+    title: str
     meaning: str
     about: str | None
     readable_now: bool
@@ -332,6 +333,7 @@ def _field_rows(view: StateView, grant: Grant, active_grants: Sequence[Grant]) -
     rows = [
         FieldRow(
             field.name,
+            field.title,
             field.meaning,
             None if field.about == description.subject_field else field.about,
             field.name in readable,

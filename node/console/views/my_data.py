@@ -419,7 +419,7 @@ def _load_descriptions(
 
 def _list_meanings(description: Description, names: Sequence[str]) -> list[str]:
     """Return the meanings of fields, in the dataset's order. Removed fields keep their names."""
-    known = {each.name: each.meaning or each.name for each in description.fields}
+    known = {each.name: each.meaning or each.title or each.name for each in description.fields}
     removed = [name for name in names if name not in known]
     return [meaning for name, meaning in known.items() if name in names] + removed
 

@@ -1,11 +1,18 @@
 """The page that publishes or changes a dataset, based on the columns of its source."""
 
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, get_args
 
 from pydantic import ValidationError
 from starlette.datastructures import FormData
 
-from contracts.catalogue import PERSONAL_CLASSIFICATIONS, Dataset, get_dataset, parse_description
+from contracts.catalogue import (
+    PERSONAL_CLASSIFICATIONS,
+    Dataset,
+    Field,
+    FieldType,
+    get_dataset,
+    parse_description,
+)
 from contracts.consortium import get_active_departments, get_member, get_setting
 from ledger.store_keys import read_document
 from node.console.i18n import N_
@@ -31,6 +38,7 @@ class ColumnRow(NamedTuple):
 
     name: str
     type: str
+    title: str
     meaning: str
     is_selected: bool
     is_published: bool
@@ -84,8 +92,9 @@ def _unsent_text(form: FormData, context: dict[str, Any]) -> str:
     initial = context["initial"]
     shown = {"title": initial["title"], "description": initial["description"]}
     shown |= {f"meaning.{column.name}": column.meaning for column in context["columns"]}
+    shown |= {f"title.{column.name}": column.title for column in context["columns"]}
     return "\n".join(
-        f"{key.removeprefix('meaning.')}: {text}"
+        f"{key.rpartition('.')[2]}: {text}"
         for key, text in form.multi_items()
         if text and key in shown and text != shown[key]
     )
@@ -153,6 +162,7 @@ def _parse_dataset(ctx: PageContext, name: str, dataset: Dataset | None) -> Data
                     {
                         "name": field,
                         "type": str(form.get(f"type.{field}", "")),
+                        "title": str(form.get(f"title.{field}", "")).strip(),
                         "meaning": str(form.get(f"meaning.{field}", "")).strip(),
                         "about": str(form.get(f"about.{field}", "")) or None,
                     }
@@ -185,7 +195,7 @@ def _build_context(ctx: PageContext, name: str, draft: DatasetDraft) -> dict[str
     view, own_department = ctx.department.node.view(), ctx.department.name
     dataset = get_dataset(view, own_department, name)
     initial: dict[str, Any] = dict(draft.offer) | {"approvers": (), "authoritative": False}
-    published: dict[str, Any] = {}
+    published: dict[str, Field] = {}
     if dataset is not None:
         description = parse_description(
             read_document(ctx.department.node.store.get, dataset.document)
@@ -220,24 +230,12 @@ def _build_context(ctx: PageContext, name: str, draft: DatasetDraft) -> dict[str
     current_approvers = {
         item for item, entry in members.items() if entry and entry.status != "retired"
     }
-    types = {field["name"]: field["type"] for field in draft.offer["fields"]}
-    # Published fields are listed even if the source is unavailable.
-    types |= {field.name: field.type for field in published.values()}
-    columns = []
-    for field, field_type in types.items():
-        published_field = published.get(field)
-        selected = field in form.getlist("field") if form else published_field is not None
-        meaning = form.get(f"meaning.{field}", published_field.meaning if published_field else "")
-        about = (published_field.about if published_field else form.get(f"about.{field}")) or ""
-        is_published = published_field is not None
-        columns.append(
-            ColumnRow(field, field_type, str(meaning), selected, is_published, str(about))
-        )
     return {
         "name": name,
         "dataset": dataset,
+        "field_types": get_args(FieldType),
         "initial": initial,
-        "columns": columns,
+        "columns": _list_columns(form, draft, published),
         "skipped_columns": draft.skipped_columns,
         "renamed_columns": draft.columns,
         "classifications": CLASSIFICATIONS,
@@ -247,6 +245,28 @@ def _build_context(ctx: PageContext, name: str, draft: DatasetDraft) -> dict[str
             {*get_active_departments(view), *current_approvers} - {own_department}
         ),
     }
+
+
+def _list_columns(
+    form: FormData, draft: DatasetDraft, published: dict[str, Field]
+) -> list[ColumnRow]:
+    """List the drafted fields, and the published ones even if the source is unavailable."""
+    fields = {
+        each["name"]: Field(each["name"], each["type"], "", title=each.get("title", ""))
+        for each in draft.offer["fields"]
+    }
+    return [
+        ColumnRow(
+            name=name,
+            type=str(form.get(f"type.{name}", field.type)),
+            title=str(form.get(f"title.{name}", field.title)),
+            meaning=str(form.get(f"meaning.{name}", field.meaning)),
+            is_selected=name in (form.getlist("field") if form else published),
+            is_published=name in published,
+            about=str((field.about if name in published else form.get(f"about.{name}")) or ""),
+        )
+        for name, field in (fields | published).items()
+    ]
 
 
 PAGES = (WebPage("/console/publish/{name}", _handle_publish, roles=("steward",)),)

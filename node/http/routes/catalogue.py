@@ -2,6 +2,7 @@
 
 from typing import Annotated, Any
 
+import msgspec
 from fastapi import APIRouter, Path, Query
 
 from contracts import catalogue
@@ -148,7 +149,7 @@ def get_dataset(
 def get_dataset_description(
     department: DepartmentDep, token: ReaderOrApp, publisher: NamePath, name: NamePath
 ) -> dict[str, Any]:
-    """Get a dataset's description: its title, and each field's type and meaning."""
+    """Get a dataset's description: its title, and each field's type, title and meaning."""
     check_scope(token, f"{publisher}/{name}")
     entry = dataset(department.node.view(), publisher, name)
     if entry is None:
@@ -160,10 +161,7 @@ def get_dataset_description(
         "subject_field": description.subject_field,
         "normalization": list(description.normalization),
         "change_field": description.change_field,
-        "fields": [
-            {"name": field.name, "type": field.type, "meaning": field.meaning, "about": field.about}
-            for field in description.fields
-        ],
+        "fields": [msgspec.structs.asdict(field) for field in description.fields],
     }
 
 
@@ -208,11 +206,18 @@ async def change_dataset(
     offer: DatasetBody,
     options: Options,
 ) -> PublishResult | PublishDryRunResult:
-    """Change a dataset of this department. Fields and co-approvers may be added, not removed."""
+    """Change a dataset of this department. Fields and co-approvers may be added, not removed.
+
+    A field's type may be corrected, unless that would alter a row filter or an access log.
+    """
     if offer.name != name:
         raise Problem(
             "invalid-request", f"the name is {offer.name} in the body but {name} in the URL"
         )
+    current = dataset(department.node.view(), department.name, name)
+    has_text_subject = any((f.name, f.type) == (offer.subject_field, "text") for f in offer.fields)
+    if current is not None and has_text_subject and "unpad" in current.tag_normalization:
+        offer = offer.model_copy(update={"normalization": [*offer.normalization, "unpad"]})
     return await _write_dataset(department, token, options, "dataset.change", offer)
 
 
@@ -265,7 +270,7 @@ async def _write_dataset(
         title=offer.title,
         description=offer.description,
         fields=tuple(
-            catalogue.Field(field.name, field.type, field.meaning, field.about)
+            catalogue.Field(field.name, field.type, field.meaning, field.about, field.title)
             for field in offer.fields
         ),
         subject_field=offer.subject_field,

@@ -78,12 +78,14 @@ class DatasetField(RequestModel):
         about: The field that identifies the person whom this field is about. Null means the
             dataset's `subject_field`. A field that identifies a further person, such as `spouse`,
             names itself.
+        title: The name that people see, in any script. If it is empty, they see `name`.
     """
 
     name: FieldName
     type: Literal["text", "integer", "decimal", "date", "boolean", "timestamp"]
     meaning: str = Field(max_length=2000)
     about: FieldName | None = None
+    title: str = Field("", max_length=200)
 
 
 class DatasetBody(RequestModel):
@@ -91,8 +93,8 @@ class DatasetBody(RequestModel):
 
     Attributes:
         normalization: Applied to identifiers in source rows, queries and sign-in tokens before they
-            are compared. It cannot be changed later.
-        change_field: The date, timestamp or integer field that increases whenever a row is inserted
+            are compared. It cannot be changed later. The node adds `unpad` when integer subject
+            fields are corrected to text.
             or updated. Exports compare it with `since`. Once declared, it cannot be changed.
     """
 
@@ -101,7 +103,7 @@ class DatasetBody(RequestModel):
     description: str = Field("", max_length=2000)
     fields: list[DatasetField] = Field(min_length=1, max_length=256)
     subject_field: FieldName | None = None
-    normalization: list[NormalizationStep] = Field(default_factory=list, max_length=2)
+    normalization: list[NormalizationStep] = Field(default_factory=list, max_length=3)
     change_field: FieldName | None = None
     classification: Literal["public", "internal", "personal", "sensitive"]
     sharing: Literal["open", "conditional", "closed"]

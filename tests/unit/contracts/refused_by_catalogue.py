@@ -127,8 +127,8 @@ def change_of_delivery_mode(scenario: Scenario) -> Submission:
 
 
 @refused("incompatible-change")
-def change_of_field_type(scenario: Scenario) -> Submission:
-    document = description(insured="boolean")
+def change_of_identifiers_to_integers(scenario: Scenario) -> Submission:
+    document = description(person="integer")
     return scenario.sign(PROVIDER, "dataset.change", offer(), document=document)
 
 
