@@ -16,7 +16,7 @@ from pathlib import Path
 
 import click
 
-from bench import baselines, bulk, exchanges, growth, ledgers, members, reads, records
+from bench import baselines, bulk, exchanges, exports, growth, ledgers, members, reads, records
 from bench.machine import Primitives, measure_primitives
 from bench.report import Report, Result
 from bench.settings import QUICK, Settings
@@ -39,18 +39,21 @@ WORKLOADS: dict[str, Workload] = {
     "j": growth.growth,
     "k": growth.sizes,
     "m": members.members,
+    "x": exports.exports,
 }
 
 
 @click.command()
 @click.option("--quick", is_flag=True, help="Shorter and fewer runs.")
 @click.option("--workload", type=click.Choice(sorted(WORKLOADS)), help="Run only this workload.")
+@click.option("--rows", type=click.IntRange(1), help="Rows to export in workload x.")
 @click.option("--json", "json_path", type=click.Path(path_type=Path), help="Also write JSON here.")
 @click.option("--profile", type=click.Path(path_type=Path), help="Directory for node profiles.")
 @click.option("--flames", type=click.Path(path_type=Path), help="Directory for flame graphs.")
 def main(
     quick: bool,
     workload: str | None,
+    rows: int | None,
     json_path: Path | None,
     profile: Path | None,
     flames: Path | None,
@@ -58,6 +61,7 @@ def main(
     """Run the workloads, print a table and optionally write JSON."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by a signal"))
     settings = replace(QUICK if quick else Settings(), profile=profile, flames=flames)
+    settings = replace(settings, export_rows=rows or settings.export_rows)
     with tempfile.TemporaryDirectory(prefix="concordat-bench-") as directory:
         base = Path(directory)
         report = Report(measure_primitives(base / "primitives"))

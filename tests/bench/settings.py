@@ -23,6 +23,7 @@ class Settings:
             quarter of the CPU for several seconds; the runs must add more than that to each ledger
             to include this cost.
         members: Cluster sizes in workload m, each with five voters.
+        export_rows: Rows of the table in workload x.
         profile: Directory for node profiles. Profiling makes nodes several times slower.
         flames: Directory for flame graphs, with a subdirectory per workload (`bench.flames`).
     """
@@ -36,6 +37,7 @@ class Settings:
     receipts: tuple[int, ...] = (10_000_000,)
     compared_runs: int = 6
     members: tuple[int, ...] = (5, 15, 30, 50)
+    export_rows: int = 10_000_000
     profile: Path | None = None
     flames: Path | None = None
 
@@ -54,4 +56,5 @@ QUICK = Settings(
     receipts=(500_000,),
     compared_runs=2,
     members=(5, 15),
+    export_rows=1_000_000,
 )
