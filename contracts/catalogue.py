@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
-from typing import Annotated, Any, Literal, NamedTuple, cast
+from typing import Annotated, Any, Literal, NamedTuple, cast, get_args
 
 from msgspec import Meta
 
@@ -285,7 +285,9 @@ Value = str | int | bool | None
 
 INTEGER = re.compile("0|-?[1-9][0-9]{0,18}")
 
-QUERY_KEYS = ("where", "all", "since", "limit")
+FileFormat = Literal["parquet", "csv"]
+
+QUERY_KEYS = ("where", "all", "since", "limit", "format")
 """The top-level keys allowed in a query."""
 
 OPERATORS: tuple[Operator, ...] = ("=", "<", "<=", ">", ">=", "in")
@@ -358,6 +360,7 @@ class Query:
             condition is then the one that "since" stands for.
         has_where: Whether the query has a "where" key, even an empty one.
         published: All fields of the dataset, or empty if they are unknown.
+        file_format: The format of an export ("format"), or None if the query asks for rows.
     """
 
     conditions: tuple[Condition, ...] = ()
@@ -365,6 +368,7 @@ class Query:
     select_all: bool = False
     has_where: bool = False
     published: tuple[SourceField, ...] = ()
+    file_format: FileFormat | None = None
 
 
 def parse_query(
@@ -374,6 +378,7 @@ def parse_query(
 
     "all": true may be given instead of "where". With it, "since" selects the rows whose change
     column is at least that value.
+    With "all" and "format", the query requests an export to a file instead of rows.
 
     Args:
         filterable: The fields that conditions may use.
@@ -434,7 +439,27 @@ def parse_query(
         if not select_all:
             raise QueryRefused('since applies only to exports, which have "all": true')
         conditions.append(_parse_since(content["since"], filterable, published))
-    return Query(tuple(conditions), limit, select_all, "where" in content, tuple(published))
+    has_where, file_format = "where" in content, _parse_format(content)
+    return Query(tuple(conditions), limit, select_all, has_where, tuple(published), file_format)
+
+
+def _parse_format(content: dict[str, Any]) -> FileFormat | None:
+    if "format" not in content:
+        return None
+    if content["format"] not in get_args(FileFormat):
+        raise QueryRefused(f"format must be {' or '.join(get_args(FileFormat))}")
+    if content.get("all") is not True or "limit" in content:
+        raise QueryRefused('an export has all rows: send "format" with "all": true and no limit')
+    return cast("FileFormat", content["format"])
+
+
+def is_export_query(text: bytes) -> bool:
+    """Return True if a query asks for a file instead of rows. Does not validate the query."""
+    try:
+        content = json.loads(text.decode())
+    except (ValueError, RecursionError):
+        return False
+    return isinstance(content, dict) and "format" in content
 
 
 def _parse_since(

@@ -28,7 +28,7 @@ import msgspec
 from msgspec import Meta
 
 from contracts.access_modes import check_mode
-from contracts.catalogue import FIELDS_MAX, AccessMode, FieldName, get_dataset
+from contracts.catalogue import FIELDS_MAX, AccessMode, FieldName, FileFormat, get_dataset
 from contracts.grants import Grant, check_grant_valid, check_limits, get_grant, put_grant
 from contracts.limits import EXCHANGE_USAGE_MIN, Counts
 from contracts.refusals import Refusal
@@ -59,6 +59,15 @@ Every item contains an exchange id and a commitment or record id, so no valid it
 Hashing has a fixed cost per item; with this minimum, the byte limits also bound the time needed to
 process a record or a block.
 """
+
+ROWS_MEDIA_TYPE = "application/vnd.concordat.rows+msgpack"
+"""Media type of a query's result, whose chunks each encode field names and whole rows."""
+
+FILE_MEDIA_TYPES: Mapping[FileFormat, str] = {
+    "parquet": "application/vnd.apache.parquet",
+    "csv": "text/csv",
+}
+"""Media types of exports, by format."""
 
 Count = Annotated[int, Meta(ge=1, le=10_000)]
 
@@ -162,7 +171,7 @@ class Receipt(Format, frozen=True, tag=1):
     Attributes:
         exchange_id: 32 random bytes chosen by the consumer.
         request: Commitment to the requested fields and the query.
-        response: Commitment to the response.
+        response: Commitment to the media type and the content of the response.
         case: Commitment to the case number.
         rows: Rounded up (`contracts.limits`), or 0 if unknown.
         size_bytes: Rounded up, or 0 if unknown.
@@ -581,6 +590,18 @@ def request_commitment(ledger_id: bytes, request: ExchangeRequest) -> bytes:
     """Compute the commitment to a request's fields and query."""
     content = encode((request.fields, request.query))
     return commitment(ledger_id, role="request", blinding=request.request_blinding, content=content)
+
+
+def response_commitment(
+    ledger_id: bytes, *, blinding: bytes, media_type: str, hashes: Sequence[bytes]
+) -> bytes:
+    """Compute the commitment to a response's media type and content.
+
+    Args:
+        hashes: The RFC 6962 leaf hashes of the content's chunks, in order.
+    """
+    content = encode((media_type, root_of(hashes)))
+    return commitment(ledger_id, role="response", blinding=blinding, content=content)
 
 
 def verify_opening(

@@ -138,10 +138,16 @@ class LimitsSection:
         16_777_216, "maximum bytes in one exchange"
     )
     spool_bytes_max: Annotated[int, Meta(ge=1_048_576)] = _setting(
-        4_294_967_296, "maximum bytes of results in transit, for provider and consumer each"
+        4_294_967_296, "maximum bytes of query results in transit, for provider and consumer each"
+    )
+    export_spool_bytes_max: Annotated[int, Meta(ge=1_048_576)] = _setting(
+        68_719_476_736, "the same for exports; one export may use a third, and at most 16 GiB"
     )
     source_timeout_ms: Annotated[int, Meta(ge=100)] = _setting(
         5_000, "timeout of a source query, in milliseconds"
+    )
+    export_timeout_ms: Annotated[int, Meta(ge=100)] = _setting(
+        3_600_000, "time allowed for reading the source of an export, in milliseconds"
     )
 
 
@@ -551,8 +557,8 @@ def _check_mail(path: Path, config: Config) -> None:
 def load_hosted_config(host: Config, department: str) -> Config:
     """Load the configuration of a department that `host` hosts.
 
-    Only its `[node]`, `[sources]` and `[mail]` sections, `console.public_url` and
-    `limits.spool_bytes_max` take effect. All other settings come from the host.
+    Only its `[node]`, `[sources]` and `[mail]` sections, `console.public_url` and the sizes of
+    the spools in `[limits]` take effect. All other settings come from the host.
 
     Raises:
         ConfigInvalid: The department is not hosted here, or its file is missing or invalid.

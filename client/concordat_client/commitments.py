@@ -1,7 +1,7 @@
 """Verifies a request and its rows against a receipt's commitments (formats.md, parts 2 and 11).
 
-The provider sends rows in chunks, and the receipt commits to the Merkle root of the chunks. The
-exchange result carries the blinding values that open the commitments.
+The provider sends rows in chunks, and the receipt commits to their media type and Merkle root.
+The exchange result carries the blinding values that open the commitments.
 """
 
 import json
@@ -13,6 +13,8 @@ import msgpack
 from concordat_client.errors import InvalidProof
 from concordat_client.hashing import digest, merkle_root
 from concordat_client.models import ExchangeResult, Value
+
+ROWS_MEDIA_TYPE = "application/vnd.concordat.rows+msgpack"
 
 CHUNK_BYTES = 262_144
 """A chunk ends with the first row that brings its size to at least this many bytes."""
@@ -30,7 +32,8 @@ def verify_response_commitment(result: ExchangeResult, receipt: dict[str, Any]) 
         raise InvalidProof("the node sent no valid opening of the response commitment") from None
     chunks = [msgpack.packb([result.fields, rows]) for rows in _split_into_chunks(result.rows)]
     tag, ledger_id = b"concordat/commitment/v1\x00response\x00", bytes.fromhex(receipt["ledger_id"])
-    if digest(tag, ledger_id, blinding, merkle_root(chunks)).hex() != receipt["response"]:
+    content = msgpack.packb([ROWS_MEDIA_TYPE, merkle_root(chunks)])
+    if digest(tag, ledger_id, blinding, content).hex() != receipt["response"]:
         raise InvalidProof("the rows do not match the receipt's commitment")
 
 

@@ -20,7 +20,8 @@ Start with `provider` and `consumer`, which lead an exchange through these steps
 |------------------------|----------------------------------------------------------|
 | send the request       | `release_fetcher`; `idempotency`, `idempotency_store`    |
 | authorize              | `authorizer`, `reservations`, `denials`                  |
-| fetch                  | `response_builder`, `source_pool`, `node.sources`        |
+| fetch                  | `response_builder`, `source_pool`, `node.sources`;       |
+|                        | `adapter`: `query_adapter` or `export_adapter`           |
 | identify data subjects | `subject_collector`, `subject_tags`                      |
 | spool                  | `spool`                                                  |
 | certify the receipt    | `receipt_certifier`, `batcher`, `vault`                  |

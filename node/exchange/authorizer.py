@@ -8,7 +8,7 @@ from contracts.exchanges import (
     parse_request,
     parse_signed_request,
 )
-from contracts.grants import Grant, get_grant
+from contracts.grants import Grant, check_grant_valid, get_grant
 from contracts.refusals import Refusal
 from ledger.errors import Malformed
 from ledger.signatures import verify
@@ -116,6 +116,17 @@ class RequestAuthorizer:
         if isinstance(decision, Refusal):
             raise Denied(decision.code, decision.detail)
         return decision
+
+    def check_still_granted(self, request: ExchangeRequest) -> Refusal | None:
+        """Return a refusal if the grant of an authorized request has ended or was amended since."""
+        view = self._node.executed_view()
+        grant = get_grant(view, request.grant_id)
+        assert grant is not None, "the grant of an authorized request exists"
+        if self._revocations.is_pending(request.grant_id):
+            return Refusal("grant-revoked", "a revocation of the grant is being submitted")
+        if grant.version != request.grant_version:
+            return Refusal("version-mismatch", "the grant has a newer version")
+        return check_grant_valid(view, grant, time_ms=self._node.ledger_clock.now_ms())
 
     def _evaluate(self, request: ExchangeRequest) -> Grant | Refusal:
         view = self._node.executed_view()

@@ -19,6 +19,7 @@ from contracts.catalogue import QueryRefused, get_dataset
 from contracts.consortium import may_act_for
 from contracts.exchanges import (
     QUERY_BYTES_MAX,
+    ROWS_MEDIA_TYPE,
     ExchangeRequest,
     commitment,
 )
@@ -30,8 +31,14 @@ from node.errors import Unavailable
 from node.exchange.acknowledger import Acknowledger
 from node.exchange.batcher import DISK_UNAVAILABLE
 from node.exchange.errors import ExchangeRefused
-from node.exchange.receipt_verifier import ReceiptVerifier, verify_content
-from node.exchange.release_fetcher import Attempt, PersistAttempt, ReleaseFetcher
+from node.exchange.receipt_verifier import ReceiptVerifier, verify_file, verify_rows
+from node.exchange.release_fetcher import (
+    Attempt,
+    IncomingTransfer,
+    PersistAttempt,
+    Progress,
+    ReleaseFetcher,
+)
 from node.exchange.response_builder import parse_request_query
 from node.exchange.spool import (
     CHUNK,
@@ -59,6 +66,9 @@ Fully read responses are evicted first, then the oldest of the application that 
 
 RETAINED_S = 600.0
 """How long a large response is retained."""
+
+EXPORT_IDLE_S = 90.0
+"""An export fails if the provider sends nothing for this long, not even a keep-alive."""
 
 log = structlog.get_logger("concordat.exchange")
 
@@ -97,6 +107,7 @@ class DataResponse:
         blinding: Opens the receipt's commitment to the content.
         request_blinding: Opens its commitment to the fields and the query.
         single_chunk: The decoded chunk, if the result is small and has only one.
+        media_type: Media type of the content, which the receipt commits to.
     """
 
     exchange_id: bytes
@@ -109,6 +120,12 @@ class DataResponse:
     blinding: bytes
     request_blinding: bytes
     single_chunk: Chunk | None = None
+    media_type: str = ROWS_MEDIA_TYPE
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of the content."""
+        return self.result.size_bytes
 
     @property
     def chunks(self) -> int:
@@ -116,7 +133,7 @@ class DataResponse:
         return self.result.count
 
     def read_chunk(self, number: int = 0) -> Chunk:
-        """Return a decoded chunk, 0 <= number < chunks."""
+        """Return a decoded chunk of rows, 0 <= number < chunks. For files, use `result.chunk`."""
         return self.single_chunk or CHUNK.decode(self.result.chunk(number))
 
     def close(self) -> None:
@@ -133,11 +150,14 @@ class _RetainedResponse(NamedTuple):
 class Consumer:
     """The client side of the exchange gateway."""
 
-    def __init__(self, *, node: Node, author: RecordSigner, vault: Vault, spool: Spool) -> None:
+    def __init__(
+        self, *, node: Node, author: RecordSigner, vault: Vault, spool: Spool, export_spool: Spool
+    ) -> None:
         self._node = node
         self._author = author
         self._vault = vault
         self._spool = spool
+        self._export_spool = export_spool
         self._fetcher = ReleaseFetcher(node=node, author=author)
         self._verifier = ReceiptVerifier(node)
         self.acknowledger = Acknowledger(node=node, author=author)
@@ -161,7 +181,7 @@ class Consumer:
         persist: PersistAttempt | None = None,
         previous: Attempt | None = None,
     ) -> DataResponse:
-        """Fetch data under a certified receipt.
+        """Fetch the rows of a query under a certified receipt.
 
         Args:
             persist: Stores the attempt. If given, the exchange is repeatable.
@@ -171,28 +191,62 @@ class Consumer:
             ExchangeRefused: The exchange was refused or failed. The code is `repeated-exchange` if
                 the provider's node no longer has the earlier attempt.
         """
+        if "format" in data_request.query:
+            raise ExchangeRefused("query-refused", "to get a file, use POST /v1/exports")
         grant = self._get_grant(data_request.grant_id)
-        try:
-            attempt = previous or self._create_attempt(
-                data_request, grant, repeatable=persist is not None
-            )
-        except QueryRefused as error:
-            raise ExchangeRefused("query-refused", str(error)) from None
+        attempt = previous or self._create_attempt(
+            data_request, grant, repeatable=persist is not None
+        )
+        transfer = IncomingTransfer(self._create_result(data_request.actor, grant))
+        is_retry = previous is not None
+        return await self._run(
+            data_request, attempt, grant, transfer, timeout_s, persist, is_retry=is_retry
+        )
+
+    async def export(
+        self, data_request: DataRequest, *, progress: Progress | None = None
+    ) -> DataResponse:
+        """Fetch a snapshot of a dataset as a file, under a certified receipt.
+
+        If the call fails or is cancelled, the provider is told to stop.
+
+        Args:
+            data_request: Its query has a `format`.
+            progress: First called when the receipt is certified and the transfer begins.
+
+        Raises:
+            ExchangeRefused: The export was refused or failed.
+        """
+        if "format" not in data_request.query:
+            raise ExchangeRefused("query-refused", "an export needs a format")
+        grant = self._get_grant(data_request.grant_id)
+        attempt = self._create_attempt(data_request, grant, repeatable=False)
+        result = self._export_spool.begin(owner=(data_request.actor, grant.request.provider))
+        transfer = IncomingTransfer(result, is_export=True, progress=progress)
+        return await self._run(
+            data_request, attempt, grant, transfer, EXPORT_IDLE_S, None, is_retry=False
+        )
+
+    async def _run(
+        self,
+        data_request: DataRequest,
+        attempt: Attempt,
+        grant: Grant,
+        transfer: IncomingTransfer,
+        timeout_s: float,
+        persist: PersistAttempt | None,
+        *,
+        is_retry: bool,
+    ) -> DataResponse:
+        """Run an exchange in a concurrency slot. On failure, keep only its openings."""
         if not self._slots.acquire(data_request.actor):
             raise ExchangeRefused("busy", f"{self.in_flight} exchanges are in progress")
         request = attempt.request
-        result = self._create_result(data_request.actor, grant)
         response = None
         entry = _build_vault_entry(attempt, data_request)
         try:
             response = await self._fetch_and_verify(
-                attempt,
-                grant,
-                result,
-                entry,
-                timeout_s,
-                persist,
-                is_retry=previous is not None,
+                attempt, grant, transfer, entry, timeout_s, persist, is_retry=is_retry
             )
             return response
         except (ExchangeRefused, SpoolFull, Unavailable, asyncio.CancelledError) as error:
@@ -206,7 +260,7 @@ class Consumer:
         finally:
             self._slots.release(data_request.actor)
             if response is None:
-                result.discard()
+                transfer.result.discard()
 
     def _store_entry(self, request: ExchangeRequest, entry: ConsumerEntry) -> asyncio.Future[None]:
         """Store the vault entry of a request. The future is done once it is on disk.
@@ -233,7 +287,7 @@ class Consumer:
         self,
         attempt: Attempt,
         grant: Grant,
-        result: SpooledResult,
+        transfer: IncomingTransfer,
         entry: ConsumerEntry,
         timeout_s: float,
         persist: PersistAttempt | None,
@@ -244,9 +298,13 @@ class Consumer:
 
         The openings of the receipt are added to `entry`, which is stored in the vault.
         """
-        request = attempt.request
+        request, result = attempt.request, transfer.result
         await self._vault.ready()
-        header = await self._fetcher.fetch(attempt, grant, result, timeout_s, persist)
+        try:
+            header = await self._fetcher.fetch(attempt, grant, transfer, timeout_s, persist)
+        finally:
+            if transfer.is_export:
+                await self._fetcher.close(attempt, grant.request.provider)
         entry.receipt_record = header.receipt_record
         entry.response_blinding = header.response_blinding
         if header.subjects is not None:
@@ -256,10 +314,13 @@ class Consumer:
         await asyncio.sleep(0)  # start the write, so that it overlaps with verification
         receipt, height, leaf_index = await self._verifier.verify(request, grant, header, timeout_s)
         await stored
-        if result.is_small:
-            single_chunk = verify_content(request, receipt, result)
+        single_chunk = None
+        if transfer.is_export:
+            verify_file(receipt, result)
+        elif result.is_small:
+            single_chunk = verify_rows(request, receipt, result)
         else:
-            single_chunk = await asyncio.to_thread(verify_content, request, receipt, result)
+            single_chunk = await asyncio.to_thread(verify_rows, request, receipt, result)
         if is_retry:
             self.acknowledger.acknowledge_retry(attempt, header.receipt_record, receipt)
         else:
@@ -275,6 +336,7 @@ class Consumer:
             header.response_blinding,
             request.request_blinding,
             single_chunk,
+            header.media_type,
         )
 
     def _get_grant(self, grant_id: bytes) -> Grant:
@@ -387,7 +449,15 @@ class Consumer:
     def _create_attempt(
         self, data_request: DataRequest, grant: Grant, *, repeatable: bool
     ) -> Attempt:
-        """Build the request for a new exchange. Raise `QueryRefused` if the query is invalid."""
+        """Build the request for a new exchange. Raise `ExchangeRefused` for an invalid query."""
+        try:
+            return self._build_attempt(data_request, grant, repeatable=repeatable)
+        except QueryRefused as error:
+            raise ExchangeRefused("query-refused", str(error)) from None
+
+    def _build_attempt(
+        self, data_request: DataRequest, grant: Grant, *, repeatable: bool
+    ) -> Attempt:
         dataset = get_dataset(
             self._node.executed_view(), grant.request.provider, grant.request.dataset
         )

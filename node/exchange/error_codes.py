@@ -74,8 +74,9 @@ FAILURES: dict[str, Explanation] = {
         "identifies the disk.",
     ),
     "release-window-expired": Explanation(
-        "Certification and release took longer than the setting release-window-ms. The provider "
-        "voids the receipt and records how much data was sent.",
+        "Certification and release took longer than the setting release-window-ms, or an export "
+        "made no progress for a minute. The provider voids the receipt and records how much data "
+        "was sent.",
         "Send a new request.",
     ),
     "unknown-exchange": Explanation(
@@ -102,8 +103,8 @@ FAILURES: dict[str, Explanation] = {
         "Report it to the provider. The receipt on the ledger is evidence.",
     ),
     "cancelled": Explanation(
-        "The consumer's node stopped before the response arrived. If there is a receipt, the "
-        "provider voids it.",
+        "The consumer's node stopped, or gave up an export, before the response arrived. If there "
+        "is a receipt, the provider voids it.",
         "Retry the request.",
     ),
     "provider-unavailable": Explanation(

@@ -5,6 +5,9 @@
 
 An exchange occupies one of its consumer's concurrency slots until it is retained or has ended. If
 it ends before all chunks were sent, its receipt is voided.
+
+An export outlasts its release windows and is never retained. It stays open, and can be resumed,
+until its consumer closes it, its gate refuses for good, or it makes no progress for `RESUMABLE_S`.
 """
 
 import asyncio
@@ -28,6 +31,12 @@ from node.system.rlimits import descriptors_max
 
 REPEATABLE_S = 600.0
 """How long a repeatable exchange is retained."""
+
+RESUMABLE_S = 60.0
+"""How long an export stays open after its latest new chunk."""
+
+EXPORTS_MAX = 32
+"""Maximum number of exports in progress, including queued ones. One consumer may have half."""
 
 RETAINED_MAX = 4_096
 """Maximum number of exchanges that are retained in case their release did not arrive."""
@@ -54,6 +63,7 @@ class ProviderExchange:
 
     Attributes:
         certified: Resolves to the receipt's location on the ledger, or raises `RpcError`.
+        is_export: Whether the request is for a file.
         item: The encoded receipt.
         sent: Number of chunks that have passed the gate.
         timer: Ends the current state.
@@ -63,6 +73,7 @@ class ProviderExchange:
     prepared: PreparedResponse
     gate: ReleaseGate
     certified: asyncio.Future[CertifiedItem]
+    is_export: bool = False
     item: bytes = b""
     state: ExchangeState = ExchangeState.CERTIFYING
     sent: int = 0
@@ -91,6 +102,7 @@ class ExchangeTable:
     Attributes:
         slots: Concurrency slots by consumer. The caller takes one before it prepares an exchange.
             From `add` on, the table is responsible for returning it.
+        export_slots: The same for exports.
         repeatable: The tasks that prepare or have prepared repeatable exchanges, by exchange id.
         served: Number of completed exchanges since the node started.
     """
@@ -117,6 +129,7 @@ class ExchangeTable:
             count_max=files_max, size_max=size_max
         )
         self.slots: FairQuota[str] = FairQuota(in_flight_max)
+        self.export_slots: FairQuota[str] = FairQuota(EXPORTS_MAX)
         self.repeatable: dict[bytes, asyncio.Task[ProviderExchange]] = {}
         self.served = 0
 
@@ -124,10 +137,15 @@ class ExchangeTable:
         """Return an exchange, or None if it is unknown or has ended."""
         return self._exchanges.get(exchange_id)
 
-    def add(self, prepared: PreparedResponse) -> ProviderExchange:
+    def get_slots(self, *, is_export: bool) -> FairQuota[str]:
+        """Return the concurrency slots for a kind of exchange."""
+        return self.export_slots if is_export else self.slots
+
+    def add(self, prepared: PreparedResponse, *, is_export: bool) -> ProviderExchange:
         """Add an exchange whose receipt is about to be submitted, and start its release window."""
         gate = ReleaseGate(prepared.request.grant_id, self._clock.monotonic_ms())
-        exchange = ProviderExchange(prepared, gate, asyncio.get_running_loop().create_future())
+        certified = asyncio.get_running_loop().create_future()
+        exchange = ProviderExchange(prepared, gate, certified, is_export)
         self._exchanges[prepared.request.exchange_id] = exchange
         return exchange
 
@@ -137,10 +155,19 @@ class ExchangeTable:
         exchange.prepared.subjects = None
         exchange.certified.set_result(receipt)
         exchange.state = ExchangeState.OPEN
-        if exchange.gate.stopped is None:
-            _set_timer(exchange, self._clock.remaining_s(exchange.gate), self.close)
-        else:
+        if exchange.gate.stopped is not None:
             self._end(exchange)
+        elif exchange.is_export:
+            _set_timer(exchange, RESUMABLE_S, self._end)
+        else:
+            _set_timer(exchange, self._clock.remaining_s(exchange.gate), self.close)
+
+    def advance(self, exchange: ProviderExchange, sent: int) -> None:
+        """Record that the first `sent` chunks have passed the gate."""
+        if sent > exchange.sent:
+            exchange.sent = sent
+            if exchange.is_export:
+                _set_timer(exchange, RESUMABLE_S, self._end)
 
     def fail(self, exchange: ProviderExchange, error: RpcError) -> None:
         """End an exchange that got no receipt. Its consumer receives `error`."""
@@ -157,17 +184,24 @@ class ExchangeTable:
         """
         if exchange.state not in (ExchangeState.OPEN, ExchangeState.RETAINED):
             return
-        if not exchange.may_be_requested_again:
+        if exchange.is_export and exchange.gate.stopped is None:
+            if not exchange.settled:  # it stays open, because the last chunks may not arrive
+                self._settle(exchange)
+        elif exchange.is_export or not exchange.may_be_requested_again:
             self._end(exchange)
         elif exchange.state is ExchangeState.OPEN:
             self._retain(exchange)
 
+    def stop(self, exchange: ProviderExchange, reason: StopReason) -> None:
+        """Stop a release. An exchange without a receipt ends once its outcome is known."""
+        exchange.gate.stop(reason)
+        if exchange.state is not ExchangeState.CERTIFYING:
+            self._end(exchange)
+
     def stop_all(self, reason: StopReason) -> None:
-        """Stop all releases. An exchange without a receipt ends once its outcome is known."""
+        """Stop all releases."""
         for exchange in list(self._exchanges.values()):
-            exchange.gate.stop(reason)
-            if exchange.state is not ExchangeState.CERTIFYING:
-                self._end(exchange)
+            self.stop(exchange, reason)
 
     def _retain(self, exchange: ProviderExchange) -> None:
         prepared, request = exchange.prepared, exchange.prepared.request
@@ -186,7 +220,7 @@ class ExchangeTable:
             return
         request = exchange.prepared.request
         if exchange.state is not ExchangeState.RETAINED:
-            self.slots.release(request.consumer)
+            self.get_slots(is_export=exchange.is_export).release(request.consumer)
         exchange.state = ExchangeState.ENDED
         if exchange.timer is not None:
             exchange.timer.cancel()

@@ -1,11 +1,11 @@
-"""The provider's side of an exchange: the `exchange` and `resume` RPCs.
+"""The provider's side of an exchange: the `exchange`, `resume` and `close` RPCs.
 
 `Provider` leads each request through the pipeline:
 
     authorize                  `RequestAuthorizer`, `Reservations`
-    fetch                      `ResponseBuilder`, in a thread of a `SourcePool`
-    identify data subjects     `SubjectCollector`, with `TagKeys`
-    spool                      `ResponseBuilder`, into the `Spool`
+    fetch                      an `Adapter`, in a thread of a `SourcePool`
+    identify data subjects     the same `Adapter`; `ResponseBuilder` tags them
+    spool                      `Spool`
     certify receipt            `ReceiptCertifier`
     release                    chunk by chunk through the `ReleaseGate`
 
@@ -15,11 +15,16 @@ caused it, the refusal needs a receipt as data does. If the release does not com
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Coroutine, Sequence
+from contextlib import nullcontext
+from dataclasses import dataclass, field
 from functools import partial
+from typing import Any
 
 import msgspec
+import structlog
 
+from contracts.catalogue import is_export_query
 from contracts.exchanges import (
     ExchangeRequest,
 )
@@ -31,7 +36,7 @@ from node.errors import Unavailable
 from node.exchange.authorizer import CATCH_UP_S, RequestAuthorizer
 from node.exchange.batcher import DISK_UNAVAILABLE
 from node.exchange.denials import DenialRecorder
-from node.exchange.exchange_table import ExchangeTable, ProviderExchange
+from node.exchange.exchange_table import ExchangeState, ExchangeTable, ProviderExchange
 from node.exchange.receipt_certifier import ReceiptCertifier, wait_for_receipt
 from node.exchange.release_clock import ReleaseClock
 from node.exchange.release_gate import ReleaseGate, StopReason
@@ -43,7 +48,7 @@ from node.exchange.response_builder import (
     ResponseBuilder,
 )
 from node.exchange.revocations import RevocationSubmitter
-from node.exchange.spool import RESUME, ReleaseHeader, Spool
+from node.exchange.spool import KEEP_ALIVE, RESUME, ReleaseHeader, ResultDiscarded, Spool
 from node.exchange.subject_tags import TagKeys
 from node.exchange.task_set import TaskSet
 from node.exchange.vault import Vault
@@ -51,6 +56,50 @@ from node.exchange.voids import VoidRecorder
 from node.peers.rpc import ResponsePart, RpcError
 from node.runtime.node import Node
 from node.sources.base import SourceRegistry
+
+KEEP_ALIVE_S = 1.0
+"""Interval between keep-alives while an export is read. It does not depend on the data."""
+
+WATCH_S = 0.1
+"""Interval at which the read of an export is checked for a reason to cancel it."""
+
+RENEWAL_RETRY_S = 0.1
+"""Delay after a read barrier that failed to renew an export's release window."""
+
+STOPPING = StopReason("out-of-service", "the provider's node is stopping")
+CLOSED = StopReason("cancelled", "the consumer gave up the export")
+
+log = structlog.get_logger("concordat.exchange")
+
+
+@dataclass(slots=True)
+class _Preparation:
+    """An exchange whose receipt has not been submitted yet.
+
+    Attributes:
+        is_closed: Whether the consumer has given up its export.
+    """
+
+    request: ExchangeRequest
+    is_export: bool
+    is_closed: bool = False
+    task: asyncio.Task[ProviderExchange] = field(init=False)
+
+
+@dataclass(slots=True)
+class _Part:
+    """A chunk on its way to the gate.
+
+    Attributes:
+        prefix: Messages that pass the gate together with the chunk.
+        chunk: The content, if it was read ahead.
+        needs_window: Whether the part was held back because the release window had expired.
+    """
+
+    number: int
+    prefix: tuple[bytes, ...] = ()
+    chunk: bytes | None = None
+    needs_window: bool = False
 
 
 class Provider:
@@ -69,6 +118,7 @@ class Provider:
         sources: SourceRegistry,
         vault: Vault,
         spool: Spool,
+        export_spool: Spool,
         tag_keys: TagKeys,
         access_log: AccessLogSource,
     ) -> None:
@@ -77,7 +127,7 @@ class Provider:
         self._clock = ReleaseClock(node)
         self._tasks = TaskSet()
         self._reservations = Reservations(vault)
-        self._starting: dict[bytes, tuple[str, asyncio.Task[ProviderExchange]]] = {}
+        self._starting: dict[bytes, _Preparation] = {}
         self.tag_keys = tag_keys
         self.revocations = RevocationSubmitter(
             node=node, author=author, vault=vault, tasks=self._tasks
@@ -97,6 +147,7 @@ class Provider:
             sources=sources,
             vault=vault,
             spool=spool,
+            export_spool=export_spool,
             tag_keys=self.tag_keys,
             access_log=access_log,
         )
@@ -121,7 +172,7 @@ class Provider:
     @property
     def in_flight(self) -> int:
         """The number of exchanges in progress, for all consumers."""
-        return self._table.slots.used
+        return self._table.slots.used + self._table.export_slots.used
 
     @property
     def served(self) -> int:
@@ -141,12 +192,13 @@ class Provider:
     async def stop(self) -> None:
         """Void the releases in progress, and wait until all records are submitted.
 
-        Running reads finish first: their data subjects are already counted, so they need receipts.
+        Running queries finish first: their data subjects are already counted, so they need
+        receipts. Running exports are cancelled.
         """
         self._tasks.request_stop()
-        starting = [task for _, task in self._starting.values()]
+        starting = [preparation.task for preparation in self._starting.values()]
         await asyncio.gather(*starting, return_exceptions=True)
-        self._table.stop_all(StopReason("out-of-service", "the provider's node is stopping"))
+        self._table.stop_all(STOPPING)
         await self._certifier.stop()
         await self._tasks.join()
         await self._denials.stop()
@@ -164,10 +216,11 @@ class Provider:
             RpcError: The request was refused or failed, or the release was stopped.
         """
         if self._tasks.is_stopping:
-            raise RpcError("out-of-service", "the provider's node is stopping")
+            raise RpcError(STOPPING.code, STOPPING.detail)
         signed, request = self._authorizer.parse(sender, body)
-        consumer = request.consumer
-        if not self._table.slots.acquire(consumer):
+        consumer, is_export = request.consumer, is_export_query(request.query)
+        slots = self._table.get_slots(is_export=is_export)
+        if not slots.acquire(consumer):
             raise RpcError("busy", f"too many exchanges for {consumer} are in progress")
         is_new = False
         try:
@@ -178,8 +231,14 @@ class Provider:
             raise RpcError("disk-unavailable", DISK_UNAVAILABLE) from None
         finally:
             if not is_new:
-                self._table.slots.release(consumer)
-        exchange = await (self._start(request) if is_new else self._repeat(request))
+                slots.release(consumer)
+        if is_new:
+            preparation = self._start(request, is_export=is_export)
+            while is_export and not await _wait(preparation.task, KEEP_ALIVE_S):
+                yield KEEP_ALIVE
+            exchange = await asyncio.shield(preparation.task)
+        else:
+            exchange = await self._repeat(request)
         async for part in self._release(exchange, start=0):
             yield part
 
@@ -200,9 +259,11 @@ class Provider:
         except Malformed as error:
             raise RpcError("malformed-request", str(error)) from None
         speaks_for_consumer = partial(self._authorizer.speaks_for, sender)
-        consumer, task = self._starting.get(resume.exchange_id, ("", None))
-        if task is not None and speaks_for_consumer(consumer):
-            await asyncio.shield(task)
+        preparation = self._starting.get(resume.exchange_id)
+        if preparation is not None and speaks_for_consumer(preparation.request.consumer):
+            while preparation.is_export and not await _wait(preparation.task, KEEP_ALIVE_S):
+                yield KEEP_ALIVE
+            await asyncio.shield(preparation.task)
         exchange = self._table.get(resume.exchange_id)
         if exchange is None or not speaks_for_consumer(exchange.prepared.request.consumer):
             raise RpcError(
@@ -211,7 +272,28 @@ class Provider:
         async for part in self._release(exchange, start=min(resume.number, exchange.sent)):
             yield part
 
-    async def _start(self, request: ExchangeRequest) -> ProviderExchange:
+    async def close(self, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
+        """Handle the `close` RPC: discard an export that its consumer will not resume.
+
+        A read is cancelled, and an incomplete release is voided. Other ids are ignored.
+
+        Args:
+            sender: Id of the calling node.
+            body: The exchange id.
+        """
+        speaks_for_consumer = partial(self._authorizer.speaks_for, sender)
+        preparation, exchange = self._starting.get(body), self._table.get(body)
+        if preparation is not None and speaks_for_consumer(preparation.request.consumer):
+            preparation.is_closed = preparation.is_export
+        if (
+            exchange is not None
+            and exchange.is_export
+            and speaks_for_consumer(exchange.prepared.request.consumer)
+        ):
+            self._table.stop(exchange, CLOSED)
+        yield b""
+
+    def _start(self, request: ExchangeRequest, *, is_export: bool) -> _Preparation:
         """Prepare a new exchange in a task that outlives a cancelled or disconnected call.
 
         Otherwise a consumer could infer from the grant's limits what was read for it, without a
@@ -224,20 +306,21 @@ class Provider:
             if task.cancelled() or task.exception() is not None:
                 self._table.repeatable.pop(exchange_id, None)
 
-        task = asyncio.create_task(self._prepare(request))
-        self._starting[exchange_id] = request.consumer, task
+        preparation = self._starting[exchange_id] = _Preparation(request, is_export)
+        task = preparation.task = asyncio.create_task(self._prepare(preparation))
         if request.repeatable:
             self._table.repeatable[exchange_id] = task
         task.add_done_callback(unregister)
-        return await asyncio.shield(task)
+        return preparation
 
-    async def _prepare(self, request: ExchangeRequest) -> ProviderExchange:
+    async def _prepare(self, preparation: _Preparation) -> ProviderExchange:
         """Run the pipeline up to the submission of the receipt. On failure, free the slot."""
-        prepared = None
+        request, is_export, prepared = preparation.request, preparation.is_export, None
         try:
-            with self._certifier.expect_receipt():
+            # Batches of receipts do not wait for an export.
+            with nullcontext() if is_export else self._certifier.expect_receipt():
                 authorized = await self._authorizer.authorize(request)
-                prepared = await self._fetch_within_limits(request, authorized)
+                prepared = await self._fetch_within_limits(preparation, authorized)
         except Denied as denied:
             self._denials.record_denial(request, denied.code)
             raise RpcError(denied.code, denied.detail) from None
@@ -246,16 +329,18 @@ class Provider:
             raise
         finally:
             if prepared is None:
-                self._table.slots.release(request.consumer)
-        exchange = self._table.add(prepared)
+                self._table.get_slots(is_export=is_export).release(request.consumer)
+        exchange = self._table.add(prepared, is_export=is_export)
         self._certifier.submit(exchange)
+        if preparation.is_closed:
+            self._table.stop(exchange, CLOSED)
         return exchange
 
     async def _fetch_within_limits(
-        self, request: ExchangeRequest, authorized: Grant
+        self, preparation: _Preparation, authorized: Grant
     ) -> PreparedResponse:
         """Read the data and charge its amounts. Excess data becomes a refusal with a receipt."""
-        clock = self._node.ledger_clock
+        request, clock = preparation.request, self._node.ledger_clock
         try:
             refusal = self._reservations.begin(self._refresh(authorized), time_ms=clock.now_ms())
         except Unavailable:
@@ -263,7 +348,8 @@ class Provider:
         if refusal is not None:
             raise Denied(refusal.code, refusal.detail)
         try:
-            prepared = await self._builder.prepare(request, authorized)
+            read = self._builder.prepare(request, authorized)
+            prepared = await (self._supervise(read, preparation) if preparation.is_export else read)
             refusal = self._reservations.charge(prepared.grant, prepared.exact_amount)
             if refusal is not None:
                 prepared = self._builder.replace_with_refusal(prepared, refusal)
@@ -272,15 +358,31 @@ class Provider:
             raise
         return prepared
 
+    async def _supervise(
+        self, read: Coroutine[Any, Any, PreparedResponse], preparation: _Preparation
+    ) -> PreparedResponse:
+        """Run the read of an export, and cancel it once its result could not be released.
+
+        None of the reasons depends on the data, so a cancelled read needs no receipt.
+        """
+        task = asyncio.create_task(read)
+        try:
+            while not await _wait(task, WATCH_S):
+                if self._tasks.is_stopping or preparation.is_closed:
+                    reason = CLOSED if preparation.is_closed else STOPPING
+                    raise RpcError(reason.code, reason.detail)
+                refusal = self._authorizer.check_still_granted(preparation.request)
+                if refusal is not None:
+                    raise Denied(refusal.code, refusal.detail)
+            return task.result()
+        finally:
+            task.cancel()
+
     def _refresh(self, stale: Grant) -> Grant:
         return get_grant(self._node.executed_view(), stale.grant_id) or stale
 
     async def _repeat(self, request: ExchangeRequest) -> ProviderExchange:
-        """Open a new release window for an exchange that is requested again.
-
-        Like the first window, it starts before a proof that this node knows all committed records:
-        a read barrier takes the place of the receipt's certificate.
-        """
+        """Open a new release window for an exchange that is requested again."""
         task = self._table.repeatable.get(request.exchange_id)
         if task is None:
             raise RpcError(
@@ -291,21 +393,37 @@ class Provider:
         if msgspec.structs.replace(original, created_ms=request.created_ms) != request:
             raise RpcError("repeated-exchange", "this exchange id belongs to a different request")
         await wait_for_receipt(exchange)
-        start_ms = self._clock.monotonic_ms()
-        if await self._node.read_barrier(timeout_s=CATCH_UP_S) is None:
+        if not await self._renew_window(exchange):
             raise RpcError("not-certified", "no majority confirmed that this node is up to date")
-        current = get_grant(self._node.executed_view(), request.grant_id)
-        if current is None or current.version != request.grant_version:
-            raise RpcError("version-mismatch", "the grant has a newer version")
         if self._table.repeatable.get(request.exchange_id) is not task:
             raise RpcError("repeated-exchange", "this exchange has ended; send a new request")
-        previous = exchange.gate
-        if previous.stopped is not None and not previous.stopped.is_window_expiry:
-            raise RpcError(previous.stopped.code, previous.stopped.detail)
+        if (stopped := exchange.gate.stopped) is not None:
+            raise RpcError(stopped.code, stopped.detail)
+        return exchange
+
+    async def _renew_window(self, exchange: ProviderExchange) -> bool:
+        """Give an exchange a new gate, unless it has ended or was stopped for good.
+
+        Like the first window, the new one starts before a proof that this node knows all committed
+        records: a read barrier takes the place of the receipt's certificate.
+
+        Returns:
+            False if no majority answered the read barrier.
+        """
+        start_ms = self._clock.monotonic_ms()
+        if await self._node.read_barrier(timeout_s=CATCH_UP_S) is None:
+            return False
+        previous, request = exchange.gate, exchange.prepared.request
+        is_final = previous.stopped is not None and not previous.stopped.is_window_expiry
+        if is_final or exchange.state is ExchangeState.ENDED:
+            return True
         exchange.gate = ReleaseGate(
             request.grant_id, start_ms, previous.height, delivered_bytes=previous.delivered_bytes
         )
-        return exchange
+        current = get_grant(self._node.executed_view(), request.grant_id)
+        if current is None or current.version != request.grant_version:
+            exchange.gate.stop(StopReason("version-mismatch", "the grant has a newer version"))
+        return True
 
     async def _release(
         self, exchange: ProviderExchange, *, start: int
@@ -313,7 +431,8 @@ class Provider:
         """Yield the chunks from number `start` on. The header passes the gate with the first.
 
         Each part is a function that the RPC server calls in the loop iteration in which it writes
-        the chunk. So the gate's decision is current, and a slow consumer uses no memory.
+        the chunk. So the gate's decision is current, and a slow consumer of rows uses no memory.
+        An export's larger chunks are read ahead in a thread, one at a time.
         """
         receipt = await wait_for_receipt(exchange)
         prepared, result = exchange.prepared, exchange.prepared.result
@@ -322,29 +441,60 @@ class Provider:
                 receipt.record.record_id,
                 exchange.item,
                 prepared.blinding,
+                prepared.media_type,
+                result.size_bytes,
                 tuple(result.hashes),
                 prepared.subject_proofs,
             )
         )
-        yield partial(self._pass_gate, exchange, start, header)
-        for number in range(start + 1, result.count):
-            yield partial(self._pass_gate, exchange, number)
+        for number in range(start, max(start + 1, result.count)):
+            part = _Part(number, (header,) if number == start else ())
+            if exchange.is_export and number < result.count:
+                part.chunk = await self._read_ahead(exchange, number)
+            yield partial(self._pass_gate, exchange, part)
+            while part.needs_window:
+                if not await self._renew_window(exchange):
+                    await self._tasks.sleep(RENEWAL_RETRY_S)
+                yield partial(self._pass_gate, exchange, part)
         if exchange.is_complete:
             self._table.close(exchange)
 
-    def _pass_gate(
-        self, exchange: ProviderExchange, number: int, *prefix: bytes
-    ) -> Sequence[bytes]:
-        """Return `prefix` and chunk `number`, if it exists. Raise RpcError if the gate refuses."""
+    async def _read_ahead(self, exchange: ProviderExchange, number: int) -> bytes | None:
+        """Return a chunk, or None if the exchange has ended, in which case its gate says why."""
+        try:
+            return await asyncio.to_thread(exchange.prepared.result.chunk, number)
+        except ResultDiscarded:
+            return None
+        except Unavailable as error:
+            log.error("cannot read spooled export", error=str(error), remedy=error.remedy)
+            self._table.stop(exchange, StopReason("disk-unavailable", DISK_UNAVAILABLE))
+            return None
+
+    def _pass_gate(self, exchange: ProviderExchange, part: _Part) -> Sequence[bytes]:
+        """Return the part's prefix and chunk, or nothing if an export needs a new window first.
+
+        Raises:
+            RpcError: The gate refuses.
+        """
         result, gate = exchange.prepared.result, exchange.gate
-        chunks, size_bytes = prefix, 0
-        if gate.stopped is None and number < result.count:
-            chunk = result.chunk(number)
-            chunks = (*prefix, chunk)
-            size_bytes = 0 if number < exchange.sent else len(chunk)  # a resent chunk counts once
+        chunks, size_bytes = part.prefix, 0
+        if gate.stopped is None and part.number < result.count:
+            chunk = part.chunk or result.chunk(part.number)
+            chunks = (*chunks, chunk)
+            size_bytes = 0 if part.number < exchange.sent else len(chunk)  # each chunk counts once
         reason = gate.admit(size_bytes, self._clock.context(), self.revocations.pending)
+        may_renew = exchange.is_export and exchange.state is ExchangeState.OPEN
+        part.needs_window = may_renew and reason is not None and reason.is_window_expiry
+        if part.needs_window:
+            return ()
         if reason is not None:
             self._table.close(exchange)
             raise RpcError(reason.code, reason.detail)
-        exchange.sent = max(exchange.sent, min(number + 1, result.count))
+        self._table.advance(exchange, min(part.number + 1, result.count))
         return chunks
+
+
+async def _wait(task: asyncio.Task[Any], timeout_s: float) -> bool:
+    """Wait for a task without ever cancelling it. Return True if it is done."""
+    await asyncio.wait([task], timeout=timeout_s)
+    return task.done()

@@ -116,7 +116,7 @@ class ReceiptCertifier:
         await self._batcher.stop()
 
     def _delay_s(self) -> float:
-        return min(DELAY_S_MAX, DELAY_PER_EXCHANGE_S * (self._table.slots.used - 1))
+        return min(DELAY_S_MAX, DELAY_PER_EXCHANGE_S * max(0, self._table.slots.used - 1))
 
     def _handle_outcome(self, exchange: ProviderExchange, outcome: Outcome) -> None:
         if self._resubmit_as_refusal(exchange, outcome):

@@ -8,24 +8,26 @@ from collections.abc import Mapping
 from contracts.access_modes import accessed_fields, classify_query, named_subjects
 from contracts.catalogue import Dataset, Query, QueryRefused, get_dataset
 from contracts.exchanges import (
+    FILE_MEDIA_TYPES,
+    ROWS_MEDIA_TYPE,
     ExchangeRequest,
     Receipt,
     ReceiptLine,
     group_tags,
     parse_item,
     request_commitment,
+    response_commitment,
     subjects_root,
-    verify_opening,
 )
 from contracts.grants import Grant, get_subject_tag_key
 from contracts.limits import round_up_bytes, round_up_count
 from ledger.errors import Malformed
-from ledger.tree import root_of
 from node.exchange.errors import ExchangeRefused
 from node.exchange.receipt_lookup import ReceiptLineCache, wait_until_certified
 from node.exchange.response_builder import parse_request_query
 from node.exchange.spool import (
     CHUNK,
+    FILE_CHUNK_BYTES,
     Chunk,
     ReleaseHeader,
     SpooledResult,
@@ -77,15 +79,17 @@ class ReceiptVerifier:
             or receipt.application != request.application
         ):
             raise ExchangeRefused("receipt-mismatch", "the receipt belongs to another request")
-        if not verify_opening(
-            receipt.response,
+        if receipt.response != response_commitment(
             ledger_id,
-            role="response",
             blinding=header.response_blinding,
-            content=root_of(header.hashes),
+            media_type=header.media_type,
+            hashes=header.hashes,
         ):
             raise ExchangeRefused("receipt-mismatch", "the content does not match the receipt")
         dataset, query = self._parse_query(request, grant)
+        file_format = query.file_format
+        if header.media_type != (FILE_MEDIA_TYPES[file_format] if file_format else ROWS_MEDIA_TYPE):
+            raise ExchangeRefused("receipt-mismatch", "the content has another media type")
         if line.mode != classify_query(query):
             raise ExchangeRefused("receipt-mismatch", "the receipt states another access mode")
         accessed = accessed_fields(dataset, grant.request, request.fields, query)
@@ -153,9 +157,21 @@ class ReceiptVerifier:
         raise ExchangeRefused("receipt-mismatch", "the specified record contains no such receipt")
 
 
-def verify_content(
-    request: ExchangeRequest, receipt: Receipt, result: SpooledResult
-) -> Chunk | None:
+def verify_file(receipt: Receipt, result: SpooledResult) -> None:
+    """Verify the size of a file and of its chunks. The node does not parse it or count its rows.
+
+    Raises:
+        ExchangeRefused: The size differs from the receipt, or the file was cut differently, so that
+            a saved copy could not be verified.
+    """
+    *others, last = result.sizes
+    if set(others) - {FILE_CHUNK_BYTES} or not 0 < last <= FILE_CHUNK_BYTES:
+        raise ExchangeRefused("malformed-response", "a chunk of the file has the wrong size")
+    if round_up_bytes(result.size_bytes) != receipt.size_bytes:
+        raise ExchangeRefused("receipt-mismatch", "the size differs from the receipt")
+
+
+def verify_rows(request: ExchangeRequest, receipt: Receipt, result: SpooledResult) -> Chunk | None:
     """Verify the fields of each chunk, and the totals against the receipt.
 
     Blocking unless the result is small.

@@ -20,9 +20,9 @@ A chunk passes only if all of these conditions hold:
 The caller must write each chunk in the same event loop iteration in which the gate lets it pass.
 
 A stopped gate never reopens, whatever happens to the grant. Only if the window has expired may the
-provider create a new gate for the same exchange: the consumer repeats its request, and a read
-barrier confirms that this node knows all committed records. The new window starts just before that
-barrier.
+provider create a new gate for the same exchange: the consumer repeats its request or an export
+has more chunks, and a read barrier confirms that this node knows all committed records. The new
+window starts just before that barrier.
 """
 
 from dataclasses import dataclass, field
@@ -98,7 +98,7 @@ class ReleaseGate:
 
     Attributes:
         submitted_ms: Start of the window on the monotonic clock. It is read before the receipt is
-            submitted or, for a repeated release, before the read barrier.
+            submitted or, for a later window, before the read barrier.
         height: Height of the block with the receipt, or None while unknown.
         delivered_bytes: Content bytes that have passed.
         stopped: Why no more data may pass, or None while the gate is open.

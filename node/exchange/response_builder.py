@@ -1,13 +1,13 @@
 """Builds a provider's response: reads the granted data, spools it, and prepares the receipt.
 
-Rows are streamed from the source into spooled chunks, so the result is never fully in memory. What
-the ledger records for an exchange without data depends on the cause:
+An `Adapter` fetches the content and identifies its data subjects. What the ledger records for an
+exchange without data depends on the cause:
 
 | cause                                 | recorded                                           |
 |---------------------------------------|----------------------------------------------------|
 | refused before the source is read     | a denial                                           |
 | refused because of the data           | a denial, and a receipt that counts and is voided  |
-| any failure after the first row       | the same, because it reveals that a row exists     |
+| any failure after the first data      | the same, because it reveals that data exists      |
 | an error response to this query       | the same, because a row may have caused it         |
 | source down or broken, or node busy   | no receipt; only an aggregated count of failures   |
 
@@ -16,22 +16,20 @@ refusal's message states the limit, but never an amount that depends on the data
 """
 
 import asyncio
-import contextlib
 import secrets
 import threading
 import time
-from collections.abc import Generator, Iterable, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Protocol
 
 import structlog
 
-from contracts.access_modes import accessed_fields, check_query, classify_query, named_subjects
+from contracts.access_modes import accessed_fields, check_query, named_subjects
 from contracts.catalogue import (
     ACCESS_LOG_DATASET,
     AccessMode,
-    Condition,
     Dataset,
     Query,
     QueryRefused,
@@ -40,34 +38,33 @@ from contracts.catalogue import (
     source_fields,
 )
 from contracts.exchanges import (
+    ROWS_MEDIA_TYPE,
     ExchangeRequest,
     Receipt,
     TagGroup,
-    commitment,
     group_tags,
     request_commitment,
+    response_commitment,
     subjects_root,
 )
 from contracts.grants import Grant
 from contracts.limits import EXCHANGE_USAGE_MIN, Counts, round_up_bytes, round_up_count
 from contracts.refusals import Refusal
 from contracts.row_filters import InvalidRowFilter, to_query_conditions
-from ledger.tree import root_of
 from node.errors import Unavailable
+from node.exchange.adapter import Adapter
 from node.exchange.batcher import DISK_UNAVAILABLE, ReceiptTerms
 from node.exchange.errors import SignInRefused
-from node.exchange.row_filter import stream_filtered
+from node.exchange.export_adapter import ExportAdapter
+from node.exchange.query_adapter import QueryAdapter
 from node.exchange.source_pool import SourcePool
 from node.exchange.spool import (
-    CHUNK_BYTES_MAX,
-    Row,
     Spool,
     SpooledResult,
     SpoolFull,
     SubjectProofs,
     encode_chunks,
 )
-from node.exchange.subject_collector import SubjectCollector
 from node.exchange.subject_tags import TagKeys
 from node.exchange.vault import (
     PendingEntry,
@@ -81,7 +78,6 @@ from node.exchange.vault import (
 from node.peers.rpc import RpcError
 from node.runtime.node import Node
 from node.sources.base import (
-    RowLimiter,
     Source,
     SourceConfigError,
     SourceDataError,
@@ -92,6 +88,9 @@ from node.sources.base import (
 
 SHORT_QUERY_SUBJECTS_MAX = 16
 """Maximum number of data subjects in a short query. A thousand occupy a thread for seconds."""
+
+EXPORT_THREADS_MAX = 4
+"""Maximum number of exports that are read at once. One consumer or source may have half."""
 
 NO_SUBJECTS = bytes(32)
 
@@ -142,6 +141,7 @@ class PreparedResponse:
     subject_proofs: SubjectProofs | None = None
     denied: Denied | None = None
     row_count: int = 0
+    media_type: str = ROWS_MEDIA_TYPE
 
     @property
     def exact_amount(self) -> Counts:
@@ -157,25 +157,18 @@ class PreparedResponse:
 
 @dataclass(slots=True)
 class _ReadJob:
-    """A query to run against a source, and its progress.
+    """The read of one exchange, and its progress.
 
     Attributes:
-        row_filter: The conditions of the grant, which apply in addition to the query.
         subjects: The tagged subjects, or None until they are tagged.
-        has_rows: Whether the source has returned a row.
         claim: Acquired once: by the reading thread before it counts subjects, or by the caller on
             timeout. So no subject is counted for an exchange that has already timed out.
         started_s: Monotonic time at which a thread started reading.
-        finished_s: Monotonic time at which the source had returned all rows.
+        finished_s: Monotonic time at which the source had returned all data.
     """
 
-    source: Source
-    query: Query
-    row_filter: tuple[Condition, ...]
-    mode: AccessMode
-    collector: SubjectCollector
+    adapter: Adapter
     subjects: "_Subjects | None" = None
-    has_rows: bool = False
     claim: threading.Lock = field(default_factory=threading.Lock)
     started_s: float | None = None
     finished_s: float | None = None
@@ -214,6 +207,7 @@ class ResponseBuilder:
         sources: SourceRegistry,
         vault: Vault,
         spool: Spool,
+        export_spool: Spool,
         tag_keys: TagKeys,
         access_log: AccessLogSource,
     ) -> None:
@@ -223,12 +217,14 @@ class ResponseBuilder:
         self._sources = sources
         self._vault = vault
         self._spool = spool
+        self._export_spool = export_spool
         self._limits = node.config.limits
         self._short_pool, self._long_pool = SourcePool(), SourcePool()
+        self._export_pool = SourcePool(EXPORT_THREADS_MAX)
         self._unresponsive: set[str] = set()  # datasets whose latest read failed or timed out
 
     async def prepare(self, request: ExchangeRequest, grant: Grant) -> PreparedResponse:
-        """Read the data for an authorized request.
+        """Read the data for an authorized request. Cancelling the call interrupts an export.
 
         Raises:
             Denied: The request is refused for a reason that does not depend on the data.
@@ -238,13 +234,14 @@ class ResponseBuilder:
             self._node.executed_view(), grant.request.provider, grant.request.dataset
         )
         assert dataset is not None, "the dataset of an approved grant exists"
-        job = await self._plan_read(request, grant, dataset)
+        adapter = await self._create_adapter(request, grant, dataset)
+        job = _ReadJob(adapter)
         key = await self._tag_keys.get_or_create(grant) if dataset.needs_tags else None
-        result = self._spool.begin(owner=(request.consumer,))
-        timeout_s = self._limits.source_timeout_ms / 1000 + 1.0
+        pool, spool = self._select_resources(adapter)
+        result = spool.begin(owner=(request.consumer,))
+        timeout_s = adapter.timeout_s + 1.0
         metrics, name, started_s = self._node.metrics, dataset.offer.name, time.monotonic()
-        is_short = 0 < len(job.collector.named) <= SHORT_QUERY_SUBJECTS_MAX
-        future = (self._short_pool if is_short else self._long_pool).read(
+        future = pool.read(
             partial(self._run_job, request, grant, job, key, result),
             consumer=request.consumer,
             source=name,
@@ -261,32 +258,35 @@ class ResponseBuilder:
             return prepared
         except (*_EXPECTED_ERRORS, TimeoutError) as error:
             timed_out = isinstance(error, TimeoutError)
-            if isinstance(error, SourceUnavailable) or (timed_out and self._source_timed_out(job)):
+            if isinstance(error, SourceUnavailable) or (timed_out and _has_source_timed_out(job)):
                 self._unresponsive.add(name)
             elif timed_out and name not in self._unresponsive:
                 raise RpcError("busy", "too many queries are in progress") from None
             if isinstance(error, SourceUnavailable | SourceDataError | TimeoutError):
                 metrics.source_errors.labels(name).inc()
             failure = _translate_error(error, name)
-            reveals_data = (job.has_rows and not timed_out) or _may_depend_on_data(error)
+            reveals_data = (adapter.has_data and not timed_out) or _may_depend_on_data(error)
             if reveals_data and isinstance(failure, RpcError):
                 failure = Denied(failure.code, failure.detail)
-            if not isinstance(failure, Denied) or (job.collector.named and job.subjects is None):
+            if not isinstance(failure, Denied) or (adapter.named and job.subjects is None):
                 raise failure from None
             result.discard()  # makes room for the refusal
             no_subjects = None if key is None else _Subjects(key.epoch)
             subjects = job.subjects or no_subjects
-            return self._prepare_refusal(request, grant, job.mode, failure, subjects)
+            return self._prepare_refusal(request, grant, adapter.mode, failure, subjects)
         finally:
             finished_s = job.finished_s or time.monotonic()
             metrics.source_read.labels(name).observe(finished_s - started_s)
             if prepared is None:
+                adapter.cancel()
                 future.add_done_callback(lambda done: _discard_abandoned(done, result))
 
-    def _source_timed_out(self, job: _ReadJob) -> bool:
-        """Return True if the source had its full timeout, not counting time in the queue."""
-        timeout_s = self._limits.source_timeout_ms / 1000
-        return job.started_s is not None and time.monotonic() >= job.started_s + timeout_s
+    def _select_resources(self, adapter: Adapter) -> tuple[SourcePool, Spool]:
+        """Keep long reads from delaying short ones, and exports from taking their spool space."""
+        if isinstance(adapter, ExportAdapter):
+            return self._export_pool, self._export_spool
+        is_short = 0 < len(adapter.named) <= SHORT_QUERY_SUBJECTS_MAX
+        return self._short_pool if is_short else self._long_pool, self._spool
 
     def _prepare_refusal(
         self,
@@ -314,7 +314,9 @@ class ResponseBuilder:
             raise _translate_error(error, grant.request.dataset) from None
         if subjects is not None and mode != "lookup":
             subjects = _Subjects(subjects.epoch)
-        prepared = self._build_response(request, grant, mode, result, EXCHANGE_USAGE_MIN, subjects)
+        prepared = self._build_response(
+            request, grant, mode, result, ROWS_MEDIA_TYPE, EXCHANGE_USAGE_MIN, subjects
+        )
         prepared.denied = denied
         return prepared
 
@@ -331,10 +333,10 @@ class ResponseBuilder:
         request, grant, mode = prepared.request, prepared.grant, prepared.terms.mode
         return self._prepare_refusal(request, grant, mode, denied, prepared.subjects)
 
-    async def _plan_read(
+    async def _create_adapter(
         self, request: ExchangeRequest, grant: Grant, dataset: Dataset
-    ) -> _ReadJob:
-        """Select the source, the requested and subject columns, and parse the query."""
+    ) -> Adapter:
+        """Parse and check the query, and select the source and the adapter for it."""
         name = dataset.offer.name
         source = self._sources.for_dataset(name)
         if source is None and name != ACCESS_LOG_DATASET:
@@ -349,20 +351,30 @@ class ResponseBuilder:
         refusal = check_query(grant.request, query)
         if refusal is not None:
             raise Denied(refusal.code, refusal.detail)
-        mode, published = classify_query(query), {field.name: field for field in query.published}
-        collector = SubjectCollector(
-            [published[field_name] for field_name in request.fields],
-            replace(query, conditions=row_filter + query.conditions),
-            mode,
-            accessed_fields(dataset, grant.request, request.fields, query),
-        )
         if name == ACCESS_LOG_DATASET:
             try:
-                source = await self._access_log.source(request, collector.named)
+                source = await self._access_log.source(request, named_subjects(query))
             except SignInRefused as error:
                 raise Denied(error.code, error.detail) from None
         assert source is not None, "checked above"
-        return _ReadJob(source, query, row_filter, mode, collector)
+        published = {field.name: field for field in query.published}
+        fields = [published[field_name] for field_name in request.fields]
+        if query.file_format is not None:
+            return ExportAdapter(
+                source,
+                fields=fields,
+                conditions=row_filter + query.conditions,
+                file_format=query.file_format,
+                timeout_s=self._limits.export_timeout_ms / 1000,
+            )
+        return QueryAdapter(
+            source,
+            fields=fields,
+            query=query,
+            row_filter=row_filter,
+            accessed=accessed_fields(dataset, grant.request, request.fields, query),
+            limits=self._limits,
+        )
 
     def _run_job(
         self,
@@ -382,63 +394,26 @@ class ResponseBuilder:
             SubjectLimitExceeded: The response has more data subjects than the grant allows.
         """
         job.started_s = time.monotonic()
-        named = job.collector.named
+        adapter, named = job.adapter, job.adapter.named
         if key is not None and named:
             self._vault.check_subject_limit(key, named, grant.request.limits.subjects_max)
         try:
-            limited_rows = self._spool_rows(request, job, result)
+            row_count = adapter.fetch(result)
         except (QueryRefused, SourceDataError, SourceUnavailable, SpoolFull, Unavailable) as error:
             if not isinstance(error, SourceUnavailable):
                 self._unresponsive.discard(grant.request.dataset)
-            if named and (job.has_rows or _may_depend_on_data(error)):
+            if named and (adapter.has_data or _may_depend_on_data(error)):
                 self._tag_subjects(grant, key, job)
             raise
+        job.finished_s = time.monotonic()
         self._unresponsive.discard(grant.request.dataset)
         self._tag_subjects(grant, key, job)
-        amount = Counts(1, round_up_count(limited_rows.count), round_up_bytes(result.size_bytes))
-        prepared = self._build_response(request, grant, job.mode, result, amount, job.subjects)
-        prepared.row_count = limited_rows.count
-        return prepared
-
-    def _spool_rows(
-        self, request: ExchangeRequest, job: _ReadJob, result: SpooledResult
-    ) -> RowLimiter:
-        """Stream the rows into the result, and collect their subjects. Blocking."""
-        query, collector, rows_max = job.query, job.collector, self._limits.result_rows_max
-        limit_rows = partial(RowLimiter, rows_max=rows_max, bytes_max=self._limits.result_bytes_max)
-        widened = collector.widened_query
-        if widened is None:
-            with contextlib.closing(self._fetch(job, query, job.row_filter)) as rows:
-                released = limit_rows(rows)
-                _write_chunks(request.fields, collector.collect(released), result)
-        else:
-            with contextlib.closing(self._fetch(job, widened, ())) as rows:
-                scanned = iter(limit_rows(collector.collect(rows)))
-                filtered = replace(query, conditions=job.row_filter + query.conditions)
-                released = limit_rows(collector.narrow(scanned, filtered))
-                _write_chunks(request.fields, released, result)
-                for _ in scanned:  # the rows beyond the query's limit have subjects too
-                    pass
-        job.finished_s = time.monotonic()
-        return released
-
-    def _fetch(
-        self, job: _ReadJob, query: Query, row_filter: tuple[Condition, ...]
-    ) -> Generator[Row, None, None]:
-        """Yield the source's rows. The caller must close the generator. Blocking."""
-        rows = stream_filtered(
-            job.source,
-            row_filter,
-            fields=job.collector.columns,
-            query=query,
-            rows_max=self._limits.result_rows_max,
-            bytes_max=self._limits.result_bytes_max,
-            timeout_s=self._limits.source_timeout_ms / 1000,
+        amount = Counts(1, round_up_count(row_count), round_up_bytes(result.size_bytes))
+        prepared = self._build_response(
+            request, grant, adapter.mode, result, adapter.media_type, amount, job.subjects
         )
-        with contextlib.closing(rows):
-            for row in rows:
-                job.has_rows = True
-                yield row
+        prepared.row_count = row_count
+        return prepared
 
     def _tag_subjects(self, grant: Grant, key: TagKey | None, job: _ReadJob) -> None:
         """Tag the exchange's data subjects and count them against the grant. Blocking.
@@ -451,21 +426,21 @@ class ResponseBuilder:
             raise TimeoutError
         if key is None:
             return
-        collector, subjects_max = job.collector, grant.request.limits.subjects_max
-        identifiers = tuple(sorted(collector.subjects))
-        fields = [collector.subjects[identifier] for identifier in identifiers]
+        adapter, subjects_max = job.adapter, grant.request.limits.subjects_max
+        identifiers = tuple(sorted(adapter.subjects))
+        fields = [adapter.subjects[identifier] for identifier in identifiers]
         tag = partial(self._vault.tag_subjects, key, subjects_max=subjects_max)
         try:
-            tags = tag(identifiers, proofs=bool(collector.named))
+            tags = tag(identifiers, proofs=bool(adapter.named))
         except SubjectLimitExceeded:
-            if collector.widened_query is not None:
+            if adapter.may_find_others:
                 # The refusal reveals that the rows have further persons. They are tagged, but only
                 # the named ones count.
                 tags = [key.compute_tag(identifier, proof=False) for identifier in identifiers]
                 job.subjects = _Subjects(key.epoch, list(zip(tags, fields, strict=True)))
-                tag(sorted(collector.named), proofs=True)
+                tag(sorted(adapter.named), proofs=True)
             raise
-        is_verifiable = bool(collector.named) and collector.widened_query is None
+        is_verifiable = bool(adapter.named) and not adapter.may_find_others
         job.subjects = _Subjects(key.epoch, list(zip(tags, fields, strict=True)), is_verifiable)
 
     def _build_response(
@@ -474,6 +449,7 @@ class ResponseBuilder:
         grant: Grant,
         mode: AccessMode,
         result: SpooledResult,
+        media_type: str,
         amount: Counts,
         subjects: _Subjects | None,
     ) -> PreparedResponse:
@@ -487,7 +463,10 @@ class ResponseBuilder:
         tagged, epoch = ((), 0) if subjects is None else (subjects.tagged, subjects.epoch)
         groups = group_tags({subject.tag: fields for subject, fields in tagged})
         subjects_opening = None if subjects is None else (subjects_blinding, groups)
-        receipt = self._build_receipt(request, result, amount, subjects_opening, blinding)
+        response = response_commitment(
+            self._node.ledger_id, blinding=blinding, media_type=media_type, hashes=result.hashes
+        )
+        receipt = self._build_receipt(request, response, amount, subjects_opening)
         vault_entry = PendingEntry(
             request.exchange_id,
             UnfinishedExchange(request.grant_id, self._node.events.height),
@@ -522,21 +501,21 @@ class ResponseBuilder:
             subjects,
             vault_entry,
             subject_proofs,
+            media_type=media_type,
         )
 
     def _build_receipt(
         self,
         request: ExchangeRequest,
-        result: SpooledResult,
+        response: bytes,
         amount: Counts,
         subjects_opening: tuple[bytes, Sequence[TagGroup]] | None,
-        blinding: bytes,
     ) -> Receipt:
         """Build the receipt.
 
         Args:
+            response: The commitment to the response.
             subjects_opening: The blinding and the tags, if the dataset has a subject field.
-            blinding: Blinding of the commitment to the content.
         """
         ledger_id = self._node.ledger_id
         subject_count, root = 0, NO_SUBJECTS
@@ -547,12 +526,7 @@ class ResponseBuilder:
         return Receipt(
             exchange_id=request.exchange_id,
             request=request_commitment(ledger_id, request),
-            response=commitment(
-                ledger_id,
-                role="response",
-                blinding=blinding,
-                content=root_of(result.hashes),
-            ),
+            response=response,
             case=request.case,
             rows=amount.rows,
             size_bytes=amount.size_bytes,
@@ -563,13 +537,9 @@ class ResponseBuilder:
         )
 
 
-def _write_chunks(fields: tuple[str, ...], rows: Iterable[Row], result: SpooledResult) -> None:
-    """Spool the requested fields, with which each row starts, and finish the result. Blocking."""
-    for chunk in encode_chunks(fields, (row[: len(fields)] for row in rows)):
-        if len(chunk) > CHUNK_BYTES_MAX:
-            raise QueryRefused(f"a row has more than {CHUNK_BYTES_MAX} bytes")
-        result.add(chunk)
-    result.finish()
+def _has_source_timed_out(job: _ReadJob) -> bool:
+    """Return True if the source had its full timeout, not counting time in the queue."""
+    return job.started_s is not None and time.monotonic() >= job.started_s + job.adapter.timeout_s
 
 
 def _may_depend_on_data(error: Exception) -> bool:

@@ -9,7 +9,7 @@ sources never delay the node's own writes.
 One consumer occupies at most half of the threads, and so does one source. A source that hangs thus
 leaves threads for other consumers of other sources. The consumers of one source are served
 round-robin. The provider has a second pool for short queries, so that a person does not wait for an
-application's long lists.
+application's long lists, and a third for exports, which can take minutes.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ from typing import Any, NamedTuple, TypeVar
 from ledger.quotas import FairQuota
 
 THREADS_MAX = 8
-"""Maximum number of threads per pool. The limit on exchanges in flight bounds the queues."""
+"""Default number of threads per pool. The limit on exchanges in flight bounds the queues."""
 
 SCALE_UP_DELAY_S = 0.005
 """If a read has been queued for this long, another thread is started."""
@@ -56,12 +56,13 @@ class SourcePool:
     each occupies. `_lock` guards all three.
     """
 
-    def __init__(self) -> None:
-        self._executor = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="source")
+    def __init__(self, threads_max: int = THREADS_MAX) -> None:
+        self._threads_max = threads_max
+        self._executor = ThreadPoolExecutor(threads_max, thread_name_prefix="source")
         self._lock = threading.Lock()
         self._queues: OrderedDict[_QueueKey, deque[_QueuedRead]] = OrderedDict()
-        self._consumers: FairQuota[str] = FairQuota(THREADS_MAX)
-        self._sources: FairQuota[str] = FairQuota(THREADS_MAX)
+        self._consumers: FairQuota[str] = FairQuota(threads_max)
+        self._sources: FairQuota[str] = FairQuota(threads_max)
         self._threads = 0
         self._scale_up_scheduled = False
 
@@ -103,7 +104,7 @@ class SourcePool:
             ]
         if (
             queued_times
-            and self._threads < THREADS_MAX
+            and self._threads < self._threads_max
             and loop.time() - min(queued_times) >= SCALE_UP_DELAY_S
         ):
             self._start_thread(loop)

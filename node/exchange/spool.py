@@ -1,9 +1,10 @@
 """Chunked exchange results: their wire formats, and the spool that buffers them.
 
-Each chunk is a self-contained `Chunk`, so neither side needs more than one chunk in memory. The
-receipt commits to the RFC 6962 Merkle root of the chunks, and the release header lists their leaf
-hashes. So the consumer can verify each chunk on arrival, and an interrupted release can resume at
-the next chunk.
+A result is a media type and a sequence of chunks, so neither side needs more than a few chunks in
+memory. Rows travel as self-contained `Chunk` values, and files in pieces of `FILE_CHUNK_BYTES`. The
+receipt commits to the media type and the RFC 6962 Merkle root of the chunks, and the release header
+lists their leaf hashes. So the consumer can verify each chunk on arrival, and an interrupted
+release can resume at the next chunk.
 
 Both sides write results to their spool chunk by chunk, within a byte quota. A result with a single
 small chunk stays in memory as plaintext. Any other is encrypted with ChaCha20-Poly1305 (RFC 8439)
@@ -12,6 +13,8 @@ the ciphertext stays in memory. Beyond that it goes to an unlinked temporary fil
 directory, which disappears with the process.
 """
 
+import contextlib
+import shutil
 import tempfile
 import threading
 from collections.abc import Iterable, Iterator, Sequence
@@ -43,8 +46,14 @@ VALUE_BYTES_MIN = 3
 CHUNK_ROWS_MAX = CHUNK_BYTES // VALUE_BYTES_MIN + 1
 """Maximum number of rows per chunk. Each row has at least one value."""
 
-CHUNKS_MAX = 4_096
-"""Maximum number of chunks per result."""
+FILE_CHUNK_BYTES = 1024 * 1024
+"""Size of each chunk of a file. Only the last may be shorter, so a saved file can be verified."""
+
+CHUNKS_MAX = 16_384
+"""Maximum number of chunks per result, which limits a file to 16 GiB."""
+
+KEEP_ALIVE = b""
+"""The only message that may precede the header of a release."""
 
 RELEASE_HEADER_BYTES_MAX = 8_192 + 34 * CHUNKS_MAX + PROOF_BYTES * VALUES_MAX
 
@@ -84,6 +93,8 @@ class ReleaseHeader(Format, frozen=True):
         receipt_record: Id of the record that contains the receipt.
         item: The encoded receipt, as in that record's attachment.
         response_blinding: Opens the commitment to the response.
+        media_type: Media type of the content.
+        size_bytes: Total size of the chunks.
         hashes: Leaf hashes of all chunks, in order.
         subjects: None unless the query alone determines the data subjects.
     """
@@ -91,6 +102,8 @@ class ReleaseHeader(Format, frozen=True):
     receipt_record: Hash
     item: Annotated[bytes, Meta(max_length=4096)]
     response_blinding: Hash
+    media_type: Annotated[str, Meta(max_length=255)]
+    size_bytes: Natural
     hashes: Annotated[tuple[Hash, ...], Meta(min_length=1, max_length=CHUNKS_MAX)]
     subjects: SubjectProofs | None = None
 
@@ -151,6 +164,12 @@ def find_chunk_error(chunk: Chunk) -> str | None:
 MEMORY_BYTES = 64 * 1024
 """Results larger than this are written to a file."""
 
+SLOW_CLOSE_BYTES = 16 * 1024 * 1024
+"""A larger spool file is closed in a thread, because the system then frees all of its blocks."""
+
+DISK_RESERVE_BYTES, DISK_RESERVE_DIVISOR = 1024**3, 20
+"""Exports leave this much of the spool's disk free, or 1/n of the disk if that is less."""
+
 Owner: TypeAlias = tuple[str] | tuple[str, str]
 """The owner whose quota a result uses, optionally followed by a partition of that quota."""
 
@@ -168,6 +187,8 @@ class Spool:
 
     Thread-safe: `_lock` guards the quotas and `_evictable`, which is ordered oldest first.
     """
+
+    full_message = "the spool is full"
 
     def __init__(self, directory: Path, *, bytes_max: int) -> None:
         self._directory = directory
@@ -196,7 +217,7 @@ class Spool:
                     self._partition_quota.acquire(owner, size_bytes)
                     return
                 if not self._evictable:
-                    raise SpoolFull("the spool is full")
+                    raise SpoolFull(self.full_message)
                 oldest = next(iter(self._evictable))
                 del self._evictable[oldest]
             oldest.discard()
@@ -218,11 +239,39 @@ class Spool:
             self._partition_quota.release(owner, size_bytes)
 
 
+class ExportSpool(Spool):
+    """A spool for exports, which take neither the quota of queries nor the rest of the disk.
+
+    The disk may also hold the vault and the ledger, and a node stops if it cannot write a block.
+    """
+
+    full_message = (
+        "the export does not fit into the spool; retry when other exports have finished, or ask "
+        "the operator to raise limits.export_spool_bytes_max"
+    )
+
+    def reserve(self, owner: Owner, size_bytes: int) -> None:
+        """Reserve space like `Spool.reserve`. Raises Unavailable if the disk is nearly full."""
+        try:
+            disk = shutil.disk_usage(self._directory)
+        except OSError as error:
+            raise unavailable(error, self._directory) from None
+        if disk.free - size_bytes < min(DISK_RESERVE_BYTES, disk.total // DISK_RESERVE_DIVISOR):
+            raise Unavailable(
+                f"{self._directory}: not enough free space for an export",
+                remedy="Free disk space, or move node.spool to a larger disk.",
+            )
+        super().reserve(owner, size_bytes)
+
+
 class SpooledResult:
     """One result. Write it with `add` and `finish`, then read and `discard` it.
 
+    It may be discarded while another thread reads or writes it.
+
     Attributes:
         hashes: Leaf hashes of the chunks, in order.
+        sizes: Sizes of the chunks, in order.
         size_bytes: Size of the content.
         is_evictable: Whether the spool may evict the result.
     """
@@ -240,12 +289,13 @@ class SpooledResult:
         self.is_evictable = False
         self._cipher: ChaCha20Poly1305 | None = None
         self.hashes: list[bytes] = []
+        self.sizes: list[int] = []
         self.size_bytes = 0
 
     @property
     def count(self) -> int:
         """The number of chunks so far."""
-        return len(self._extents) + (self._last_chunk is not None)
+        return len(self.hashes)
 
     @property
     def is_small(self) -> bool:
@@ -258,10 +308,18 @@ class SpooledResult:
         Raises:
             SpoolFull: The quota or `CHUNKS_MAX` is exceeded.
             Unavailable: The spool file cannot be written.
+            ResultDiscarded: The result was discarded.
         """
-        previous, self._last_chunk = self._last_chunk, chunk
-        if previous is not None:
-            self._write(previous)
+        if self.count >= CHUNKS_MAX:
+            raise SpoolFull(
+                f"the result has more than {CHUNKS_MAX} chunks; request fewer fields or rows"
+            )
+        if self._last_chunk is not None:
+            self._write(self._last_chunk)
+        self._last_chunk = chunk
+        self.hashes.append(leaf_hash(chunk))
+        self.sizes.append(len(chunk))
+        self.size_bytes += len(chunk)
 
     def finish(self) -> None:
         """Complete the result, which must have at least one chunk. Raises the same as `add`."""
@@ -271,15 +329,15 @@ class SpooledResult:
             self._last_chunk = None
             self._write(last)
         else:
-            self._reserve(last)
-            self._track_chunk(last)
+            with self._file_lock:
+                self._reserve(last)
 
     def chunk(self, number: int) -> bytes:
         """Read a chunk, 0 ≤ number < count.
 
         Raises:
             ResultDiscarded: The result was discarded.
-            Unavailable: The spool file is corrupt.
+            Unavailable: The spool file is unreadable or corrupt.
         """
         if self._last_chunk is not None:
             self._check_not_discarded()
@@ -289,7 +347,10 @@ class SpooledResult:
             self._check_not_discarded()
             assert self._file is not None and self._cipher is not None, "the chunk was written"
             self._file.seek(offset)
-            ciphertext = self._file.read(length)
+            try:
+                ciphertext = self._file.read(length)
+            except OSError as error:
+                raise unavailable(error, self._directory) from None
         try:
             return self._cipher.decrypt(_nonce(number), ciphertext, None)
         except InvalidTag:
@@ -307,10 +368,15 @@ class SpooledResult:
         self._spool.unmark_evictable(self)
         with self._file_lock:
             self._discarded = True
-            if self._file is not None:
-                self._file.close()
+            file, self._file = self._file, None
             size_bytes, self._reserved_bytes = self._reserved_bytes, 0
         self._spool.release(self._owner, size_bytes)
+        if file is None:
+            return
+        if size_bytes > SLOW_CLOSE_BYTES:
+            threading.Thread(target=_close, args=(file,), name="spool-close").start()
+        else:
+            _close(file)
 
     def _check_not_discarded(self) -> None:
         if self._discarded:
@@ -319,20 +385,16 @@ class SpooledResult:
     def _write(self, chunk: bytes) -> None:
         if self._cipher is None:
             self._cipher = ChaCha20Poly1305(ChaCha20Poly1305.generate_key())
-        self._track_chunk(chunk)
-        self._append(self._cipher.encrypt(_nonce(len(self._extents)), chunk, None))
-
-    def _track_chunk(self, chunk: bytes) -> None:
-        self.hashes.append(leaf_hash(chunk))
-        self.size_bytes += len(chunk)
+        ciphertext = self._cipher.encrypt(_nonce(len(self._extents)), chunk, None)
+        with self._file_lock:
+            self._append(ciphertext)
 
     def _reserve(self, data: bytes) -> None:
+        self._check_not_discarded()
         self._spool.reserve(self._owner, len(data))
         self._reserved_bytes += len(data)
 
     def _append(self, ciphertext: bytes) -> None:
-        if len(self._extents) >= CHUNKS_MAX:
-            raise SpoolFull(f"a result has at most {CHUNKS_MAX} chunks")
         self._reserve(ciphertext)
         offset = sum(self._extents[-1]) if self._extents else 0
         try:
@@ -352,6 +414,6 @@ def _nonce(number: int) -> bytes:
     return number.to_bytes(12, "big")
 
 
-def matches_hash(chunk: bytes, number: int, hashes: Sequence[bytes]) -> bool:
-    """Return True if a received chunk matches the hash at its position in the header."""
-    return number < len(hashes) and leaf_hash(chunk) == hashes[number]
+def _close(file: "tempfile.SpooledTemporaryFile[bytes]") -> None:
+    with contextlib.suppress(OSError):  # on a full disk, flushing the rest fails again
+        file.close()

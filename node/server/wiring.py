@@ -20,7 +20,7 @@ from node.exchange.consumer import Consumer
 from node.exchange.idempotency import IdempotentExchanges
 from node.exchange.idempotency_store import IdempotencyStore
 from node.exchange.provider import Provider
-from node.exchange.spool import Spool
+from node.exchange.spool import ExportSpool, Spool
 from node.exchange.subject_tags import TAG_KEY_METHOD, TagKeys
 from node.exchange.vault import open_vault
 from node.outgoing import Outgoing
@@ -151,6 +151,7 @@ def _department_rpc_handlers(owner: DepartmentContext) -> dict[str, RpcHandler]:
         for name, serve in (
             ("exchange", provider.serve),
             ("resume", provider.resume),
+            ("close", provider.close),
             (TAG_KEY_METHOD, provider.tag_keys.serve),
             (OPEN_TAGS_METHOD, department.usage_indexer.serve_tags),
             (INDEX_ENTRY_METHOD, department.usage_indexer.serve_index_entry),
@@ -225,8 +226,11 @@ def _assemble_department(
     vault = open_vault(spool_dir / "vault", identity, keys=keys, alarms=node.alarms)
     journal = BulkJournal(spool_dir / "bulk", node.alarms)
     create_spool = partial(Spool, spool_dir, bytes_max=config.limits.spool_bytes_max)
+    export_spool = partial(ExportSpool, spool_dir, bytes_max=config.limits.export_spool_bytes_max)
     signer, bulk_signer = _create_signers(node, config, identity)
-    consumer = Consumer(node=node, author=signer, vault=vault, spool=create_spool())
+    consumer = Consumer(
+        node=node, author=signer, vault=vault, spool=create_spool(), export_spool=export_spool()
+    )
     idempotency_store = IdempotencyStore(
         spool_dir / "retained", identity, node.alarms, node.clock.now_ms
     )
@@ -247,6 +251,7 @@ def _assemble_department(
         sources=sources,
         vault=vault,
         spool=create_spool(),
+        export_spool=export_spool(),
         tag_keys=tag_keys,
         access_log=access_log,
     )

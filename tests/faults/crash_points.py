@@ -28,12 +28,12 @@ def _crash_after_chunks() -> None:
     original = Provider._pass_gate
     calls = 0
 
-    def pass_gate(self: Provider, exchange: Any, number: int, *prefix: bytes) -> Sequence[bytes]:
+    def pass_gate(self: Provider, exchange: Any, part: Any) -> Sequence[bytes]:
         nonlocal calls
         calls += 1
         if calls > CHUNKS:
             crash()
-        return original(self, exchange, number, *prefix)
+        return original(self, exchange, part)
 
     Provider._pass_gate = pass_gate  # type: ignore[method-assign]
 

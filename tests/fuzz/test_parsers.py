@@ -119,7 +119,10 @@ SAMPLES: dict[str, tuple[Callable[[bytes], Any], bytes]] = {
         ).to_line(),
     ),
     "answer": (CHUNK.decode, encode(Chunk(("a",), (("x",), (1,), (None,))))),
-    "release": (RELEASE_HEADER.decode, encode(ReleaseHeader(ZERO, b"i", ZERO, (ZERO,), None))),
+    "release": (
+        RELEASE_HEADER.decode,
+        encode(ReleaseHeader(ZERO, b"i", ZERO, "text/csv", 1, (ZERO,))),
+    ),
     "resumption": (RESUME.decode, encode(Resume(ZERO, 1))),
     "peer message": (PEER_MESSAGE.decode, encode(Forward((RECORD.to_bytes(),)))),
     "append": (

@@ -250,9 +250,8 @@ def test_content_without_certified_receipt_is_rejected(
             prepared = await provider._builder.prepare(asked, grant)
             hashes, content = tuple(prepared.result.hashes), prepared.result.chunk(0)
             prepared.result.discard()
-            yield encode(
-                ReleaseHeader(bytes(32), encode(prepared.receipt), prepared.blinding, hashes, None)
-            )
+            opening = (prepared.blinding, prepared.media_type, len(content), hashes)
+            yield encode(ReleaseHeader(bytes(32), encode(prepared.receipt), *opening))
             yield content
 
         network = pair.provider.node.network
@@ -393,6 +392,7 @@ def test_pending_revocation_survives_restart_during_outage(
             sources=department.sources,
             vault=department.vault,
             spool=department.provider._builder._spool,
+            export_spool=department.provider._builder._export_spool,
             tag_keys=TagKeys(
                 node=department.node, author=department.signer, vault=department.vault
             ),

@@ -169,7 +169,7 @@ def test_rows_without_values_are_rejected_despite_matching_receipt(
         return [encode(Chunk(tuple(fields), tuple(() for _ in rows)))]
 
     async def scenario(pair: Pair) -> None:
-        monkeypatch.setattr("node.exchange.response_builder.encode_chunks", emptied)
+        monkeypatch.setattr("node.exchange.query_adapter.encode_chunks", emptied)
         assert await pair.refused(ONE) == "malformed-response"
 
     run(tmp_path, scenario)

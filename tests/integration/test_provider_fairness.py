@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, closing, contextmanager
 from pathlib import Path
@@ -20,6 +21,7 @@ from node.admin.dev import _create_consortium, _set_up_sample_grant, _submit
 from node.config import load_config
 from node.exchange.consumer import DataRequest, DataResponse
 from node.exchange.errors import ExchangeRefused
+from node.exchange.query_adapter import QueryAdapter
 from node.exchange.response_builder import SHORT_QUERY_SUBJECTS_MAX
 from node.exchange.source_pool import THREADS_MAX
 from node.server.wiring import run_node
@@ -98,7 +100,7 @@ def stall_long_queries(provider: DepartmentContext) -> Iterator[None]:
     pack = preparer._run_job
 
     def late(*given: Any) -> Any:
-        if len(given[3].collector.named) > SHORT_QUERY_SUBJECTS_MAX:
+        if len(given[2].adapter.named) > SHORT_QUERY_SUBJECTS_MAX:
             go_on.wait()
         return pack(*given)
 
@@ -126,8 +128,7 @@ def test_data_subject_lookup_is_not_blocked_by_long_application_queries(tmp_path
 
 def test_queries_queued_behind_hanging_source_report_source_failure(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
-        preparer, go_on = pair.provider.provider._builder, threading.Event()
-        read = preparer._spool_rows
+        read, go_on = QueryAdapter.fetch, threading.Event()
         errors = pair.provider.node.metrics.source_errors.labels("residents")
 
         def hanging(*given: Any) -> Any:
@@ -135,7 +136,7 @@ def test_queries_queued_behind_hanging_source_report_source_failure(tmp_path: Pa
             return read(*given)
 
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(preparer, "_spool_rows", hanging)
+            patch.setattr(QueryAdapter, "fetch", hanging)
             try:
                 codes = await asyncio.gather(*(pair.refused(ONE) for _ in range(THREADS_MAX)))
             finally:
@@ -152,15 +153,15 @@ def test_queries_queued_behind_hanging_source_report_source_failure(tmp_path: Pa
 def test_query_that_starts_late_is_not_reported_as_source_failure(tmp_path: Path) -> None:
     async def scenario(pair: Pair) -> None:
         preparer, go_on = pair.provider.provider._builder, threading.Event()
-        read = preparer._spool_rows
+        read = preparer._run_job
 
         def begun_late(*given: Any) -> Any:
-            given[1].started_s += 60
+            given[2].started_s = time.monotonic() + 60
             go_on.wait()
             return read(*given)
 
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(preparer, "_spool_rows", begun_late)
+            patch.setattr(preparer, "_run_job", begun_late)
             try:
                 assert await pair.refused(ONE) == "busy"
             finally:

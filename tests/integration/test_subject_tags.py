@@ -65,7 +65,7 @@ def test_consumer_rejects_search_whose_receipt_states_a_lookup(
         search = {"name": "Nobody"}
         (await pair.exchange(search)).close()
         assert grant_seen_by(pair.provider, pair.grant_id).searches == 1
-        monkeypatch.setattr("node.exchange.response_builder.classify_query", lambda _: "lookup")
+        monkeypatch.setattr("node.exchange.query_adapter.classify_query", lambda _: "lookup")
         assert await pair.refused(search) == "receipt-mismatch"
 
     run(tmp_path, scenario)

@@ -115,6 +115,7 @@ class Pipeline:
             sources=self._sources,
             vault=self._vault,
             spool=Spool(directory, bytes_max=2**26),
+            export_spool=Spool(directory, bytes_max=2**26),
             tag_keys=self._tag_keys,
             access_log=Mock(),
         )

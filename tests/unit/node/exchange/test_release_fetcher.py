@@ -22,7 +22,7 @@ def test_full_spool_closes_call_immediately(tmp_path: Path) -> None:
     async def call() -> AsyncGenerator[bytes, None]:
         try:
             hashes = tuple(leaf_hash(chunk) for chunk in CHUNKS)
-            yield encode(ReleaseHeader(bytes(32), b"", bytes(32), hashes, None))
+            yield encode(ReleaseHeader(bytes(32), b"", bytes(32), "text/csv", 16, hashes))
             for chunk in CHUNKS:
                 yield chunk
         finally:
