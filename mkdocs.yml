@@ -40,6 +40,7 @@ nav:
   - Guides:
       - The example city: guides/example-city.md
       - Building an application: guides/building-an-application.md
+      - Exporting a dataset: guides/exporting-data.md
       - Publishing datasets and managing grants: guides/sharing-data.md
       - Using the console: guides/console.md
       - Auditing a ledger: guides/auditing.md

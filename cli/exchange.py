@@ -13,7 +13,11 @@ from contracts.catalogue import INTEGER
 from contracts.refusals import format_count, format_time
 
 
-@click.group(commands=LazyCommands({"import-xroad": "cli.import_xroad:import_xroad"}))
+@click.group(
+    commands=LazyCommands(
+        {"export": "cli.export:export", "import-xroad": "cli.import_xroad:import_xroad"}
+    )
+)
 def exchange() -> None:
     """Exchange data under grants."""
 

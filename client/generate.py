@@ -13,7 +13,10 @@ SUBSTITUTIONS = {
     r"The asyncio client\. `synchronous\.py` is generated from this file\.": (
         "The blocking client. Do not edit: `client/generate.py` generates this file."
     ),
-    r"from asyncio import Lock, sleep\n": "from threading import Lock\nfrom time import sleep\n",
+    r"from asyncio import Lock, sleep, to_thread\n": (
+        "from threading import Lock\nfrom time import sleep\n"
+    ),
+    r"\bto_thread\(([\w.]+)\)": r"\1()",
     r"\basync (?=def|with|for)": "",
     r"\bawait ": "",
     r"\bAsync(?=Client|Generator|Iterator)": "",
@@ -21,7 +24,7 @@ SUBSTITUTIONS = {
     r"\bAwaitable, ": "",
     r"\bAwaitable\[(\w+)\]": r"\1",
     r"\b__a(?=enter__|exit__)": "__",
-    r"\ba(?=close\b|read\b)": "",
+    r"\ba(?=close\b|read\b|iter_bytes\b)": "",
 }
 """Regular expressions and their replacements."""
 

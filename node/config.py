@@ -105,7 +105,9 @@ class HttpSection:
         1_000, "maximum concurrent write and exchange requests"
     )
     reads_max: Annotated[int, Meta(ge=2)] = _setting(64, "maximum concurrent read requests")
-    streams_max: Annotated[int, Meta(ge=1)] = _setting(100, "maximum open event streams")
+    streams_max: Annotated[int, Meta(ge=1)] = _setting(
+        100, "maximum open event streams and downloads"
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,6 +17,7 @@ offline. Every error is a `ConcordatError` with a code and a remedy.
 
     synchronous, asynchronous      the HTTP clients
     models, errors                 result types and exceptions
+    downloads                      the temporary file of an export
     receipts, proofs, commitments  verification of receipts, proof files and rows
     trust, checkpoint_store        the ledger's voters, and the latest verified checkpoint
     formats, encoding, hashing     wire formats, as specified in docs/reference/formats.md
@@ -37,6 +38,8 @@ from concordat_client.models import (
     Dataset,
     Event,
     ExchangeResult,
+    ExportProgress,
+    ExportResult,
     Grant,
     GrantRequest,
     PartialApproval,
@@ -56,6 +59,8 @@ __all__ = [
     "Dataset",
     "Event",
     "ExchangeResult",
+    "ExportProgress",
+    "ExportResult",
     "Grant",
     "GrantRequest",
     "InvalidProof",

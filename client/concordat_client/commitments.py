@@ -12,7 +12,7 @@ import msgpack
 
 from concordat_client.errors import InvalidProof
 from concordat_client.hashing import digest, merkle_root
-from concordat_client.models import ExchangeResult, Value
+from concordat_client.models import ExchangeResult, ExportResult, Value
 
 ROWS_MEDIA_TYPE = "application/vnd.concordat.rows+msgpack"
 
@@ -26,15 +26,34 @@ def verify_response_commitment(result: ExchangeResult, receipt: dict[str, Any]) 
     Raises:
         InvalidProof: The rows differ, or the opening is malformed.
     """
+    chunks = [msgpack.packb([result.fields, rows]) for rows in _split_into_chunks(result.rows)]
+    if not _opens_response(receipt, result.response_blinding, ROWS_MEDIA_TYPE, merkle_root(chunks)):
+        raise InvalidProof("the rows do not match the receipt's commitment")
+
+
+def verify_file_commitment(result: ExportResult, receipt: dict[str, Any]) -> None:
+    """Verify that a receipt commits to an export's `media_type` and `content_root`.
+
+    The caller must check that the file has this root.
+
+    Raises:
+        InvalidProof: The receipt commits to other content, or the opening is malformed.
+    """
+    root = bytes.fromhex(result.content_root)
+    if not _opens_response(receipt, result.response_blinding, result.media_type, root):
+        raise InvalidProof("the file does not match the receipt's commitment")
+    if not 0 <= result.rows <= receipt["rows"]:
+        raise InvalidProof("the number of rows contradicts the receipt")
+
+
+def _opens_response(receipt: dict[str, Any], opening: str, media_type: str, root: bytes) -> bool:
     try:
-        blinding = bytes.fromhex(result.response_blinding)
+        blinding = bytes.fromhex(opening)
     except (TypeError, ValueError):
         raise InvalidProof("the node sent no valid opening of the response commitment") from None
-    chunks = [msgpack.packb([result.fields, rows]) for rows in _split_into_chunks(result.rows)]
     tag, ledger_id = b"concordat/commitment/v1\x00response\x00", bytes.fromhex(receipt["ledger_id"])
-    content = msgpack.packb([ROWS_MEDIA_TYPE, merkle_root(chunks)])
-    if digest(tag, ledger_id, blinding, content).hex() != receipt["response"]:
-        raise InvalidProof("the rows do not match the receipt's commitment")
+    content = msgpack.packb([media_type, root])
+    return bool(digest(tag, ledger_id, blinding, content).hex() == receipt["response"])
 
 
 def _split_into_chunks(rows: Iterable[Sequence[Value]]) -> list[list[Sequence[Value]]]:
@@ -51,7 +70,7 @@ def _split_into_chunks(rows: Iterable[Sequence[Value]]) -> list[list[Sequence[Va
 
 
 def verify_request_commitment(
-    result: ExchangeResult,
+    result: ExchangeResult | ExportResult,
     query: Mapping[str, Any],
     fields: Sequence[str] | None,
     receipt: dict[str, Any],

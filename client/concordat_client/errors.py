@@ -39,6 +39,10 @@ CODES = {
         "A genesis file, voter chain or proof file cannot be read.",
         "Pass the path of a readable file, or the file's content as bytes.",
     ),
+    "file-unwritable": (
+        "The file of an export cannot be written.",
+        "Pass a path in an existing, writable directory whose disk has room for the file.",
+    ),
     "checkpoint-file-unusable": (
         "The checkpoint file is corrupt, belongs to another ledger, or cannot be written.",
         "Set `checkpoint_file` to another path that the application can write to.",

@@ -116,20 +116,22 @@ def list_head(items: Sequence[bytes]) -> dict[str, Any]:
     hashes, start = [], 0
     for bit in range(len(items).bit_length() - 1, -1, -1):
         if len(items) >> bit & 1:
-            level = [leaf_hash(item) for item in items[start : start + (1 << bit)]]
-            while len(level) > 1:
-                level = [_node_hash(*level[index : index + 2]) for index in range(0, len(level), 2)]
-            hashes.append(level[0])
+            hashes.append(merkle_root(items[start : start + (1 << bit)]))
             start += 1 << bit
     return {"count": len(items), "hashes": hashes}
 
 
 def merkle_root(items: Sequence[bytes]) -> bytes:
     """Compute the Merkle root of one or more items (RFC 9162 §2.1.1)."""
-    *hashes, root = list_head(items)["hashes"]
-    for left in reversed(hashes):
-        root = _node_hash(left, root)
-    return bytes(root)
+    return root_of_hashes([leaf_hash(item) for item in items])
+
+
+def root_of_hashes(hashes: Sequence[bytes]) -> bytes:
+    """Compute the Merkle root from one or more leaf hashes."""
+    if len(hashes) == 1:
+        return hashes[0]
+    split = 1 << (len(hashes) - 1).bit_length() - 1
+    return _node_hash(root_of_hashes(hashes[:split]), root_of_hashes(hashes[split:]))
 
 
 def _key_hash(key: bytes) -> bytes:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Literal, TypeAlias, TypedDict
 
 Value: TypeAlias = str | int | bool | None
@@ -32,6 +33,49 @@ class ExchangeResult:
     def __iter__(self) -> Iterator[dict[str, Value]]:
         """Yield the rows as dictionaries keyed by field name."""
         return (dict(zip(self.fields, row, strict=True)) for row in self.rows)
+
+
+@dataclass(frozen=True, slots=True)
+class ExportResult:
+    """An exported file, and the location of its receipt.
+
+    Attributes:
+        rows: The number of rows, as the provider states it. The receipt has it rounded up.
+        content_root: The Merkle root of the file's chunks.
+        leaf_index: The position of the receipt's record on the ledger.
+        response_blinding: Opens the receipt's commitment to the media type and the file.
+        request_blinding: Opens the receipt's commitment to the request.
+        receipt: The verified receipt, or None if the client has no genesis file.
+    """
+
+    path: Path
+    media_type: str
+    fields: list[str]
+    rows: int
+    size_bytes: int
+    content_root: str
+    exchange_id: str
+    receipt_record: str
+    leaf_index: int
+    response_blinding: str
+    request_blinding: str
+    receipt: dict[str, Any] | None = field(default=None, compare=False)
+
+
+@dataclass(frozen=True, slots=True)
+class ExportProgress:
+    """How far an export has come.
+
+    Attributes:
+        stage: The provider is `preparing` the file, then `transferring` it to the client's node,
+            from which the client is `downloading` it. A short stage may go unreported.
+        done_bytes: Progress within the stage.
+        total_bytes: The size of the file, or None while it is being prepared.
+    """
+
+    stage: Literal["preparing", "transferring", "downloading"]
+    done_bytes: int
+    total_bytes: int | None
 
 
 @dataclass(frozen=True, slots=True)

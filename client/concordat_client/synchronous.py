@@ -10,15 +10,21 @@ from time import sleep
 from collections.abc import Generator, Iterator, Callable, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
+from datetime import date
 from functools import partial
 from pathlib import Path
 from time import monotonic
-from typing import Any, Self, TypeVar, cast
+from typing import Any, Literal, Self, TypeVar, cast
 
 import httpx2
 
 from concordat_client.checkpoint_store import CheckpointStore, needs_consistency_proof
-from concordat_client.commitments import verify_request_commitment, verify_response_commitment
+from concordat_client.commitments import (
+    verify_file_commitment,
+    verify_request_commitment,
+    verify_response_commitment,
+)
+from concordat_client.downloads import Download
 from concordat_client.encoding import File, array, from_base64, read_bytes
 from concordat_client.errors import (
     CODES,
@@ -37,6 +43,8 @@ from concordat_client.models import (
     Decision,
     Event,
     ExchangeResult,
+    ExportProgress,
+    ExportResult,
     Grant,
     GrantRequest,
     PartialApproval,
@@ -86,6 +94,8 @@ Without a leader, no node can serve a consistent read. An election takes about a
 _TOKEN = re.compile(r"[A-Za-z0-9._~+/-]+=*")
 """Syntax of a bearer token (RFC 6750 §2.1)."""
 
+_ID = re.compile("[0-9a-f]{64}")
+
 LAG_CODES = frozenset({"node-behind", "not-found", "blocks-missing"})
 """Error codes that replication lag can cause.
 
@@ -96,6 +106,9 @@ at different heights.
 LAG_RETRIES_MAX = 20
 LAG_DELAY_S = 0.2
 """Maximum retries after such an error, and the delay before each: 4 s in total."""
+
+POLL_INTERVAL_S_MAX = 0.25
+"""Maximum delay between two requests for the state of an export job."""
 
 REQUEST_ID_HEADER = "X-Request-Id"
 """Header with a random ID for each attempt. The node echoes it in its response."""
@@ -228,24 +241,26 @@ class Client:
         body: dict[str, Any] = {"grant_id": grant_id, "purpose": purpose, "case": case}
         body |= {"query": dict(query or {}), "fields": fields}
         body |= {} if actor is None else {"actor": actor}
-        if self._trust is not None and not self._is_node_verified:
-            # Fail early, so that no exchange is spent on a result that cannot be verified.
-            self.get_checkpoint()
-            self._is_node_verified = True
-        previous = (
-            None if self._trust is None or idempotency_key is not None else self._checkpoints.read()
-        )
+        tree_size = self._prepare_exchange(idempotency_key)
         first_page = self._post("/v1/exchanges", body, idempotency_key)
         result = self._fetch_remaining_pages(first_page)
         if self._trust is None:
             return result
         receipt = self.verify_receipt(result)
-        if not receipt["grant_id"].startswith(grant_id):
-            raise InvalidProof("the receipt belongs to another grant")
+        _check_receipt_matches(receipt, grant_id, result.leaf_index, tree_size)
         verify_request_commitment(result, query or {}, fields, receipt)
-        if previous is not None and result.leaf_index < previous.tree_size:
-            raise InvalidProof("the receipt predates the request")
         return replace(result, receipt=receipt)
+
+    def _prepare_exchange(self, idempotency_key: str | None) -> int:
+        """Return the lowest leaf index that the receipt of the next request may have."""
+        if self._trust is None:
+            return 0
+        if not self._is_node_verified:
+            # Fail early, so that no exchange is spent on a result that cannot be verified.
+            self.get_checkpoint()
+            self._is_node_verified = True
+        previous = self._checkpoints.read() if idempotency_key is None else None
+        return 0 if previous is None else previous.tree_size
 
     def _fetch_remaining_pages(self, page: dict[str, Any]) -> ExchangeResult:
         """Collect all rows, because a receipt commits to the whole result, not to single pages."""
@@ -282,9 +297,12 @@ class Client:
             LedgerForked: The node's ledger conflicts with the stored checkpoint.
             NodeBehind: The node has not certified the receipt or the stored checkpoint yet.
         """
-        return self._retry_on_lag(partial(self._verify_receipt, result))
+        receipt = self._retry_on_lag(partial(self._fetch_receipt, result))
+        verify_response_commitment(result, receipt)
+        return receipt
 
-    def _verify_receipt(self, result: ExchangeResult) -> dict[str, Any]:
+    def _fetch_receipt(self, result: ExchangeResult | ExportResult) -> dict[str, Any]:
+        """Return a result's receipt, after verifying that it is on the certified ledger."""
         trust = self._require_trust()
         path = f"/v1/records/{result.receipt_record}"
         record = self._get_json(path)
@@ -304,7 +322,6 @@ class Client:
             result.exchange_id,
         ):
             raise InvalidProof("the receipt has different IDs on the ledger")
-        verify_response_commitment(result, receipt)
         return receipt
 
     def get_checkpoint(self) -> Checkpoint:
@@ -377,6 +394,134 @@ class Client:
                     raise
             sleep(LAG_DELAY_S)
         return request()
+
+    # Exports.
+
+    def export(
+        self,
+        grant_id: str,
+        path: str | Path,
+        *,
+        purpose: str,
+        case: str,
+        fields: list[str] | None = None,
+        format: Literal["parquet", "csv"] | None = None,  # noqa: A002 - as in the HTTP API
+        since: str | int | date | None = None,
+        actor: str | None = None,
+        progress: Callable[[ExportProgress], object] = lambda _: None,
+        idempotency_key: str | None = None,
+    ) -> ExportResult:
+        """Copy all rows that a grant covers into a file, from one snapshot and under one receipt.
+
+        A broken download is resumed. The file is renamed to `path` only once it is complete and,
+        with a genesis file, verified against its certified receipt. After an error, `path` is
+        unchanged and no temporary file remains.
+
+        Args:
+            path: The file to create or replace.
+            purpose: The grant's purpose.
+            case: The department's case number, by which the exchange can be looked up later.
+            fields: The fields to export. Defaults to all granted fields.
+            format: Defaults to the extension of `path`.
+            since: Export only rows whose change column is at least this value.
+            actor: A pseudonym of the acting official or service. Defaults to the token's name.
+            progress: Called repeatedly while the export runs. An exception cancels the export.
+            idempotency_key: 1 to 64 printable characters. The job is then left on the node, for up
+                to an hour after it has ended, and a call with the same key downloads the same file.
+
+        Raises:
+            ConcordatError: The export was denied or failed, the file cannot be written, or it does
+                not match its receipt.
+        """
+        path = Path(path)
+        query = _build_export_query(path, format, since)
+        body = {"grant_id": grant_id, "purpose": purpose, "case": case, "fields": fields}
+        request = body | {"actor": actor, "format": query["format"], "since": query.get("since")}
+        with Download(path) as download:
+            tree_size = self._prepare_exchange(idempotency_key)
+            job = self._post("/v1/exports", request, idempotency_key)
+            if not _ID.fullmatch(str(job.get("export_id"))):
+                raise ResponseMismatch("it is not an export job")
+            job_path = f"/v1/exports/{job['export_id']}"
+            try:
+                result = _parse_export_result(path, self._await_file(job_path, progress))
+                if self._trust is not None:
+                    receipt = self._retry_on_lag(partial(self._fetch_receipt, result))
+                    _check_receipt_matches(receipt, grant_id, result.leaf_index, tree_size)
+                    verify_request_commitment(result, query, fields, receipt)
+                    verify_file_commitment(result, receipt)
+                    result = replace(result, receipt=receipt)
+                self._download(f"{job_path}/content", download, result.size_bytes, progress)
+                if download.content_root().hex() != result.content_root:
+                    raise InvalidProof("the file does not match the receipt's commitment")
+                download.commit()
+                return result
+            finally:
+                if idempotency_key is None:
+                    self._delete_job(job_path)
+
+    def _await_file(self, job_path: str, progress: Callable[[ExportProgress], object]) -> Any:
+        """Poll a job until it is ready, and return its `file`. Raises `Problem` if it fails."""
+        delay_s = 0.01
+        while True:
+            match self._get_json(job_path):
+                case {"state": "ready", "file": file}:
+                    return file
+                case {"error": {"code": str(code), "detail": str(detail), "remedy": str(remedy)}}:
+                    raise Problem(200, "export-failed", detail, code=code, remedy=remedy)
+                case {"state": "preparing"}:
+                    progress(ExportProgress("preparing", 0, None))
+                case {"received_bytes": int(received), "total_bytes": int(total)}:
+                    progress(ExportProgress("transferring", received, total))
+                case _:
+                    raise ResponseMismatch("it is not an export job")
+            sleep(delay_s)
+            delay_s = min(POLL_INTERVAL_S_MAX, 1.5 * delay_s)
+
+    def _download(
+        self,
+        path: str,
+        download: Download,
+        size_bytes: int,
+        progress: Callable[[ExportProgress], object],
+    ) -> None:
+        """Download a file, resuming until `ATTEMPTS_MAX` attempts in a row bring no byte."""
+        attempts = 0
+        while download.size_bytes < size_bytes:
+            start = download.size_bytes
+            headers = {"Accept-Encoding": "identity", "Range": f"bytes={start}-"}
+            error: ConcordatError = NodeUnreachable("the download ended early")
+            try:
+                with self._open("GET", path, headers) as response:
+                    if response.is_error:
+                        response.read()
+                        error = problem = _parse_problem(response)
+                        if problem.kind not in TRANSIENT_PROBLEMS:
+                            raise problem
+                    else:
+                        # A proxy that drops the Range header makes the node start from byte 0.
+                        offset = start if response.status_code == 206 else 0
+                        for data in response.iter_bytes():
+                            if offset + len(data) > size_bytes:
+                                raise InvalidProof("the file is longer than the node announced")
+                            download.write(data[download.size_bytes - offset :])
+                            offset += len(data)
+                            progress(ExportProgress("downloading", download.size_bytes, size_bytes))
+            except ResponseMismatch as mismatch:
+                error = mismatch
+            except httpx2.TransportError as cause:
+                error = NodeUnreachable(str(cause) or type(cause).__name__)
+            attempts = 0 if download.size_bytes > start else attempts + 1
+            if attempts == ATTEMPTS_MAX:
+                raise error
+            if attempts:
+                sleep(_backoff_s(attempts))
+
+    def _delete_job(self, job_path: str) -> None:
+        """Try once to free the node's spool. If that fails, the job expires by itself."""
+        with suppress(ConcordatError, httpx2.TransportError):
+            with self._open("DELETE", job_path, {}, timeout=5) as response:
+                response.read()
 
     # Proof files.
 
@@ -763,9 +908,47 @@ def _parse_exchange_result(content: dict[str, Any]) -> ExchangeResult:
     values: dict[str, Any] = {name: content.get(name) for name in names}
     rows, ids = values["rows"], (values["exchange_id"], values["receipt_record"])
     has_rows = isinstance(rows, list) and all(isinstance(row, list) for row in rows)
-    if not has_rows or not all(re.fullmatch("[0-9a-f]{64}", str(each)) for each in ids):
+    if not has_rows or not all(_ID.fullmatch(str(each)) for each in ids):
         raise ResponseMismatch("it is not the result of an exchange")
     return ExchangeResult(**values)
+
+
+def _build_export_query(
+    path: Path, file_format: str | None, since: str | int | date | None
+) -> dict[str, Any]:
+    """Return the query to which an export's receipt commits."""
+    file_format = file_format or path.suffix.lower().removeprefix(".")
+    if file_format not in ("parquet", "csv"):
+        raise ConcordatError(
+            f"An export cannot have the format {file_format!r}.",
+            code="invalid-request",
+            remedy='Use a path that ends in .parquet or .csv, or pass format="parquet" or "csv".',
+        )
+    query: dict[str, Any] = {"all": True, "format": file_format}
+    if since is not None:
+        query["since"] = since.isoformat() if isinstance(since, date) else since
+    return query
+
+
+def _parse_export_result(path: Path, content: Any) -> ExportResult:
+    file = content if isinstance(content, dict) else {}
+    names = [name for name in ExportResult.__slots__ if name not in ("path", "receipt")]
+    values: dict[str, Any] = {name: file.get(name) for name in names}
+    has_numbers = all(type(values[name]) is int for name in ("rows", "size_bytes", "leaf_index"))
+    hashes = (values["exchange_id"], values["receipt_record"], values["content_root"])
+    has_hashes = all(isinstance(each, str) and _ID.fullmatch(each) for each in hashes)
+    if not has_numbers or not has_hashes or not isinstance(values["media_type"], str):
+        raise ResponseMismatch("it is not the result of an export")
+    return ExportResult(path=path, **values)
+
+
+def _check_receipt_matches(
+    receipt: dict[str, Any], grant_id: str, leaf_index: int, leaf_index_min: int
+) -> None:
+    if not receipt["grant_id"].startswith(grant_id):
+        raise InvalidProof("the receipt belongs to another grant")
+    if leaf_index < leaf_index_min:
+        raise InvalidProof("the receipt predates the request")
 
 
 def _parse_write_result(content: dict[str, Any]) -> WriteResult:

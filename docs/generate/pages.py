@@ -267,6 +267,7 @@ GENERATORS: dict[str, Callable[[], str]] = {
     "catalogue routes": partial(routes_table, "catalogue"),
     "grant routes": partial(routes_table, "grants", "policies", "emergencies"),
     "exchange routes": partial(routes_table, "exchanges"),
+    "export routes": partial(routes_table, "exports"),
     "ledger routes": partial(routes_table, "ledger", "transparency", "proofs", "events"),
     "audit routes": partial(routes_table, "audit"),
     "operations routes": partial(routes_table, "operations"),

@@ -194,11 +194,19 @@ def _add_sample_rows(base: Path) -> None:
             ],
         )
     with closing(sqlite3.connect(base / DEPARTMENTS[2] / "companies.db")) as database, database:
-        database.execute("CREATE TABLE companies (number, name, district, employees INTEGER)")
+        database.execute(
+            "CREATE TABLE companies (number, name, district, employees INTEGER, changed)"
+        )
         database.executemany(
-            "INSERT INTO companies VALUES (?, ?, ?, ?)",
+            "INSERT INTO companies VALUES (?, ?, ?, ?, ?)",
             [
-                (f"C-{number:03}", f"Sample Works {number}", _DISTRICTS[number % 4], number**2 % 97)
+                (
+                    f"C-{number:03}",
+                    f"Sample Works {number}",
+                    _DISTRICTS[number % 4],
+                    number**2 % 97,
+                    f"2024-{1 + number % 12:02}-{1 + number % 28:02}",
+                )
                 for number in range(1, 61)
             ],
         )
@@ -228,8 +236,10 @@ async def _publish_policy_and_companies(
             Field("name", "text", "registered name"),
             Field("district", "text", "seat"),
             Field("employees", "integer", "people employed at the end of last year"),
+            Field("changed", "date", "day on which the entry was last updated"),
         ),
         subject_field=None,
+        change_field="changed",
     )
     offer = DatasetOffer("companies", "public", "open", True)
     await _submit(tax_office, "dataset.publish", offer, "companies", document=encode(description))
@@ -419,6 +429,12 @@ def _print_instructions(base: Path, addresses: dict[str, str], grant_id: str) ->
     click.echo("\nfor short commands as the tax office's steward:")
     click.echo(f'  export PATH={shlex.quote(scripts)}:"$PATH"')
     click.echo(f"  export CONCORDAT_URL={urls['tax-office']} CONCORDAT_TOKEN={steward_token}")
+    _print_examples(program, urls, grant_id, genesis)
+
+
+def _print_examples(program: str, urls: dict[str, str], grant_id: str, genesis: str) -> None:
+    """Print commands to try. `program` and `genesis` are paths, quoted for the shell."""
+    desk_url, app_token = urls["service-desk"], _dev_token("service-desk", "app")
     purpose = "--purpose dpv:ResearchAndDevelopment"
     justification = f"{purpose} --legal-basis dpv:PublicInterest"
 
@@ -456,6 +472,10 @@ def _print_instructions(base: Path, addresses: dict[str, str], grant_id: str) ->
         ),
         "approve it, with the id from that list": command(
             "grant approve LISTED_ID --version 1", "tax-office"
+        ),
+        "export the companies under that grant": command(
+            f"exchange export LISTED_ID -o companies.parquet --case A-3 --genesis {genesis}",
+            "service-desk",
         ),
         "revoke the first grant: no more data is released": command(
             f"grant revoke {grant_id[:16]} --reason enough", "registry"

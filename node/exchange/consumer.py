@@ -108,6 +108,7 @@ class DataResponse:
         request_blinding: Opens its commitment to the fields and the query.
         single_chunk: The decoded chunk, if the result is small and has only one.
         media_type: Media type of the content, which the receipt commits to.
+        rows: The number of rows in a file, as the provider states it.
     """
 
     exchange_id: bytes
@@ -121,6 +122,7 @@ class DataResponse:
     request_blinding: bytes
     single_chunk: Chunk | None = None
     media_type: str = ROWS_MEDIA_TYPE
+    rows: int = 0
 
     @property
     def size_bytes(self) -> int:
@@ -316,7 +318,7 @@ class Consumer:
         await stored
         single_chunk = None
         if transfer.is_export:
-            verify_file(receipt, result)
+            verify_file(receipt, result, rows=header.rows)
         elif result.is_small:
             single_chunk = verify_rows(request, receipt, result)
         else:
@@ -337,6 +339,7 @@ class Consumer:
             request.request_blinding,
             single_chunk,
             header.media_type,
+            header.rows,
         )
 
     def _get_grant(self, grant_id: bytes) -> Grant:
@@ -363,6 +366,10 @@ class Consumer:
             raise ExchangeRefused(
                 "no-leader", "no leader could confirm that the grant is still valid"
             )
+        self.check_grant_locally(grant_id, version)
+
+    def check_grant_locally(self, grant_id: bytes, version: int) -> None:
+        """Like `check_grant_valid`, but against this node's state, which may be stale."""
         grant = get_grant(self._node.executed_view(), grant_id)
         assert grant is not None, "the grant of a completed exchange exists"
         refusal = check_grant_valid(

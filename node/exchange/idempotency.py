@@ -34,6 +34,14 @@ class IdempotencyConflict(Exception):
     """The idempotency key was already used for a different request."""
 
 
+def derive_owner(application: str | None, token_name: str) -> str:
+    """Return the owner of a token's idempotency keys and export jobs.
+
+    An application's tokens share them, so that a retry survives a token rotation.
+    """
+    return f"token {token_name}" if application is None else f"app {application}"
+
+
 @dataclass(frozen=True, slots=True)
 class _RunningExchange:
     """An exchange in progress.
@@ -68,10 +76,9 @@ class IdempotentExchanges:
             ExchangeRefused: The exchange was refused or failed.
             IdempotencyConflict: The key was used for a different request.
         """
-        # An application's tokens share their keys, so that a retry survives a token rotation.
-        application = data_request.application
-        owner = f"token {data_request.actor}" if application is None else f"app {application}"
-        name = self._store.derive_name(owner, key)
+        name = self._store.derive_name(
+            derive_owner(data_request.application, data_request.actor), key
+        )
         digest = _digest(data_request)
         while (running := self._running.get(name)) is not None:
             if running.request_digest != digest:

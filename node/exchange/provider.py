@@ -445,6 +445,7 @@ class Provider:
                 result.size_bytes,
                 tuple(result.hashes),
                 prepared.subject_proofs,
+                prepared.row_count,
             )
         )
         for number in range(start, max(start + 1, result.count)):

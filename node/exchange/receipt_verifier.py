@@ -157,8 +157,11 @@ class ReceiptVerifier:
         raise ExchangeRefused("receipt-mismatch", "the specified record contains no such receipt")
 
 
-def verify_file(receipt: Receipt, result: SpooledResult) -> None:
+def verify_file(receipt: Receipt, result: SpooledResult, *, rows: int) -> None:
     """Verify the size of a file and of its chunks. The node does not parse it or count its rows.
+
+    Args:
+        rows: The number of rows that the provider states.
 
     Raises:
         ExchangeRefused: The size differs from the receipt, or the file was cut differently, so that
@@ -169,6 +172,8 @@ def verify_file(receipt: Receipt, result: SpooledResult) -> None:
         raise ExchangeRefused("malformed-response", "a chunk of the file has the wrong size")
     if round_up_bytes(result.size_bytes) != receipt.size_bytes:
         raise ExchangeRefused("receipt-mismatch", "the size differs from the receipt")
+    if round_up_count(rows) != receipt.rows:
+        raise ExchangeRefused("receipt-mismatch", "the number of rows differs from the receipt")
 
 
 def verify_rows(request: ExchangeRequest, receipt: Receipt, result: SpooledResult) -> Chunk | None:

@@ -97,6 +97,7 @@ class ReleaseHeader(Format, frozen=True):
         size_bytes: Total size of the chunks.
         hashes: Leaf hashes of all chunks, in order.
         subjects: None unless the query alone determines the data subjects.
+        rows: The exact number of rows, which the receipt has only rounded up.
     """
 
     receipt_record: Hash
@@ -106,6 +107,7 @@ class ReleaseHeader(Format, frozen=True):
     size_bytes: Natural
     hashes: Annotated[tuple[Hash, ...], Meta(min_length=1, max_length=CHUNKS_MAX)]
     subjects: SubjectProofs | None = None
+    rows: Natural = 0
 
 
 class Resume(Format, frozen=True):
@@ -296,6 +298,11 @@ class SpooledResult:
     def count(self) -> int:
         """The number of chunks so far."""
         return len(self.hashes)
+
+    @property
+    def is_discarded(self) -> bool:
+        """True once the result was discarded or evicted."""
+        return self._discarded
 
     @property
     def is_small(self) -> bool:

@@ -37,7 +37,7 @@ HEALTH_PATHS = ("/healthz", "/readyz")
 CATALOGUE_PATH = "/catalogue"
 """The only API route that also serves anonymous clients. Authenticated clients see more."""
 
-STREAM_PATHS = ("/v1/events", "/v1/openings")
+STREAM_PATHS = re.compile("/v1/(events|openings|exports/[^/]+/content)")
 """Routes whose responses last as long as the client keeps reading."""
 
 UPLOAD_PREFIX = "/v1/bulk/"
@@ -273,7 +273,7 @@ class AdmissionMiddleware:
             with self._anonymous.slot(client):
                 yield client
             return
-        if scope["path"] in STREAM_PATHS:
+        if STREAM_PATHS.fullmatch(scope["path"]):
             limiter = self._streams
         else:
             limiter = self._reads if scope["method"] in ("GET", "HEAD") else self._writes

@@ -27,6 +27,7 @@ from node.http.routes import (
     emergencies,
     events,
     exchanges,
+    exports,
     grants,
     health,
     my_data,
@@ -61,6 +62,7 @@ def create_api(department: DepartmentContext) -> FastAPI:
     app.state.dcat_cache = dcat.DcatCache()
     modules = (
         exchanges,
+        exports,
         records,
         record_batches,
         bulk,

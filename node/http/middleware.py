@@ -101,7 +101,7 @@ class RequestMiddleware:
                 await response(scope, receive, send_with_headers)
             raise
         finally:
-            if status is not None and scope["path"] not in STREAM_PATHS:
+            if status is not None and not STREAM_PATHS.fullmatch(scope["path"]):
                 duration_s = time.monotonic() - started_s
                 self._node.metrics.observe_request(
                     _metric_kind(scope), f"{status // 100}xx", duration_s

@@ -17,7 +17,8 @@ from starlette.routing import compile_path
 
 from contracts.refusals import REFUSALS
 from node.exchange.error_codes import FAILURES
-from node.http.schemas.sharing import PATTERN_DESCRIPTIONS
+from node.exchange.errors import ExchangeRefused
+from node.http.schemas.sharing import PATTERN_DESCRIPTIONS, ExchangeFailure
 
 MEDIA_TYPE = "application/problem+json"
 
@@ -138,6 +139,20 @@ PROBLEMS: dict[str, ProblemType] = {
         "The exchange failed, and no data was delivered.",
         "Try again. If the problem persists, contact the provider's operator.",
     ),
+    "unknown-export": ProblemType(
+        404,
+        "This node has no such export job for the caller.",
+        "Start the export again. A job exists only on the node that started it, until an hour "
+        "after it has ended or until that node restarts.",
+    ),
+    "export-not-ready": ProblemType(
+        409,
+        "The export has no file yet.",
+        "Poll the job until its state is `ready`.",
+    ),
+    "range-not-satisfiable": ProblemType(
+        416, "The requested range is outside the file.", "Correct the Range header, or omit it."
+    ),
     "unknown-outcome": ProblemType(
         504,
         "The record was submitted, but the request timed out before its outcome was known.",
@@ -209,6 +224,7 @@ class Problem(Exception):
         kind: A key of `PROBLEMS`.
         code: The code of the underlying refusal or exchange failure, if any.
         retry_after_ms: Sets the `Retry-After` header.
+        headers: Additional response headers.
         extra: Additional members of the response body.
     """
 
@@ -219,6 +235,7 @@ class Problem(Exception):
         *,
         code: str | None = None,
         retry_after_ms: int | None = None,
+        headers: Mapping[str, str] | None = None,
         **extra: Any,
     ) -> None:
         super().__init__(f"{kind}: {detail}")
@@ -226,6 +243,7 @@ class Problem(Exception):
         self.detail = detail
         self.code = code
         self.retry_after_ms = retry_after_ms
+        self.headers = headers or {}
         self.extra = extra
 
     def content(self) -> dict[str, Any]:
@@ -250,7 +268,7 @@ class Problem(Exception):
     def response(self) -> JSONResponse:
         """Build the HTTP response."""
         problem_type = PROBLEMS[self.kind]
-        headers = {}
+        headers = dict(self.headers)
         if self.retry_after_ms is not None:
             headers["Retry-After"] = str(max(1, self.retry_after_ms // 1000))
         if problem_type.status == 401:
@@ -263,6 +281,22 @@ def blocks_missing(count: int) -> Problem:
     return Problem(
         "blocks-missing", f"{count} older blocks are not backfilled yet", retry_after_ms=10_000
     )
+
+
+def refusal_problem(error: ExchangeRefused) -> Problem:
+    """Return the problem for an exchange that was refused or failed."""
+    if error.code in ("busy", "no-leader"):
+        return Problem(error.code, error.detail, retry_after_ms=1_000)
+    if error.code in REFUSALS:
+        return Problem("denied", error.detail, code=error.code)
+    return Problem("exchange-failed", error.detail, code=error.code)
+
+
+def explain_failure(code: str, detail: str) -> ExchangeFailure:
+    """Return the error of a past exchange, with the remedy for its code."""
+    explanation = REFUSALS.get(code) or FAILURES.get(code)
+    remedy = "Try again." if explanation is None else explanation.remedy
+    return ExchangeFailure(code=code, detail=detail, remedy=remedy)
 
 
 async def handle_problem(_: Request, error: Exception) -> JSONResponse:

@@ -46,6 +46,20 @@ def may_see_grant(token: Token, department: str, grant: Grant) -> bool:
     )
 
 
+def check_may_use(consumer: str, token: Token, grant: Grant) -> None:
+    """Raise Problem unless the grant names the token's application and is within its scope.
+
+    Application names are unique only within a department, so `consumer` must hold the grant.
+    The provider checks the application too. Checking it here keeps an application from learning
+    about other grants through their errors, and from adding denials to them.
+    """
+    check_scope(token, grant.request.dataset_name)
+    applications = grant.request.applications if grant.consumer == consumer else ()
+    if token.application not in (None, *applications):
+        detail = f"the grant does not name {token.application} of {consumer}"
+        raise Problem("denied", detail, code="application-not-granted")
+
+
 def get_visible_grant(department: DepartmentContext, token: Token, grant_id: str) -> Grant:
     """Return a grant. Raises the same Problem if it does not exist and if it is hidden."""
     grant = get_grant(department.node.view(), bytes.fromhex(grant_id))

@@ -17,6 +17,7 @@ from node.exchange.bulk import VALID_MS as BULK_VALID_MS
 from node.exchange.bulk import BulkImporter
 from node.exchange.bulk_journal import BulkJournal
 from node.exchange.consumer import Consumer
+from node.exchange.export_jobs import ExportJobs
 from node.exchange.idempotency import IdempotentExchanges
 from node.exchange.idempotency_store import IdempotencyStore
 from node.exchange.provider import Provider
@@ -89,7 +90,11 @@ async def run_node(
     finally:
         if not node.failed.done():
             shutdowns = [
-                (department.provider.stop(), department.consumer.stop())
+                (
+                    department.export_jobs.stop(),
+                    department.provider.stop(),
+                    department.consumer.stop(),
+                )
                 for department in owner.departments
             ]
             deadline = asyncio.get_running_loop().call_later(SHUTDOWN_TIMEOUT_S, node.events.stop)
@@ -210,6 +215,12 @@ def _create_signers(
     return create_signer(), create_signer(valid_ms=BULK_VALID_MS)
 
 
+def _load_tokens(config: Config) -> TokenStore:
+    tokens = TokenStore(config.base / config.node.tokens)
+    tokens.all()  # fail early if the file is invalid
+    return tokens
+
+
 def _assemble_department(
     shared: SharedComponents, *, hosted_config: Config | None
 ) -> DepartmentContext:
@@ -218,8 +229,7 @@ def _assemble_department(
     config = hosted_config or node.config
     keys = config.path(config.node.keys)
     identity = node.identity if hosted_config is None else load_identity(keys)
-    tokens = TokenStore(config.base / config.node.tokens)
-    tokens.all()  # fail early if the file is invalid
+    tokens = _load_tokens(config)
     sources = load_sources(config.sources, config.base, file=config.file, outgoing=shared.outgoing)
     spool_dir = config.path(config.node.spool)
     make_private_directory(spool_dir)
@@ -228,6 +238,7 @@ def _assemble_department(
     create_spool = partial(Spool, spool_dir, bytes_max=config.limits.spool_bytes_max)
     export_spool = partial(ExportSpool, spool_dir, bytes_max=config.limits.export_spool_bytes_max)
     signer, bulk_signer = _create_signers(node, config, identity)
+    create_importer = partial(BulkImporter, node=node, author=bulk_signer, journal=journal)
     consumer = Consumer(
         node=node, author=signer, vault=vault, spool=create_spool(), export_spool=export_spool()
     )
@@ -265,13 +276,10 @@ def _assemble_department(
         provider=provider,
         consumer=consumer,
         idempotent_exchanges=IdempotentExchanges(node, consumer, idempotency_store),
+        export_jobs=ExportJobs(node, consumer),
         bulk_journal=journal,
-        bulk_receipts=BulkImporter(
-            node=node, author=bulk_signer, journal=journal, side="r", tag_keys=tag_keys
-        ),
-        bulk_acknowledgements=BulkImporter(
-            node=node, author=bulk_signer, journal=journal, side="a"
-        ),
+        bulk_receipts=create_importer(side="r", tag_keys=tag_keys),
+        bulk_acknowledgements=create_importer(side="a"),
         approver=AutoApprover(node=node, author=signer),
         usage_indexer=usage_indexer,
         access_log=access_log,

@@ -11,6 +11,7 @@ from node.exchange.auto_approval import AutoApprover
 from node.exchange.bulk import BulkImporter
 from node.exchange.bulk_journal import BulkJournal
 from node.exchange.consumer import Consumer
+from node.exchange.export_jobs import ExportJobs
 from node.exchange.idempotency import IdempotentExchanges
 from node.exchange.provider import Provider
 from node.exchange.vault import Vault
@@ -69,6 +70,7 @@ class DepartmentContext:
     provider: Provider
     consumer: Consumer
     idempotent_exchanges: IdempotentExchanges
+    export_jobs: ExportJobs
     bulk_journal: BulkJournal
     bulk_receipts: BulkImporter
     bulk_acknowledgements: BulkImporter

@@ -317,3 +317,23 @@ def test_stewards_share_a_dataset(dev: DevConsortium, terminal: Terminal) -> Non
     terminal.run(exchange[0])
     assert "revoked" in terminal.run(exchange[1], status=1)
     terminal.run(page_section("Grant the least privilege", guide="sharing-data.md"))
+
+
+def test_application_exports_a_dataset(dev: DevConsortium, terminal: Terminal) -> None:
+    terminal.replacements[":8405"] = f":{int(dev.url.rpartition(':')[2]) + 5}"
+    commands = page_section("Get a grant that allows exports", guide="exporting-data.md")
+    [terminal.variables["GRANT"]] = re.findall(r"grant (\w{64}): ", terminal.run(commands[:2]))
+    terminal.run(commands[2:])
+    output = terminal.run(page_section("Export from the command line", guide="exporting-data.md"))
+    assert output.startswith("companies.parquet: 60 rows") and "\nverified: " in output
+    terminal.run(page_section("Export only what has changed", guide="exporting-data.md"))
+    assert len((terminal.directory / "changes.csv").read_text().splitlines()) == 1 + 5
+
+    [program] = code_blocks("Export from Python", "python", guide="exporting-data.md")
+    assert "60 rows in companies.parquet from tax-office" in terminal.run("python", typed=program)
+
+    start, poll, *download = page_section("Export over HTTP", guide="exporting-data.md")
+    terminal.variables["JOB"] = json.loads(terminal.run(start))["export_id"]
+    wait_for(lambda: json.loads(terminal.run(poll))["state"] == "ready", "the export")
+    terminal.run(download)
+    assert len((terminal.directory / "companies.csv").read_text().splitlines()) == 1 + 60

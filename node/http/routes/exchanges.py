@@ -11,32 +11,30 @@ from fastapi import APIRouter, Header, Path, Query
 from contracts.access_modes import check_query
 from contracts.catalogue import QueryRefused, get_dataset
 from contracts.exchanges import ExchangeRequest, check_exchange_request
-from contracts.grants import Grant, get_grant
+from contracts.grants import get_grant
 from contracts.refusals import REFUSALS
 from ledger.records import parse_leaf
 from ledger.store_keys import find_record, read_leaf
 from node.credentials.tokens import Token
 from node.exchange.consumer import DataRequest, DataResponse, encode_query
-from node.exchange.error_codes import FAILURES
 from node.exchange.errors import ExchangeRefused
 from node.exchange.idempotency import IdempotencyConflict
 from node.exchange.response_builder import parse_request_query
 from node.exchange.spool import ResultDiscarded
-from node.exchange.vault import ConsumerEntry, StoredFailure
+from node.exchange.vault import ConsumerEntry
 from node.http.authorization import App, AppOrAuditor, Auditor, DepartmentDep, resolve_id
 from node.http.pagination import PAGE_ROWS_MAX, LimitQuery, open_snapshot
-from node.http.problems import Problem
+from node.http.problems import Problem, explain_failure, refusal_problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import (
     DryRunResult,
-    ExchangeFailure,
     ExchangePage,
     ExchangeRequestBody,
     ExchangeResult,
     ExchangeSummary,
     Hex32,
 )
-from node.http.scope import check_scope
+from node.http.scope import check_may_use, check_scope
 from node.http.submit import DryRunQuery, ReasonQuery, log_data_access
 from node.storage.leveldb import StateView
 from node.tasks.department import DepartmentContext
@@ -77,7 +75,7 @@ async def create_exchange(
     grant_state = get_grant(department.node.executed_view(), bytes.fromhex(payload.grant_id))
     if grant_state is None:
         raise Problem("not-found", f"there is no grant {payload.grant_id}")
-    _check_may_use(department.name, token, grant_state)
+    check_may_use(department.name, token, grant_state)
     if dry_run:
         try:
             return _dry_run(department, token, payload)
@@ -108,24 +106,10 @@ async def create_exchange(
             "idempotency-key-reused", f"{idempotency_key} was used for another exchange"
         ) from None
     except ExchangeRefused as error:
-        raise _problem(error) from None
+        raise refusal_problem(error) from None
     page = await _first_page(department, received, token.name)
     _check_token(department, token, received)
     return page
-
-
-def _check_may_use(consumer: str, token: Token, grant: Grant) -> None:
-    """Raise Problem unless the grant names the token's application and is within its scope.
-
-    Application names are unique only within a department, so `consumer` must hold the grant.
-    The provider checks the application too. Checking it here keeps an application from learning
-    about other grants through their errors, and from adding denials to them.
-    """
-    check_scope(token, grant.request.dataset_name)
-    applications = grant.request.applications if grant.consumer == consumer else ()
-    if token.application not in (None, *applications):
-        detail = f"the grant does not name {token.application} of {consumer}"
-        raise Problem("denied", detail, code="application-not-granted")
 
 
 def _check_token(department: DepartmentContext, token: Token, received: DataResponse) -> None:
@@ -241,14 +225,8 @@ def _summarize(view: StateView, exchange_id: bytes, entry: ConsumerEntry) -> Exc
             )
             if blinding is not None
         },
-        failure=None if failed is None else _failure(failed),
+        failure=None if failed is None else explain_failure(failed.code, failed.detail),
     )
-
-
-def _failure(failed: StoredFailure) -> ExchangeFailure:
-    explanation = REFUSALS.get(failed.code) or FAILURES.get(failed.code)
-    remedy = "" if explanation is None else explanation.remedy
-    return ExchangeFailure(code=failed.code, detail=failed.detail, remedy=remedy)
 
 
 @router.get("/{exchange_id}")
@@ -309,14 +287,14 @@ async def get_exchange_rows(
         raise Problem("not-found", detail)
     grant_state = get_grant(department.node.executed_view(), received.grant_id)
     assert grant_state is not None, "every received result has a grant"
-    _check_may_use(department.name, token, grant_state)
+    check_may_use(department.name, token, grant_state)
     timeout_s = department.node.config.http.wait_timeout_ms / 1000
     try:
         await department.consumer.check_grant_valid(
             received.grant_id, received.version, timeout_s=timeout_s
         )
     except ExchangeRefused as error:
-        raise _problem(error) from None
+        raise refusal_problem(error) from None
     try:
         page = await _get_page(received, start)
     except ResultDiscarded:
@@ -370,14 +348,6 @@ def _read_page(received: DataResponse, start: int) -> ExchangeResult:
         response_blinding=received.blinding.hex(),
         request_blinding=received.request_blinding.hex(),
     )
-
-
-def _problem(error: ExchangeRefused) -> Problem:
-    if error.code in ("busy", "no-leader"):
-        return Problem(error.code, error.detail, retry_after_ms=1_000)
-    if error.code in REFUSALS:
-        return Problem("denied", error.detail, code=error.code)
-    return Problem("exchange-failed", error.detail, code=error.code)
 
 
 def _dry_run(

@@ -27,7 +27,10 @@ ROUTES_BY_ROLES = {
         GET /v1/grants, GET /v1/grants/{grant_id}, GET /v1/grants/{grant_id}/proof,
         GET /v1/datasets, GET /v1/datasets/{publisher}/{name},
         GET /v1/datasets/{publisher}/{name}/description""",
-    "steward app": "POST /v1/exchanges, GET /v1/exchanges/{exchange_id}/rows",
+    "steward app": """
+        POST /v1/exchanges, GET /v1/exchanges/{exchange_id}/rows, POST /v1/exports,
+        GET /v1/exports/{export_id}, DELETE /v1/exports/{export_id},
+        GET /v1/exports/{export_id}/content""",
     "steward auditor app": "GET /v1/exchanges/{exchange_id}",
     "reporter": "POST /v1/bulk/receipts, POST /v1/bulk/acknowledgements",
     f"{STAFF} reporter": "GET /v1/consortium",

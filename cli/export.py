@@ -1,0 +1,159 @@
+"""`concordat exchange export`: copy a dataset into a Parquet or CSV file."""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import asdict
+from pathlib import Path
+from typing import Literal
+
+import click
+from concordat_client import Client, ConcordatError, ExportProgress
+from rich.filesize import decimal
+from rich.progress import (
+    BarColumn,
+    DownloadColumn,
+    Progress,
+    TextColumn,
+    TimeElapsedColumn,
+    TransferSpeedColumn,
+)
+
+from audit.click_types import ExistingFile
+from audit.sources.tokens import InvalidToken, read_token
+from cli.client import node_options
+from cli.output import CommandError, JsonOption, console, emit_json, error_console
+from contracts.catalogue import INTEGER
+from contracts.refusals import format_count
+
+FORMATS = ("parquet", "csv")
+
+STAGE_LABELS = {
+    "preparing": "Provider reads its source",
+    "transferring": "Transferring to your node",
+    "downloading": "Downloading",
+}
+
+
+@click.command("export")
+@node_options
+@click.argument("grant_id")
+@click.option(
+    "-o",
+    "--output",
+    required=True,
+    type=click.Path(dir_okay=False, readable=False, path_type=Path),
+    help="The file to create or replace, such as residents.parquet or residents.csv.",
+)
+@click.option("--purpose", help="The purpose, as a vocabulary term. Defaults to the grant's.")
+@click.option(
+    "--case", required=True, help="Case number. The ledger stores only a commitment to it."
+)
+@click.option("--actor", help="Pseudonym of the acting official or application.")
+@click.option("--field", "names", multiple=True, help="Export only this field of the grant.")
+@click.option(
+    "--format",
+    "file_format",
+    type=click.Choice(FORMATS),
+    help="The file format. Defaults to the extension of the output file.",
+)
+@click.option("--since", help="Export only rows whose change column is at least this value.")
+@click.option(
+    "--genesis",
+    type=ExistingFile,
+    help="The genesis file. With it, this command verifies the receipt itself.",
+)
+@JsonOption
+def export(
+    url: str,
+    token: str | None,
+    grant_id: str,
+    output: Path,
+    purpose: str | None,
+    case: str,
+    actor: str | None,
+    names: tuple[str, ...],
+    file_format: Literal["parquet", "csv"] | None,
+    since: str | None,
+    genesis: Path | None,
+    as_json: bool,
+) -> None:
+    """Copy all rows that the grant GRANT_ID covers into a file, under one certified receipt.
+
+    The file is one consistent snapshot of the source. It appears only once it is complete and
+    verified; after an error, an existing file is unchanged. A broken download is resumed.
+
+    \b
+    concordat exchange export $GRANT -o residents.parquet --case N-1 --genesis genesis.json
+    concordat exchange export $GRANT -o changes.csv --case N-2 --since 2027-01-31
+    """
+    if file_format is None and output.suffix.lower().removeprefix(".") not in FORMATS:
+        raise click.UsageError(f"{output} does not end in .parquet or .csv: specify --format")
+    if not grant_id:
+        raise click.UsageError("GRANT_ID is empty: is a shell variable unset?")
+    with _connect(url, token, genesis) as client, _progress_bar() as progress:
+        result = client.export(
+            grant_id,
+            output,
+            purpose=purpose or client.get_grant(grant_id)["purpose"],
+            case=case,
+            fields=list(names) or None,
+            format=file_format,
+            since=int(since) if since and INTEGER.fullmatch(since) else since,
+            actor=actor,
+            progress=progress,
+        )
+    if as_json:
+        emit_json(asdict(result) | {"path": str(result.path)})
+        return
+    console.print(f"{output}: {format_count(result.rows, 'row')}, {decimal(result.size_bytes)}")
+    console.print(f"receipt: record {result.receipt_record}")
+    if result.receipt is None:
+        console.print("your node verified the receipt; pass --genesis to verify it here too")
+    else:
+        console.print("verified: the file matches its receipt on the certified ledger")
+
+
+@contextmanager
+def _connect(url: str, token: str | None, genesis: Path | None) -> Iterator[Client]:
+    """Yield a Python client, and convert its errors to `CommandError`."""
+    try:
+        # Given as bytes, the genesis makes the client store no checkpoint file beside it.
+        trust = None if genesis is None else genesis.read_bytes()
+        with Client(url, read_token(token), genesis=trust) as client:
+            yield client
+    except InvalidToken as error:
+        raise CommandError(str(error), error.remedy) from None
+    except ConcordatError as error:
+        raise CommandError(
+            str(error).removesuffix(error.remedy).strip(),
+            error.remedy,
+            exit_code=3 if error.code == "unreachable" else 1,
+            code=error.code,
+        ) from None
+
+
+@contextmanager
+def _progress_bar() -> Iterator[Callable[[ExportProgress], None]]:
+    """Yield a callback that draws a progress bar on standard error, if that is a terminal."""
+    bar = Progress(
+        TextColumn("{task.description}"),
+        BarColumn(),
+        DownloadColumn(),
+        TransferSpeedColumn(),
+        TimeElapsedColumn(),
+        console=error_console,
+        transient=True,
+        disable=not error_console.is_terminal,
+    )
+    stage = "preparing"
+    task = bar.add_task(STAGE_LABELS[stage], total=None)
+
+    def update(progress: ExportProgress) -> None:
+        nonlocal stage
+        if progress.stage != stage:
+            stage = progress.stage
+            bar.reset(task, description=STAGE_LABELS[stage], total=progress.total_bytes)
+        bar.update(task, completed=progress.done_bytes)
+
+    with bar:
+        yield update

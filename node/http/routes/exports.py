@@ -1,0 +1,211 @@
+"""Export routes, through which applications copy a dataset as one Parquet or CSV file."""
+
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing, suppress
+from typing import Annotated, Any
+
+from fastapi import APIRouter, Header, Path, Request, Response
+from starlette.responses import StreamingResponse
+
+from contracts.grants import get_grant
+from ledger.tree import root_of
+from node.credentials.tokens import Token
+from node.errors import Unavailable
+from node.exchange.consumer import DataRequest, DataResponse
+from node.exchange.errors import ExchangeRefused
+from node.exchange.export_jobs import ExportJob, UnknownExport
+from node.exchange.idempotency import IdempotencyConflict, derive_owner
+from node.exchange.spool import ResultDiscarded
+from node.http.authorization import App, DepartmentDep, resolve_id
+from node.http.openapi_bodies import BYTES, BYTES_TYPE, UNBUFFERED
+from node.http.problems import Problem, explain_failure, refusal_problem
+from node.http.ranges import parse_range
+from node.http.routing import StrictRoute
+from node.http.schemas.exports import ExportFile, ExportRequestBody, ExportView
+from node.http.schemas.sharing import Hex32
+from node.http.scope import check_may_use
+from node.tasks.department import DepartmentContext
+
+router = APIRouter(prefix="/exports", tags=["exports"], route_class=StrictRoute)
+
+ExportId = Annotated[Hex32, Path()]
+
+ExportKey = Annotated[
+    str | None,
+    Header(
+        alias="Idempotency-Key",
+        pattern=r"^[\x20-\x7e]{1,64}$",
+        description="a retry with the same key returns the same job, unless it failed or is gone",
+    ),
+]
+
+# Client generators return a file only for application/octet-stream.
+_FILE_RESPONSES: dict[int | str, dict[str, Any]] = {
+    status: {"description": description, "content": {BYTES_TYPE: {"schema": BYTES}}}
+    for status, description in ((200, "the file"), (206, "the requested range of the file"))
+}
+
+
+@router.post("", status_code=202)
+async def create_export(
+    department: DepartmentDep,
+    token: App,
+    payload: ExportRequestBody,
+    response: Response,
+    idempotency_key: ExportKey = None,
+) -> ExportView:
+    """Start a job that copies one snapshot of a dataset. `Location` is the job's URL."""
+    grant_id = resolve_id(department, payload.grant_id, what="grant", token=token)
+    grant = get_grant(department.node.executed_view(), bytes.fromhex(grant_id))
+    if grant is None:
+        raise Problem("not-found", f"there is no grant {grant_id}")
+    check_may_use(department.name, token, grant)
+    since = {} if payload.since is None else {"since": payload.since}
+    request = DataRequest(
+        grant_id=grant.grant_id,
+        purpose=payload.purpose,
+        case=payload.case,
+        query={"all": True, "format": payload.format, **since},
+        fields=tuple(payload.fields or grant.request.fields),
+        actor=token.name,
+        official=payload.actor or "",
+        application=token.application,
+    )
+    try:
+        job = department.export_jobs.start(request, idempotency_key)
+    except IdempotencyConflict:
+        raise Problem(
+            "idempotency-key-reused", f"{idempotency_key} was used for another export"
+        ) from None
+    except ExchangeRefused as error:
+        raise refusal_problem(error) from None
+    response.headers["Location"] = f"/v1/exports/{job.export_id}"
+    return _describe(job)
+
+
+@router.get("/{export_id}")
+async def get_export(department: DepartmentDep, token: App, export_id: ExportId) -> ExportView:
+    """Get a job's state and progress. Only the application that started a job can see it."""
+    return _describe(_get_job(department, token, export_id))
+
+
+@router.delete("/{export_id}")
+async def delete_export(department: DepartmentDep, token: App, export_id: ExportId) -> ExportView:
+    """Cancel a job if it is running, and delete it with its file. Its receipt remains."""
+    job = _get_job(department, token, export_id)
+    department.export_jobs.delete(job)
+    return _describe(job)
+
+
+@router.get("/{export_id}/content", response_class=Response, responses=_FILE_RESPONSES)
+async def get_export_content(
+    request: Request,
+    department: DepartmentDep,
+    token: App,
+    export_id: ExportId,
+    byte_range: Annotated[
+        str | None, Header(alias="Range", description="one range, such as `bytes=1048576-`")
+    ] = None,
+    if_range: Annotated[
+        str | None, Header(alias="If-Range", description="the `ETag` of an earlier response")
+    ] = None,
+) -> Response:
+    """Download a job's file, or one range of it. The download stops if the grant is revoked."""
+    job = _get_job(department, token, export_id)
+    if job.failure is not None:
+        raise refusal_problem(job.failure)
+    if job.response is None:
+        raise Problem("export-not-ready", "the export is still running", retry_after_ms=1_000)
+    media_type, size_bytes = job.response.media_type, job.response.size_bytes
+    etag = f'"{job.response.exchange_id.hex()}"'
+    span = parse_range(byte_range, size_bytes) if if_range in (None, etag) else None
+    headers = {
+        "Accept-Ranges": "bytes",
+        "Content-Disposition": f'attachment; filename="export.{job.request.query["format"]}"',
+        "Content-Length": str(len(span) if span else size_bytes),
+        "Content-Type": media_type,
+        "ETag": etag,
+        **UNBUFFERED,
+    }
+    if span:
+        headers["Content-Range"] = f"bytes {span.start}-{span.stop - 1}/{size_bytes}"
+    chunks = department.export_jobs.read(job, span or range(size_bytes))
+    try:
+        first_chunk = await anext(chunks)  # the last chance to respond with an error
+    except ExchangeRefused as error:
+        raise refusal_problem(error) from None
+    except ResultDiscarded:
+        raise Problem("unknown-export", "the export was deleted") from None
+    body = _stream(request, department, token, first_chunk, chunks)
+    return StreamingResponse(body, 206 if span else 200, headers)
+
+
+async def _stream(
+    request: Request,
+    department: DepartmentContext,
+    token: Token,
+    first_chunk: bytes,
+    chunks: AsyncGenerator[bytes, None],
+) -> AsyncIterator[bytes]:
+    """Yield a download, and break the connection if it may not continue.
+
+    The client then has less than `Content-Length`, and gets the reason when it tries to resume.
+    """
+    async with aclosing(chunks):
+        yield first_chunk
+        with suppress(ExchangeRefused, ResultDiscarded, Unavailable):
+            async for chunk in chunks:
+                if not department.tokens.is_still_valid(token, department.node.clock.now_ms()):
+                    break
+                yield chunk
+            else:
+                return
+    request.state.connection.transport.abort()
+    while (await request.receive())["type"] != "http.disconnect":
+        pass  # ending the body any earlier would be a protocol error
+
+
+def _get_job(department: DepartmentContext, token: Token, export_id: str) -> ExportJob:
+    """Return the caller's job. Raises Problem if there is none, or its grant is off limits now."""
+    try:
+        job = department.export_jobs.get(export_id, derive_owner(token.application, token.name))
+    except UnknownExport as error:
+        raise Problem("unknown-export", str(error)) from None
+    grant = get_grant(department.node.executed_view(), job.request.grant_id)
+    assert grant is not None, "every job has a grant"
+    check_may_use(department.name, token, grant)
+    return job
+
+
+def _describe(job: ExportJob) -> ExportView:
+    view = ExportView(
+        export_id=job.export_id,
+        grant_id=job.request.grant_id.hex(),
+        state="preparing" if job.total_bytes is None else "transferring",
+        received_bytes=job.received_bytes,
+        total_bytes=job.total_bytes,
+        expires_at_ms=job.expires_at_ms,
+        file=None,
+        error=None,
+    )
+    if job.failure is not None:
+        view.state, view.error = "failed", explain_failure(job.failure.code, job.failure.detail)
+    elif job.response is not None:
+        view.state, view.file = "ready", _describe_file(job.request, job.response)
+    return view
+
+
+def _describe_file(request: DataRequest, response: DataResponse) -> ExportFile:
+    return ExportFile(
+        exchange_id=response.exchange_id.hex(),
+        media_type=response.media_type,
+        fields=list(request.fields or ()),
+        rows=response.rows,
+        size_bytes=response.size_bytes,
+        content_root=root_of(response.result.hashes).hex(),
+        receipt_record=response.receipt_record.hex(),
+        height=response.height,
+        leaf_index=response.leaf_index,
+        response_blinding=response.blinding.hex(),
+        request_blinding=response.request_blinding.hex(),
+    )
