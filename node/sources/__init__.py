@@ -14,5 +14,6 @@ before releasing it.
 | CSV and Parquet files                             | `files`                                 |
 | HTTP APIs                                         | `http`, `pagination`                    |
 | export a whole table as Parquet or CSV            | `export`, `snapshots`                   |
+| the SQL of an export, and the pipes around it     | `casts`, `copy_runner`                  |
 | draft a dataset from a source's columns           | `schema_inference`                      |
 """

@@ -1,7 +1,7 @@
 """Coerces source values to field types, and evaluates query conditions on the result.
 
-This module alone defines both, for all kinds of source. If an unfiltered query returns a row, then
-each of that row's values matches it with `=`, `in`, `<=` and `>=`.
+This module alone defines both, for all kinds of source; `casts` translates them for exports. If an
+unfiltered query returns a row, then each of its values matches it with `=`, `in`, `<=` and `>=`.
 
 A predicate that is pushed down to a database may return more rows than match, but never fewer;
 `unicode_variants`, `float_bounds` and `DAY` define the margins. It must also return rows whose
@@ -52,11 +52,14 @@ DAY = timedelta(days=1)
 ASCII_WHITESPACE = "".join(filter(str.isascii, TRIMMED_CHARACTERS))
 """The trimmed characters that every database encoding has."""
 
-_NUMBER = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,4})?")
-_SCIENTIFIC = re.compile(r"[+-]?[0-9]([.,][0-9]+)?[eE]\+0?([1-9][0-9])")
+NUMBER_PATTERN = r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,4})?"
+SCIENTIFIC_PATTERN = r"[+-]?[0-9]([.,][0-9]+)?[eE]\+0?([1-9][0-9])"
+BOOLEANS = {"true": True, "false": False, "t": True, "f": False, "1": True, "0": False}
+
+_NUMBER = re.compile(NUMBER_PATTERN)
+_SCIENTIFIC = re.compile(SCIENTIFIC_PATTERN)
 _SUB_MICROSECOND = re.compile(r"\.[0-9]{6}[0-9]*[1-9]")
 _MIDNIGHT = re.compile(r"[ T]00:00(:00(\.0+)?)?$")
-_BOOLEANS = {"true": True, "false": False, "t": True, "f": False, "1": True, "0": False}
 _AS_TEXT = (UUID, time, IPv4Address, IPv4Interface, IPv6Address, IPv6Interface)
 
 _NATURAL_TYPES = (
@@ -98,6 +101,8 @@ def to_value(field: SourceField, raw: object, notation: Notation | None = None) 
                 raw = locale_formats.to_plain(notation, raw)
             elif field.type != "boolean":
                 locale_formats.check_unambiguous(field, raw)
+                if field.type in ("date", "timestamp"):
+                    raw = locale_formats.expand_iso_8601(raw)
         return canonicalize(field, _CONVERTERS[field.type](raw))
     except locale_formats.AmbiguousNotation as error:
         raise CoercionError(f"{field.name} is ambiguous: {error}") from None
@@ -145,7 +150,7 @@ def _to_integer(raw: object) -> int:
     if type(raw) is int:
         return raw
     number = Decimal(_to_decimal(raw))
-    if number.adjusted() > 20 or number != number.to_integral_value():
+    if (number and number.adjusted() > 20) or number != number.to_integral_value():
         raise ValueError("the source has a number that is not a 64-bit integer")
     return int(number)
 
@@ -164,7 +169,7 @@ def _to_decimal(raw: object) -> str:
 
 def _to_boolean(raw: object) -> bool:
     if isinstance(raw, str):
-        raw = _BOOLEANS.get(raw.lower())
+        raw = BOOLEANS.get(raw.lower())
     elif isinstance(raw, bytes) and len(raw) == 1:
         raw = raw[0]
     if isinstance(raw, int | Decimal | float) and raw in (0, 1):

@@ -1,35 +1,105 @@
 """Writes one snapshot of a source as a Parquet or CSV file, using DuckDB.
 
-DuckDB reads from a file or a pipe and writes into a pipe, so no row is stored on disk.
+If the source provides a `Snapshot`, DuckDB converts and filters its values (`casts`). Otherwise the
+rows of one `stream` are piped to it. Either way, the file has the values that lookups return:
+
+| field type | Parquet                                     | CSV                            |
+|------------|---------------------------------------------|--------------------------------|
+| text       | string                                      | `""` if empty; nothing is null |
+| integer    | 64-bit integer                              | `-12`                          |
+| decimal    | decimal, or double if the snapshot has that | `12.50`, with any precision    |
+| boolean    | boolean                                     | `true`, `false`                |
+| date       | date                                        | `2024-01-31`                   |
+| timestamp  | microseconds; in UTC if it has a time zone  | `2024-01-31T09:00:00+00:00`    |
 """
 
-import os
+import re
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
-from itertools import islice
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, replace
+from itertools import chain
 from typing import Literal
 
 import duckdb
 
-from contracts.catalogue import Condition, Query, SourceField
-from node.sources.base import Row, Source, SourceDataError, SourceUnavailable
+from contracts.catalogue import Condition, Query, QueryRefused, SourceField
+from node.sources.base import Row, Source, SourceDataError, SourceUnavailable, required_fields
+from node.sources.casts import TIMESTAMPTZ, Cast, build_cast, build_match, can_cast
+from node.sources.copy_runner import CopyRunner
+from node.sources.snapshots import CsvSnapshot, FileSnapshot, Snapshot, SnapshotColumn
 
 FileFormat = Literal["parquet", "csv"]
 
 UNLIMITED = 2**62
 """The row and byte limit of an export's `stream`. Databases accept it as a 64-bit integer."""
 
-POLL_S = 0.05
-"""Interval at which a running statement checks for cancellation and timeout, in seconds."""
+ROW_BYTES_MAX = 16 * 1024 * 1024
+"""Maximum size of a piped row, as CSV."""
 
-_TYPES = {"integer": "BIGINT", "boolean": "BOOLEAN", "date": "DATE", "decimal": "DECIMAL(38,18)"}
+LOOKAHEAD_BYTES = 1024 * 1024
+"""Size of the first rows of a `stream`, from which the types of decimals and times are chosen."""
+
+PRECISION_MAX = 38
+"""The most digits that readers of Parquet commonly support."""
+
+DEFAULT_SCALE = 18
+"""Digits after the point, for decimals whose source neither declares them nor can be scanned."""
+
+_OPTIONS = {"parquet": "FORMAT parquet, ROW_GROUP_SIZE_BYTES '16MB'", "csv": "FORMAT csv, HEADER"}
+
+_VALUE_TYPES = {
+    "integer": "BIGINT",
+    "boolean": "BOOLEAN",
+    "date": "DATE",
+    "timestamp": "TIMESTAMP",
+}
+
+_PROBLEMS = {
+    "invalid": (
+        "{name} is published as {type}, but the source has a value that is invalid or ambiguous "
+        "for that type; correct the value or the field's type, or declare the source's "
+        "decimal_sign, dates or null_values"
+    ),
+    "wide": (
+        "{name} has a number with more digits than its Parquet column can hold without rounding; "
+        "export it as CSV"
+    ),
+    "mixed": "{name} has times with and without a time zone; use one format for all",
+    "zone": "{name} and its condition must both have a time zone, or both have none",
+}
+"""Messages for the errors that statements raise. They name the field, but never a value."""
 
 
 class ExportCancelled(SourceUnavailable):
     """The caller cancelled the export."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Column:
+    """A column of the export.
+
+    Attributes:
+        decimal_type: The DuckDB type of a decimal in Parquet.
+        native: An expression that has this type already, if the source has one.
+        has_zone: Whether all timestamps have a time zone or none has. None if unknown.
+    """
+
+    field: SourceField
+    cast: Cast
+    decimal_type: str = f"DECIMAL({PRECISION_MAX},{DEFAULT_SCALE})"
+    native: str | None = None
+    has_zone: bool | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class _Plan:
+    """What to export. `rows` is the SQL that follows FROM; it may read `chunks` from the pipe."""
+
+    rows: str
+    columns: Sequence[_Column]
+    chunks: Iterable[bytes] = ()
 
 
 def write_export(
@@ -42,11 +112,16 @@ def write_export(
     cancelled: threading.Event,
     timeout_s: float,
 ) -> int:
-    """Write the rows that meet all conditions as one file, and return their number. Blocking.
+    """Write the rows that meet all conditions as one file, in no particular order. Blocking.
+
+    Memory is bounded, nothing is stored on disk, and no thread outlives the call.
 
     Args:
         write: Receives the file in pieces of at most 1 MiB, in order, on another thread. Its
             errors are propagated. After any error, the caller must discard what was written.
+
+    Returns:
+        The number of rows.
 
     Raises:
         ExportCancelled: `cancelled` was set.
@@ -55,6 +130,7 @@ def write_export(
         SourceDataError: A value does not fit its field's type.
     """
     query = Query(tuple(conditions), select_all=True)
+    required = required_fields(fields, query)
     deadline_s = time.monotonic() + timeout_s
 
     def check() -> None:
@@ -63,68 +139,271 @@ def write_export(
         if time.monotonic() > deadline_s:
             raise SourceUnavailable(f"{source.name}: the export timed out")
 
-    limits = {"rows_max": UNLIMITED, "bytes_max": UNLIMITED, "timeout_s": timeout_s}
-    with (
-        source.open_snapshot(fields=fields, query=query, timeout_s=timeout_s),
-        closing(source.stream(fields=fields, query=query, **limits)) as rows,
-    ):
-        return _copy(fields, _encode(rows), file_format, write, check)
+    def run(runner: CopyRunner, plan: _Plan) -> int:
+        select = _build_select(plan, file_format)
+        return runner.copy(select, _OPTIONS[file_format], plan.chunks, write)
 
-
-def _encode(rows: Iterator[Row]) -> Iterator[bytes]:
-    while batch := list(islice(rows, 256)):
-        yield "".join(
-            ",".join("" if v is None else '"' + str(v).replace('"', '""') + '"' for v in (*row, 0))
-            + "\n"
-            for row in batch
-        ).encode()
-
-
-def _copy(fields, chunks, file_format, write, check) -> int:
-    types = (
-        {**_TYPES, "timestamp": "TIMESTAMP"} if file_format == "parquet" else {"boolean": "BOOL"}
-    )
-    selected = ", ".join(
-        f'CAST(c{i} AS {types.get(f.type, "VARCHAR")}) AS "{f.name}"' for i, f in enumerate(fields)
-    )
-    columns = ", ".join(f"c{i}: 'VARCHAR'" for i in range(len(fields) + 1))
-    errors: list[BaseException] = []
-    with ExitStack() as stack:
-        in_r, in_w, out_r, out_w = (
-            stack.enter_context(open(fd, mode, buffering=0))
-            for fd, mode in zip((*os.pipe(), *os.pipe()), ("rb", "wb") * 2, strict=True)
-        )
-        database = duckdb.connect(config={"temp_directory": "", "threads": 1})
-
-        def execute() -> int:
-            with in_r, out_w, database:
-                return database.execute(
-                    f"COPY (SELECT {selected} FROM read_csv('/dev/fd/{in_r.fileno()}', "  # noqa: S608
-                    f"header = false, auto_detect = false, columns = {{{columns}}}, "
-                    f"allow_quoted_nulls = false)) TO '/dev/fd/{out_w.fileno()}' "
-                    f"(FORMAT {file_format}, USE_TMP_FILE false)"
-                ).fetchall()[0][0]
-
-        def drain() -> None:
-            while data := out_r.read(1 << 20):
-                try:
-                    if not errors:
-                        write(data)
-                except BaseException as error:
-                    errors.append(error)
-
-        with ThreadPoolExecutor(2, thread_name_prefix="export") as threads:
-            result = threads.submit(execute)
-            threads.submit(drain)
-            with in_w, suppress(BrokenPipeError):
-                for chunk in chunks:
-                    check()
-                    if errors:
-                        break
-                    in_w.write(chunk)
-    if errors:
-        raise errors[0]
+    check()
     try:
-        return result.result()
-    except duckdb.Error:
-        raise SourceDataError("a value does not fit its field's type") from None
+        with (
+            source.open_snapshot(fields=fields, query=query, timeout_s=timeout_s) as snapshot,
+            _translate_errors(source.name, required),
+            CopyRunner(
+                check, snapshot.path if isinstance(snapshot, FileSnapshot) else None
+            ) as runner,
+        ):
+            if snapshot is None or not _is_supported(snapshot, required):
+                rows = source.stream(
+                    fields=fields,
+                    query=query,
+                    rows_max=UNLIMITED,
+                    bytes_max=UNLIMITED,
+                    timeout_s=timeout_s,
+                )
+                with closing(rows):
+                    return run(runner, _plan_stream(rows, fields, runner.input_path, check))
+            if isinstance(snapshot, CsvSnapshot):
+                return run(runner, _plan_bulk(snapshot, fields, query, runner.input_path))
+            return run(runner, _plan_file(snapshot, fields, query, runner, file_format))
+    except duckdb.Error as error:  # its message may quote a row
+        raise SourceDataError(
+            f"{source.name}: the rows cannot be exported ({type(error).__name__}); each must be "
+            f"valid UTF-8 of at most {ROW_BYTES_MAX} bytes"
+        ) from None
+
+
+def _is_supported(snapshot: Snapshot, fields: Sequence[SourceField]) -> bool:
+    for field in fields:
+        column = snapshot.columns[field.name]
+        # One pass cannot tell in advance whether times that are stored as text have a time zone.
+        is_undeclared = field.type == "timestamp" and column.type == "VARCHAR"
+        if not can_cast(field, column) or (is_undeclared and isinstance(snapshot, CsvSnapshot)):
+            return False
+    return True
+
+
+def _plan_file(
+    snapshot: FileSnapshot,
+    fields: Sequence[SourceField],
+    query: Query,
+    runner: CopyRunner,
+    file_format: FileFormat,
+) -> _Plan:
+    """Plan the export of a file, and scan it for the types that it does not declare."""
+    casts = {
+        field.name: build_cast(
+            field,
+            snapshot.columns[field.name],
+            null_values=snapshot.null_values,
+            may_be_rounded=snapshot.may_be_rounded,
+        )
+        for field in required_fields(fields, query)
+    }
+    rows = f"{snapshot.relation} WHERE {_build_filter(query, casts)}"
+    columns: dict[str, _Column] = {}
+    unmeasured: list[str] = []
+    for field in fields:
+        cast, declared = casts[field.name], snapshot.columns[field.name]
+        column = _Column(field, cast)
+        if field.type == "timestamp":
+            first = f"SELECT {cast.has_zone} FROM {rows} AND NOT {cast.is_null} LIMIT 1"
+            (has_zone,) = runner.fetch_row(first) or (declared.type == TIMESTAMPTZ,)
+            column = replace(column, has_zone=has_zone)
+        elif field.type == "decimal" and re.match("DECIMAL|DOUBLE", declared.type):
+            column = replace(column, decimal_type=declared.type, native=declared.sql)
+        elif field.type == "decimal" and file_format == "parquet":
+            unmeasured.append(field.name)
+        columns[field.name] = column
+    if unmeasured:
+        measured = _measure_decimals(runner, rows, [casts[name] for name in unmeasured])
+        for name, decimal_type in zip(unmeasured, measured, strict=True):
+            columns[name] = replace(columns[name], decimal_type=decimal_type)
+    return _Plan(rows, list(columns.values()))
+
+
+def _measure_decimals(runner: CopyRunner, rows: str, casts: Sequence[Cast]) -> Iterator[str]:
+    """Yield, for each column, a type that is wide enough for all its values if there is one."""
+    values = ", ".join(f"{cast.value} AS v{index}" for index, cast in enumerate(casts))
+    widths = ", ".join(
+        f"[max({_whole_digits(f'v{index}')}), max({_scale(f'v{index}')})]"
+        for index in range(len(casts))
+    )
+    for whole, scale in (
+        runner.fetch_row(f"SELECT {widths} FROM (SELECT {values} FROM {rows})") or ()
+    ):
+        whole_digits = min(whole or 0, PRECISION_MAX)
+        fitting = min(scale or 0, PRECISION_MAX - whole_digits)
+        # Up to 18 digits are stored in 64 bits, which is much faster.
+        yield f"DECIMAL({18 if whole_digits + fitting <= 18 else PRECISION_MAX},{fitting})"
+
+
+def _whole_digits(decimal: str) -> str:
+    length = f"coalesce(nullif(strpos({decimal}, '.'), 0) - 1, strlen({decimal}))"
+    return f"{length} - starts_with({decimal}, '-')::INTEGER"
+
+
+def _scale(decimal: str) -> str:
+    return f"coalesce(strlen({decimal}) - nullif(strpos({decimal}, '.'), 0), 0)"
+
+
+def _plan_bulk(
+    snapshot: CsvSnapshot, fields: Sequence[SourceField], query: Query, path: str
+) -> _Plan:
+    by_name = {field.name: field for field in required_fields(fields, query)}
+    columns: dict[str, _Column] = {}
+    types = []
+    for index, (name, declared) in enumerate(snapshot.columns.items()):
+        cell = replace(declared, sql=f"c{index}")
+        # Read as text what DuckDB may fail to parse, such as NaN, so that errors name the field.
+        if declared.type.startswith("DECIMAL"):
+            cell = SnapshotColumn(cell.sql, notation="point")
+        elif re.match("DATE|TIMESTAMP", declared.type):
+            cell = SnapshotColumn(cell.sql)
+        types.append(cell.type)
+        has_zone = declared.type == TIMESTAMPTZ
+        cast = build_cast(by_name[name], cell, null_values=snapshot.null_values)
+        column = _Column(by_name[name], replace(cast, has_zone=str(has_zone)), has_zone=has_zone)
+        if re.match("DECIMAL|DOUBLE", declared.type):
+            native = cell.sql if cell.type == "DOUBLE" else None
+            column = replace(column, decimal_type=declared.type, native=native)
+        columns[name] = column
+    casts = {name: column.cast for name, column in columns.items()}
+    rows = f"{_read_pipe(path, types)} WHERE {_build_filter(query, casts)}"
+    return _Plan(rows, [columns[field.name] for field in fields], snapshot.chunks)
+
+
+def _plan_stream(
+    rows: Iterator[Row], fields: Sequence[SourceField], path: str, check: Callable[[], None]
+) -> _Plan:
+    """Plan the export of canonical rows, choosing the types from the first ones."""
+    first_rows = list(_take(rows, LOOKAHEAD_BYTES, check))
+    columns = []
+    for index, field in enumerate(fields):
+        cell = f"c{index}"
+        value = f"CAST({cell} AS {_VALUE_TYPES.get(field.type, 'VARCHAR')})"
+        column = _Column(field, Cast(f"({cell} IS NULL)", value, f"ends_with({cell}, '+00:00')"))
+        seen = [str(row[index]) for row, _ in first_rows if row[index] is not None]
+        if field.type == "timestamp" and seen:
+            column = replace(column, has_zone=seen[0].endswith("+00:00"))
+        elif field.type == "decimal" and seen:
+            column = replace(column, decimal_type=_choose_decimal_type(seen))
+        columns.append(column)
+    later = iter(lambda: b"".join(line for _, line in _take(rows, 64 * 1024, check)), b"")
+    chunks = chain([b"".join(line for _, line in first_rows)], later)
+    return _Plan(_read_pipe(path, ["VARCHAR"] * len(fields)), columns, chunks)
+
+
+def _take(
+    rows: Iterator[Row], size_bytes: int, check: Callable[[], None]
+) -> Iterator[tuple[Row, bytes]]:
+    """Yield the next rows, each with its line of CSV, until the lines have at least this size."""
+    for row in rows:
+        check()
+        cells = [
+            "" if value is None else '"' + str(value).replace('"', '""') + '"' for value in row
+        ]
+        line = f"{','.join(cells)}\n".encode()
+        yield row, line
+        size_bytes -= len(line)
+        if size_bytes <= 0:
+            return
+
+
+def _choose_decimal_type(decimals: Sequence[str]) -> str:
+    """Return the default type if these values fit, or else one with room on both their sides."""
+    parts = [decimal.lstrip("-").partition(".") for decimal in decimals]
+    scale_min = max(len(fraction.rstrip("0")) for _, _, fraction in parts)
+    scale_max = PRECISION_MAX - max(len(whole) for whole, _, _ in parts)
+    fits_default = scale_min <= DEFAULT_SCALE <= scale_max or scale_min > scale_max
+    scale = DEFAULT_SCALE if fits_default else (scale_min + scale_max) // 2
+    return f"DECIMAL({PRECISION_MAX},{scale})"
+
+
+def _read_pipe(path: str, types: Sequence[str]) -> str:
+    columns = ", ".join(f"c{index}: '{each}'" for index, each in enumerate(types))
+    return (
+        f"read_csv('{path}', columns = {{{columns}}}, header = false, auto_detect = false, "
+        "delim = ',', quote = '\"', escape = '\"', new_line = '\\n', allow_quoted_nulls = false, "
+        f"max_line_size = {ROW_BYTES_MAX}, buffer_size = {ROW_BYTES_MAX})"
+    )
+
+
+def _build_filter(query: Query, casts: Mapping[str, Cast]) -> str:
+    """Translate the conditions. A row that fails one of them cannot cause an error in another."""
+    if not query.conditions:
+        return "true"
+    matches, errors = [], []
+    for condition in query.conditions:
+        field, cast = condition.field, casts[condition.field.name]
+        matches.append(build_match(condition, cast))
+        error = f"if({cast.value} IS NULL, {_fail('invalid', field)}, {_fail('zone', field)})"
+        errors.append(f"WHEN {matches[-1]} IS NULL THEN {error}")
+    return f"coalesce({' AND '.join(matches)}, CASE {' '.join(errors)} END)"
+
+
+def _build_select(plan: _Plan, file_format: FileFormat) -> str:
+    """Build a query whose inner part validates the values, and whose outer part formats them."""
+    inner, outer = [], []
+    for index, column in enumerate(plan.columns):
+        field, cast = column.field, column.cast
+        value, output = cast.value, f"v{index}"
+        if field.type == "timestamp":
+            inner.append(f"{cast.has_zone} AS z{index}")
+            output = _format_timestamp(column, output, f"z{index}", file_format)
+        elif field.type == "decimal" and file_format == "parquet":
+            if column.native:
+                is_valid = (
+                    f"isfinite({column.native})" if column.decimal_type == "DOUBLE" else "true"
+                )
+                value = f"if({is_valid} AND NOT {cast.is_null}, {column.native}, NULL)"
+            else:
+                output = _format_decimal(column, output)
+        invalid = f"if({cast.is_null}, NULL, {_fail('invalid', field)})"
+        inner.append(f"coalesce({value}, {invalid}) AS v{index}")
+        outer.append(f'{output} AS "{field.name}"')
+    return f"SELECT {', '.join(outer)} FROM (SELECT {', '.join(inner)} FROM {plan.rows})"
+
+
+def _format_decimal(column: _Column, value: str) -> str:
+    scale = column.decimal_type.partition(",")[2].rstrip(")")
+    trimmed = f"rtrim({value}, '0')"
+    is_exact = f"if({_scale(value)} <= {scale}, true, {_scale(trimmed)} <= {scale})"
+    return (
+        f"coalesce(if({is_exact}, TRY_CAST({value} AS {column.decimal_type}), NULL), "
+        f"if({value} IS NULL, NULL, {_fail('wide', column.field)}))"
+    )
+
+
+def _format_timestamp(column: _Column, value: str, has_zone: str, file_format: FileFormat) -> str:
+    if file_format == "csv":
+        output = f"replace(strftime({value}, '%Y-%m-%dT%H:%M:%S.%f'), '.000000', '')"
+        output += f" || if({has_zone}, '+00:00', '')"
+    else:
+        output = f"make_timestamptz(epoch_us({value}))" if column.has_zone else value
+    if column.has_zone is None:
+        return output
+    is_mixed = f"{value} IS NOT NULL AND {has_zone} <> {column.has_zone}"
+    return f"if({is_mixed}, {_fail('mixed', column.field)}, {output})"
+
+
+def _fail(problem: str, field: SourceField) -> str:
+    return f"error('{problem} {field.name}')"
+
+
+@contextmanager
+def _translate_errors(source: str, fields: Sequence[SourceField]) -> Iterator[None]:
+    """Translate the errors of `_fail`. The source can explain DuckDB's other errors better."""
+    try:
+        yield
+    except duckdb.OutOfMemoryException:
+        detail = "the rows are too large for the memory of an export; request fewer fields"
+        raise SourceDataError(f"{source}: {detail}", public_detail=detail) from None
+    except duckdb.InvalidInputException as error:
+        problem, _, name = str(error).removeprefix("Invalid Input Error: ").partition(" ")
+        types = {field.name: field.type for field in fields}
+        if problem not in _PROBLEMS or name not in types:
+            raise
+        detail = _PROBLEMS[problem].format(name=name, type=types[name])
+        if problem == "zone":
+            raise QueryRefused(detail) from None
+        raise SourceDataError(f"{source}: {detail}", public_detail=detail) from None

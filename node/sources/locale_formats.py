@@ -36,6 +36,14 @@ PATTERNS: Mapping[Notation, str] = {
 }
 """A pattern for each notation, valid in both Python and DuckDB."""
 
+ISO_8601 = (
+    r"([0-9]{4})(-[0-9]{2}-[0-9]{2}|[0-9]{4})"
+    r"(?:[Tt ]([0-9]{2})(?::?([0-9]{2})(?::?([0-9]{2})(?:[.,]([0-9]+))?)?)?"
+    r" ?(Z|[+-][0-9]{2}(?::?[0-9]{2})?)?)?"
+)
+"""A pattern for the plain format: a calendar date of ISO 8601, optionally with a time."""
+
+_ISO_8601 = re.compile(ISO_8601)
 _COMPILED = {notation: re.compile(pattern) for notation, pattern in PATTERNS.items()}
 _SEPARATORS = re.compile(f"[{_BLANKS}]")
 
@@ -72,6 +80,21 @@ def check_unambiguous(field: SourceField, cell: str) -> None:
         raise AmbiguousNotation(f"{advice} in the source's configuration")
 
 
+def expand_iso_8601(cell: str) -> str:
+    """Return a date or time in the extended format, or UNREADABLE if it does not match ISO_8601.
+
+    Python's own parser accepts more, depending on its version.
+    """
+    match = _ISO_8601.fullmatch(cell)
+    if match is None:
+        return UNREADABLE
+    year, rest, hour, minute, second, fraction, zone = match.groups()
+    date = f"{year}-{rest.lstrip('-')[:2]}-{rest[-2:]}"
+    if hour is None:
+        return date
+    return f"{date}T{hour}:{minute or '00'}:{second or '00'}.{fraction or '0'}{zone or ''}"
+
+
 def to_plain(notation: Notation, cell: str) -> str:
     """Convert a cell to the plain format, `1234.5` or `2024-01-31`.
 
@@ -81,7 +104,7 @@ def to_plain(notation: Notation, cell: str) -> str:
         The converted string, "" if the cell is blank, or UNREADABLE if it does not match.
     """
     cell = cell.strip()
-    if notation in DATES[1:] and cell[4:5] == "-":
+    if notation in DATES[1:] and cell[4:5] == "-" and cell[:4].isdigit():
         notation = "year-first"
     match = _COMPILED[notation].fullmatch(cell)
     if match is None:

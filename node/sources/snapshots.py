@@ -30,12 +30,14 @@ class FileSnapshot:
         relation: The SQL that follows FROM, without parameters.
         columns: By field name.
         null_values: The strings that stand for null.
+        may_be_rounded: See `Notations`.
     """
 
     path: str
     relation: str
     columns: Mapping[str, SnapshotColumn]
     null_values: tuple[str, ...] = ()
+    may_be_rounded: bool = False
 
 
 @dataclass(frozen=True, slots=True)
