@@ -6,13 +6,13 @@ string is validated by the patterns that lookups use, and taken apart.
 """
 
 import re
-import sys
 import unicodedata
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
 from functools import cache
+from string import ascii_lowercase, ascii_uppercase
 
 from contracts.catalogue import DECIMAL_DIGITS_MAX, TRIMMED_CHARACTERS, Condition, SourceField
 from ledger.codec import MARKS_MAX
@@ -187,19 +187,21 @@ def _to_text(field: SourceField, raw: str, *, may_be_rounded: bool) -> str:
         f"WHEN strlen({raw}) = length({raw}) THEN {raw} "
         f"WHEN NOT {has_long_marks} THEN nfc_normalize({raw}) END"
     )
+    if may_be_rounded:
+        value = f"if({_is_rounded(raw)}, NULL, {value})"
+    if not field.normalization:
+        return value
+    usual = raw
     if "trim" in field.normalization:
         value = f"trim({value}, {quote(TRIMMED_CHARACTERS)})"
-    for step, function in (("uppercase", "upper"), ("lowercase", "lower")):
-        if step in field.normalization:
-            # DuckDB's functions would also change letters other than A to Z.
-            letters = "abcdefghijklmnopqrstuvwxyz"
-            old = letters if step == "uppercase" else letters.upper()
-            value = (
-                f"if(strlen({raw}) = length({raw}), {function}({value}), "
-                f"translate({value}, '{old}', '{old.swapcase()}'))"
-            )
-            break
-    return f"if({_is_rounded(raw)}, NULL, {value})" if may_be_rounded else value
+    # DuckDB's own functions would also change letters other than A to Z.
+    if "uppercase" in field.normalization:
+        usual = f"upper({raw})"
+        value = f"translate({value}, '{ascii_lowercase}', '{ascii_uppercase}')"
+    elif "lowercase" in field.normalization:
+        usual = f"lower({raw})"
+        value = f"translate({value}, '{ascii_uppercase}', '{ascii_lowercase}')"
+    return f"if(regexp_full_match({raw}, '[-/.0-9A-Za-z]+'), {usual}, {value})"
 
 
 def _has_long_marks(raw: str) -> str:
@@ -208,7 +210,7 @@ def _has_long_marks(raw: str) -> str:
 
 @cache
 def _get_combining_marks() -> str:
-    return "".join(filter(unicodedata.combining, map(chr, range(sys.maxunicode + 1))))
+    return "".join(filter(unicodedata.combining, map(chr, range(0x20000))))  # planes 0 and 1
 
 
 def _is_rounded(raw: str) -> str:
@@ -223,7 +225,8 @@ def _to_integer(raw: str, notation: Notation | None, *, may_be_rounded: bool = F
     other = _let("n", _parse_number(raw, notation), whole)
     if may_be_rounded:
         other = f"if({_is_rounded(raw)}, NULL, {other})"
-    return rf"if(regexp_full_match({raw}, '-?\d+'), TRY_CAST({raw} AS BIGINT), {other})"
+    usual = f"TRY_CAST({raw} AS BIGINT)"
+    return f"if({usual}::VARCHAR = {raw}, {usual}, {other})"
 
 
 def _to_decimal(raw: str, notation: Notation | None) -> str:

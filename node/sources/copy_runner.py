@@ -4,6 +4,7 @@ The caller's thread feeds the input, one thread runs the statement and one drain
 closes its end of a pipe when it stops for any reason, which releases the others.
 """
 
+import fcntl
 import os
 import threading
 from collections.abc import Callable, Iterable
@@ -123,6 +124,10 @@ class CopyRunner:
 
 def _open_pipe(stack: ExitStack) -> tuple[BinaryIO, BinaryIO]:
     reader, writer = os.pipe()
+    # Each read and write waits for the interpreter lock, so larger ones are much faster. Only Linux
+    # can resize a pipe, and only within the user's quota.
+    with suppress(AttributeError, OSError):
+        fcntl.fcntl(writer, fcntl.F_SETPIPE_SZ, PIECE_BYTES_MAX)
     return (
         stack.enter_context(os.fdopen(reader, "rb")),
         stack.enter_context(os.fdopen(writer, "wb", buffering=0)),
