@@ -8,7 +8,7 @@ import unicodedata
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, closing, nullcontext
+from contextlib import AbstractContextManager, closing, nullcontext, suppress
 from dataclasses import dataclass
 from itertools import chain
 from typing import Any, TypeVar
@@ -16,7 +16,13 @@ from typing import Any, TypeVar
 from contracts.access_modes import naming_conditions
 from contracts.catalogue import FieldType, Query, QueryRefused, SourceField, Value
 from node.errors import did_you_mean
-from node.sources.coercion import CoercionError, build_matchers, check_not_rounded, to_value
+from node.sources.coercion import (
+    CoercionError,
+    Matcher,
+    build_matchers,
+    check_not_rounded,
+    to_value,
+)
 from node.sources.locale_formats import Notation
 from node.sources.snapshots import Snapshot
 
@@ -380,7 +386,8 @@ def convert_and_filter(
     """Convert raw rows to canonical values, and apply the query's conditions and limit.
 
     A lookup skips the rows of other persons before it examines their values. These persons are not
-    tagged, so they must not be able to cause an error.
+    tagged, so they must not be able to cause an error. Neither can the rows outside the row filter
+    when all rows are requested.
 
     Args:
         raw: Rows with the values of `required_fields(fields, query)` in that order, optionally
@@ -408,6 +415,8 @@ def convert_and_filter(
     for number, values in enumerate(raw):
         if number % DEADLINE_CHECK_ROWS == 0 and time.monotonic() > deadline_s:
             raise SourceUnavailable("the query timed out; a narrower one may be faster")
+        if query.select_all and _fails_a_condition(columns, values, matchers, notations):
+            continue
         try:
             if not all(
                 matches(notations.convert(columns[index], values[index]))
@@ -432,6 +441,20 @@ def convert_and_filter(
         yield tuple(converted[: len(fields)])
         if yielded == query.limit:
             return
+
+
+def _fails_a_condition(
+    fields: Sequence[SourceField],
+    values: Sequence[object],
+    matchers: Iterable[tuple[int, Matcher]],
+    notations: Notations,
+) -> bool:
+    """Return whether a raw row fails one of the conditions that can be evaluated for it."""
+    for index, matches in matchers:
+        with suppress(CoercionError, QueryRefused):
+            if not matches(notations.convert(fields[index], values[index])):
+                return True
+    return False
 
 
 def _check_time_zone(field: SourceField, timestamp: Value, previous: bool | None) -> bool | None:

@@ -26,9 +26,9 @@ _WHITESPACE = "".join(filter(str.isspace, map(chr, range(0x3001))))
 """The characters that `str.strip` removes."""
 
 _INTEGER_TYPES = "U?(TINY|SMALL|BIG|HUGE)?INT(EGER)?"
-_NUMBER_TYPES = f"{_INTEGER_TYPES}|DECIMAL.*|DOUBLE"
+_NUMBER_TYPES = f"{_INTEGER_TYPES}|DECIMAL.*|FLOAT|DOUBLE"
 _SUPPORTED_TYPES = {
-    "text": "VARCHAR",
+    "text": "VARCHAR|UUID",
     "integer": f"VARCHAR|{_NUMBER_TYPES}",
     "decimal": f"VARCHAR|{_NUMBER_TYPES}",
     "boolean": f"VARCHAR|BOOLEAN|{_NUMBER_TYPES}",
@@ -82,6 +82,10 @@ def build_cast(
     may_be_rounded: bool = False,
 ) -> Cast:
     """Translate `Notations.convert` for a column that `can_cast` accepts."""
+    if column.type == "UUID":
+        column = SnapshotColumn(f"CAST({column.sql} AS VARCHAR)")
+    elif column.type == "FLOAT":  # the shortest decimal that identifies the 32-bit value
+        column = SnapshotColumn(f"CAST(CAST({column.sql} AS VARCHAR) AS DOUBLE)", "DOUBLE")
     raw = column.sql
     text = raw if column.type == "VARCHAR" else f"CAST({raw} AS VARCHAR)"
     is_null = f"{raw} IS NULL"
