@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import httpx2
+import tomlkit
 
 from cli.client import Client
 
@@ -256,17 +257,9 @@ class Cluster:
 
     def add_source(self, name: str, source: Mapping[str, Any]) -> None:
         """Append a data source to a department's `node.toml`."""
-        lines = [f"\n[sources.{source['dataset']}]"]
-        for key, value in source.items():
-            if isinstance(value, dict):
-                pairs = ", ".join(
-                    f'{inner_key} = "{inner_value}"' for inner_key, inner_value in value.items()
-                )
-                lines.append(f"{key} = {{ {pairs} }}")
-            else:
-                lines.append(f'{key} = "{value}"')
+        table = tomlkit.dumps({"sources": {source["dataset"]: dict(source)}})
         with (self[name].folder / "node.toml").open("a", encoding="utf-8") as file:
-            file.write("\n".join(lines) + "\n")
+            file.write(f"\n{table}")
 
     def start(self) -> None:
         """Start every node, and wait until all are ready."""

@@ -149,7 +149,14 @@ def connect_sources(story: Story) -> None:
     )
     cluster.add_source(
         "transport",
-        {"kind": "http", "dataset": "departures", "url": f"http://127.0.0.1:{port}/departures"},
+        {
+            "kind": "http",
+            "dataset": "departures",
+            "url": f"http://127.0.0.1:{port}/departures",
+            "pagination": "none",
+            "filters": {"stop": ["="]},
+            "sample": {},
+        },
     )
 
 

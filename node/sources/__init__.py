@@ -12,7 +12,7 @@ before releasing it.
 | parse localized numbers and dates                 | `locale_formats`                        |
 | SQL databases                                     | `sql`, `dialects`                       |
 | CSV and Parquet files                             | `files`                                 |
-| HTTP APIs                                         | `http`, `pagination`                    |
+| HTTP APIs                                         | `http`, `http_requests`, `pagination`   |
 | export a whole table as Parquet or CSV            | `export`, `snapshots`                   |
 | the SQL of an export, and the pipes around it     | `casts`, `copy_runner`                  |
 | draft a dataset from a source's columns           | `schema_inference`                      |

@@ -34,13 +34,13 @@ PROBE_TIMEOUT_S = 5.0
 """Timeout for probing or sampling a source, in seconds."""
 
 SAMPLE_ROWS = 1_001
-"""Number of rows sampled to validate a source.
-
-It is one more than a common API page size, so that a truncated response is detected.
-"""
+"""Number of rows sampled to validate a source."""
 
 SAMPLE_BYTES = 64 * 1024 * 1024
 """Maximum size of a sample."""
+
+UNLIMITED = 2**62
+"""The row and byte limit of an export's `stream`. Databases accept it as a 64-bit integer."""
 
 SAMPLE_THREADS = 2
 """Size of the thread pool that describes and validates sources.
@@ -211,9 +211,9 @@ class Source(ABC):
     ) -> AbstractContextManager[Snapshot | None]:
         """Provide the columns of `required_fields(fields, query)` in bulk, for an export.
 
-        The default provides None. The export then calls `stream` once, inside the context and
-        without limits, which must read one consistent state of the table. Errors of the export,
-        including DuckDB's, pass through the context, and leaving it may still fail the export.
+        The default provides None. The export then calls `stream_snapshot` inside the context.
+        Errors of the export, including DuckDB's, pass through the context, and leaving it may still
+        fail the export.
 
         Raises:
             QueryRefused: The source cannot provide a consistent state.
@@ -221,6 +221,18 @@ class Source(ABC):
             SourceDataError: The source does not match the dataset's description.
         """
         return nullcontext()
+
+    def stream_snapshot(
+        self, *, fields: Sequence[SourceField], query: Query, timeout_s: float
+    ) -> Generator[Row, None, None]:
+        """Like `stream`, without limits and from one consistent state of the table.
+
+        Raises:
+            QueryRefused: The source cannot provide a consistent state.
+        """
+        return self.stream(
+            fields=fields, query=query, rows_max=UNLIMITED, bytes_max=UNLIMITED, timeout_s=timeout_s
+        )
 
     def version(self) -> object:
         """Return a value that changes when the source is modified, or None if unknown."""
@@ -247,6 +259,10 @@ class Source(ABC):
             limited = RowLimiter(rows, rows_max=rows_max, bytes_max=bytes_max)
             return Rows(tuple(field.name for field in fields), tuple(limited))
 
+    def get_sample_query(self, fields: Sequence[SourceField], rows: int) -> Query | None:
+        """Return the query for a sample of at most `rows` rows, or None if none may be read."""
+        return Query(limit=rows, published=tuple(fields))
+
     def sample(
         self,
         fields: Sequence[SourceField],
@@ -266,8 +282,11 @@ class Source(ABC):
             SourceUnavailable: The source is down or timed out.
         """
 
+        query = self.get_sample_query(fields, rows)
+        if query is None:
+            return {}
+
         def try_read(subset: Sequence[SourceField]) -> str | None:
-            query = Query(limit=rows, published=tuple(fields))
             try:
                 for _ in self.stream(
                     fields=subset,

@@ -11,8 +11,7 @@ Secrets are stored in separate files. SQLAlchemy is imported only if there is a 
 it accounts for an eighth of a node's start-up time.
 """
 
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Annotated, Any, Literal
@@ -25,10 +24,9 @@ from node.errors import ConfigInvalid
 from node.outgoing import Outgoing
 from node.sources.base import Notations, Source, SourceRegistry
 from node.sources.files import FileSource
-from node.sources.http import HttpSource
+from node.sources.http import HttpDeclaration, HttpSource
 from node.sources.locale_formats import Notation
-from node.sources.pagination import Pagination
-from node.system.files import read_secret
+from node.upstream import create_secret_reader
 
 DELIMITER_BYTES_MAX = 4
 """Maximum size of a CSV delimiter that DuckDB supports."""
@@ -64,18 +62,8 @@ class SqlSettings(SourceSettings):
 
 
 @dataclass(frozen=True, kw_only=True)
-class HttpSettings(SourceSettings):
+class HttpSettings(SourceSettings, HttpDeclaration):
     """Settings of an HTTP API that returns rows as JSON."""
-
-    url: str
-    token_file: str | None = None
-    ca_file: str | None = None
-    filters: tuple[str, ...] = ()
-    rows: str | None = None
-    cursor: str | None = None
-    cursor_parameter: str | None = None
-    page_rows: Annotated[int, Meta(ge=0)] | None = None
-    total: str | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -155,7 +143,14 @@ def _create_source(
         if isinstance(settings, SqlSettings):
             return _sql_source(name, settings, base)
         if isinstance(settings, HttpSettings):
-            return _http_source(name, settings, base, outgoing)
+            return HttpSource(
+                name,
+                settings,
+                columns=settings.columns,
+                notations=settings.notations,
+                base=base,
+                outgoing=outgoing,
+            )
         if isinstance(settings, CsvSettings):
             return _csv_source(name, settings, base)
         assert isinstance(settings, ParquetSettings)
@@ -168,33 +163,6 @@ def _create_source(
         )
     except (ValueError, LookupError) as error:
         raise ConfigInvalid(f"sources.{name}: {error}") from None
-
-
-def _http_source(
-    name: str, settings: HttpSettings, base: Path, outgoing: Outgoing | None
-) -> Source:
-    try:
-        return HttpSource(
-            name,
-            url=settings.url,
-            token=_secret_reader(name, settings.token_file, base),
-            outgoing=outgoing,
-            ca_file=None if settings.ca_file is None else base / settings.ca_file,
-            columns=settings.columns,
-            paging=Pagination(
-                settings.rows,
-                settings.cursor,
-                settings.cursor_parameter,
-                settings.page_rows,
-                settings.total,
-            ),
-            filters=settings.filters,
-            notations=settings.notations,
-        )
-    except OSError as error:
-        raise ConfigInvalid(
-            f"sources.{name}.ca_file = {settings.ca_file!r} cannot be used: {error.strerror}"
-        ) from None
 
 
 def _csv_source(name: str, settings: CsvSettings, base: Path) -> Source:
@@ -231,7 +199,7 @@ def _sql_source(name: str, settings: SqlSettings, base: Path) -> Source:
             table=settings.table,
             schema=settings.schema,
             columns=settings.columns,
-            password=_secret_reader(name, settings.password_file, base),
+            password=create_secret_reader(f"sources.{name}", settings.password_file, base),
             notations=settings.notations,
         )
     except (ArgumentError, NoSuchModuleError) as error:
@@ -249,24 +217,3 @@ def _resolve_sqlite_url(url: str, base: Path) -> str:
     if not url.startswith(prefix):
         return url
     return prefix + str(Path(quote(str(base))) / url.removeprefix(prefix))
-
-
-def _secret_reader(name: str, file: str | None, base: Path) -> Callable[[], str] | None:
-    """Return a function that re-reads a password or token file, so that it can be rotated.
-
-    If the file becomes unusable later, the function returns the last value that it read.
-
-    Raises:
-        ConfigInvalid: The file is unusable now.
-    """
-    if file is None:
-        return None
-    last = read_secret(f"sources.{name}", base / file)
-
-    def read_current() -> str:
-        nonlocal last
-        with suppress(ConfigInvalid):
-            last = read_secret(f"sources.{name}", base / file)
-        return last
-
-    return read_current

@@ -32,9 +32,6 @@ from node.sources.snapshots import CsvSnapshot, FileSnapshot, Snapshot, Snapshot
 
 FileFormat = Literal["parquet", "csv"]
 
-UNLIMITED = 2**62
-"""The row and byte limit of an export's `stream`. Databases accept it as a 64-bit integer."""
-
 ROW_BYTES_MAX = 16 * 1024 * 1024
 """Maximum size of a piped row, as CSV."""
 
@@ -153,13 +150,7 @@ def write_export(
             ) as runner,
         ):
             if snapshot is None or not _is_supported(snapshot, required):
-                rows = source.stream(
-                    fields=fields,
-                    query=query,
-                    rows_max=UNLIMITED,
-                    bytes_max=UNLIMITED,
-                    timeout_s=timeout_s,
-                )
+                rows = source.stream_snapshot(fields=fields, query=query, timeout_s=timeout_s)
                 with closing(rows):
                     return run(runner, _plan_stream(rows, fields, runner.input_path, check))
             if isinstance(snapshot, CsvSnapshot):

@@ -15,7 +15,6 @@ from contracts.catalogue import (
     FIELDS_MAX,
     TRIMMED_CHARACTERS,
     FieldType,
-    Query,
     QueryRefused,
     SourceField,
 )
@@ -142,10 +141,13 @@ def find_spelling_problems(source: Source, field: SourceField) -> list[str]:
     Raises:
         SourceUnavailable: The source is down or timed out.
     """
+    query = source.get_sample_query([field], SAMPLE_ROWS)
+    if query is None:
+        return []
     try:
         sample = source.read(
             fields=[field],
-            query=Query(limit=SAMPLE_ROWS),
+            query=query,
             rows_max=SAMPLE_ROWS,
             bytes_max=SAMPLE_BYTES,
             timeout_s=PROBE_TIMEOUT_S,

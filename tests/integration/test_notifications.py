@@ -14,6 +14,7 @@ from click.testing import CliRunner, Result
 from demo.cluster import Cluster
 from support import event_loop
 from support.in_process_cluster import bootstrap_cluster, bootstrap_single_node
+from support.private_ca import issue_certificates
 from support.smtp_server import MailServer, mail_server
 
 from contracts.catalogue import DatasetOffer, Description, Field
@@ -22,7 +23,6 @@ from contracts.grants import GrantReply, GrantRequest
 from contracts.inquiries import InquiryOpen, InquiryReply
 from contracts.limits import Limits
 from contracts.membership import ChangeSetting
-from integration.test_private_ca import issue_certificates
 from integration.test_refused_exchanges import Harness, run
 from ledger.codec import Format, encode
 from ledger.types import Identifier

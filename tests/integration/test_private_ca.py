@@ -7,71 +7,18 @@ import socket
 import ssl
 import subprocess
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
-from ipaddress import ip_address
 from pathlib import Path
 from threading import Thread
 
 import httpx2
 import pytest
 from concordat_client import AsyncClient, Client, ConcordatError
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import NameOID
 from demo.cluster import Cluster, Department, build_command
 from faults.load import wait_for
 from support.in_process_cluster import bootstrap_cluster
+from support.private_ca import issue_certificates
 
 from audit.sources.ca_bundle import get_tls_remedy
-
-
-def issue_certificates(folder: Path, days: tuple[int, int] = (-1, 30)) -> None:
-    """Write a CA certificate (city.pem) and a server certificate and key (apps.pem, apps.key).
-
-    Args:
-        days: Start and end of the server certificate's validity, in days from now.
-    """
-    ca_key, server_key = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))
-    city = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "City")])
-    node = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "Node")])
-    issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key())
-    usage = dict.fromkeys(
-        (
-            *("digital_signature", "content_commitment", "key_encipherment", "data_encipherment"),
-            *("key_agreement", "crl_sign", "encipher_only", "decipher_only"),
-        ),
-        False,
-    )
-    now = datetime.now(UTC)
-
-    def certificate(
-        subject: x509.Name, key: ec.EllipticCurvePrivateKey, days: tuple[int, int] = (-1, 30)
-    ) -> x509.CertificateBuilder:
-        return (
-            x509.CertificateBuilder(city, subject, key.public_key(), x509.random_serial_number())
-            .not_valid_before(now + timedelta(days=days[0]))
-            .not_valid_after(now + timedelta(days=days[1]))
-            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), False)
-            .add_extension(issuer, False)
-        )
-
-    root = (
-        certificate(city, ca_key)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=None), True)
-        .add_extension(x509.KeyUsage(key_cert_sign=True, **usage), True)
-    )
-    leaf = certificate(node, server_key, days).add_extension(
-        x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))]), False
-    )
-    for name, builder in (("city.pem", root), ("apps.pem", leaf)):
-        signed = builder.sign(ca_key, hashes.SHA256())
-        (folder / name).write_bytes(signed.public_bytes(serialization.Encoding.PEM))
-    form = serialization.PrivateFormat.PKCS8
-    secret = server_key.private_bytes(
-        serialization.Encoding.PEM, form, serialization.NoEncryption()
-    )
-    (folder / "apps.key").write_bytes(secret)
 
 
 @pytest.fixture(scope="module")

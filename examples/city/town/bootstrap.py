@@ -261,7 +261,14 @@ class Town(Cluster):
         for name in OPERATORS:
             if name in self.hosted_departments:
                 url = f"http://127.0.0.1:{systems_port}/{name}/offers"
-                self._add_dataset_source(f"{name}/offers", kind="http", url=url)
+                self._add_dataset_source(
+                    f"{name}/offers",
+                    kind="http",
+                    url=url,
+                    pagination="none",
+                    filters={"day": ["="]},
+                    sample={},
+                )
 
     def _add_dataset_source(self, dataset: str, **settings: Any) -> None:
         publisher, _, name = dataset.partition("/")

@@ -202,9 +202,15 @@ def test_hosted_department_is_not_advised_to_start_node(node_dir: Path) -> None:
         ('kind = "sql"\nurl = "sqlite:///none.db"\ntable = "x"', "housing/none.db"),
         ('kind = "sql"\nurl = "sqlite://"\ntable = "x"', "specify a file"),
         ('kind = "http"\nurl = "timetable"', "does not begin with https://"),
-        ('kind = "http"\nurl = "http://127.0.0.1:1/x"', "sources.x: "),
-        ('kind = "http"\nurl = "https://h/"\nca_file = "no.pem"', "ca_file = 'no.pem'"),
-        ('kind = "http"\nurl = "https://h/"\nca_file = "none.pem"', "ca_file = 'none.pem'"),
+        ('kind = "http"\nsingle = true\nurl = "http://127.0.0.1:1/x"', "sources.x: "),
+        (
+            'kind = "http"\nsingle = true\nurl = "https://h/"\nca_file = "no.pem"',
+            "ca_file = 'no.pem'",
+        ),
+        (
+            'kind = "http"\nsingle = true\nurl = "https://h/"\nca_file = "none.pem"',
+            "ca_file = 'none.pem'",
+        ),
     ],
 )
 def test_unusable_source_is_reported(node_dir: Path, source: str, said: str) -> None:

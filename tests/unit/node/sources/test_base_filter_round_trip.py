@@ -20,7 +20,7 @@ from itertools import zip_longest
 from pathlib import Path
 from threading import Thread
 from typing import Any
-from urllib.parse import parse_qsl, urlsplit
+from urllib.parse import parse_qsl, urlencode, urlsplit
 
 import duckdb
 import pytest
@@ -31,7 +31,7 @@ from contracts.catalogue import Condition, Operator, Query, QueryRefused, Source
 from node.sources.base import NO_NOTATIONS, Notations, Source, SourceDataError
 from node.sources.coercion import build_matchers as checks_of  # else pytest runs it
 from node.sources.files import FileSource
-from node.sources.http import HttpSource
+from node.sources.http import HttpDeclaration, HttpSource
 from node.sources.sql import SqlSource
 
 TYPES = ("text", "integer", "decimal", "boolean", "date", "timestamp")
@@ -556,8 +556,8 @@ def test_local_notation_in_database(tmp_path: Path) -> None:
 
 def test_local_notation_in_json() -> None:
     with serve_api({name: list(map(json.dumps, each[0])) for name, each in LOCAL.items()}) as url:
-        source = HttpSource("HTTP", url=url, notations=Notations("comma", "day-first"))
-        assert_local_notation(source, HttpSource("HTTP", url=url))
+        source = http_source(url, notations=Notations("comma", "day-first"))
+        assert_local_notation(source, http_source(url))
 
 
 def test_parquet_string_notation_is_detected_as_in_csv(tmp_path: Path) -> None:
@@ -598,10 +598,10 @@ def serve_api(table: dict[str, list[str]]) -> Iterator[str]:
                 )
             ]
             start = int(asked.get("start", "0"))
-            end = min(start + PAGE_ROWS, int(asked["limit"]))
+            end = start + PAGE_ROWS
             self.send_response(200)
             if end < len(kept):
-                self.send_header("Link", f'</?table=t&start={end}>; rel="next"')
+                self.send_header("Link", f'</?{urlencode(asked | {"start": end})}>; rel="next"')
             self.end_headers()
             page = (
                 ", ".join(f'"{name}": {row.get(name, "null")}' for name in table)
@@ -622,22 +622,27 @@ def serve_api(table: dict[str, list[str]]) -> Iterator[str]:
             thread.join()
 
 
+def http_source(url: str, notations: Notations = NO_NOTATIONS) -> HttpSource:
+    declaration = HttpDeclaration(url=url, pagination="link", key=(), sample={})
+    return HttpSource("HTTP", declaration, notations=notations)
+
+
 @DEPTHS
 def test_http(in_depth: bool) -> None:
     with serve_api(select_values(JSON, in_depth)) as url:
-        assert_round_trip(HttpSource("HTTP", url=url), in_depth=in_depth)
+        assert_round_trip(http_source(url), in_depth=in_depth)
 
 
 @pytest.mark.parametrize(("name", "kind"), [("flag", "boolean"), ("number", "integer")])
 def test_http_with_values_in_non_canonical_form(name: str, kind: str) -> None:
     with serve_api({name: JSON[name]}) as url:
-        source, field = HttpSource("HTTP", url=url), SourceField(name, kind)
+        source, field = http_source(url), SourceField(name, kind)
         assert assert_values_found(source, field, read(source, field, Query()))
         source.close()
 
 
 def test_http_with_identical_pages() -> None:
     with serve_api({"state": ['"open"'] * 3 * PAGE_ROWS}) as url:
-        source = HttpSource("HTTP", url=url)
+        source = http_source(url)
         assert read(source, SourceField("state", "text"), Query()) == ["open"] * 3 * PAGE_ROWS
         source.close()

@@ -1,0 +1,266 @@
+"""Translates a query's conditions into the requests that an HTTP source declares.
+
+Values come from the consumer. Each is escaped for its position, and one that could still change the
+meaning of a request is never sent.
+"""
+
+import json
+import math
+import re
+import unicodedata
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import product
+from typing import Any, Literal
+from urllib.parse import parse_qsl, quote, urlencode, urlsplit
+
+import httpx2
+
+from contracts.catalogue import Condition, Operator, QueryRefused
+from node.upstream import parse_url
+
+REQUESTS_MAX = 1_000
+"""Maximum number of requests into which a query's `in` conditions are split."""
+
+LIST_VALUES_MAX = 50
+"""Maximum number of values of an `in` condition in one request, to keep URLs short."""
+
+_PLACEHOLDER = re.compile(r"\{(\w+)\}")
+_UNSAFE_TEXT = re.compile(r"\A\s*\Z|[\x00-\x1f\x7f]")  # APIs take a blank value for "no filter"
+_UNSAFE_SEGMENT = re.compile(r"\A[. ]*\Z|\.\.|[/\\%;]")  # servers decode paths before routing
+
+_FILTER_PARAMETERS = {"odata": "$filter", "arcgis": "where", "soql": "$where", "json": "filters"}
+_ODATA_OPERATORS = {"=": "eq", "<": "lt", "<=": "le", ">": "gt", ">=": "ge", "in": "in"}
+_POSTGREST_OPERATORS = _ODATA_OPERATORS | {"<=": "lte", ">=": "gte"}
+
+Parameters = list[tuple[str, Any]]
+
+
+@dataclass(frozen=True, kw_only=True)
+class RequestSettings:
+    """How to ask an upstream for rows. `docs/guides/http-sources.md` describes the settings."""
+
+    url: str
+    method: Literal["GET", "POST"] = "GET"
+    body: dict[str, Any] | None = None
+    headers: dict[str, str] | None = None
+    filters: dict[str, tuple[Operator, ...]] | None = None
+    filter_names: dict[str, str] | None = None
+    filter_parameter: str | None = None
+    filter_syntax: Literal["parameters", "odata", "arcgis", "soql", "postgrest", "json"] = (
+        "parameters"
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """A request for one page. `body` is a JSON object, or None for GET."""
+
+    url: httpx2.URL
+    body: dict[str, Any] | None = None
+
+    def with_parameters(self, parameters: Parameters) -> "Request":
+        """Set parameters: as members of the body if there is one, or else in the query string."""
+        if self.body is not None:
+            return Request(self.url, self.body | dict(parameters))
+        kept = [pair for pair in self.url.params.multi_items() if pair[0] not in dict(parameters)]
+        return Request(_with_query(self.url, [*kept, *parameters]))
+
+
+class RequestTemplate:
+    """A source's validated URL, body and filters.
+
+    Attributes:
+        url: The declared URL, with its placeholders.
+        required: The fields that have a placeholder. Every query must give their values.
+    """
+
+    def __init__(self, settings: RequestSettings, columns: Mapping[str, str]) -> None:
+        """Raise ValueError if the settings are invalid. `columns` maps fields to columns."""
+        self.url = parse_url("url", settings.url)
+        self._settings = settings
+        self._syntax = settings.filter_syntax
+        self._filters = settings.filters or {}
+        self._names = {**columns, **(settings.filter_names or {})}
+        parts = urlsplit(settings.url)
+        self._path, self._query = parts.path, parse_qsl(parts.query, keep_blank_values=True)
+        self._body = (settings.body or {}) if settings.method == "POST" else None
+        self._in_path = frozenset(_PLACEHOLDER.findall(self._path))
+        self.required = self._in_path.union(_find_placeholders([self._query, self._body]))
+        partial = [text for _, text in self._query if not _PLACEHOLDER.fullmatch(text)]
+        if any(map(_PLACEHOLDER.search, [parts.netloc, *dict(self._query), *partial])):
+            raise ValueError(
+                "a placeholder in url must be in the path, or be the whole value of a parameter; "
+                "for expressions, use filters and filter_syntax"
+            )
+        if settings.body is not None and settings.method != "POST":
+            raise ValueError('body needs method = "POST"')
+        try:
+            json.dumps(self._body)
+        except TypeError:
+            raise ValueError("body has a date or time; put it in quotation marks") from None
+        for name, operators in self._filters.items():
+            for operator in operators:
+                self._check_filter(name, operator)
+
+    def can_match(self, field_name: str) -> bool:
+        """Return whether the upstream can select rows by a value of this field."""
+        operators = self._filters.get(field_name, ())
+        return field_name in self.required or "=" in operators or "in" in operators
+
+    def plan(self, conditions: Sequence[Condition]) -> list[tuple[Condition, ...]]:
+        """Return the conditions to send, for each of the requests that a query needs.
+
+        An `in` condition is split over several requests if the upstream cannot take all values.
+        Every `=` becomes an `in` with one value.
+
+        Raises:
+            QueryRefused: A required value is missing or unsafe, or there are too many requests.
+        """
+        choices: dict[tuple[str, str], list[Condition]] = {}
+        for source_field, operator, value in conditions:
+            name, is_match = source_field.name, operator in ("=", "in")
+            if not (self.can_match(name) if is_match else operator in self._filters.get(name, ())):
+                continue
+            values = tuple(dict.fromkeys(value)) if operator == "in" else (value,)
+            if not all(self._is_safe(name, each) for each in values):
+                if is_match and (source_field.is_subject or name in self.required):
+                    raise QueryRefused(f"a value of {name} is blank or has a reserved character")
+            elif is_match:
+                size = LIST_VALUES_MAX if self._takes_lists(name) else 1
+                batches = [values[start : start + size] for start in range(0, len(values), size)]
+                choices.setdefault(
+                    (name, "in"), [Condition(source_field, "in", b) for b in batches]
+                )
+            else:
+                choices.setdefault((name, operator), [Condition(source_field, operator, value)])
+        if missing := sorted(name for name in self.required if (name, "in") not in choices):
+            raise QueryRefused(f"this dataset needs a condition = or in on {', '.join(missing)}")
+        if math.prod(map(len, choices.values())) > REQUESTS_MAX:
+            raise QueryRefused(f"the query needs over {REQUESTS_MAX} requests; list fewer values")
+        return list(product(*choices.values()))
+
+    def build(self, conditions: Sequence[Condition]) -> Request:
+        """Build the first request for one entry of `plan`. Raises httpx2.InvalidURL."""
+        values = self.get_placeholder_values(conditions)
+        path = _PLACEHOLDER.sub(lambda match: quote(_to_text(values[match[1]]), ""), self._path)
+        query = [(name, _fill(value, values)) for name, value in self._query]
+        url = _with_query(self.url.copy_with(path=path or "/"), query)
+        request = Request(url, _fill(self._body, values))
+        filters = [c for c in conditions if c.operator != "in" or c.field.name not in values]
+        fixed = dict(query) if request.body is None else request.body
+        return request.with_parameters(self._write_filters(filters, fixed)) if filters else request
+
+    def get_placeholder_values(self, conditions: Sequence[Condition]) -> dict[str, Any]:
+        """Return the value of each placeholder, for one entry of `plan`."""
+        matches = {c.field.name: c.value[0] for c in conditions if c.operator == "in"}
+        return {name: matches[name] for name in self.required}
+
+    def _check_filter(self, name: str, operator: str) -> None:
+        syntax, is_range = self._syntax, operator not in ("=", "in")
+        if (syntax, operator) == ("parameters", "in") or (syntax == "json" and is_range):
+            raise ValueError(
+                f'filters.{name}: filter_syntax = "{syntax}" has no operator {operator}'
+            )
+        if syntax == "parameters" and is_range and f"{name} {operator}" not in self._names:
+            raise ValueError(f'filters.{name}: add "{name} {operator}" = "…" to filter_names')
+        parameter = self._settings.filter_parameter or _FILTER_PARAMETERS.get(syntax)
+        parameter = parameter or self._get_name(name, operator)
+        is_fixed = parameter in dict(self._query) or parameter in (self._body or {})
+        if is_fixed and syntax in ("parameters", "postgrest", "json"):
+            raise ValueError(f"filters.{name} would replace the fixed parameter {parameter}")
+
+    def _get_name(self, name: str, operator: str) -> str:
+        return self._names.get(f"{name} {operator}", self._names.get(name, name))
+
+    def _takes_lists(self, name: str) -> bool:
+        return "in" in self._filters.get(name, ()) and name not in self.required
+
+    def _is_safe(self, name: str, value: object) -> bool:
+        text = _to_text(value)
+        if name in self._in_path and _UNSAFE_SEGMENT.search(text):
+            return False
+        # Some databases behind these APIs read a backslash as an escape character.
+        may_escape = self._syntax in ("arcgis", "soql") and "\\" in text
+        return not may_escape and not _UNSAFE_TEXT.search(text)
+
+    def _write_filters(
+        self, conditions: Sequence[Condition], fixed: Mapping[str, Any]
+    ) -> Parameters:
+        terms = []
+        for source_field, operator, value in conditions:
+            if operator == "in" and self._takes_lists(source_field.name):
+                value = _add_decomposed(value)
+            if operator == "in" and len(value) == 1 and "=" in self._filters[source_field.name]:
+                operator, value = "=", value[0]
+            name = self._get_name(source_field.name, operator)
+            terms.append((name, Condition(source_field, operator, value)))
+        if self._syntax == "parameters":
+            return [(name, condition.value) for name, condition in terms]
+        if self._syntax == "postgrest":
+            return [(name, _write_postgrest(condition)) for name, condition in terms]
+        parameter = self._settings.filter_parameter or _FILTER_PARAMETERS[self._syntax]
+        if self._syntax == "json":
+            return [(parameter, {name: condition.value for name, condition in terms})]
+        parts = [f"({fixed[parameter]})"] if fixed.get(parameter) else []
+        parts += [_write_comparison(self._syntax, name, condition) for name, condition in terms]
+        return [(parameter, " and ".join(parts))]
+
+
+def _write_comparison(syntax: str, name: str, condition: Condition) -> str:
+    """Write a comparison in OData 4, in ArcGIS's standardized SQL, or in SoQL."""
+    kind = condition.field.type
+
+    def write_literal(value: object) -> str:
+        text = _to_text(value)
+        if kind == "text" or (syntax == "soql" and kind in ("date", "timestamp")):
+            return "'" + text.replace("'", "''") + "'"
+        if syntax == "arcgis" and kind in ("date", "timestamp"):
+            return f"{kind.upper()} '{text.replace('T', ' ').removesuffix('+00:00')}'"
+        return text
+
+    if condition.operator == "in":
+        return f"{name} in ({','.join(map(write_literal, condition.value))})"
+    operator = _ODATA_OPERATORS[condition.operator] if syntax == "odata" else condition.operator
+    return f"{name} {operator} {write_literal(condition.value)}"
+
+
+def _write_postgrest(condition: Condition) -> str:
+    if condition.operator != "in":  # the rest of the parameter is the value, without quoting
+        return f"{_POSTGREST_OPERATORS[condition.operator]}.{_to_text(condition.value)}"
+    escaped = (re.sub(r'["\\]', r"\\\g<0>", _to_text(value)) for value in condition.value)
+    return "in.(" + ",".join(f'"{text}"' for text in escaped) + ")"
+
+
+def _add_decomposed(values: Sequence[Any]) -> tuple[Any, ...]:
+    """Add the NFD form of each text, because queries are in NFC and upstreams may store either."""
+    decomposed = [unicodedata.normalize("NFD", each) for each in values if isinstance(each, str)]
+    return tuple(dict.fromkeys([*values, *decomposed]))
+
+
+def _to_text(value: object) -> str:
+    return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
+
+
+def _with_query(url: httpx2.URL, parameters: Parameters) -> httpx2.URL:
+    # Spaces become %20, because OData services need not read + as a space.
+    pairs = [(name, _to_text(value)) for name, value in parameters]
+    return url.copy_with(query=urlencode(pairs, safe="$", quote_via=quote).encode() or None)
+
+
+def _find_placeholders(template: object) -> Iterator[str]:
+    if isinstance(template, dict | list | tuple):
+        for item in template.values() if isinstance(template, dict) else template:
+            yield from _find_placeholders(item)
+    elif isinstance(template, str) and (match := _PLACEHOLDER.fullmatch(template)):
+        yield match[1]
+
+
+def _fill(template: Any, values: Mapping[str, Any]) -> Any:
+    """Replace each string that consists of one placeholder with its value."""
+    if isinstance(template, dict):
+        return {name: _fill(item, values) for name, item in template.items()}
+    if isinstance(template, list):
+        return [_fill(item, values) for item in template]
+    match = _PLACEHOLDER.fullmatch(template) if isinstance(template, str) else None
+    return values[match[1]] if match else template

@@ -1,0 +1,287 @@
+"""The HTTP client with which a node calls its department's own systems, with their credentials.
+
+A client is bound to one origin, so credentials cannot be sent anywhere else. It follows no
+redirects, sends no cookies, and uses the proxy and certificate authorities of `[outgoing]`.
+"""
+
+import base64
+import json
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
+from email.utils import parsedate_to_datetime
+from pathlib import Path
+from typing import Literal
+from urllib.parse import quote_plus
+
+import httpx2
+from authlib.oauth2.auth import ClientAuth
+from authlib.oauth2.rfc6749 import OAuth2Token
+from authlib.oauth2.rfc6749.parameters import prepare_token_request
+
+from node.errors import ConfigInvalid
+from node.outgoing import Outgoing
+from node.system.deadline_client import DeadlineClient
+from node.system.files import read_secret
+
+TOKEN_RESPONSE_BYTES_MAX = 64 * 1024
+
+TOKEN_LEEWAY_S = 10
+"""An access token is renewed this long before it expires."""
+
+RETRY_DELAY_MIN_S = 0.1
+"""Shortest wait before a retry, so that `Retry-After: 0` cannot cause a busy loop."""
+
+
+class UpstreamUnavailable(Exception):
+    """The upstream or its token endpoint is down or too slow. The message has no request data."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class UpstreamSettings:
+    """Credentials and trust for one upstream. `docs/guides/http-sources.md` describes them."""
+
+    token_file: str | None = None
+    username: str | None = None
+    password_file: str | None = None
+    api_key_file: str | None = None
+    api_key_header: str = "X-API-Key"
+    api_key_parameter: str | None = None
+    oauth_token_url: str | None = None
+    oauth_client_id: str | None = None
+    oauth_client_secret_file: str | None = None
+    oauth_scope: str | None = None
+    oauth_auth_method: Literal["client_secret_basic", "client_secret_post"] = "client_secret_basic"
+    certificate_file: str | None = None
+    key_file: str | None = None
+    ca_file: str | None = None
+
+    def check_credentials(self) -> None:
+        """Raise ValueError if the settings are incomplete or contradict each other."""
+        for group in (
+            ("username", "password_file"),
+            ("oauth_token_url", "oauth_client_id", "oauth_client_secret_file"),
+            ("certificate_file", "key_file"),
+        ):
+            if len({getattr(self, name) is None for name in group}) > 1:
+                raise ValueError(f"set all of {', '.join(group)}, or none")
+        if sum(map(bool, (self.token_file, self.username, self.oauth_token_url))) > 1:
+            raise ValueError("set only one of token_file, username and oauth_token_url")
+
+
+class UpstreamClient:
+    """A blocking, thread-safe client for one origin. Deadlines are `time.monotonic` values."""
+
+    def __init__(
+        self, name: str, url: httpx2.URL, settings: UpstreamSettings, base: Path, outgoing: Outgoing
+    ) -> None:
+        """Read the files that the settings name.
+
+        Args:
+            name: The settings' table, for error messages.
+            url: Any URL of the origin.
+            base: Directory against which relative paths are resolved.
+
+        Raises:
+            ValueError: The settings are inconsistent, or a certificate file is unusable.
+            ConfigInvalid: A file with a secret is unusable.
+        """
+        settings.check_credentials()
+        self.origin = httpx2.URL(scheme=url.scheme, host=url.host, port=url.port, path="/")
+        self._settings = settings
+        self._read_token = create_secret_reader(name, settings.token_file, base)
+        self._read_password = create_secret_reader(name, settings.password_file, base)
+        self._read_api_key = create_secret_reader(name, settings.api_key_file, base)
+        self._http = _create_http_client(settings, base, outgoing)
+        read_client_secret = create_secret_reader(name, settings.oauth_client_secret_file, base)
+        self._oauth = None
+        if read_client_secret is not None:
+            self._oauth = _AccessTokenCache(self._http, settings, read_client_secret)
+
+    @contextmanager
+    def send(
+        self,
+        method: str,
+        url: httpx2.URL,
+        *,
+        deadline_s: float,
+        headers: Mapping[str, str] | None = None,
+        content: bytes | None = None,
+    ) -> Iterator[httpx2.Response]:
+        """Send a request that is safe to repeat, and yield the response with its body unread.
+
+        The request is repeated after a 429 or 503 whose `Retry-After` ends before the deadline
+        (RFC 9110 §10.2.3), and once with a new access token after a 401.
+
+        Raises:
+            UpstreamUnavailable: Also while the caller reads the body.
+            ValueError: The URL has another origin.
+        """
+        if (url.scheme, url.netloc) != (self.origin.scheme, self.origin.netloc):
+            raise ValueError("the URL is outside the upstream's origin")
+        self._http.set_deadline(deadline_s)
+        may_renew_token = True
+        try:
+            while True:
+                request = httpx2.Request(method, url, headers=headers, content=content)
+                self._authenticate(request, deadline_s)
+                with closing(self._http.send(request, stream=True)) as response:
+                    delay_s = _get_retry_delay_s(response)
+                    if response.status_code == 401 and self._oauth and may_renew_token:
+                        self._oauth.invalidate()
+                        may_renew_token, delay_s = False, 0.0
+                    if delay_s is None or time.monotonic() + delay_s >= deadline_s:
+                        yield response
+                        return
+                time.sleep(delay_s)
+        except httpx2.LocalProtocolError:  # its message quotes the header
+            raise UpstreamUnavailable("a header or credential has invalid characters") from None
+        except httpx2.HTTPError as error:
+            raise UpstreamUnavailable(str(error) or type(error).__name__) from None
+
+    def close(self) -> None:
+        """Close all connections."""
+        self._http.close()
+
+    def _authenticate(self, request: httpx2.Request, deadline_s: float) -> None:
+        settings = self._settings
+        if self._oauth:
+            request.headers["Authorization"] = f"Bearer {self._oauth.get(deadline_s)}"
+        elif self._read_token:
+            request.headers["Authorization"] = f"Bearer {self._read_token()}"
+        elif self._read_password:
+            login = f"{settings.username}:{self._read_password()}".encode()
+            request.headers["Authorization"] = f"Basic {base64.b64encode(login).decode()}"
+        if self._read_api_key and settings.api_key_parameter:
+            request.url = request.url.copy_set_param(
+                settings.api_key_parameter, self._read_api_key()
+            )
+        elif self._read_api_key:
+            request.headers[settings.api_key_header] = self._read_api_key()
+
+
+class _AccessTokenCache:
+    """Fetches an access token with the client credentials grant (RFC 6749 §4.4), and reuses it."""
+
+    def __init__(
+        self, http: DeadlineClient, settings: UpstreamSettings, read_secret: Callable[[], str]
+    ) -> None:
+        self._http = http
+        self._settings = settings
+        self._url = parse_url("oauth_token_url", settings.oauth_token_url or "")
+        self._read_secret = read_secret
+        self._lock = threading.Lock()
+        self._token: OAuth2Token | None = None
+
+    def get(self, deadline_s: float) -> str:
+        if not self._lock.acquire(timeout=max(0.0, deadline_s - time.monotonic())):
+            raise UpstreamUnavailable("the token endpoint timed out")
+        try:
+            token = self._token
+            if token is None or token.is_expired(TOKEN_LEEWAY_S):
+                token = self._token = self._fetch()
+            return str(token["access_token"])
+        finally:
+            self._lock.release()
+
+    def invalidate(self) -> None:
+        self._token = None
+
+    def _fetch(self) -> OAuth2Token:
+        settings = self._settings
+        login = [settings.oauth_client_id or "", self._read_secret()]
+        if settings.oauth_auth_method == "client_secret_basic":
+            login = [quote_plus(part) for part in login]  # RFC 6749 §2.3.1; Authlib omits this
+        url, headers, form = ClientAuth(*login, settings.oauth_auth_method).prepare(
+            "POST",
+            str(self._url),
+            {"Content-Type": "application/x-www-form-urlencoded", "Accept": "application/json"},
+            prepare_token_request("client_credentials", scope=settings.oauth_scope),
+        )
+        request = httpx2.Request("POST", url, headers=headers, content=form)
+        with closing(self._http.send(request, stream=True)) as response:
+            body = read_body(response, TOKEN_RESPONSE_BYTES_MAX)
+        with suppress(ValueError, TypeError):
+            token = OAuth2Token(dict(json.loads(body or b"")))
+            if response.status_code == 200 and token.get("access_token"):
+                return token
+        raise UpstreamUnavailable(
+            f"the token endpoint sent status {response.status_code} and no access token; check "
+            "the oauth_ settings"
+        )
+
+
+def parse_url(setting: str, value: str) -> httpx2.URL:
+    """Parse a configured HTTP URL. Raises ValueError."""
+    try:
+        url = httpx2.URL(value)
+    except httpx2.InvalidURL as error:
+        raise ValueError(f"{setting} is invalid: {error}") from None
+    if url.userinfo:
+        raise ValueError(f"{setting} contains a login; use username and password_file")
+    if url.scheme not in ("http", "https") or not url.host:
+        raise ValueError(
+            f"{setting} = {value!r} does not begin with https:// or http:// and a host"
+        )
+    return url
+
+
+def read_body(response: httpx2.Response, bytes_max: int) -> bytes | None:
+    """Read and decompress a response's body. Returns None as soon as it exceeds `bytes_max`."""
+    body = bytearray()
+    for chunk in response.iter_bytes():
+        body += chunk
+        if len(body) > bytes_max:
+            return None
+    return bytes(body)
+
+
+def create_secret_reader(name: str, file: str | None, base: Path) -> Callable[[], str] | None:
+    """Return a function that re-reads a password or token file, so that it can be rotated.
+
+    If the file becomes unusable later, the function returns the last value that it read.
+
+    Raises:
+        ConfigInvalid: The file is unusable now.
+    """
+    if file is None:
+        return None
+    last = read_secret(name, base / file)
+
+    def read_current() -> str:
+        nonlocal last
+        with suppress(ConfigInvalid):
+            last = read_secret(name, base / file)
+        return last
+
+    return read_current
+
+
+def _create_http_client(
+    settings: UpstreamSettings, base: Path, outgoing: Outgoing
+) -> DeadlineClient:
+    ca_file = None if settings.ca_file is None else base / settings.ca_file
+    certificate = None
+    if settings.certificate_file and settings.key_file:
+        certificate = base / settings.certificate_file, base / settings.key_file
+    try:
+        context = outgoing.create_ssl_context(ca_file=ca_file, certificate=certificate)
+    except OSError as error:
+        names = ("ca_file", "certificate_file", "key_file")
+        files = [f"{name} = {file!r}" for name in names if (file := getattr(settings, name))]
+        raise ValueError(f"{' or '.join(files)} cannot be used: {error.strerror}") from None
+    return outgoing.create_client(headers={}, context=context)
+
+
+def _get_retry_delay_s(response: httpx2.Response) -> float | None:
+    value = response.headers.get("Retry-After", "")
+    if response.status_code not in (429, 503):
+        return None
+    try:
+        if value.isdecimal():
+            return max(RETRY_DELAY_MIN_S, float(value))
+        return max(RETRY_DELAY_MIN_S, parsedate_to_datetime(value).timestamp() - time.time())
+    except (ValueError, OverflowError):
+        return None
