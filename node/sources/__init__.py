@@ -1,4 +1,4 @@
-"""Read-only connectors to a department's own systems: SQL databases, HTTP APIs, CSV and Parquet.
+"""Read-only connectors to a department's own systems: SQL databases, HTTP APIs and files.
 
 A source is declared in its node's configuration, never on the ledger. The node reads only the
 granted columns, uses bound parameters, and validates every row against the dataset's description
@@ -11,7 +11,10 @@ before releasing it.
 | convert values and evaluate conditions            | `coercion`                              |
 | parse localized numbers and dates                 | `locale_formats`                        |
 | SQL databases                                     | `sql`, `dialects`                       |
-| CSV and Parquet files                             | `files`                                 |
+| files of any format                               | `files`, `file_tables`, `file_filters`  |
+| CSV and JSON files                                | `csv_files`, `json_files`               |
+| Parquet files; XLSX, XLS and ODS files            | `parquet_files`, `spreadsheets`         |
+| suggest the types of a file's columns             | `file_columns`                          |
 | HTTP APIs                                         | `http`, `http_requests`, `pagination`   |
 | export a whole table as Parquet or CSV            | `export`, `snapshots`                   |
 | the SQL of an export, and the pipes around it     | `casts`, `copy_runner`                  |

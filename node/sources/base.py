@@ -413,7 +413,7 @@ def convert_and_filter(
             followed by values that only `position` and `key` use.
         deadline_s: A `time.monotonic` value.
         notations: If it has null values, a row that matches in the source may not match here, so
-            the caller must not apply the limit or offset of a query with conditions itself.
+            the caller must not apply the limit of a query with conditions itself.
         position: Describes a row's location for error messages. The default is the row number.
         key: Identifies a row for the operator. The fallback is the row's data subject.
 

@@ -1,7 +1,7 @@
 """Parses the `[sources]` section of a node's configuration and creates the sources.
 
     [sources.residents]
-    kind = "sql"                  # or "http", "csv", "parquet"
+    kind = "sql"                  # or "http", or a file format such as "csv"
     dataset = "residents"         # the dataset it feeds
     url = "sqlite:///residents.db"
     table = "residents"
@@ -14,7 +14,7 @@ it accounts for an eighth of a node's start-up time.
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, cast
 from urllib.parse import quote
 
 from msgspec import Meta
@@ -23,6 +23,7 @@ from node.config import parse_table, parse_value
 from node.errors import ConfigInvalid
 from node.outgoing import Outgoing
 from node.sources.base import Notations, Source, SourceRegistry
+from node.sources.file_tables import FileKind
 from node.sources.files import FileSource
 from node.sources.http import HttpDeclaration, HttpSource
 from node.sources.locale_formats import Notation
@@ -36,7 +37,7 @@ DELIMITER_BYTES_MAX = 4
 class SourceSettings:
     """Settings common to all kinds of source."""
 
-    kind: Literal["sql", "http", "csv", "parquet"]
+    kind: Literal["sql", "http", "csv", "parquet", "json", "xlsx", "xls", "ods"]
     dataset: str
     columns: dict[str, str] | None = None
     decimal_sign: Literal[",", "."] | None = None
@@ -67,27 +68,45 @@ class HttpSettings(SourceSettings, HttpDeclaration):
 
 
 @dataclass(frozen=True, kw_only=True)
-class ParquetSettings(SourceSettings):
-    """Settings of a Parquet file."""
+class FileSettings(SourceSettings):
+    """Settings of a Parquet or JSON file."""
 
     path: str
 
 
 @dataclass(frozen=True, kw_only=True)
-class CsvSettings(SourceSettings):
+class LayoutSettings(FileSettings):
+    """Settings that locate the table in a CSV file or a spreadsheet."""
+
+    header_lines: Annotated[int, Meta(ge=0)] = 0
+    footer_lines: Annotated[int, Meta(ge=0)] = 0
+    column_names: tuple[str, ...] | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class CsvSettings(LayoutSettings):
     """Settings of a CSV file."""
 
-    path: str
-    delimiter: str | None = None
+    delimiter: str = ","
     encoding: str = "utf-8"
-    skip_lines: Annotated[int, Meta(ge=0)] = 0
+
+
+@dataclass(frozen=True, kw_only=True)
+class SpreadsheetSettings(LayoutSettings):
+    """Settings of an XLSX, XLS or ODS file."""
+
+    sheet: str | None = None
 
 
 _SCHEMAS: dict[str, type[SourceSettings]] = {
     "sql": SqlSettings,
     "http": HttpSettings,
     "csv": CsvSettings,
-    "parquet": ParquetSettings,
+    "parquet": FileSettings,
+    "json": FileSettings,
+    "xlsx": SpreadsheetSettings,
+    "xls": SpreadsheetSettings,
+    "ods": SpreadsheetSettings,
 }
 
 
@@ -151,39 +170,31 @@ def _create_source(
                 base=base,
                 outgoing=outgoing,
             )
-        if isinstance(settings, CsvSettings):
-            return _csv_source(name, settings, base)
-        assert isinstance(settings, ParquetSettings)
-        return FileSource(
-            name,
-            path=base / settings.path,
-            file_format="parquet",
-            columns=settings.columns,
-            notations=settings.notations,
-        )
+        assert isinstance(settings, FileSettings)
+        return _file_source(name, settings, base)
     except (ValueError, LookupError) as error:
         raise ConfigInvalid(f"sources.{name}: {error}") from None
 
 
-def _csv_source(name: str, settings: CsvSettings, base: Path) -> Source:
-    delimiter = settings.delimiter
-    if delimiter is not None and (
-        not 1 <= len(delimiter.encode()) <= DELIMITER_BYTES_MAX or set(delimiter) & set('"\r\n')
-    ):
-        raise ConfigInvalid(
-            f"sources.{name}.delimiter = {delimiter!r}: Expected 1 to {DELIMITER_BYTES_MAX} bytes "
-            "without quotation marks or line breaks"
-        )
-    "".encode(settings.encoding)  # raises LookupError for an unknown encoding
+def _file_source(name: str, settings: FileSettings, base: Path) -> Source:
+    if isinstance(settings, LayoutSettings) and settings.column_names == ():
+        raise ConfigInvalid(f"sources.{name}.column_names: Expected a name for each column")
+    if isinstance(settings, CsvSettings):
+        delimiter = settings.delimiter
+        if not 1 <= len(delimiter.encode()) <= DELIMITER_BYTES_MAX or set(delimiter) & set('"\r\n'):
+            raise ConfigInvalid(
+                f"sources.{name}.delimiter = {delimiter!r}: Expected 1 to {DELIMITER_BYTES_MAX} "
+                "bytes without quotation marks or line breaks"
+            )
+        "".encode(settings.encoding)  # raises LookupError for an unknown encoding
+    common = {entry.name for entry in fields(FileSettings)}
     return FileSource(
         name,
         path=base / settings.path,
-        file_format="csv",
+        file_format=cast("FileKind", settings.kind),
         columns=settings.columns,
-        delimiter=delimiter,
-        encoding=settings.encoding,
-        skip_lines=settings.skip_lines,
         notations=settings.notations,
+        **{key: value for key, value in vars(settings).items() if key not in common},
     )
 
 

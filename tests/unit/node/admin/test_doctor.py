@@ -197,7 +197,7 @@ def test_hosted_department_is_not_advised_to_start_node(node_dir: Path) -> None:
         ('kind = "csv"\npath = "none.pem"\ncolumns = {flat = "FLAT"}', "there is no column FLAT"),
         ('kind = "csv"\npath = "none.pem"\ncolumns = {flat = 3}', "Expected `str`, got `int`"),
         ('kind = "csv"\npath = "none.pem"\ndelimiter = ""', "1 to 4 bytes"),
-        ('kind = "csv"\npath = "none.pem"\nskip_lines = -1', "Expected `int` >= 0"),
+        ('kind = "csv"\npath = "none.pem"\nheader_lines = -1', "Expected `int` >= 0"),
         ('kind = ["csv"]\npath = "none.pem"', "one of 'sql', 'http', 'csv', 'parquet'"),
         ('kind = "sql"\nurl = "sqlite:///none.db"\ntable = "x"', "housing/none.db"),
         ('kind = "sql"\nurl = "sqlite://"\ntable = "x"', "specify a file"),

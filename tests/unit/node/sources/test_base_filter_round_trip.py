@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
+from datetime import date, datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import zip_longest
 from pathlib import Path
@@ -24,6 +25,7 @@ from urllib.parse import parse_qsl, urlencode, urlsplit
 
 import duckdb
 import pytest
+import xlsxwriter
 from sqlalchemy import create_engine
 from support.databases import mariadb, postgres
 
@@ -107,7 +109,7 @@ def assert_every_spelling_is_found(source: Source, column: str) -> None:
         assert found == [value] * values.count(value), column
 
 
-def assert_round_trip(source: Source, *, in_depth: bool) -> None:
+def assert_round_trip(source: Source, *, in_depth: bool, checks_min: int | None = None) -> None:
     """Assert the round trip for each column as its own type, or as every type if `in_depth`."""
     counts: Counter[str] = Counter()
     for column in source.describe():
@@ -132,7 +134,7 @@ def assert_round_trip(source: Source, *, in_depth: bool) -> None:
         f"\n{source.name}: {values} values tried with {len(OPERATORS)} operators each; columns as "
         f"types: {counts['shown']} shown, {counts['refused']} refused"
     )
-    assert counts["values"] > (400 if in_depth else 50)
+    assert counts["values"] > (checks_min or (400 if in_depth else 50))
 
 
 def partial_query_fails(source: Source, field: SourceField) -> bool:
@@ -299,18 +301,22 @@ SQLITE: dict[str, list[Any]] = {
 }
 
 
-CSV = {
-    "text": TEXTS,
-    "integer": [*INTEGERS, " ", "+5", "5.0"],
+LOCAL_CSV = {
     "point": [*DECIMALS, "1,234.5", "1 234 567.5", "1e3"],
     "comma": ["1234,56", "1.234,5", "-0,5", "7", " ", "1 234 567,5"],
-    "iso": [*DAYS, "2024-01-31 00:00:00"],
     "german": ["31.01.2024", "1.2.2024", "31.01.2024 00:00"],
     "british": ["31/01/2024", "01/02/2024"],
     "american": ["01/31/2024", "01/02/2024"],
+    "german_moments": ["31.01.2024 08:15", "1.2.2024 8:15:30"],
+}
+
+CSV = {
+    "text": TEXTS,
+    "integer": [*INTEGERS, " ", "+5", "5.0"],
+    "decimal": [*DECIMALS, "1e3"],
+    "iso": [*DAYS, "2024-01-31 00:00:00"],
     "moments": TIMES,
     "zoned": [f"{each}+02:00" for each in TIMES],
-    "german_moments": ["31.01.2024 08:15", "1.2.2024 8:15:30"],
     "yes": ["true", "False", "1", "0"],
 }
 
@@ -454,9 +460,9 @@ def test_invalid_sqlite_value_fails_every_query(
 @pytest.mark.parametrize(
     ("kind", "cells", "value", "notations"),
     [
-        ("date", ["31.01.2024", "01.02.24"], "2024-02-01", NO_NOTATIONS),
+        ("date", ["31.01.2024", "01.02.24"], "2024-02-01", Notations(dates="day-first")),
         ("date", ["2024-01-31", "24-02-01"], "2024-02-01", NO_NOTATIONS),
-        ("date", ["12/25/2024", "2/1/24"], "2024-02-01", NO_NOTATIONS),
+        ("date", ["12/25/2024", "2/1/24"], "2024-02-01", Notations(dates="month-first")),
         ("timestamp", ["2024-01-31 08:15", "24-02-01 08:15"], "2024-02-01T08:15:00", NO_NOTATIONS),
         ("decimal", ["5,5", "1.5"], "1.5", Notations("comma")),
         ("decimal", ["5.5", "nan"], "1.5", NO_NOTATIONS),
@@ -467,20 +473,64 @@ def test_invalid_sqlite_value_fails_every_query(
 def test_invalid_csv_value_fails_every_query(
     tmp_path: Path, kind: str, cells: list[str], value: Any, notations: Notations
 ) -> None:
-    (tmp_path / "t.csv").write_text("\n".join(["c;x", *(f"{cell};" for cell in cells), ""]))
+    (tmp_path / "t.csv").write_text("\n".join(["c,x", *(f'"{cell}",' for cell in cells), ""]))
     source = FileSource("CSV", path=tmp_path / "t.csv", file_format="csv", notations=notations)
     assert_every_query_fails(source, SourceField("c", kind), value)
 
 
 @DEPTHS
-def test_csv(tmp_path: Path, in_depth: bool) -> None:
-    table = select_values(CSV, in_depth)
+@pytest.mark.parametrize(
+    ("notations", "local"),
+    [
+        (NO_NOTATIONS, ()),
+        (Notations("comma", "day-first"), ("comma", "german", "british", "german_moments")),
+        (Notations("point", "month-first"), ("point", "american")),
+    ],
+    ids=["plain", "German", "American"],
+)
+def test_csv(tmp_path: Path, in_depth: bool, notations: Notations, local: Sequence[str]) -> None:
+    columns = {name: LOCAL_CSV[name] for name in local} or CSV
+    table = columns if local else select_values(columns, in_depth)
     path = tmp_path / "t.csv"
     with path.open("w", newline="", encoding="utf-8") as file:
         writer = csv.writer(file)
         writer.writerow(table)
         writer.writerows(zip_longest(*table.values()))
-    assert_round_trip(FileSource("CSV", path=path, file_format="csv"), in_depth=in_depth)
+    source = FileSource("CSV", path=path, file_format="csv", notations=notations)
+    assert_round_trip(source, in_depth=in_depth, checks_min=50 if local else None)
+
+
+@DEPTHS
+def test_json_file(tmp_path: Path, in_depth: bool) -> None:
+    table = {name: values for name, values in JSON.items() if name != "nested"}
+    table["ambiguous"] = ["1.234", '"0.5"']
+    lines = (
+        f'{{"{name}": {value}}}\n'
+        for name, values in select_values(table, in_depth).items()
+        for value in values
+    )
+    (tmp_path / "t.jsonl").write_text("".join(lines))
+    source = FileSource("JSON", path=tmp_path / "t.jsonl", file_format="json")
+    assert_round_trip(source, in_depth=in_depth)
+
+
+@DEPTHS
+def test_spreadsheet(tmp_path: Path, in_depth: bool) -> None:
+    """XLS and ODS files differ only in how calamine parses them."""
+    table: dict[str, list[Any]] = {
+        "text": TEXTS[2:],
+        "integer": [38001010001, "5", *map(int, INTEGERS)],
+        "decimal": [1.234, "0.5", *map(float, DECIMALS)],
+        "boolean": [True, False],
+        "date": [date(2024, 1, 31), *DAYS[1:]],
+        "timestamp": list(map(datetime.fromisoformat, TIMES)),
+    }
+    path = tmp_path / "t.xlsx"
+    with xlsxwriter.Workbook(path, {"default_date_format": "yyyy-mm-dd"}) as workbook:
+        sheet = workbook.add_worksheet()
+        for index, (name, values) in enumerate(select_values(table, in_depth).items()):
+            sheet.write_column(0, index, [name, *values])
+    assert_round_trip(FileSource("XLSX", path=path, file_format="xlsx"), in_depth=in_depth)
 
 
 @DEPTHS
@@ -560,17 +610,18 @@ def test_local_notation_in_json() -> None:
         assert_local_notation(source, http_source(url))
 
 
-def test_parquet_string_notation_is_detected_as_in_csv(tmp_path: Path) -> None:
+def test_notation_applies_only_to_parquet_strings(tmp_path: Path) -> None:
     path = tmp_path / "t.parquet"
     with duckdb.connect() as connection:
         connection.execute("CREATE TABLE t (amount VARCHAR, price VARCHAR, exact DECIMAL(9, 3))")
         rows = [["1.234,5", "1.000", "1.000"], ["1.000", "2.000", "2.125"]]
         connection.executemany("INSERT INTO t VALUES (?, ?, ?)", rows)
         connection.execute(f"COPY t TO '{path}' (FORMAT parquet)")
-    source = FileSource("Parquet", path=path, file_format="parquet")
+    source = FileSource("Parquet", path=path, file_format="parquet", notations=Notations("comma"))
     assert read(source, SourceField("amount", "decimal"), Query()) == ["1234.5", "1000"]
     assert read(source, SourceField("exact", "decimal"), Query()) == ["1.000", "2.125"]
-    assert "decimal_sign" in source.sample([SourceField("price", "decimal")])["price"]
+    unset = FileSource("Parquet", path=path, file_format="parquet")
+    assert "decimal_sign" in unset.sample([SourceField("price", "decimal")])["price"]
 
 
 PAGE_ROWS = 50

@@ -13,8 +13,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.catalogue import Condition, Query, QueryRefused, SourceField, parse_query
-from node.sources.base import Notations, SourceDataError, SourceUnavailable
+from node.sources.base import Notations, Source, SourceDataError, SourceUnavailable
 from node.sources.coercion import build_matchers as checks_of  # else pytest runs it
+from node.sources.config import load_sources
 from node.sources.files import FileSource
 
 TEXT, NUMBER = SourceField("name", "text"), SourceField("age", "integer")
@@ -27,9 +28,7 @@ def parsed(content: object) -> Query:
     return parse_query(json.dumps(content).encode(), FIELDS)
 
 
-def read(
-    source: FileSource, field: SourceField, content: object, *, rows_max: int = 100
-) -> list[Any]:
+def read(source: Source, field: SourceField, content: object, *, rows_max: int = 100) -> list[Any]:
     found = source.read(
         fields=[field],
         query=parsed(content),
@@ -118,17 +117,17 @@ def test_encoding_delimiter_and_column_mapping_are_configurable(tmp_path: Path) 
         content,
         encoding="iso-8859-15",
         delimiter=";",
-        skip_lines=1,
+        header_lines=1,
         columns={"name": "NAME"},
     )
     assert read(source, TEXT, {"where": {"name": "Zoë €"}}) == ["Zoë €"]
 
 
-@pytest.mark.parametrize("skip_lines", [0, 1])
-def test_wrong_declared_encoding_is_reported(tmp_path: Path, skip_lines: int) -> None:
-    content = ("x\n" * skip_lines + "name\nZoë\n").encode("iso-8859-15")
-    with pytest.raises(SourceDataError, match='specify its encoding, such as encoding = "cp1252"'):
-        read(csv_source(tmp_path, content, skip_lines=skip_lines), TEXT, {})
+@pytest.mark.parametrize("header_lines", [0, 1])
+def test_wrong_declared_encoding_is_reported(tmp_path: Path, header_lines: int) -> None:
+    content = ("x\n" * header_lines + "name\nZoë\n").encode("iso-8859-15")
+    with pytest.raises(SourceDataError, match="not utf-8; set encoding to the one that"):
+        read(csv_source(tmp_path, content, header_lines=header_lines), TEXT, {})
 
 
 def test_missing_file_and_missing_column_raise_different_errors(tmp_path: Path) -> None:
@@ -148,7 +147,7 @@ def test_blank_lines_are_skipped(tmp_path: Path) -> None:
     [
         ("\r\n", "\n", {}),
         ("\n", "\r\n", {}),
-        ("\r\n", "\n", {"skip_lines": 1}),
+        ("\r\n", "\n", {"header_lines": 1}),
         ("\r\n", "\n", {"delimiter": "||"}),
     ],
 )
@@ -157,8 +156,8 @@ def test_header_cells_may_contain_line_breaks(
 ) -> None:
     """Excel uses different line endings inside cells and between rows."""
     lines = [f'"full{inner}name";age', "Anna;1", "Zoe;2", "Eva;old", ""]
-    content = "a title\n" * options.get("skip_lines", 0) + end.join(lines)
-    content = content.replace(";", options.get("delimiter", ";"))
+    content = "a title\n" * options.get("header_lines", 0) + end.join(lines)
+    content = content.replace(";", options.get("delimiter", ","))
     source = csv_source(tmp_path, content, columns={"name": f"full{inner}name"}, **options)
     assert read(source, TEXT, {}) == ["Anna", "Zoe", "Eva"]
     assert read(source, TEXT, {"where": {"name": "Zoe"}}) == ["Zoe"]
@@ -195,19 +194,12 @@ def test_column_names_are_unicode_normalized(tmp_path: Path) -> None:
     assert read(source, TEXT, {}) == ["b"]
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_byte_order_mark_overrides_declared_encoding(tmp_path: Path, encoding: str) -> None:
-    for declared in ("utf-8", "cp1252"):
-        source = csv_source(tmp_path, "name\nZoë\n".encode(encoding), encoding=declared)
-        assert read(source, TEXT, {}) == ["Zoë"]
-
-
 @pytest.mark.parametrize(
     ("content", "hint"),
     [
-        (b"PK\x03\x04", "save it as plain CSV"),
-        (b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", "save it as plain CSV"),
-        (b"sep=;\nname;age\n", "skip_lines = 1"),
+        (b"PK\x03\x04", "set kind, such as"),
+        (b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", "set kind, such as"),
+        (b"sep=;\nname;age\n", "header_lines = 1"),
     ],
 )
 def test_spreadsheet_formats_are_rejected_with_hint(
@@ -241,7 +233,7 @@ WIDE = (
 def test_number_rounded_by_spreadsheet_fails_every_query(
     tmp_path: Path, field: SourceField, cell: str
 ) -> None:
-    source = csv_source(tmp_path, f"{field.name};x\n{cell};1\n")
+    source = csv_source(tmp_path, f"{field.name};x\n{cell};1\n", delimiter=";")
     for wanted in (123456789012, 7):
         value = wanted if field is NUMBER else str(wanted)
         for query in ({}, {"where": {field.name: value}}, {"where": {field.name: {">=": value}}}):
@@ -258,16 +250,6 @@ def test_exact_scientific_notation_is_accepted(tmp_path: Path) -> None:
     assert read(source, TEXT, {}) == ["wine+12", "5E11", "+372 5551234"]
 
 
-@pytest.mark.parametrize("skip_lines", [0, 1])
-def test_utf_8_content_overrides_declared_encoding(tmp_path: Path, skip_lines: int) -> None:
-    content = "# export\n" * skip_lines + "name\nJõgeva\n"
-    for encoding in ("cp1252", "utf-8", "cp1252"):
-        source = csv_source(
-            tmp_path, content.encode(encoding), encoding="cp1252", skip_lines=skip_lines
-        )
-        assert read(source, TEXT, {"where": {"name": "Jõgeva"}}) == ["Jõgeva"]
-
-
 @pytest.mark.parametrize(
     ("encoding", "text"),
     [
@@ -280,24 +262,21 @@ def test_accidentally_valid_utf_8_is_read_in_declared_encoding(
 ) -> None:
     content = f"id,amount,name\n1,100,{text}\n"
     assert content.encode(encoding).decode("utf-8") != content
-    for written in (encoding, "utf-8"):
-        source = csv_source(tmp_path, content.encode(written), encoding=encoding)
-        assert read(source, TEXT, {}) == [text]
+    assert read(csv_source(tmp_path, content.encode(encoding), encoding=encoding), TEXT, {}) == [
+        text
+    ]
+    with pytest.raises(SourceDataError, match='set encoding = "utf-8"'):
+        read(csv_source(tmp_path, content, encoding=encoding), TEXT, {})
 
 
 def test_rows_of_empty_cells_are_skipped(tmp_path: Path) -> None:
-    source = csv_source(tmp_path, 'name;age\n;\nAnna;\n;\n"";""\n;5\n;old\n')
+    source = csv_source(tmp_path, 'name;age\n;\nAnna;\n;\n"";""\n;5\n;old\n', delimiter=";")
     assert read(source, TEXT, {}) == ["Anna", None, None]
     with pytest.raises(SourceDataError, match="line 7 of the file"):
         read(source, NUMBER, {})
 
 
-def test_comma_followed_by_space_in_header_is_not_delimiter(tmp_path: Path) -> None:
-    source = csv_source(tmp_path, "name;Sum, EUR\nAnna;2,50\n")
-    assert read(source, TEXT, {}) == ["Anna"]
-
-
-def test_misdetected_delimiter_error_suggests_setting(tmp_path: Path) -> None:
+def test_undeclared_delimiter_error_suggests_setting(tmp_path: Path) -> None:
     source = csv_source(tmp_path, "name;Sum, EUR, net\nAnna;2,50\n")
     with pytest.raises(SourceDataError, match='set delimiter = ";"'):
         read(source, TEXT, {})
@@ -364,22 +343,13 @@ def test_cell_of_wrong_type_is_rejected(tmp_path: Path, field: SourceField, cell
         read(csv_source(tmp_path, f"{field.name}\n{cell}\n"), field, {})
 
 
-def test_decimal_sign_is_detected_or_must_be_configured(tmp_path: Path) -> None:
-    assert read(csv_source(tmp_path, "age;amount\n1;1.234\n2;0,5\n"), AMOUNT, {}) == ["1234", "0.5"]
+def test_decimal_sign_must_be_configured(tmp_path: Path) -> None:
     undecided = "amount\n" + '"1,234"\n'
     with pytest.raises(SourceDataError, match="decimal_sign"):
         read(csv_source(tmp_path, undecided), AMOUNT, {})
     for form, value in (("comma", "1.234"), ("point", "1234")):
         source = csv_source(tmp_path, undecided, notations=Notations(form))
         assert read(source, AMOUNT, {"where": {"amount": value}}) == [value]
-
-
-def test_date_order_is_detected_or_rejected_as_ambiguous(tmp_path: Path) -> None:
-    days = ["2024-01-02", "2024-01-31"]
-    assert read(csv_source(tmp_path, "day\n02/01/2024\n31/01/2024\n"), DAY, {}) == days
-    assert read(csv_source(tmp_path, "day\n01/02/2024\n01/31/2024\n"), DAY, {}) == days
-    with pytest.raises(SourceDataError, match="dates"):
-        read(csv_source(tmp_path, "day\n01/02/2024\n"), DAY, {})
 
 
 def test_error_gives_column_line_and_remedy_but_not_value(tmp_path: Path) -> None:
@@ -390,10 +360,10 @@ def test_error_gives_column_line_and_remedy_but_not_value(tmp_path: Path) -> Non
 
 
 def test_error_reports_physical_line_number(tmp_path: Path) -> None:
-    content = 'a title\nage;name\n1;"two\nlines"\n\nold;b\n'
+    content = 'a title\nage,name\n1,"two\nlines"\n\nold,b\n'
     with pytest.raises(SourceDataError, match="line 6 of the file"):
-        read(csv_source(tmp_path, content, skip_lines=1), NUMBER, {})
-    with pytest.raises(SourceDataError, match="1 cells under 2 columns.*skip_lines"):
+        read(csv_source(tmp_path, content, header_lines=1), NUMBER, {})
+    with pytest.raises(SourceDataError, match="1 cells under 2 columns.*header_lines"):
         csv_source(tmp_path, "trees, as of May\nage;name\n1;a\n").describe()
 
 
@@ -474,13 +444,13 @@ def test_parquet_filter_agrees_with_reference_filter(
 def test_skipped_lines_may_contain_anything(tmp_path: Path, preamble: str, encoding: str) -> None:
     lines = len(preamble.splitlines())
     content = f"{preamble}name,age\na,1\nb,2\n".encode(encoding)
-    source = csv_source(tmp_path, content, skip_lines=lines, encoding=encoding)
+    source = csv_source(tmp_path, content, header_lines=lines, encoding=encoding)
     assert read(source, TEXT, {}) == ["a", "b"]
 
 
 def test_error_line_number_includes_skipped_lines(tmp_path: Path) -> None:
     with pytest.raises(SourceDataError, match="line 5"):
-        read(csv_source(tmp_path, '"x\ny"\nname\na\nb,c\n', skip_lines=2), TEXT, {})
+        read(csv_source(tmp_path, '"x\ny"\nname\na\nb,c\n', header_lines=2), TEXT, {})
 
 
 def test_large_strings_are_read_with_bounded_memory(tmp_path: Path) -> None:
@@ -513,90 +483,102 @@ def test_file_modified_during_read_is_unavailable(tmp_path: Path, rows: int, enc
 
 
 @pytest.mark.parametrize(
-    ("field", "cells"),
+    ("field", "cell", "wanted", "setting"),
     [
-        (NUMBER, ["1.000", "2.000"]),
-        (NUMBER, ["1.000", "250", "\t3.000\u00a0"]),
-        (AMOUNT, ["1.000", "2"]),
-        (AMOUNT, ["\u00a01.000\t"]),
-        (AMOUNT, ["0,125", "12,500", "1.5"]),
-        (AMOUNT, [*["1,5"] * 9, "1.500", "1.5"]),
-        (DAY, ["13/01/2024", "25/01/2024", "01/13/2024", "02/03/2024"]),
-        (DAY, [*["2024-01-31"] * 9, "02/03/2024"]),
+        (NUMBER, "1.000", 1000, "decimal_sign"),
+        (AMOUNT, "\u00a01.000\t", "1000", "decimal_sign"),
+        (AMOUNT, "59.437", "59437", "decimal_sign"),
+        (AMOUNT, "1,5", "1.5", "decimal_sign"),
+        (AMOUNT, "1 234.5", "1234.5", "decimal_sign"),
+        (DAY, "31.01.2024", "2024-01-31", "dates"),
+        (DAY, "02/03/2024", "2024-03-02", "dates"),
+        (DAY, "2024/01/31", "2024-01-31", "dates"),
     ],
 )
-def test_ambiguous_column_is_rejected(tmp_path: Path, field: SourceField, cells: list[str]) -> None:
-    content = "\n".join([f"{field.name};x", *(f"{cell};" for cell in cells), ""])
-    for query in ({}, {"limit": 1}):
-        with pytest.raises(SourceDataError, match="is ambiguous"):
-            read(csv_source(tmp_path, content), field, query)
+def test_undeclared_notation_is_refused_with_its_setting(
+    tmp_path: Path, field: SourceField, cell: str, wanted: object, setting: str
+) -> None:
+    source = csv_source(tmp_path, f'{field.name}\n"{cell}"\n')
+    for query in ({}, {"where": {field.name: wanted}}):
+        with pytest.raises(SourceDataError, match=f"is ambiguous.*Set {setting} ="):
+            read(source, field, query)
+
+
+def test_plain_numbers_need_no_notation(tmp_path: Path) -> None:
+    cells = ["0.125", "1234.567", "2.5", "-7"]
+    assert read(csv_source(tmp_path, "\n".join(["amount", *cells])), AMOUNT, {}) == cells
 
 
 @pytest.mark.parametrize(
-    ("cells", "values"),
-    [
-        (["0,125", "12,500"], ["0.125", "12.500"]),
-        (["0.125", "12.500"], ["0.125", "12.500"]),
-        (["1.000", "1.000.000"], ["1000", "1000000"]),
-        (["1.000", "2.5"], ["1.000", "2.5"]),
-        (["1234.567", "1.000"], ["1234.567", "1.000"]),
-        (["1,00E+05", "1,234E+03"], ["100000", "1234"]),
-    ],
+    ("written", "declared", "advised"),
+    [("utf-8", "cp1252", "utf-8"), ("utf-8-sig", "cp1252", "utf-8"), ("utf-16", "utf-8", "utf-16")],
 )
-def test_one_unambiguous_cell_determines_column_notation(
-    tmp_path: Path, cells: list[str], values: list[str]
+def test_file_that_contradicts_its_encoding_is_refused(
+    tmp_path: Path, written: str, declared: str, advised: str
 ) -> None:
-    content = "\n".join(["amount;x", *(f"{cell};" for cell in cells), ""])
-    assert read(csv_source(tmp_path, content), AMOUNT, {}) == values
+    content = "name\nJõgeva\n".encode(written)
+    with pytest.raises(SourceDataError, match=f'set encoding = "{advised}"'):
+        read(csv_source(tmp_path, content, encoding=declared), TEXT, {})
+    assert read(csv_source(tmp_path, content, encoding=advised), TEXT, {}) == ["Jõgeva"]
 
 
-@pytest.mark.parametrize(
-    ("rows", "field", "values"),
-    [
-        (["1.000,", "12.000,"], NUMBER, None),
-        (["1.000,", "12.000,"], AMOUNT, ["1.000", "12.000"]),
-        (["1.0,", "2,"], NUMBER, [1, 2]),
-        (["12.345,"], AMOUNT, ["12.345"]),
-        (['12.345,"1.234,50"'], AMOUNT, None),
-        (['12.345,"0,5"', "0.125,"], AMOUNT, ["12.345", "0.125"]),
-        (['12.345,"Mets, Anu"', '2.345,"1,234"'], AMOUNT, ["12.345", "2.345"]),
-    ],
-)
-def test_point_in_comma_delimited_file_may_be_thousands_separator(
-    tmp_path: Path, rows: list[str], field: SourceField, values: list[object] | None
-) -> None:
-    source = csv_source(tmp_path, "\n".join([f"{field.name},x", *rows, ""]))
-    if values is None:
-        with pytest.raises(SourceDataError, match="decimal_sign"):
-            read(source, field, {})
-    else:
-        assert read(source, field, {}) == values
+def test_gbk_file_is_never_garbled(tmp_path: Path) -> None:
+    """GB 2312 has another code point than GBK for the dot in transcribed names."""
+    content = "age,name\n1,张三\n3,买买提·艾力\n".encode("gbk")
+    with pytest.raises(SourceDataError, match="set encoding") as caught:
+        read(csv_source(tmp_path, content), TEXT, {})
+    assert "cp1252" not in str(caught.value)
+    source = csv_source(tmp_path, content, encoding="gb2312")
+    assert read(source, NUMBER, {"where": {"name": "买买提·艾力"}}) == [3]
 
 
-def test_comma_in_text_column_does_not_affect_decimal_sign(tmp_path: Path) -> None:
-    source = csv_source(tmp_path, 'amount,name\n1.799,"2,4"\n1.689,3\n')
-    for kind in ("text", "decimal", "text"):
-        faults = source.sample([AMOUNT, SourceField("name", kind)])
-        assert bool(faults) is (kind == "decimal")
-    query = Query(published=(AMOUNT, TEXT))
-    found = source.read(fields=[AMOUNT], query=query, rows_max=9, bytes_max=99, timeout_s=30)
-    assert found.rows == (("1.799",), ("1.689",))
-    with pytest.raises(SourceDataError, match="ambiguous"):
-        read(source, AMOUNT, {})  # the other column's type is unknown here
+@pytest.mark.parametrize("end", ["", "\n", "\r\n\r\n"])
+def test_table_between_notes_with_chinese_column_names(tmp_path: Path, end: str) -> None:
+    content = f'数据库：示例\n时间：2024\n地区,人口\n甲市,120\n乙市,340\n注："示例。\n数据来源{end}'
+    (tmp_path / "t.csv").write_bytes(content.encode("gb18030"))
+    table = {"kind": "csv", "dataset": "d", "path": "t.csv", "encoding": "gb18030"}
+    settings = {**table, "header_lines": 2, "columns": {"name": "地区", "age": "人口"}}
+    [(_, source)] = load_sources({"t": {**settings, "footer_lines": 2}}, tmp_path)
+    assert read(source, NUMBER, {}) == [120, 340]
+    assert read(source, NUMBER, {"where": {"name": "乙市"}}) == [340]
+    for footer_lines in (0, 1, 9):
+        [(_, source)] = load_sources({"t": {**settings, "footer_lines": footer_lines}}, tmp_path)
+        with pytest.raises(SourceDataError, match="footer_lines"):
+            read(source, NUMBER, {})
 
 
-def test_notation_is_detected_again_for_replaced_file(tmp_path: Path) -> None:
-    source = csv_source(tmp_path, "amount;x\n1,5;\n2.000;\n", encoding="cp1252")
-    assert read(source, AMOUNT, {}) == ["1.5", "2000"]
-    (tmp_path / "new.csv").write_text("amount;x\n1.5;\n2.000;\n")
-    (tmp_path / "new.csv").rename(tmp_path / "table.csv")
-    assert read(source, AMOUNT, {}) == ["1.5", "2.000"]
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "cp1252"])
+def test_first_line_is_a_row_if_column_names_are_declared(tmp_path: Path, encoding: str) -> None:
+    content = "Zoë,1\nEva,old\n".encode(encoding)
+    source = csv_source(tmp_path, content, encoding=encoding, column_names=("name", "age"))
+    assert read(source, TEXT, {}) == ["Zoë", "Eva"]
+    with pytest.raises(SourceDataError, match="line 2 of the file"):
+        read(source, NUMBER, {})
 
 
-def test_notation_detection_completes_despite_read_timeout(
-    tmp_path: Path,
-) -> None:
-    source = csv_source(tmp_path, "amount;x\n" + "1.000;\n" * 200_000)
-    for _ in range(2):
-        with pytest.raises(SourceDataError, match="is ambiguous"):
-            source.read(fields=[AMOUNT], query=Query(), rows_max=9, bytes_max=99, timeout_s=0)
+def test_placeholder_identifier_is_nobody(tmp_path: Path) -> None:
+    (tmp_path / "t.csv").write_text("spouse,age\nnone,1\n none ,-\nB,3\n")
+    table = {"kind": "csv", "dataset": "d", "path": "t.csv", "null_values": ["none", "-"]}
+    [(_, source)] = load_sources({"t": table}, tmp_path)
+    spouse = SourceField("spouse", "text", True, ("trim", "uppercase"))
+    limits: dict[str, Any] = {"rows_max": 9, "bytes_max": 99, "timeout_s": 30}
+    everybody = source.read(fields=[spouse, NUMBER], query=Query(), **limits)
+    assert everybody.rows == ((None, 1), (None, None), ("B", 3))
+    lookup = Query((Condition(spouse, "=", "NONE"),))
+    assert source.read(fields=[NUMBER], query=lookup, **limits).rows == ()
+    assert source.describe()[1].type == "integer"
+
+
+def test_snapshot_applies_layout_and_fails_if_file_is_replaced(tmp_path: Path) -> None:
+    content = "title\nname,age\nZoë,1\n,\nEva,2\nnote\n".encode("cp1252")
+    source = csv_source(tmp_path, content, encoding="cp1252", header_lines=1, footer_lines=1)
+    with (
+        pytest.raises(SourceUnavailable, match="changed while it was being read"),
+        source.open_snapshot(fields=[TEXT], query=Query(), timeout_s=30) as snapshot,
+        duckdb.connect() as connection,
+    ):
+        assert snapshot is not None
+        statement = f"FROM {snapshot.relation} SELECT {snapshot.columns['name'].sql}"
+        assert connection.execute(statement).fetchall() == [("Zoë",), ("Eva",)]
+        (tmp_path / "table.csv").write_text("name\n")
+    assert not Path(snapshot.path).exists()

@@ -231,7 +231,7 @@ def test_invalid_declaration_is_explained(settings: dict[str, Any], hint: str) -
         ({"kind": "csv", "path": "r.csv"}, "dataset is missing"),
         ({"kind": "csv", "dataset": "d"}, "path is missing"),
         ({"kind": "csv", "dataset": "d", "path": "r.csv", "encoding": "utf-9"}, "utf-9"),
-        ({"kind": "csv", "dataset": "d", "path": "r.csv", "skip_lines": "1"}, "Expected `int`"),
+        ({"kind": "csv", "dataset": "d", "path": "r.csv", "header_lines": "1"}, "Expected `int`"),
         ({"kind": "http", "dataset": "d", "url": "http://h/", "page_rows": -1}, ">= 1"),
         ({"kind": "http", "dataset": "d", "url": "http://h/", "filters": [1]}, "Expected `object`"),
         (

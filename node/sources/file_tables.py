@@ -1,0 +1,105 @@
+"""What the readers of all file formats share: their options, their result and their database."""
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Literal
+
+import duckdb
+
+from contracts.catalogue import SourceField
+from node.sources.locale_formats import GROUPED, Notation
+
+FileKind = Literal["csv", "parquet", "json", "xlsx", "xls", "ods"]
+
+
+class InvalidFile(Exception):
+    """A file does not match its settings. The message gives a remedy, but never a row's content."""
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """Where the table is in a CSV file or a spreadsheet.
+
+    Attributes:
+        header_lines: The number of lines or rows before the column names.
+        footer_lines: The number of lines or rows after the table, up to the last one with content.
+        column_names: The column names if the file has none, else None.
+    """
+
+    header_lines: int = 0
+    footer_lines: int = 0
+    column_names: tuple[str, ...] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class FileTable:
+    """One version of a file as a DuckDB relation.
+
+    Columns are addressed by index (`c0`, `c1` ...), because DuckDB's names are case-insensitive.
+
+    Attributes:
+        names: The column names in the file. They may be empty or repeated.
+        types: The DuckDB type of each column, or a key of `UNSUPPORTED_TYPES`.
+        relation: The SQL that follows FROM, without parameters. Each row also has a `number`,
+            which starts at 1 and increases.
+        path: The only file that `relation` reads. It may be a temporary one.
+        has_typed_cells: Whether `n0`, `n1` ... tell which strings stand for a number of the file
+            format, to which no declared notation applies.
+    """
+
+    names: tuple[str, ...]
+    types: tuple[str, ...]
+    relation: str
+    path: Path
+    has_typed_cells: bool = False
+
+    def expression(self, index: int, field: SourceField, notation: Notation | None) -> str:
+        """Return the SQL for a column. Typed numbers are spelled so that `notation` reads them."""
+        cell = f"c{index}"
+        if not self.has_typed_cells or field.type not in ("integer", "decimal"):
+            return cell
+        if notation == "comma":
+            return f"if(n{index}, replace({cell}, '.', ','), {cell})"
+        if notation is None:
+            return (
+                f"if(n{index} AND regexp_full_match({cell}, '{GROUPED}'), {cell} || 'e0', {cell})"
+            )
+        return cell
+
+
+DIGITS_MAX = 38
+"""Maximum precision of a Parquet decimal. DuckDB would round wider ones."""
+
+UNSUPPORTED_TYPES = {
+    "WIDE DECIMAL": f"has more than {DIGITS_MAX} digits; write it as text",
+    "INT96": (
+        "has times of type INT96, which have no defined time zone; write it as TIMESTAMP_MICROS "
+        "(in Spark: spark.sql.parquet.outputTimestampType)"
+    ),
+    "NESTED": "has objects or arrays; write each of their values under a key of its own",
+}
+"""The types of columns that cannot be read, each with the reason and the remedy."""
+
+
+def quote_literal(text: object) -> str:
+    """Return a SQL string literal, for paths, settings and column names. Values are bound."""
+    return "'" + str(text).replace("'", "''") + "'"
+
+
+def create_database(path: Path) -> duckdb.DuckDBPyConnection:
+    """Create an in-memory database that can read only this file. This takes about 0.1 s."""
+    database = duckdb.connect(
+        ":memory:",
+        config={
+            "autoinstall_known_extensions": "false",
+            "autoload_known_extensions": "false",
+            "enable_external_file_cache": "false",
+            "temp_directory": "",
+            "threads": "1",
+        },
+    )
+    database.execute("SET allowed_paths = [?]", [str(path)])
+    database.execute("SET enable_external_access = false")
+    database.execute("SET GLOBAL TimeZone = 'UTC'")  # or 9999 could overflow into 10000
+    database.execute("SET lock_configuration = true")
+    return database

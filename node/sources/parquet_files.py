@@ -1,0 +1,41 @@
+"""Opens a Parquet file as a table."""
+
+from pathlib import Path
+
+import duckdb
+
+from node.sources.file_tables import DIGITS_MAX, FileTable, quote_literal
+
+
+def open_parquet(connection: duckdb.DuckDBPyConnection, path: Path) -> FileTable:
+    """Open a Parquet file with its original column names, which DuckDB would deduplicate."""
+    schema = connection.execute(
+        "SELECT name, num_children, precision, type FROM parquet_schema(?)", [str(path)]
+    ).fetchall()
+    names: list[str] = []
+    unsupported = {}
+    index = 1
+    while index < len(schema):
+        name, _, precision, physical_type = schema[index]
+        if (precision or 0) > DIGITS_MAX:
+            unsupported[len(names)] = "WIDE DECIMAL"
+        elif physical_type == "INT96":
+            unsupported[len(names)] = "INT96"
+        names.append(name)
+        nodes_to_skip = 1
+        while nodes_to_skip:  # skip the children of a nested column
+            _, child_count, _, _ = schema[index]
+            nodes_to_skip += (child_count or 0) - 1
+            index += 1
+    arguments = f"{quote_literal(path)}, hive_partitioning = false"
+    rows = f"read_parquet({arguments}, file_row_number = true)"
+    if "file_row_number" in map(str.casefold, names):  # the name is taken: use a slower method
+        rows = f"(FROM read_parquet({arguments}) SELECT *, row_number() OVER () - 1)"
+    types = connection.execute(f"DESCRIBE FROM {rows}").fetchall()
+    columns = ", ".join(f"c{index}" for index in range(len(names)))
+    return FileTable(
+        tuple(names),
+        tuple(unsupported.get(index, row[1]) for index, row in enumerate(types[:-1])),
+        f"(FROM {rows} AS t({columns}, number) SELECT {columns}, number + 1 AS number)",
+        path,
+    )

@@ -1,0 +1,61 @@
+"""`node.sources.json_files`: JSON and JSON Lines files."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from contracts.catalogue import Query, SourceField
+from node.sources.base import Row, SourceConfigError
+from node.sources.config import load_sources
+
+
+def read(folder: Path, content: str, types: dict[str, Any], **settings: Any) -> tuple[Row, ...]:
+    (folder / "t.json").write_text(content)
+    table = {"kind": "json", "dataset": "d", "path": "t.json", **settings}
+    [(_, source)] = load_sources({"t": table}, folder)
+    fields = [SourceField(name, kind) for name, kind in types.items()]
+    return source.read(fields=fields, query=Query(), rows_max=99, bytes_max=9999, timeout_s=30).rows
+
+
+@pytest.mark.parametrize("form", ["\n[{},\n{}]", "{}\r\n\r\n{}\r\n"])
+def test_numbers_are_exact_and_missing_keys_are_null(tmp_path: Path, form: str) -> None:
+    text = 'a "1.5", -2 \\'
+    first = f'{{"a": 0.12345678901234567891, "b": 9223372036854775807, "c": {json.dumps(text)}}}'
+    content = form.format(first, '{"d": true, "a": -1.50, "c": 123456789012345678901234567890}')
+    assert read(
+        tmp_path, content, {"a": "decimal", "b": "integer", "c": "text", "d": "boolean"}
+    ) == (
+        ("0.12345678901234567891", 2**63 - 1, text, None),
+        ("-1.50", None, "123456789012345678901234567890", True),
+    )
+
+
+def test_notation_applies_only_to_strings(tmp_path: Path) -> None:
+    content = '[{"a": 1.234}, {"a": "1.234"}]'
+    assert read(tmp_path, content, {"a": "decimal"}, decimal_sign=",") == (("1.234",), ("1234",))
+
+
+@pytest.mark.parametrize("key", ["姓名", "a/b~0", "it's", "$.a", "*", "0", 'a"b', "A"])
+def test_any_key_can_be_mapped_to_a_field(tmp_path: Path, key: str) -> None:
+    content = json.dumps([{"a": "other", key: "x"}])
+    assert read(tmp_path, content, {"name": "text"}, columns={"name": key}) == (("x",),)
+
+
+@pytest.mark.parametrize(
+    ("content", "reason"),
+    [
+        ('[{"a": "Mueller"}, {"a": "x"}', "expected an array of objects"),
+        ('{"a": "Mueller"}\n{"a": ', "expected an array of objects"),
+        ('[{"a": "Mueller"}][{"a": "x"}]', "expected an array of objects"),
+        ('[{"a": "Mueller"}, null]', "row 2 is not an object"),
+        ('[{"a": "Mueller", "a": "x"}]', "repeats a key"),
+        ('[{"a": "Mueller"}, {"a": [1]}]', "a has objects or arrays"),
+        ("", "must have 1 to"),
+    ],
+)
+def test_invalid_file_is_refused_as_a_whole(tmp_path: Path, content: str, reason: str) -> None:
+    with pytest.raises(SourceConfigError, match=reason) as caught:
+        read(tmp_path, content, {"a": "text"})
+    assert "Mueller" not in str(caught.value)
