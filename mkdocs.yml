@@ -42,6 +42,7 @@ nav:
       - Building an application: guides/building-an-application.md
       - Exporting a dataset: guides/exporting-data.md
       - Publishing datasets and managing grants: guides/sharing-data.md
+      - Connecting a file: guides/file-sources.md
       - Connecting an HTTP API: guides/http-sources.md
       - Using the console: guides/console.md
       - Auditing a ledger: guides/auditing.md

@@ -70,7 +70,7 @@ def open_csv(
                     if header.lines:
                         copy.write(delimiter.join("x" * len(header.names)))
                         copy.write(header.line_ending * header.lines)  # preserves line numbers
-                    copy.writelines(_without_footer(file, layout.footer_lines))
+                    copy.writelines(_without_footer(file, layout.footer_lines, delimiter))
     except UnicodeError:
         raise InvalidFile(f"it is not {encoding}; {ENCODING_ADVICE}") from None
     cells = [f"c{index}" for index in range(len(header.names))]
@@ -152,8 +152,8 @@ def _read_header(file: TextIO, delimiter: str) -> _Header:
     )
 
 
-def _without_footer(file: TextIO, footer_lines: int) -> Iterator[str]:
-    """Yield the rest of a file, except for its footer and any empty lines after that."""
+def _without_footer(file: TextIO, footer_lines: int, delimiter: str) -> Iterator[str]:
+    """Yield the rest of a file, except for its footer and any lines of empty cells after that."""
     if not footer_lines:
         yield from iter(lambda: file.read(COPY_CHARACTERS), "")
         return
@@ -161,7 +161,7 @@ def _without_footer(file: TextIO, footer_lines: int) -> Iterator[str]:
     while lines := file.readlines(COPY_CHARACTERS):
         held.extend(lines)
         end = len(held)
-        while end and not held[end - 1].strip():
+        while end and not held[end - 1].strip(f'{delimiter}" \t\r\n'):
             end -= 1
         yield "".join([held.popleft() for _ in range(end - footer_lines)])
     if len(held) < footer_lines:

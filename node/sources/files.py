@@ -164,6 +164,7 @@ class FileSource(Source):
                 relation=self._without_blank_rows(file.table),
                 columns=columns,
                 null_values=tuple(sorted(self._notations.null_values)),
+                may_be_rounded=self._notations.may_be_rounded,
             )
             self._check_unchanged(file.version)
 

@@ -532,7 +532,7 @@ def test_gbk_file_is_never_garbled(tmp_path: Path) -> None:
     assert read(source, NUMBER, {"where": {"name": "买买提·艾力"}}) == [3]
 
 
-@pytest.mark.parametrize("end", ["", "\n", "\r\n\r\n"])
+@pytest.mark.parametrize("end", ["", "\n", "\r\n,\r\n\r\n"])
 def test_table_between_notes_with_chinese_column_names(tmp_path: Path, end: str) -> None:
     content = f'数据库：示例\n时间：2024\n地区,人口\n甲市,120\n乙市,340\n注："示例。\n数据来源{end}'
     (tmp_path / "t.csv").write_bytes(content.encode("gb18030"))

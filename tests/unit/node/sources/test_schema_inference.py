@@ -64,7 +64,7 @@ def test_unreadable_column_is_omitted_with_reason(tmp_path: Path) -> None:
     """The reason is also given for a column whose name is not a valid field name."""
     content = "street;fee;Fee in €\nA;1,250;1.250\nB;2,500;2.500\n"
     (tmp_path / "fees.csv").write_text(content, encoding="utf-8")
-    table = {"kind": "csv", "dataset": "fees", "path": "fees.csv"}
+    table = {"kind": "csv", "dataset": "fees", "path": "fees.csv", "delimiter": ";"}
     sources = load_sources({"fees": table}, tmp_path)
     source = sources.for_dataset("fees")
     assert source is not None
