@@ -554,7 +554,7 @@ def _translate_error(error: Exception, dataset_name: str) -> Exception:
         case QueryRefused():
             return Denied("query-refused", str(error))
         case SpoolFull():
-            return RpcError("busy", str(error))
+            return RpcError("busy", f"at the provider, {error}")
         case Unavailable():
             log.error("cannot spool response", error=str(error), remedy=error.remedy)
             return RpcError("disk-unavailable", DISK_UNAVAILABLE)

@@ -8,7 +8,7 @@
 | 2    | Goodbye                               | any: the last frame; also rejects an invalid Hello|
 | 3    | empty, or Unix milliseconds (8 bytes) | messages: a ping, or its reply                    |
 | 4    | a peer message                        | messages                                          |
-| 5    | Request                               | rpc: `exchange`, `resume`, `key`, `blocks`        |
+| 5    | Request                               | rpc: a call, such as `exchange` or `blocks`       |
 | 6    | Chunk                                 | rpc: those of `blocks` form a CertifiedBlocks     |
 | 7    | StreamEnd                             | rpc: the end of a response                        |
 | 8    | ErrorResponse                         | rpc                                               |

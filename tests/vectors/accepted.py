@@ -28,7 +28,7 @@ from vectors.sample import (
 )
 from vectors.trees import hash_vectors, key_hash_vectors, state_vectors, tile_vectors, tree_vectors
 
-from contracts.exchanges import Role, commitment, group_tags, subjects_root
+from contracts.exchanges import Role, commitment, group_tags, response_commitment, subjects_root
 from contracts.subjects import subject_tag, tag_proof
 from ledger import statements, store_keys
 from ledger.attachments import items_root
@@ -361,6 +361,19 @@ def commitment_vectors() -> Iterator[Vector]:
             blinding=blinding,
             content=b"the content",
         )
+    hashes = [sha256(b"\x00name\nAda\n").digest()]
+    yield vector(
+        "commitment/response-file",
+        "commitment",
+        "A commitment to a CSV file of one chunk: its media type and the root over its chunks.",
+        response_commitment(
+            CITY.ledger_id, blinding=blinding, media_type="text/csv", hashes=hashes
+        ),
+        role="response",
+        ledger_id=CITY.ledger_id,
+        blinding=blinding,
+        content=b"\x92\xa8text/csv\xc4\x20" + hashes[0],
+    )
     identifier, grant_id = "110101199003070000", bytes(range(32))
     key = VrfKey(blinding)
     yield vector(

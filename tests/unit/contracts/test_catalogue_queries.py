@@ -39,6 +39,10 @@ FIELDS = [
         (b'{"all": true, "offset": 0}', "offset is not supported.*request an export"),
         (b'{"where": {"age": 1}, "since": 1}', "since applies only to exports"),
         (b'{"all": true, "since": 1}', "the dataset declares none"),
+        (b'{"all": true, "format": "xml"}', "format must be parquet or csv"),
+        (b'{"all": true, "format": null}', "format must be parquet or csv"),
+        (b'{"where": {"age": 1}, "format": "csv"}', "an export has all rows"),
+        (b'{"all": true, "limit": 1, "format": "csv"}', "an export has all rows"),
         (b'{"all": 1}', "must be true or false"),
         (b'{"all": true, "where": {"age": 1}}', "cannot be combined with conditions"),
         (
