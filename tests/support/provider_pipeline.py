@@ -102,7 +102,9 @@ class Pipeline:
         self._runner = asyncio.Runner()
         self._sources = SourceRegistry({})
         self._tag_keys = AsyncMock()
-        self._limits = SimpleNamespace(result_bytes_max=2**20, source_timeout_ms=60_000)
+        self._limits = SimpleNamespace(
+            result_bytes_max=2**20, source_timeout_ms=60_000, export_timeout_ms=60_000
+        )
         node = SimpleNamespace(
             config=SimpleNamespace(limits=self._limits),
             executed_view=lambda: self._scenario.state,
@@ -171,13 +173,17 @@ class Session:
 
     def _observe(self, prepared: PreparedResponse) -> Outcome:
         result, receipt, denied = prepared.result, prepared.receipt, prepared.denied
-        chunks = [CHUNK.decode(result.chunk(number)) for number in range(result.count)]
+        chunks = [result.chunk(number) for number in range(result.count)]
+        if prepared.media_type == "text/csv":
+            rows: list[list[Any]] = list(csv.reader(b"".join(chunks).decode().splitlines()))
+        else:
+            rows = [list(row) for chunk in chunks for row in CHUNK.decode(chunk).rows]
         result.discard()
         assert prepared.vault_entry is not None
         counts = (receipt.rows, receipt.size_bytes, receipt.subjects)
         return Outcome(
             None if denied is None else (denied.code, denied.detail),
-            [list(row) for chunk in chunks for row in chunk.rows],
+            rows,
             (*counts, prepared.subject_proofs is not None),
             prepared.terms.mode,
             {

@@ -47,6 +47,8 @@ def test_incremental_export_is_an_export_within_the_row_filter(
     hill = (RowCondition("district", "=", ("Hill",)),)
     with pipeline.session(new_source(directory, rows), modes=("export",), row_filter=hill) as run:
         outcome = run.request(["person"], {"all": True, "since": 2})
+        file = run.request(["person"], {"all": True, "since": 2, "format": "csv"})
+    assert (file.rows, file.mode, file.tagged) == ([["person"], ["P1"], ["P2"]], "export", {})
     assert (outcome.rows, outcome.mode, outcome.tagged) == ([["P1"], ["P2"]], "export", {})
 
 
