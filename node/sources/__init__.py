@@ -10,7 +10,7 @@ before releasing it.
 | create sources from the configuration             | `config`                                |
 | convert values and evaluate conditions            | `coercion`                              |
 | parse localized numbers and dates                 | `locale_formats`                        |
-| SQL databases                                     | `sql`, `dialects`                       |
+| SQL databases                                     | `sql`, `dialects`, `drivers`            |
 | files of any format                               | `files`, `file_tables`, `file_filters`  |
 | CSV and JSON files                                | `csv_files`, `json_files`               |
 | Parquet files; XLSX, XLS and ODS files            | `parquet_files`, `spreadsheets`         |

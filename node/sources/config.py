@@ -60,6 +60,7 @@ class SqlSettings(SourceSettings):
     table: str
     schema: str | None = None
     password_file: str | None = None
+    allow_row_security: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -211,6 +212,7 @@ def _sql_source(name: str, settings: SqlSettings, base: Path) -> Source:
             schema=settings.schema,
             columns=settings.columns,
             password=create_secret_reader(f"sources.{name}", settings.password_file, base),
+            allow_row_security=settings.allow_row_security,
             notations=settings.notations,
         )
     except (ArgumentError, NoSuchModuleError) as error:

@@ -1,21 +1,16 @@
-"""Database-specific SQL support: connections, errors, column types and predicate pushdown."""
+"""Database-specific SQL support: errors, column types and predicate pushdown."""
 
 import codecs
 import math
-import os
 import sqlite3
 import struct
 import time
 import warnings
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
-from functools import cache
-from itertools import chain
 from typing import Any, Literal, NamedTuple
-from urllib.parse import quote
 from uuid import UUID
 
 import sqlalchemy
@@ -29,7 +24,6 @@ from node.sources.base import (
     SourceConfigError,
     SourceDataError,
     SourceUnavailable,
-    fetch_pages,
     not_found_error,
 )
 from node.sources.coercion import (
@@ -39,36 +33,7 @@ from node.sources.coercion import (
     fold_identifiers,
     unicode_variants,
 )
-from node.system.deadline_client import HostResolver
-
-# Connections: read-only, with timeouts and translated errors.
-#
-# PostgreSQL values without an exact Python equivalent (`infinity`, enum, inet, json, arrays ...)
-# are loaded in PostgreSQL's own text representation. Sessions keep the database's time zone,
-# because a view may convert timestamps to dates.
-
-PROGRESS_STEPS = 10_000
-"""Number of SQLite virtual machine instructions between two deadline checks."""
-
-FILE_TIME_RESOLUTION_S = 2.0
-"""Worst-case resolution of file timestamps (FAT). Changes closer together may look like one."""
-
-SQLITE_RECYCLE_S = 1
-"""Maximum age of a pooled SQLite connection. A network file system may report changes late."""
-
-CONNECT_TIMEOUT_S = 5
-"""Timeout for connecting to a database, in seconds."""
-
-_SET_READ_ONLY_SQL = (
-    "SELECT set_config('transaction_read_only', 'on', true),"
-    " set_config('statement_timeout', %s, true)"
-)
-"""Makes the current PostgreSQL transaction read-only and sets its statement timeout."""
-
-_NATIVE_TYPES = frozenset(
-    ["bool", "bytea", "float4", "float8", "int2", "int4", "int8", "numeric", "oid", "uuid"]
-)
-"""PostgreSQL types with exact Python equivalents. All others are loaded as strings."""
+from node.sources.drivers.base import CONNECT_TIMEOUT_S
 
 _NOT_FOUND_SQLSTATES = frozenset(["42P01", "42703", "42501", "3F000"])
 _MYSQL_NOT_FOUND = frozenset([1054, 1142, 1143, 1146])
@@ -96,290 +61,6 @@ _SQLITE_UNWRITABLE = (sqlite3.SQLITE_READONLY_DIRECTORY, sqlite3.SQLITE_READONLY
 """Errors raised when SQLite cannot create the auxiliary files of a database in WAL mode."""
 
 
-def create_engines(
-    url: sqlalchemy.URL, password: Callable[[], str] | None = None
-) -> tuple[str, sqlalchemy.Engine, sqlalchemy.Engine]:
-    """Return the dialect's name, an engine for queries and an engine for schema reflection.
-
-    Args:
-        password: Returns the current password. It is called for each new connection.
-
-    Raises:
-        ValueError: The URL is invalid.
-        ImportError: The driver is not installed.
-    """
-    dialect = url.get_backend_name()
-    # Two connections per reader thread: a query may need to sample a whole column as well.
-    pool_size: dict[str, Any] = {"pool_size": 4, "max_overflow": 12}
-    pooled = {**pool_size, "pool_pre_ping": True}
-    if dialect == "sqlite":
-        if not url.database:
-            raise ValueError("the URL does not specify a file")
-        engine = sqlalchemy.create_engine(
-            sqlalchemy.URL.create(
-                "sqlite",
-                database=f"file:{quote(url.database)}",
-                query={"mode": "ro", "uri": "true"},
-            ),
-            connect_args={"check_same_thread": False},
-            paramstyle="named",
-            pool_reset_on_return=None,  # reads do not start a transaction
-            pool_recycle=SQLITE_RECYCLE_S,
-            **pool_size,
-        )
-        sqlalchemy.event.listen(engine, "connect", _set_sqlite_read_only)
-        _invalidate_on_file_change(engine, url.database)
-        return dialect, engine, engine
-    if dialect == "postgresql":
-        url = url.set(drivername="postgresql+psycopg")
-        options = {"connect_timeout": CONNECT_TIMEOUT_S, "client_encoding": "utf8"}
-        engine = sqlalchemy.create_engine(url, connect_args=options, **pooled)
-        sqlalchemy.event.listen(engine, "connect", _configure_postgresql_loaders)
-        reflection_engine = sqlalchemy.create_engine(
-            url, connect_args=options, poolclass=sqlalchemy.NullPool
-        )
-        sqlalchemy.event.listen(reflection_engine, "connect", _set_statement_timeout)
-        for each in (engine, reflection_engine):
-            _refresh_password_on_connect(password, each)
-            sqlalchemy.event.listen(each, "do_connect", _connect_postgresql)
-        return dialect, engine, reflection_engine
-    if dialect in ("mysql", "mariadb"):
-        engine = _create_mysql_engine(url, pooled)
-        _refresh_password_on_connect(password, engine)
-        return "mysql", engine, engine
-    engine = sqlalchemy.create_engine(url, **pooled)
-    _refresh_password_on_connect(password, engine)
-    return dialect, engine, engine
-
-
-def _refresh_password_on_connect(
-    password: Callable[[], str] | None, engine: sqlalchemy.Engine
-) -> None:
-    if password is None:
-        return
-
-    def renew(_: object, __: object, ___: object, options: dict[str, Any]) -> None:
-        options.update(dict.fromkeys({"password", "passwd"} & options.keys(), password()))
-
-    sqlalchemy.event.listen(engine, "do_connect", renew)
-
-
-def _connect_postgresql(_: object, __: object, arguments: Any, options: Any) -> Any:
-    """Connect to PostgreSQL with a client-side timeout.
-
-    If the host has several addresses, each gets only part of the connect timeout, and the one that
-    last succeeded is tried first.
-    """
-    host = options.get("host", "")
-    is_single_host_name = host and "hostaddr" not in options and not set(host) & set("/,")
-    # With a list of hosts, `port` may be a list too.
-    port = int(options.get("port", 5432)) if is_single_host_name else 0
-    addresses: list[str] = []
-    with suppress(OSError, UnicodeError):  # the driver will raise its own error
-        addresses = _RESOLVER.resolve(host, port) if is_single_host_name else []
-    if len(addresses) < 2:
-        return _timeout_connection_class().connect(*arguments, **options)
-    options = {
-        **options,
-        "host": ",".join([host] * len(addresses)),
-        "hostaddr": ",".join(addresses),
-        "connect_timeout": max(1, int(CONNECT_TIMEOUT_S / 2)),
-    }
-    connection = _timeout_connection_class().connect(*arguments, **options)
-    _RESOLVER.record_success(host, port, connection.info.hostaddr)
-    return connection
-
-
-_RESOLVER = HostResolver()
-
-
-@cache
-def _timeout_connection_class() -> Any:
-    import psycopg
-
-    class TimeoutConnection(psycopg.Connection[Any]):
-        """A connection that waits at most `response_timeout_s` for each response.
-
-        The server's statement timeout does not help if its machine hangs or packets are dropped.
-        """
-
-        response_timeout_s = CONNECT_TIMEOUT_S + 1.0
-
-        def wait(self, gen: Any, *arguments: Any, **options: Any) -> Any:
-            return super().wait(self._with_timeout(gen), *arguments, **options)
-
-        def _with_timeout(self, steps: Any) -> Any:
-            until_s = time.monotonic() + self.response_timeout_s
-            try:
-                wait_for = next(steps)
-                while True:
-                    ready = yield wait_for
-                    if not ready and time.monotonic() > until_s:
-                        self.pgconn.finish()
-                        raise psycopg.OperationalError("the database stopped responding")
-                    wait_for = steps.send(ready)
-            except StopIteration as end:
-                return end.value
-
-    return TimeoutConnection
-
-
-def _create_mysql_engine(url: sqlalchemy.URL, pooled: dict[str, Any]) -> sqlalchemy.Engine:
-    """Create a PyMySQL engine that returns dates and times as strings.
-
-    Python's types cannot represent `0000-00-00`.
-    """
-    from pymysql.constants import FIELD_TYPE
-    from pymysql.converters import conversions
-
-    temporal_types = (FIELD_TYPE.DATE, FIELD_TYPE.TIME, FIELD_TYPE.DATETIME, FIELD_TYPE.TIMESTAMP)
-    engine = sqlalchemy.create_engine(
-        url.set(drivername="mysql+pymysql"),
-        connect_args={
-            "connect_timeout": CONNECT_TIMEOUT_S,
-            "read_timeout": CONNECT_TIMEOUT_S,
-            "charset": "utf8mb4",
-            "conv": {
-                key: converter
-                for key, converter in conversions.items()
-                if key not in temporal_types
-            },
-        },
-        paramstyle="pyformat",
-        **pooled,
-    )
-    sqlalchemy.event.listen(engine, "connect", _set_mariadb_read_only)
-    return engine
-
-
-def _set_mariadb_read_only(driver: Any, _: object) -> None:
-    with driver.cursor() as cursor:
-        cursor.execute("SET SESSION TRANSACTION READ ONLY")
-
-
-def _invalidate_on_file_change(engine: sqlalchemy.Engine, file: str) -> None:
-    """Pool SQLite connections only while the file is unchanged, and add its path to open errors.
-
-    Pooling matters because opening the file takes ten times as long as a small query. But an open
-    connection would return stale rows after the file is replaced or overwritten. It would also keep
-    a write-ahead log alive that other applications expect to be checkpointed.
-    """
-
-    def state() -> tuple[int, ...] | None:
-        """Return a value that any later change will alter, or None if that is not guaranteed."""
-        try:
-            status = os.stat(file)
-        except OSError:
-            return None
-        if time.time() - status.st_ctime < FILE_TIME_RESOLUTION_S:
-            return None
-        return status.st_dev, status.st_ino, status.st_size, status.st_ctime_ns
-
-    def connect(dialect: Any, record: Any, arguments: Any, options: Any) -> Any:
-        record.info.update(file=state(), log=f"{os.path.realpath(file)}-wal", is_new=True)
-        try:
-            return dialect.connect(*arguments, **options)
-        except sqlite3.OperationalError as error:
-            raise sqlite3.OperationalError(f"{error}: {file}") from None
-
-    def check_out(_: object, record: Any, __: object) -> None:
-        if not record.info.pop("is_new", False) and record.info["file"] != state():
-            raise exc.DisconnectionError("the file has changed")
-
-    def check_in(_: object, record: Any) -> None:
-        if record.info.get("file") is None or os.path.exists(record.info["log"]):
-            record.invalidate()
-
-    sqlalchemy.event.listen(engine, "do_connect", connect)
-    sqlalchemy.event.listen(engine, "checkout", check_out)
-    sqlalchemy.event.listen(engine, "checkin", check_in)
-
-
-def _set_sqlite_read_only(driver: Any, _: object) -> None:
-    driver.execute("PRAGMA query_only = ON")
-
-
-def _configure_postgresql_loaders(driver: Any, _: object) -> None:
-    """Configure a new PostgreSQL connection to return values without loss."""
-    from psycopg.types.string import TextLoader
-
-    driver.execute("SET datestyle TO ISO")
-    driver.execute("SET extra_float_digits TO 3")
-    driver.commit()
-    for oid in _text_type_oids():
-        driver.adapters.register_loader(oid, TextLoader)
-
-
-def _set_statement_timeout(driver: Any, _: object) -> None:
-    """Set a statement timeout on a reflection connection, because other reads wait for it."""
-    driver.execute(f"SET statement_timeout TO {CONNECT_TIMEOUT_S * 1000}")
-    driver.commit()
-
-
-@cache
-def _text_type_oids() -> tuple[int, ...]:
-    import psycopg
-
-    return tuple(
-        oid
-        for info in psycopg.adapters.types
-        for oid in (info.oid, info.array_oid)
-        if oid and (oid == info.array_oid or info.name not in _NATIVE_TYPES)
-    )
-
-
-@contextmanager
-def execute(
-    dialect: str, connection: Any, text: str, values: Any, timeout_s: float
-) -> Iterator[Any]:
-    """Execute a statement and provide an iterator that streams its rows."""
-    driver = connection.driver_connection
-    if dialect == "postgresql":
-        driver.response_timeout_s = timeout_s + 1.0
-        driver.execute(_SET_READ_ONLY_SQL, [str(int(timeout_s * 1000))])
-        cursor = driver.cursor("rows")
-    elif dialect == "mysql":
-        cursor = _mysql_cursor(driver, timeout_s)
-    else:
-        if dialect == "sqlite":
-            deadline_s = time.monotonic() + timeout_s
-            driver.set_progress_handler(lambda: time.monotonic() > deadline_s, PROGRESS_STEPS)
-        cursor = driver.cursor()
-    try:
-        with closing(cursor):
-            cursor.execute(text, values)
-            try:
-                # The MariaDB and SQLite drivers already fetch row by row.
-                is_paged = dialect == "postgresql"
-                yield chain.from_iterable(fetch_pages(cursor.fetchmany)) if is_paged else cursor
-            finally:
-                if dialect == "mysql" and cursor.fetchone() is not None:
-                    _discard_connection(cursor, connection)
-    finally:
-        if dialect == "sqlite":
-            driver.set_progress_handler(None, 0)
-
-
-def _mysql_cursor(driver: Any, timeout_s: float) -> Any:
-    from pymysql.cursors import SSCursor
-
-    limit = f"max_execution_time = {int(timeout_s * 1000)}"
-    if "MariaDB" in driver.get_server_info():
-        limit = f"max_statement_time = {timeout_s}"
-    # A fallback for a server that hangs. PyMySQL has no public way to change it per query.
-    driver._read_timeout = timeout_s + 1.0
-    with driver.cursor() as cursor:
-        cursor.execute(f"SET SESSION {limit}")
-    return driver.cursor(SSCursor)
-
-
-def _discard_connection(cursor: Any, connection: Any) -> None:
-    """Discard the connection, because closing the cursor would read all remaining rows."""
-    cursor._result.unbuffered_active = False  # PyMySQL has no public way to abandon a result
-    cursor.connection = None
-    connection.invalidate()
-
-
 def translate_error(name: str, error: Exception) -> Exception:
     """Translate a database error.
 
@@ -398,6 +79,11 @@ def translate_error(name: str, error: Exception) -> Exception:
     if is_data_error or (sqlstate or "")[:2] == "22" or code in _MYSQL_DATA:
         # The database's message is omitted, because it quotes data.
         return SourceDataError(f"{name}: the database reports a data error: {type(cause).__name__}")
+    if sqlstate == "42501" and _is_row_security_error(cause):
+        return SourceConfigError(
+            f"{name}: row-level security may hide rows from the node; give its role BYPASSRLS, or "
+            "set allow_row_security = true to publish only the rows that the policies allow"
+        )
     if (
         isinstance(error, exc.CompileError)
         or sqlstate in _NOT_FOUND_SQLSTATES
@@ -419,6 +105,11 @@ def translate_error(name: str, error: Exception) -> Exception:
         or getattr(cause, "sqlite_errorcode", 0) & 0xFF in _SQLITE_INVALID
     )
     return (SourceDataError if is_invalid else SourceUnavailable)(f"{name}: {text}")
+
+
+def _is_row_security_error(error: Any) -> bool:
+    """Tell it from a missing privilege, which has the same SQLSTATE. Messages are translated."""
+    return bool(error.diag.source_function == "check_enable_rls")
 
 
 # Schema reflection: column names, types, primary key and text encodings.
@@ -511,12 +202,14 @@ class Table:
     Attributes:
         reflected_s: When it was read, by the monotonic clock.
         codecs: Python's codec name by column, "" if Python has none. The default is UTF-8.
+        is_computed: Whether it is a MariaDB view or has generated columns.
     """
 
     reflected_s: float
     columns: tuple[Column, ...]
     kinds: Mapping[str, ColumnKind]
     codecs: Mapping[str, str]
+    is_computed: bool = False
 
     def codec(self, column: str) -> str:
         """Return a column's encoding. Some databases reject strings that it cannot represent."""
@@ -538,6 +231,8 @@ def reflect_table(
     """
     with warnings.catch_warnings(), engine.connect() as connection:
         warnings.simplefilter("ignore", exc.SAWarning)  # a type that SQLAlchemy does not know
+        if dialect == "postgresql":  # other reads wait for the schema
+            connection.exec_driver_sql(f"SET LOCAL statement_timeout = {CONNECT_TIMEOUT_S * 1000}")
         inspector = sqlalchemy.inspect(connection)
         try:
             if dialect == "mysql":
@@ -546,7 +241,9 @@ def reflect_table(
             key = inspector.get_pk_constraint(name, schema=schema)["constrained_columns"]
         except exc.NoSuchTableError:
             known = inspector.get_table_names(schema) + inspector.get_view_names(schema)
-            raise not_found_error(source, "table", name, known) from None
+            error = not_found_error(source, "table", name, known)
+            hint = f" (searched the schema {schema}; set schema to name another)" if schema else ""
+            raise SourceConfigError(f"{error}{hint}") from None
         is_untyped = dialect == "sqlite" and name in inspector.get_view_names(schema)
         codec = "utf-8"
         if dialect == "postgresql":
@@ -569,14 +266,21 @@ def reflect_table(
 
 def _reflect_mysql_table(connection: sqlalchemy.Connection, name: str, schema: str | None) -> Table:
     """Read the schema from information_schema, which also works with column-level privileges."""
-    rows = connection.exec_driver_sql(
-        "SELECT column_name, data_type, column_type, column_key, character_set_name"
-        " FROM information_schema.columns WHERE table_name = %(name)s"
-        " AND table_schema = coalesce(%(schema)s, database()) ORDER BY ordinal_position",
-        {"name": name, "schema": schema},
+    where = "WHERE table_name = %(name)s AND table_schema = coalesce(%(schema)s, database())"
+    names = {"name": name, "schema": schema}
+    rows = connection.exec_driver_sql(  # LIMIT overrides the server's sql_select_limit
+        "SELECT column_name, data_type, column_type, column_key, character_set_name"  # noqa: S608
+        f" FROM information_schema.columns {where} ORDER BY ordinal_position LIMIT 65535",
+        names,
     ).all()
     if not rows:
         raise exc.NoSuchTableError(name)
+    (is_computed,) = connection.exec_driver_sql(
+        f"SELECT EXISTS (SELECT 1 FROM information_schema.columns {where}"  # noqa: S608
+        " AND extra LIKE '%%VIRTUAL%%') OR NOT EXISTS (SELECT 1 FROM information_schema.tables"
+        f" {where} AND table_type = 'BASE TABLE') LIMIT 1",
+        names,
+    ).one()
     kinds = {column: MYSQL_KINDS.get(data_type.lower(), "other") for column, data_type, *_ in rows}
     return Table(
         time.monotonic(),
@@ -590,6 +294,7 @@ def _reflect_mysql_table(connection: sqlalchemy.Connection, name: str, schema: s
             for column, _, _, _, charset in rows
             if charset is not None and not charset.startswith("utf")
         },
+        is_computed=bool(is_computed),
     )
 
 
@@ -636,17 +341,17 @@ def _get_corrector(dialect: str, kind: ColumnKind) -> Callable[[Any], Any] | Non
     if kind == "zoned" and dialect == "mysql":
         return _format_unix_time
     if kind == "zoned" and dialect == "postgresql":
-        return lambda timestamp: f"{timestamp}+00:00"
+        return lambda text: text if text.endswith("infinity") else f"{text}+00:00"
     return None
 
 
 def _format_unix_time(unix_s: Decimal) -> str:
-    """Format a MariaDB TIMESTAMP in UTC. Zero means `0000-00-00`, which no field accepts."""
+    """Format a MariaDB TIMESTAMP in UTC. Zero stands for the zero date."""
     if not unix_s:
         return "0000-00-00 00:00:00"
     return (
         datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=int(unix_s * 10**6))
-    ).isoformat()
+    ).isoformat(" ")
 
 
 # Predicate pushdown and statement generation.
@@ -927,7 +632,7 @@ def _has_non_ascii(dialect: str, column: Any) -> Any:
         return _binary_collated(dialect, column, "text").op("~")(pattern)
     if dialect == "sqlite":
         return column.op("GLOB")(sqlalchemy.literal_column("'*[^\x01-\x7f]*'"))
-    return sqlalchemy.func.length(_utf8(column)) != sqlalchemy.func.char_length(column)
+    return sqlalchemy.func.octet_length(_utf8(column)) != sqlalchemy.func.char_length(column)
 
 
 def _utf8(column: Any) -> Any:

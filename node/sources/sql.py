@@ -2,7 +2,7 @@
 
 It selects only the required columns, with bound parameters.
 
-`dialects` contains everything database-specific, including predicate pushdown. `convert_and_filter`
+`drivers` runs the statements, and `dialects` builds them and pushes conditions down. The node
 evaluates the conditions again, so the database may return more rows than match, but never fewer.
 LIMIT is pushed down only if all predicates are exact.
 
@@ -13,7 +13,7 @@ installs a driver, with fewer conditions pushed down.
 import threading
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import takewhile
@@ -40,6 +40,8 @@ from node.sources.base import (
     required_fields,
 )
 from node.sources.dialects import Predicate, Table
+from node.sources.drivers.base import Driver, Password, Select
+from node.sources.drivers.sqlite import SqliteDriver
 
 STATEMENTS_MAX = 128
 """Size of the compiled statement cache. Queries that differ only in their values share an entry."""
@@ -66,6 +68,13 @@ class _Statement:
     constants: Mapping[str, Any]
     order: tuple[str, ...] | None
 
+    def bind(self, predicates: Sequence[Predicate], limit: int | None) -> Any:
+        """Return the parameters in the form that the driver takes."""
+        values = {**self.constants, **dialects.bind_values(predicates)}
+        if limit is not None:
+            values["row_limit"] = limit
+        return values if self.order is None else tuple(values[name] for name in self.order)
+
 
 class SqlSource(Source):
     """A table or view in a SQL database."""
@@ -80,12 +89,14 @@ class SqlSource(Source):
         columns: Mapping[str, str] | None = None,
         password: Callable[[], str] | None = None,
         notations: Notations = NO_NOTATIONS,
+        allow_row_security: bool = False,
     ) -> None:
         """Create the engines, without connecting yet.
 
         Args:
             columns: Column names by field name, where they differ.
             password: Returns the current password. It is called for each new connection.
+            allow_row_security: Whether PostgreSQL's row-level security may hide rows.
 
         Raises:
             ValueError: The URL does not specify a known database.
@@ -95,12 +106,13 @@ class SqlSource(Source):
         parsed_url = sqlalchemy.make_url(url)
         if password is not None:
             parsed_url = parsed_url.set(password=password())
-        self._dialect, self._engine, self._reflection_engine = dialects.create_engines(
-            parsed_url, password
+        self._driver = _create_driver(
+            name, parsed_url, password, allow_row_security=allow_row_security
         )
+        self._dialect, self._engine = self._driver.dialect, self._driver.engine
         self._driver_error: type[Exception] = self._engine.dialect.loaded_dbapi.Error
         self._table_name = table
-        self._schema = schema
+        self._schema = schema or self._driver.default_schema
         self._columns = dict(columns or {})
         self._notations = notations
         self._cache_lock = threading.Lock()
@@ -117,32 +129,30 @@ class SqlSource(Source):
         timeout_s: float,
     ) -> Generator[Row, None, None]:
         """Yield the matching rows in the database's order."""
+        return self._stream(fields, query, rows_max, timeout_s)
+
+    def _stream(
+        self,
+        fields: Sequence[SourceField],
+        query: Query,
+        rows_max: int | None,
+        timeout_s: float,
+        cancelled: threading.Event | None = None,
+    ) -> Generator[Row, None, None]:
         deadline_s = time.monotonic() + timeout_s
         table = self._get_table()
-        available = list(table.kinds)
-        by_field = {
-            field.name: find_column(
-                self._columns.get(field.name, field.name), available, source=self.name
-            )
-            for field in required_fields(fields, query)
-        }
+        by_field = self._find_columns(table, required_fields(fields, query))
         names = tuple(by_field.values())
-        predicates = []
-        for condition in query.conditions:
-            column = by_field[condition.field.name]
-            kind = table.kinds[column]
-            codec = table.codec(column)
-            predicates.append(dialects.push_down(self._dialect, condition, column, kind, codec))
-        pushed = [predicate for predicate in predicates if predicate is not None]
-        values = dialects.bind_values(pushed)
+        predicates = self._push_down(table, by_field, query)
         primary_key = tuple(column.name for column in table.columns if column.is_key)
-        is_exact = all(predicate is not None and predicate.is_exact for predicate in predicates)
+        is_exact = len(predicates) == len(query.conditions) and all(p.is_exact for p in predicates)
         if predicates and self._notations.null_values:
             is_exact = False  # the database also counts the placeholders that match
-        if is_exact:
-            values["row_limit"] = min(query.limit or rows_max + 1, rows_max + 1)
+        limit = None
+        if is_exact and rows_max is not None:
+            limit = min(query.limit or rows_max + 1, rows_max + 1)
 
-        read = partial(self._read, table, pushed, values, is_limited=is_exact)
+        read = partial(self._read, table, predicates, limit, cancelled)
         with read(names, timeout_s) as raw:
             yield from convert_and_filter(
                 fields,
@@ -166,13 +176,13 @@ class SqlSource(Source):
         table = self._table_clause(names)
         select = sqlalchemy.select(sqlalchemy.literal_column("1"), *table.c).limit(1)
         text = str(select.compile(self._engine, compile_kwargs={"literal_binds": True}))
-        with self._execute(_Statement(text, {}, None), {}, PROBE_TIMEOUT_S) as rows:
+        probe = Select(text, {}, self._quoted_table(), PROBE_TIMEOUT_S)
+        with self._translate_errors(), self._driver.execute(probe) as rows:
             next(iter(rows), None)
 
     def close(self) -> None:
         """Close all connections."""
-        self._engine.dispose()
-        self._reflection_engine.dispose()
+        self._driver.close()
 
     def _get_table(self, *, refresh: bool = False) -> Table:
         """Return the table's schema, from the cache unless it has expired."""
@@ -184,7 +194,7 @@ class SqlSource(Source):
                     table = dialects.reflect_table(
                         self.name,
                         self._dialect,
-                        self._reflection_engine,
+                        self._driver.reflection_engine,
                         self._table_name,
                         self._schema,
                     )
@@ -193,20 +203,48 @@ class SqlSource(Source):
                 self._table = table
             return table
 
+    def _find_columns(self, table: Table, fields: Iterable[SourceField]) -> dict[str, str]:
+        """Return the column of each field, by field name."""
+        available = list(table.kinds)
+        return {
+            field.name: find_column(
+                self._columns.get(field.name, field.name), available, source=self.name
+            )
+            for field in fields
+        }
+
+    def _push_down(
+        self, table: Table, by_field: Mapping[str, str], query: Query
+    ) -> list[Predicate]:
+        """Return the predicates for those conditions that the database can evaluate."""
+        predicates = []
+        for condition in query.conditions:
+            column = by_field[condition.field.name]
+            kind, codec = table.kinds[column], table.codec(column)
+            predicates.append(dialects.push_down(self._dialect, condition, column, kind, codec))
+        return [predicate for predicate in predicates if predicate is not None]
+
     @contextmanager
     def _read(
         self,
         table: Table,
         predicates: Sequence[Predicate],
-        values: Mapping[str, Any],
+        limit: int | None,
+        cancelled: threading.Event | None,
         names: tuple[str, ...],
         timeout_s: float,
-        *,
-        is_limited: bool,
     ) -> Iterator[Iterable[Sequence[Any]]]:
         """Provide the given columns of the rows that satisfy the predicates."""
-        statement = self._get_statement(table, names, predicates, is_limited=is_limited)
-        with self._execute(statement, values, timeout_s) as rows:
+        statement = self._get_statement(table, names, predicates, is_limited=limit is not None)
+        select = Select(
+            statement.text,
+            statement.bind(predicates, limit),
+            self._quoted_table(),
+            timeout_s,
+            table.is_computed,
+            cancelled,
+        )
+        with self._translate_errors(), self._driver.execute(select) as rows:
             yield dialects.correct_values(
                 rows, self._dialect, [table.kinds[name] for name in names]
             )
@@ -250,22 +288,9 @@ class SqlSource(Source):
         ]
         return sqlalchemy.table(self._table_name, *columns, schema=self._schema)
 
-    @contextmanager
-    def _execute(
-        self, statement: _Statement, values: Mapping[str, Any], timeout_s: float
-    ) -> Iterator[Any]:
-        """Execute a statement and provide its rows, translating database errors."""
-        order = statement.order
-        values = {**statement.constants, **values}
-        parameters = values if order is None else tuple(values[name] for name in order)
-        with (
-            self._translate_errors(),
-            closing(self._engine.raw_connection()) as connection,
-            dialects.execute(
-                self._dialect, connection, statement.text, parameters, timeout_s
-            ) as rows,
-        ):
-            yield rows
+    def _quoted_table(self) -> str:
+        quote = self._engine.dialect.identifier_preparer.quote
+        return ".".join(quote(name) for name in (self._schema, self._table_name) if name)
 
     @contextmanager
     def _translate_errors(self) -> Iterator[None]:
@@ -279,6 +304,24 @@ class SqlSource(Source):
             raise SourceDataError(
                 f"{self.name}: a string is not in the database's encoding"
             ) from None
+
+
+def _create_driver(
+    source: str, url: sqlalchemy.URL, password: Password, *, allow_row_security: bool
+) -> Driver:
+    """Create the driver for a URL. Only that database's library is imported."""
+    backend = url.get_backend_name()
+    if backend == "postgresql":
+        from node.sources.drivers.postgresql import PostgresqlDriver
+
+        return PostgresqlDriver(url, password, source=source, allow_row_security=allow_row_security)
+    if allow_row_security:
+        raise ValueError("allow_row_security applies only to PostgreSQL; remove it")
+    if backend in ("mysql", "mariadb"):
+        from node.sources.drivers.mariadb import MariadbDriver
+
+        return MariadbDriver(url, password, source=source)
+    return SqliteDriver(url) if backend == "sqlite" else Driver(url, password)
 
 
 def _describe_by_key(

@@ -27,7 +27,8 @@ from contracts.catalogue import Condition, Query, QueryRefused, SourceField, par
 from node.sources import dialects
 from node.sources.base import Notations, SourceConfigError, SourceDataError, SourceUnavailable
 from node.sources.config import load_sources
-from node.sources.sql import SqlSource
+from node.sources.drivers import postgresql, sqlite
+from node.sources.sql import SqlSource, _create_driver
 
 NAME, AGE = SourceField("name", "text"), SourceField("age", "integer")
 AMOUNT, DAY = SourceField("amount", "decimal"), SourceField("day", "date")
@@ -117,13 +118,13 @@ def test_sqlite_file_overwritten_in_place_is_read_immediately(
 def test_sqlite_file_stays_open_until_it_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_link: bool
 ) -> None:
-    monkeypatch.setattr(dialects, "FILE_TIME_RESOLUTION_S", 0.0)
-    monkeypatch.setattr(dialects, "SQLITE_RECYCLE_S", 3600)
+    monkeypatch.setattr(sqlite, "FILE_TIME_RESOLUTION_S", 0.0)
+    monkeypatch.setattr(sqlite, "SQLITE_RECYCLE_S", 3600)
     file = tmp_path / "r.db"
     if is_link:
         (tmp_path / "link.db").symlink_to(file)
     named = tmp_path / "link.db" if is_link else file
-    _, engine, _ = dialects.create_engines(make_url(f"sqlite:///{named}"))
+    engine = sqlite.SqliteDriver(make_url(f"sqlite:///{named}")).engine
     opened: list[object] = []
     sqlalchemy.event.listen(engine, "connect", lambda driver, _: opened.append(driver))
 
@@ -303,15 +304,17 @@ def test_sqlite_query_uses_index(
     """The check for invalid values must not force a full table scan."""
     create_table(tmp_path / "r.db", [(f"n{age}", age, None, None) for age in range(10)])
     asked = []
-    executed = dialects.execute
-    monkeypatch.setattr(dialects, "execute", lambda *how: asked.append(how) or executed(*how))
+    executed = sqlite.SqliteDriver.execute
+    monkeypatch.setattr(
+        sqlite.SqliteDriver, "execute", lambda *how: asked.append(how[1]) or executed(*how)
+    )
     with closing(sqlite3.connect(tmp_path / "r.db")) as connection:
         connection.executescript(
             "CREATE INDEX names ON residents (name); CREATE INDEX ages ON residents (age)"
         )
         assert (7,) in read(sqlite_source, [AGE], {"where": where})
-        [(_, _, text, values, _)] = asked
-        plan = connection.execute(f"EXPLAIN QUERY PLAN {text}", values).fetchall()
+        [select] = asked
+        plan = connection.execute(f"EXPLAIN QUERY PLAN {select.text}", select.parameters).fetchall()
     assert "SEARCH" in str(plan) and "SCAN" not in str(plan)
 
 
@@ -321,12 +324,14 @@ def test_statement_is_bound_only_with_its_own_parameters(
     """Oracle's driver rejects unused parameters."""
     create_table(tmp_path / "r.db", [("Anna", 1, None, None)])
     asked = []
-    executed = dialects.execute
-    monkeypatch.setattr(dialects, "execute", lambda *how: asked.append(how) or executed(*how))
+    executed = sqlite.SqliteDriver.execute
+    monkeypatch.setattr(
+        sqlite.SqliteDriver, "execute", lambda *how: asked.append(how[1]) or executed(*how)
+    )
     for content in ({}, {"limit": 1}, {"limit": 1, "where": {"age": 1}}):
         read(sqlite_source, [AGE], content)
-    for _, _, text, values, _ in asked:
-        assert set(re.findall(r":(\w+)", text)) == set(values)
+    for select in asked:
+        assert set(re.findall(r":(\w+)", select.text)) == set(select.parameters)
     assert len(asked) == 3
 
 
@@ -424,8 +429,8 @@ def test_rotated_password_is_used_for_next_connection(
 
     passwords = iter(("new", "newer"))
     address = make_url(f"{kind}://gateway:old@127.0.0.1/registry")
-    _, engine, _ = dialects.create_engines(address, passwords.__next__)
-    monkeypatch.setattr(dialects._timeout_connection_class(), "connect", connect)
+    engine = _create_driver("d", address, passwords.__next__, allow_row_security=False).engine
+    monkeypatch.setattr(postgresql.TimeoutConnection, "connect", connect)
     monkeypatch.setattr(engine.dialect, "connect", connect)
     for _ in range(2):
         with pytest.raises(ConnectionError):
@@ -437,22 +442,22 @@ def test_connect_timeout_is_split_across_addresses(monkeypatch: pytest.MonkeyPat
     asked = []
 
     def connect(**options: Any) -> object:
-        assert options["connect_timeout"] * 2 <= dialects.CONNECT_TIMEOUT_S
+        assert options["connect_timeout"] * 2 <= postgresql.CONNECT_TIMEOUT_S
         asked.append((options["host"], options["hostaddr"]))
         return SimpleNamespace(info=SimpleNamespace(hostaddr="192.0.2.2"))
 
     places = [(0, 0, 0, "", (address, 5432)) for address in ("192.0.2.1", "192.0.2.2")]
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: places)
-    monkeypatch.setattr(dialects._timeout_connection_class(), "connect", connect)
+    monkeypatch.setattr(postgresql.TimeoutConnection, "connect", connect)
     for _ in range(2):
-        dialects._connect_postgresql(None, None, (), {"host": "db.test", "port": 5432})
+        postgresql._connect(None, None, (), {"host": "db.test", "port": 5432})
     both = "db.test,db.test"
     assert asked == [(both, "192.0.2.1,192.0.2.2"), (both, "192.0.2.2,192.0.2.1")]
 
 
 def test_hanging_postgres_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """A hung server does not enforce its own timeouts and would block the reading thread."""
-    monkeypatch.setattr(dialects._timeout_connection_class(), "response_timeout_s", 0.2)
+    monkeypatch.setattr(postgresql.TimeoutConnection, "response_timeout_s", 0.2)
     with databases.hanging_postgres() as url:
         source = SqlSource("residents", url=url, table="residents")
         with pytest.raises(SourceUnavailable):
@@ -462,7 +467,7 @@ def test_hanging_postgres_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_silent_mysql_server_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     needs_package("pymysql")
-    monkeypatch.setattr(dialects, "CONNECT_TIMEOUT_S", 0.2)
+    monkeypatch.setattr("node.sources.drivers.mariadb.CONNECT_TIMEOUT_S", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"mysql://u:p@127.0.0.1:{silent.getsockname()[1]}/d"
         source = SqlSource("residents", url=url, table="residents")

@@ -1,0 +1,6 @@
+"""Connections to SQL databases: one module per database, and `base` for all others.
+
+A driver returns the complete result of a statement or raises an error, whatever defaults the server
+has for the node's login. Its settings last for one transaction or statement, so connections can be
+shared through a pooler such as PgBouncer.
+"""

@@ -1,0 +1,116 @@
+"""Reads MariaDB and MySQL databases with PyMySQL.
+
+These servers report a truncated value or an incomplete result as a warning after the last row, so
+any warning fails the read.
+"""
+
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from typing import Any
+
+import sqlalchemy
+from pymysql.constants import FIELD_TYPE
+from pymysql.converters import conversions
+from pymysql.cursors import SSCursor
+
+from node.sources.base import SourceDataError
+from node.sources.drivers.base import CONNECT_TIMEOUT_S, Driver, Password, RawRows, Select
+
+_SETTINGS = (
+    f"sql_select_limit = {2**64 - 1}",
+    f"group_concat_max_len = {64 * 1024 * 1024}",
+    "sql_auto_is_null = 0",
+    "sql_mode = 'ERROR_FOR_DIVISION_BY_ZERO'",
+)
+"""Overrides for the variables that change a result. The time zone stays: views may depend on it."""
+
+_STRING_TYPES = (FIELD_TYPE.DATE, FIELD_TYPE.TIME, FIELD_TYPE.DATETIME, FIELD_TYPE.TIMESTAMP)
+"""Types that are read as strings, because Python's types cannot represent `0000-00-00`."""
+
+
+class MariadbDriver(Driver):
+    """A MariaDB or MySQL database."""
+
+    def __init__(self, url: sqlalchemy.URL, password: Password = None, *, source: str) -> None:
+        """Create the engine. `source` is the source's name, for error messages."""
+        super().__init__(
+            url.set(drivername="mysql+pymysql"),
+            password,
+            connect_args={
+                "connect_timeout": CONNECT_TIMEOUT_S,
+                "read_timeout": CONNECT_TIMEOUT_S,
+                "charset": "utf8mb4",
+                "autocommit": None,  # leaves the session's setting as it is
+                "conv": {k: v for k, v in conversions.items() if k not in _STRING_TYPES},
+            },
+            paramstyle="pyformat",
+        )
+        self._source = source
+
+    @contextmanager
+    def execute(self, select: Select) -> Iterator[RawRows]:
+        """See `Driver.execute`. Raises SourceDataError if the server warns about the result."""
+        with self._connect(select) as connection:
+            native = connection.driver_connection
+            # A fallback for a server that hangs. PyMySQL has no public way to change it per query.
+            native._read_timeout = select.timeout_s + 1.0
+            cursor = native.cursor(SSCursor)
+            is_finished = False
+            try:
+                cursor.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY")
+                cursor.execute("START TRANSACTION")
+                cursor.execute(_render(select, cursor))
+                yield cursor
+                # Warnings follow the last row. Stored values cause none, so their rest is skipped.
+                is_finished = cursor.fetchone() is None
+                while select.is_computed and not is_finished:
+                    is_finished = cursor.fetchone() is None
+            finally:
+                native._read_timeout = CONNECT_TIMEOUT_S
+                if not is_finished:
+                    _abandon(cursor, connection)
+            if is_finished and cursor.warning_count:
+                raise self._warning_error(cursor)
+
+    def _warning_error(self, cursor: Any) -> SourceDataError:
+        """Build the error for a warning. Its message is omitted, because it may quote data."""
+        cursor.execute("SHOW WARNINGS LIMIT 1")
+        code = "".join(f" {code}" for _, code, _ in cursor.fetchall())
+        return SourceDataError(
+            f"{self._source}: the database gave warning{code}, so the result may be incomplete or "
+            "altered; select from the table as the node's user, run SHOW WARNINGS and fix the cause"
+        )
+
+    def _interrupt(self, native: Any) -> None:
+        with closing(self.engine.raw_connection()) as other, closing(other.cursor()) as cursor:
+            cursor.execute(f"KILL QUERY {int(native.thread_id())}")
+
+
+def _render(select: Select, cursor: Any) -> str:
+    """Return the statement with its parameters and with settings that apply only to it.
+
+    The session's `sql_mode` still governs parsing, and may change the meaning of backslashes and
+    empty strings. Strings are therefore written in hexadecimal.
+    """
+    text = select.text % {
+        name: (
+            f"_utf8mb4 X'{value.encode().hex()}'"
+            if isinstance(value, str)
+            else cursor.mogrify("%s", [value])
+        )
+        for name, value in select.parameters.items()
+    }
+    if "MariaDB" in cursor.connection.get_server_info():
+        limit = f"max_statement_time = {max(select.timeout_s, 0.001):.3f}"
+        return f"SET STATEMENT {', '.join(_SETTINGS)}, sql_notes = 0, {limit} FOR {text}"
+    hints = " ".join(f"SET_VAR({setting})" for setting in _SETTINGS)
+    limit = f"MAX_EXECUTION_TIME({max(1, int(select.timeout_s * 1000))})"
+    return text.replace("SELECT", f"SELECT /*+ {hints} {limit} */", 1)
+
+
+def _abandon(cursor: Any, connection: Any) -> None:
+    """Discard the connection, because closing the cursor would read all remaining rows."""
+    if cursor._result is not None:  # PyMySQL has no public way to abandon a result
+        cursor._result.unbuffered_active = False
+    cursor.connection = None
+    connection.invalidate()

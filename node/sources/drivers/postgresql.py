@@ -1,0 +1,266 @@
+"""Reads PostgreSQL databases with psycopg: by cursor for queries, and by COPY for exports.
+
+Values without an exact Python equivalent (`infinity`, enum, inet, json, arrays ...) are loaded in
+PostgreSQL's own text representation.
+"""
+
+import selectors
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from functools import partial
+from itertools import chain, takewhile
+from operator import itemgetter
+from typing import Any
+
+import psycopg
+import sqlalchemy
+from psycopg import pq
+from psycopg.types.string import TextLoader
+
+from node.sources.base import SourceDataError, fetch_pages
+from node.sources.drivers.base import (
+    CANCEL_POLL_S,
+    CONNECT_TIMEOUT_S,
+    Driver,
+    Password,
+    RawRows,
+    Select,
+    refresh_password_on_connect,
+)
+from node.system.deadline_client import HostResolver
+
+COPY_CHUNK_BYTES = 256 * 1024
+"""Size from which the collected output of COPY is passed on."""
+
+TIMEOUT_MS_MAX = 2**31 - 1
+"""The largest `statement_timeout` that PostgreSQL accepts."""
+
+_SETTINGS = {
+    "client_min_messages": "warning",
+    "DateStyle": "ISO",
+    "IntervalStyle": "postgres",
+    "extra_float_digits": "3",
+    "bytea_output": "hex",
+    "standard_conforming_strings": "on",
+    "gin_fuzzy_search_limit": "0",
+}
+"""Overrides for the settings that change a result.
+
+`TimeZone` and `search_path` stay, because views and their functions may depend on them. Statements
+select timestamps in UTC and qualify the table with its schema.
+"""
+
+_NATIVE_TYPES = frozenset(
+    ["bool", "bytea", "float4", "float8", "int2", "int4", "int8", "numeric", "oid", "uuid"]
+)
+"""PostgreSQL types with exact Python equivalents. All others are loaded as strings."""
+
+_RESOLVER = HostResolver()
+
+
+class PostgresqlDriver(Driver):
+    """A PostgreSQL database."""
+
+    default_schema = "public"
+
+    def __init__(
+        self,
+        url: sqlalchemy.URL,
+        password: Password = None,
+        *,
+        source: str,
+        allow_row_security: bool = False,
+    ) -> None:
+        """Create the engines.
+
+        Args:
+            source: The source's name, for error messages.
+            allow_row_security: Whether policies may hide rows. Otherwise a statement fails if a
+                policy applies to any table that it reads, also through views.
+        """
+        url = url.set(drivername="postgresql+psycopg")
+        options = {
+            "connect_timeout": CONNECT_TIMEOUT_S,
+            "client_encoding": "utf8",
+            "prepare_threshold": None,  # prepared statements would outlive the transaction
+        }
+        super().__init__(url, password, connect_args=options)
+        sqlalchemy.event.listen(self.engine, "connect", _register_text_loaders)
+        self.reflection_engine = sqlalchemy.create_engine(
+            url, connect_args=options, poolclass=sqlalchemy.NullPool
+        )
+        refresh_password_on_connect(password, self.reflection_engine)
+        for engine in (self.engine, self.reflection_engine):
+            sqlalchemy.event.listen(engine, "do_connect", _connect)
+        self._source = source
+        self._settings = {**_SETTINGS, "row_security": "on" if allow_row_security else "off"}
+
+    @contextmanager
+    def execute(self, select: Select) -> Iterator[RawRows]:
+        """See `Driver.execute`. Raises SourceDataError if the server warns about the result."""
+        with self._transaction(select) as native, closing(native.cursor("rows")) as cursor:
+            cursor.execute(select.text, select.parameters)
+            yield chain.from_iterable(fetch_pages(cursor.fetchmany))
+
+    @contextmanager
+    def copy(self, select: Select) -> Iterator[Iterator[bytes]]:
+        """Like `execute`, but provide the rows as chunks of CSV, which may be empty."""
+        statement = f"COPY ({select.text}) TO STDOUT (FORMAT csv)"
+        deadline_s = time.monotonic() + select.timeout_s + 1.0
+        with (
+            self._transaction(select) as native,
+            native.cursor() as cursor,
+            cursor.copy(statement, select.parameters),
+        ):
+            yield _read_copy(native.pgconn, deadline_s)
+
+    @contextmanager
+    def _transaction(self, select: Select) -> Iterator[Any]:
+        """Provide a connection in a read-only transaction, which the pool rolls back."""
+        timeout_ms = min(max(1, int(select.timeout_s * 1000)), TIMEOUT_MS_MAX)
+        settings = {**self._settings, "statement_timeout": timeout_ms}
+        statements = [
+            "SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ ONLY",
+            *(f"SET LOCAL {name} = {value}" for name, value in settings.items()),
+            # COPY and cursors take their snapshot before they wait for locks. A table that is
+            # reloaded with TRUNCATE meanwhile would appear empty, so the locks are taken first.
+            f"SELECT FROM {select.table} LIMIT 0",
+        ]
+        warning_codes: set[str] = set()
+
+        def on_notice(notice: psycopg.errors.Diagnostic) -> None:
+            if notice.severity_nonlocalized == "WARNING":
+                warning_codes.add(str(notice.sqlstate))
+
+        with self._connect(select) as connection:
+            native = connection.driver_connection
+            native.response_timeout_s = select.timeout_s + 1.0
+            native.add_notice_handler(on_notice)
+            try:
+                native.execute("; ".join(statements), ())
+                yield native
+            finally:
+                native.remove_notice_handler(on_notice)
+                native.response_timeout_s = TimeoutConnection.response_timeout_s
+                if native.closed or native.info.transaction_status == pq.TransactionStatus.ACTIVE:
+                    connection.invalidate()
+        if warning_codes:  # the message is omitted, because it may quote data
+            raise SourceDataError(
+                f"{self._source}: the database gave warning {min(warning_codes)}, so the result "
+                "may be incomplete or altered; find the cause in the database's log"
+            )
+
+    def _interrupt(self, native: Any) -> None:
+        native.cancel_safe(timeout=CONNECT_TIMEOUT_S)
+
+
+def _read_copy(connection: pq.abc.PGconn, deadline_s: float) -> Iterator[bytes]:
+    """Yield the output of a running COPY, and raise an error unless the server completed it.
+
+    libpq returns one row per call, and psycopg's iterator adds several Python calls to each. Here,
+    iterators that are implemented in C collect all rows that have arrived.
+    """
+    is_finished = False
+
+    def finish() -> Iterator[tuple[int, Any]]:
+        nonlocal is_finished
+        is_finished = True
+        yield 0, b""
+
+    # libpq returns (size, row), with size 0 if no row has arrived and -1 after the last one.
+    rows = chain(iter(partial(connection.get_copy_data, 1), (-1, b"")), finish())
+    chunk = bytearray()
+    with selectors.DefaultSelector() as selector:
+        selector.register(connection.socket, selectors.EVENT_READ)
+
+        def receive() -> bool:
+            if time.monotonic() > deadline_s:
+                raise psycopg.OperationalError("the database stopped responding")
+            has_arrived = bool(selector.select(CANCEL_POLL_S))
+            connection.consume_input()
+            return has_arrived
+
+        while True:
+            chunk += b"".join(map(itemgetter(1), takewhile(itemgetter(0), rows)))
+            if is_finished:
+                break
+            if not receive() or len(chunk) >= COPY_CHUNK_BYTES:
+                yield bytes(chunk)
+                chunk.clear()
+        while True:
+            while connection.is_busy():
+                receive()
+            if (result := connection.get_result()) is None:
+                break
+            _check_result(result)
+    yield bytes(chunk)
+
+
+def _check_result(result: pq.abc.PGresult) -> None:
+    """Raise the error of a failed COPY without its message, which may quote data."""
+    if result.status != pq.ExecStatus.COMMAND_OK:
+        sqlstate = (result.error_field(pq.DiagnosticField.SQLSTATE) or b"08006").decode()
+        error = psycopg.DatabaseError(f"COPY failed with SQLSTATE {sqlstate}")
+        error.sqlstate = sqlstate
+        raise error
+
+
+class TimeoutConnection(psycopg.Connection[Any]):
+    """A connection that waits at most `response_timeout_s` for each response.
+
+    The server's statement timeout does not help if its machine hangs or packets are dropped.
+    """
+
+    response_timeout_s = CONNECT_TIMEOUT_S + 1.0
+
+    def wait(self, gen: Any, *arguments: Any, **options: Any) -> Any:
+        """Run one of psycopg's operations, and close the connection if it times out."""
+        return super().wait(self._with_timeout(gen), *arguments, **options)
+
+    def _with_timeout(self, steps: Any) -> Any:
+        until_s = time.monotonic() + self.response_timeout_s
+        try:
+            wait_for = next(steps)
+            while True:
+                ready = yield wait_for
+                if not ready and time.monotonic() > until_s:
+                    self.pgconn.finish()
+                    raise psycopg.OperationalError("the database stopped responding")
+                wait_for = steps.send(ready)
+        except StopIteration as end:
+            return end.value
+
+
+def _connect(_: object, __: object, arguments: Any, options: Any) -> Any:
+    """Connect to PostgreSQL with a client-side timeout.
+
+    If the host has several addresses, each gets only part of the connect timeout, and the one that
+    last succeeded is tried first.
+    """
+    host = options.get("host", "")
+    is_single_host_name = host and "hostaddr" not in options and not set(host) & set("/,")
+    # With a list of hosts, `port` may be a list too.
+    port = int(options.get("port", 5432)) if is_single_host_name else 0
+    addresses: list[str] = []
+    with suppress(OSError, UnicodeError):  # the driver will raise its own error
+        addresses = _RESOLVER.resolve(host, port) if is_single_host_name else []
+    if len(addresses) < 2:
+        return TimeoutConnection.connect(*arguments, **options)
+    options = {
+        **options,
+        "host": ",".join([host] * len(addresses)),
+        "hostaddr": ",".join(addresses),
+        "connect_timeout": max(1, int(CONNECT_TIMEOUT_S / 2)),
+    }
+    connection = TimeoutConnection.connect(*arguments, **options)
+    _RESOLVER.record_success(host, port, connection.info.hostaddr)
+    return connection
+
+
+def _register_text_loaders(native: Any, _: object) -> None:
+    for info in psycopg.adapters.types:
+        if info.name not in _NATIVE_TYPES:
+            native.adapters.register_loader(info.oid, TextLoader)
+        if info.array_oid:
+            native.adapters.register_loader(info.array_oid, TextLoader)

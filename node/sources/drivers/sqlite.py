@@ -1,0 +1,103 @@
+"""Reads SQLite files. One statement reads one snapshot."""
+
+import os
+import sqlite3
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from typing import Any
+from urllib.parse import quote
+
+import sqlalchemy
+from sqlalchemy import exc
+
+from node.sources.drivers.base import Driver, RawRows, Select
+
+PROGRESS_STEPS = 10_000
+"""Number of SQLite virtual machine instructions between two deadline checks."""
+
+FILE_TIME_RESOLUTION_S = 2.0
+"""Worst-case resolution of file timestamps (FAT). Changes closer together may look like one."""
+
+SQLITE_RECYCLE_S = 1
+"""Maximum age of a pooled SQLite connection. A network file system may report changes late."""
+
+
+class SqliteDriver(Driver):
+    """A SQLite file, opened read-only."""
+
+    def __init__(self, url: sqlalchemy.URL) -> None:
+        """Raises ValueError if the URL does not specify a file."""
+        if not url.database:
+            raise ValueError("the URL does not specify a file")
+        super().__init__(
+            sqlalchemy.URL.create(
+                "sqlite",
+                database=f"file:{quote(url.database)}",
+                query={"mode": "ro", "uri": "true"},
+            ),
+            connect_args={"check_same_thread": False},
+            paramstyle="named",
+            pool_pre_ping=False,
+            pool_reset_on_return=None,  # reads do not start a transaction
+            pool_recycle=SQLITE_RECYCLE_S,
+        )
+        sqlalchemy.event.listen(self.engine, "connect", _set_read_only)
+        _invalidate_on_file_change(self.engine, url.database)
+
+    @contextmanager
+    def execute(self, select: Select) -> Iterator[RawRows]:
+        """See `Driver.execute`."""
+        deadline_s = time.monotonic() + select.timeout_s
+        with self._connect(select) as connection, closing(connection.cursor()) as cursor:
+            native = connection.driver_connection
+            native.set_progress_handler(lambda: time.monotonic() > deadline_s, PROGRESS_STEPS)
+            try:
+                yield cursor.execute(select.text, select.parameters)
+            finally:
+                native.set_progress_handler(None, 0)
+
+    def _interrupt(self, native: Any) -> None:
+        native.interrupt()
+
+
+def _set_read_only(native: Any, _: object) -> None:
+    native.execute("PRAGMA query_only = ON")
+
+
+def _invalidate_on_file_change(engine: sqlalchemy.Engine, file: str) -> None:
+    """Pool SQLite connections only while the file is unchanged, and add its path to open errors.
+
+    Pooling matters because opening the file takes ten times as long as a small query. But an open
+    connection would return stale rows after the file is replaced or overwritten. It would also keep
+    a write-ahead log alive that other applications expect to be checkpointed.
+    """
+
+    def state() -> tuple[int, ...] | None:
+        """Return a value that any later change will alter, or None if that is not guaranteed."""
+        try:
+            status = os.stat(file)
+        except OSError:
+            return None
+        if time.time() - status.st_ctime < FILE_TIME_RESOLUTION_S:
+            return None
+        return status.st_dev, status.st_ino, status.st_size, status.st_ctime_ns
+
+    def connect(dialect: Any, record: Any, arguments: Any, options: Any) -> Any:
+        record.info.update(file=state(), log=f"{os.path.realpath(file)}-wal", is_new=True)
+        try:
+            return dialect.connect(*arguments, **options)
+        except sqlite3.OperationalError as error:
+            raise sqlite3.OperationalError(f"{error}: {file}") from None
+
+    def check_out(_: object, record: Any, __: object) -> None:
+        if not record.info.pop("is_new", False) and record.info["file"] != state():
+            raise exc.DisconnectionError("the file has changed")
+
+    def check_in(_: object, record: Any) -> None:
+        if record.info.get("file") is None or os.path.exists(record.info["log"]):
+            record.invalidate()
+
+    sqlalchemy.event.listen(engine, "do_connect", connect)
+    sqlalchemy.event.listen(engine, "checkout", check_out)
+    sqlalchemy.event.listen(engine, "checkin", check_in)
