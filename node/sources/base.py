@@ -3,6 +3,7 @@
 import asyncio
 import codecs
 import sys
+import threading
 import time
 import unicodedata
 from abc import ABC, abstractmethod
@@ -233,6 +234,13 @@ class Source(ABC):
         return self.stream(
             fields=fields, query=query, rows_max=UNLIMITED, bytes_max=UNLIMITED, timeout_s=timeout_s
         )
+
+    def cancel_on(self, cancelled: threading.Event) -> AbstractContextManager[None]:
+        """Make this thread's reads inside the context fail as soon as the event is set.
+
+        Only a source that may block for long between two rows needs to implement this.
+        """
+        return nullcontext()
 
     def version(self) -> object:
         """Return a value that changes when the source is modified, or None if unknown."""

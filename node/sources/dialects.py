@@ -2,6 +2,7 @@
 
 import codecs
 import math
+import re
 import sqlite3
 import struct
 import time
@@ -18,7 +19,7 @@ from sqlalchemy import exc, types
 from sqlalchemy.dialects import postgresql
 from sqlalchemy.sql import expression, operators
 
-from contracts.catalogue import Condition, FieldType
+from contracts.catalogue import Condition, FieldType, SourceField
 from node.sources.base import (
     Column,
     SourceConfigError,
@@ -305,6 +306,37 @@ def _lookup_codec(charset: str) -> str:
         return ""
 
 
+def get_copy_type(field: SourceField, column: Column, kind: ColumnKind) -> str | None:
+    """Return the DuckDB type as which an export reads a column from PostgreSQL's COPY.
+
+    Returns:
+        None if the export might then read the field differently from a lookup.
+    """
+    if kind in ("text", "padded"):
+        return "VARCHAR"
+    match field.type, kind:
+        case "text", "uuid" | "other" if column.native not in ("BYTEA", "OID", "DOMAIN"):
+            return "VARCHAR"
+        case "integer" | "decimal" | "boolean", "integer":
+            return "BIGINT"
+        case "integer" | "decimal", "decimal":
+            digits = re.fullmatch(r"NUMERIC\((\d+), (\d+)\)", column.native)
+            if digits and int(digits[2]) <= int(digits[1]) <= 38:
+                return f"DECIMAL({digits[1]},{digits[2]})"
+            return "DECIMAL(38,18)"
+    return _COPY_TYPES.get((field.type, kind))
+
+
+_COPY_TYPES = {
+    ("decimal", "float"): "DOUBLE",
+    ("boolean", "boolean"): "BOOLEAN",
+    ("date", "date"): "DATE",
+    ("date", "naive"): "TIMESTAMP",
+    ("timestamp", "naive"): "TIMESTAMP",
+    ("timestamp", "zoned"): "TIMESTAMP WITH TIME ZONE",
+}
+
+
 def correct_values(
     rows: Iterable[Sequence[Any]], dialect: str, kinds: Sequence[ColumnKind]
 ) -> Iterable[Sequence[Any]]:
@@ -340,8 +372,6 @@ def _get_corrector(dialect: str, kind: ColumnKind) -> Callable[[Any], Any] | Non
         return round_float32
     if kind == "zoned" and dialect == "mysql":
         return _format_unix_time
-    if kind == "zoned" and dialect == "postgresql":
-        return lambda text: text if text.endswith("infinity") else f"{text}+00:00"
     return None
 
 
@@ -555,7 +585,14 @@ def _select_expression(dialect: str, column: Any, kind: ColumnKind) -> Any:
     if dialect == "mysql" and kind == "zoned":
         return sqlalchemy.func.unix_timestamp(column).label(None)
     if dialect == "postgresql" and kind == "zoned":
-        return sqlalchemy.func.timezone(sqlalchemy.literal_column("'UTC'"), column).label(None)
+        utc = sqlalchemy.func.timezone(sqlalchemy.literal_column("'UTC'"), column)
+        finite = sqlalchemy.func.concat(utc, sqlalchemy.literal_column("'+00:00'"))
+        as_text = sqlalchemy.cast(column, types.Text)
+        return sqlalchemy.case((sqlalchemy.func.isfinite(column), finite), else_=as_text).label(
+            None
+        )
+    if dialect == "postgresql" and kind == "padded":  # the cast removes the padding
+        return sqlalchemy.cast(column, types.Text).label(None)
     return column
 
 

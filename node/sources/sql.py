@@ -13,7 +13,8 @@ installs a driver, with fewer conditions pushed down.
 import threading
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
 from itertools import takewhile
@@ -42,6 +43,7 @@ from node.sources.base import (
 from node.sources.dialects import Predicate, Table
 from node.sources.drivers.base import Driver, Password, Select
 from node.sources.drivers.sqlite import SqliteDriver
+from node.sources.snapshots import CsvSnapshot, SnapshotColumn
 
 STATEMENTS_MAX = 128
 """Size of the compiled statement cache. Queries that differ only in their values share an entry."""
@@ -51,6 +53,8 @@ SCHEMA_TTL_S = 10.0
 
 KEY_LOOKUP_S = 0.5
 """Minimum time allowed for finding an invalid row's key, even after the query's deadline."""
+
+_CANCELLED: ContextVar[threading.Event | None] = ContextVar("cancelled", default=None)
 
 _QueryShape = tuple[tuple[str, ...], tuple[tuple[str, str, int], ...], bool]
 
@@ -129,16 +133,6 @@ class SqlSource(Source):
         timeout_s: float,
     ) -> Generator[Row, None, None]:
         """Yield the matching rows in the database's order."""
-        return self._stream(fields, query, rows_max, timeout_s)
-
-    def _stream(
-        self,
-        fields: Sequence[SourceField],
-        query: Query,
-        rows_max: int | None,
-        timeout_s: float,
-        cancelled: threading.Event | None = None,
-    ) -> Generator[Row, None, None]:
         deadline_s = time.monotonic() + timeout_s
         table = self._get_table()
         by_field = self._find_columns(table, required_fields(fields, query))
@@ -148,11 +142,9 @@ class SqlSource(Source):
         is_exact = len(predicates) == len(query.conditions) and all(p.is_exact for p in predicates)
         if predicates and self._notations.null_values:
             is_exact = False  # the database also counts the placeholders that match
-        limit = None
-        if is_exact and rows_max is not None:
-            limit = min(query.limit or rows_max + 1, rows_max + 1)
+        limit = min(query.limit or rows_max + 1, rows_max + 1) if is_exact else None
 
-        read = partial(self._read, table, predicates, limit, cancelled)
+        read = partial(self._read, table, predicates, limit)
         with read(names, timeout_s) as raw:
             yield from convert_and_filter(
                 fields,
@@ -164,6 +156,41 @@ class SqlSource(Source):
                     row, names, primary_key, read, deadline_s=deadline_s
                 ),
             )
+
+    @contextmanager
+    def open_snapshot(
+        self, *, fields: Sequence[SourceField], query: Query, timeout_s: float
+    ) -> Iterator[CsvSnapshot | None]:
+        """Provide the output of PostgreSQL's COPY, or None to have the export use `stream`.
+
+        Either way, the export is a single statement, which reads one snapshot.
+        """
+        table = self._get_table(refresh=True)
+        required = required_fields(fields, query)
+        by_field = self._find_columns(table, required)
+        by_name = {column.name: column for column in table.columns}
+        columns = {}
+        for field in required if self._driver.can_copy else ():
+            name = by_field[field.name]
+            if copy_type := dialects.get_copy_type(field, by_name[name], table.kinds[name]):
+                notation = self._notations.for_field(field)
+                columns[field.name] = SnapshotColumn(type=copy_type, notation=notation)
+        if len(columns) < len(required):
+            yield None
+            return
+        predicates = self._push_down(table, by_field, query)
+        select = self._bind(table, tuple(by_field.values()), predicates, None, timeout_s)
+        with closing(self._copy(select)) as chunks:
+            yield CsvSnapshot(chunks, columns, tuple(self._notations.null_values))
+
+    @contextmanager
+    def cancel_on(self, cancelled: threading.Event) -> Iterator[None]:
+        """Interrupt the running statement in the database when the event is set."""
+        token = _CANCELLED.set(cancelled)
+        try:
+            yield
+        finally:
+            _CANCELLED.reset(token)
 
     def describe(self) -> tuple[Column, ...]:
         """List the columns, bypassing the schema cache."""
@@ -230,24 +257,37 @@ class SqlSource(Source):
         table: Table,
         predicates: Sequence[Predicate],
         limit: int | None,
-        cancelled: threading.Event | None,
         names: tuple[str, ...],
         timeout_s: float,
     ) -> Iterator[Iterable[Sequence[Any]]]:
         """Provide the given columns of the rows that satisfy the predicates."""
+        select = self._bind(table, names, predicates, limit, timeout_s)
+        with self._translate_errors(), self._driver.execute(select) as rows:
+            yield dialects.correct_values(
+                rows, self._dialect, [table.kinds[name] for name in names]
+            )
+
+    def _copy(self, select: Select) -> Generator[bytes, None, None]:
+        with self._translate_errors():
+            yield from self._driver.copy(select)
+
+    def _bind(
+        self,
+        table: Table,
+        names: tuple[str, ...],
+        predicates: Sequence[Predicate],
+        limit: int | None,
+        timeout_s: float,
+    ) -> Select:
         statement = self._get_statement(table, names, predicates, is_limited=limit is not None)
-        select = Select(
+        return Select(
             statement.text,
             statement.bind(predicates, limit),
             self._quoted_table(),
             timeout_s,
             table.is_computed,
-            cancelled,
+            _CANCELLED.get(),
         )
-        with self._translate_errors(), self._driver.execute(select) as rows:
-            yield dialects.correct_values(
-                rows, self._dialect, [table.kinds[name] for name in names]
-            )
 
     def _get_statement(
         self,

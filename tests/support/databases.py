@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from demo.cluster import free_ports
 
@@ -110,6 +111,33 @@ def mariadb() -> Iterator[str]:
                     assert is_starting, (directory / "log").read_text(errors="replace")[-2000:]
                     time.sleep(0.05)
             yield f"mariadb://gateway@127.0.0.1:{port}/registry"
+        finally:
+            server.kill()
+            server.wait()
+
+
+@contextmanager
+def pgbouncer(url: str) -> Iterator[str]:
+    """Run PgBouncer in transaction mode with one connection to a server, and yield its URL."""
+    needs_tool("pgbouncer")
+    with _temporary_directory("postgres") as directory:
+        [port] = free_ports(1)
+        (directory / "pgbouncer.ini").write_text(
+            f"[databases]\npostgres = host=127.0.0.1 port={urlsplit(url).port} user=postgres\n"
+            f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n"
+            "auth_type = any\npool_mode = transaction\ndefault_pool_size = 1\n"
+        )
+        server = subprocess.Popen(
+            ["pgbouncer", "-q", "-u", "postgres", directory / "pgbouncer.ini"]
+        )
+        try:
+            deadline = time.monotonic() + STARTUP_TIMEOUT_S
+            while True:
+                with suppress(OSError), socket.create_connection(("127.0.0.1", port)):
+                    break
+                assert server.poll() is None and time.monotonic() < deadline
+                time.sleep(0.05)
+            yield f"postgresql://postgres@127.0.0.1:{port}/postgres"
         finally:
             server.kill()
             server.wait()

@@ -1,7 +1,7 @@
 """The `Driver` class, which serves any database that SQLAlchemy supports."""
 
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
@@ -48,9 +48,11 @@ class Driver:
         engine: The connection pool for queries.
         reflection_engine: The engine for reading the schema.
         default_schema: The schema of a table whose configuration names none.
+        can_copy: Whether the driver implements `copy`.
     """
 
     default_schema: str | None = None
+    can_copy = False
 
     def __init__(self, url: sqlalchemy.URL, password: Password = None, **options: Any) -> None:
         """Create the engine, without connecting yet.
@@ -76,6 +78,10 @@ class Driver:
         with self._connect(select) as connection, closing(connection.cursor()) as cursor:
             cursor.execute(select.text, select.parameters)
             yield cursor
+
+    def copy(self, select: Select) -> Generator[bytes, None, None]:
+        """Like `execute`, but yield the rows as chunks of CSV, which may be empty."""
+        raise NotImplementedError
 
     def close(self) -> None:
         """Close all connections."""

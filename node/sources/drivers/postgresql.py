@@ -6,7 +6,7 @@ PostgreSQL's own text representation.
 
 import selectors
 import time
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from itertools import chain, takewhile
@@ -63,6 +63,7 @@ class PostgresqlDriver(Driver):
     """A PostgreSQL database."""
 
     default_schema = "public"
+    can_copy = True
 
     def __init__(
         self,
@@ -103,9 +104,8 @@ class PostgresqlDriver(Driver):
             cursor.execute(select.text, select.parameters)
             yield chain.from_iterable(fetch_pages(cursor.fetchmany))
 
-    @contextmanager
-    def copy(self, select: Select) -> Iterator[Iterator[bytes]]:
-        """Like `execute`, but provide the rows as chunks of CSV, which may be empty."""
+    def copy(self, select: Select) -> Generator[bytes, None, None]:
+        """See `Driver.copy`."""
         statement = f"COPY ({select.text}) TO STDOUT (FORMAT csv)"
         deadline_s = time.monotonic() + select.timeout_s + 1.0
         with (
@@ -113,7 +113,7 @@ class PostgresqlDriver(Driver):
             native.cursor() as cursor,
             cursor.copy(statement, select.parameters),
         ):
-            yield _read_copy(native.pgconn, deadline_s)
+            yield from _read_copy(native.pgconn, deadline_s)
 
     @contextmanager
     def _transaction(self, select: Select) -> Iterator[Any]:
