@@ -51,6 +51,7 @@ nav:
       - Installing a node: guides/installation.md
       - Founding a consortium: guides/founding-a-consortium.md
       - Operating a node: guides/operating-a-node.md
+      - Connecting a database: guides/databases.md
       - Running behind a reverse proxy: guides/reverse-proxy.md
       - Configuring the console: guides/configuring-the-console.md
       - Signing in with Keycloak: guides/keycloak.md

@@ -110,8 +110,8 @@ class PostgresqlDriver(Driver):
         deadline_s = time.monotonic() + select.timeout_s + 1.0
         with (
             self._transaction(select) as native,
-            native.cursor() as cursor,
-            cursor.copy(statement, select.parameters),
+            psycopg.ClientCursor(native) as cursor,
+            cursor.copy(cursor.mogrify(statement, select.parameters)),
         ):
             yield from _read_copy(native.pgconn, deadline_s)
 
