@@ -143,6 +143,7 @@ def write_export(
     check()
     try:
         with (
+            source.cancel_on(cancelled),
             source.open_snapshot(fields=fields, query=query, timeout_s=timeout_s) as snapshot,
             _translate_errors(source.name, required),
             CopyRunner(
@@ -156,6 +157,9 @@ def write_export(
             if isinstance(snapshot, CsvSnapshot):
                 return run(runner, _plan_bulk(snapshot, fields, query, runner.input_path))
             return run(runner, _plan_file(snapshot, fields, query, runner, file_format))
+    except SourceUnavailable:
+        check()  # the cause may be an interrupt
+        raise
     except duckdb.Error as error:  # its message may quote a row
         raise SourceDataError(
             f"{source.name}: the rows cannot be exported ({type(error).__name__}); each must be "
