@@ -112,7 +112,8 @@ class Driver:
             finally:
                 finished.set()
                 watcher.join()
-                if cancelled.is_set():  # a late interrupt must not hit the connection's next user
+                # A late interrupt must not hit the connection's next user.
+                if cancelled.is_set() and connection.is_valid:
                     connection.invalidate()
 
     def _interrupt(self, native: Any) -> None:

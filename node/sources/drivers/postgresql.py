@@ -113,6 +113,7 @@ class PostgresqlDriver(Driver):
             psycopg.ClientCursor(native) as cursor,
             cursor.copy(cursor.mogrify(statement, select.parameters)),
         ):
+            native.response_timeout_s = CONNECT_TIMEOUT_S  # for aborting the statement
             yield from _read_copy(native.pgconn, deadline_s)
 
     @contextmanager
@@ -188,12 +189,14 @@ def _read_copy(connection: pq.abc.PGconn, deadline_s: float) -> Iterator[bytes]:
             if not receive() or len(chunk) >= COPY_CHUNK_BYTES:
                 yield bytes(chunk)
                 chunk.clear()
+        results = []
         while True:
             while connection.is_busy():
                 receive()
             if (result := connection.get_result()) is None:
                 break
-            _check_result(result)
+            results.append(result)
+    _check_result(results[0])
     yield bytes(chunk)
 
 
