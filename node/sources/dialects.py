@@ -100,11 +100,12 @@ def translate_error(name: str, error: Exception) -> Exception:
         )
     if "decode" in text and "UTF-8" in text:
         return SourceDataError(f"{name}: a string is not UTF-8")
-    is_invalid = (
-        (sqlstate is not None and sqlstate[:2] not in _UNAVAILABLE_SQLSTATE_CLASSES)
-        or (isinstance(code, int) and code >= 1000 and code not in _MYSQL_UNAVAILABLE)
-        or getattr(cause, "sqlite_errorcode", 0) & 0xFF in _SQLITE_INVALID
-    )
+    if isinstance(code, int) and code >= 1000:  # MariaDB's SQLSTATEs are too coarse
+        is_invalid = code not in _MYSQL_UNAVAILABLE
+    elif sqlstate is not None:
+        is_invalid = sqlstate[:2] not in _UNAVAILABLE_SQLSTATE_CLASSES
+    else:
+        is_invalid = getattr(cause, "sqlite_errorcode", 0) & 0xFF in _SQLITE_INVALID
     return (SourceDataError if is_invalid else SourceUnavailable)(f"{name}: {text}")
 
 
