@@ -1,6 +1,7 @@
 """`node.sources.json_files`: JSON and JSON Lines files."""
 
 import json
+import threading
 from pathlib import Path
 from typing import Any
 
@@ -9,6 +10,8 @@ import pytest
 from contracts.catalogue import Query, SourceField
 from node.sources.base import Row, SourceConfigError
 from node.sources.config import load_sources
+from node.sources.export import write_export
+from node.sources.files import FileSource
 
 
 def read(folder: Path, content: str, types: dict[str, Any], **settings: Any) -> tuple[Row, ...]:
@@ -59,3 +62,18 @@ def test_invalid_file_is_refused_as_a_whole(tmp_path: Path, content: str, reason
     with pytest.raises(SourceConfigError, match=reason) as caught:
         read(tmp_path, content, {"a": "text"})
     assert "Mueller" not in str(caught.value)
+
+
+def test_export_has_exact_numbers(tmp_path: Path) -> None:
+    (tmp_path / "t.json").write_text('[{"a": 1.234}, {"a": 12345678901234567.89}]')
+    pieces: list[bytes] = []
+    write_export(
+        FileSource("t", path=tmp_path / "t.json", file_format="json"),
+        fields=[SourceField("a", "decimal")],
+        conditions=(),
+        file_format="csv",
+        write=pieces.append,
+        cancelled=threading.Event(),
+        timeout_s=30,
+    )
+    assert b"".join(pieces).split() == [b"a", b"1.234", b"12345678901234567.89"]
