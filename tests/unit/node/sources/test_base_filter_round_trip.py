@@ -109,11 +109,13 @@ def assert_every_spelling_is_found(source: Source, column: str) -> None:
         assert found == [value] * values.count(value), column
 
 
-def assert_round_trip(source: Source, *, in_depth: bool, checks_min: int | None = None) -> None:
+def assert_round_trip(
+    source: Source, *, in_depth: bool, checks_min: int | None = None, has_lookups: bool = True
+) -> None:
     """Assert the round trip for each column as its own type, or as every type if `in_depth`."""
     counts: Counter[str] = Counter()
     for column in source.describe():
-        if column.type == "text":
+        if column.type == "text" and has_lookups:
             assert_every_spelling_is_found(source, column.name)
         for kind in TYPES if in_depth else (column.type or "text",):
             field = SourceField(column.name, kind)
@@ -629,11 +631,12 @@ PAGE_ROWS = 50
 
 @contextmanager
 def serve_api(table: dict[str, list[str]]) -> Iterator[str]:
-    """Serve a paginated API that filters rows by exact string match on the query parameters."""
+    """Serve a paginated API that filters rows by their trimmed, uppercase text."""
     rows = [{name: value} for name, values in table.items() for value in values]
 
     def written(value: str) -> str:
-        return str(json.loads(value)) if value.startswith('"') else value
+        field = SourceField("text", "text", True, ("trim", "uppercase"))
+        return str(NO_NOTATIONS.convert(field, json.loads(value)))
 
     class Answerer(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
@@ -673,15 +676,24 @@ def serve_api(table: dict[str, list[str]]) -> Iterator[str]:
             thread.join()
 
 
-def http_source(url: str, notations: Notations = NO_NOTATIONS) -> HttpSource:
-    declaration = HttpDeclaration(url=url, pagination="link", key=(), sample={})
+def http_source(url: str, notations: Notations = NO_NOTATIONS, **settings: Any) -> HttpSource:
+    declaration = HttpDeclaration(url=url, pagination="link", key=(), sample={}, **settings)
     return HttpSource("HTTP", declaration, notations=notations)
 
 
 @DEPTHS
 def test_http(in_depth: bool) -> None:
     with serve_api(select_values(JSON, in_depth)) as url:
-        assert_round_trip(http_source(url), in_depth=in_depth)
+        assert_round_trip(http_source(url), in_depth=in_depth, has_lookups=False)
+
+
+def test_http_lookup_by_a_declared_filter() -> None:
+    """The API has to find every spelling itself, because the node reads nobody else."""
+    texts = [text for text in TEXTS if text.strip() and text.isprintable()]
+    with serve_api({"text": list(map(json.dumps, texts))}) as url:
+        source = http_source(url, filters={"text": ("=",)})
+        assert_every_spelling_is_found(source, "text")
+        source.close()
 
 
 @pytest.mark.parametrize(("name", "kind"), [("flag", "boolean"), ("number", "integer")])
