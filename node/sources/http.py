@@ -193,11 +193,9 @@ class HttpSource(Source):
         except QueryRefused as error:
             raise SourceConfigError(f"{self.name}: sample: {error}") from None
         rows = next(self._read_pages(sent, SAMPLE_BYTES, time.monotonic() + PROBE_TIMEOUT_S))
-        values: dict[str, list[object]] = {}
-        for row in rows[:SAMPLE_ROWS]:
-            for path, value in _flatten(row):
-                values.setdefault(path, []).append(value)
-        return tuple(Column(path, _get_type(found), "JSON") for path, found in values.items())
+        del rows[SAMPLE_ROWS:]
+        paths = dict.fromkeys(path for row in rows for path in _list_paths(row))
+        return tuple(Column(path, _get_type(rows, path), "JSON") for path in paths)
 
     def probe(self) -> None:
         """See `Source.probe`. Any response to `OPTIONS /` will do, because that reads no rows."""
@@ -402,17 +400,20 @@ def _resolve(value: Any, path: str) -> object:
     return _resolve(child, rest) if rest else child
 
 
-def _flatten(row: JsonObject, prefix: str = "") -> Iterator[tuple[str, object]]:
+def _list_paths(row: JsonObject, prefix: str = "") -> Iterator[str]:
     for name, value in row.items():
         if isinstance(value, dict) and prefix.count(".") < COLUMN_DEPTH_MAX:
-            yield from _flatten(value, f"{prefix}{name}.")
+            yield from _list_paths(value, f"{prefix}{name}.")
         else:
-            yield prefix + name, value
+            yield prefix + name
 
 
-def _get_type(values: Sequence[object]) -> FieldType | None:
-    """Return the field type of a column's JSON values, or None if they have no common one."""
-    types = {type(value) for value in values if value is not None}
+def _get_type(rows: Sequence[JsonObject], path: str) -> FieldType | None:
+    """Return the field type of a column's values, or None if they differ or a row lacks it."""
+    try:
+        types = {type(value) for row in rows if (value := _resolve(row, path)) is not None}
+    except KeyError:
+        return None
     if types == {int, Decimal}:
         return "decimal"
     kinds: dict[type, FieldType] = {

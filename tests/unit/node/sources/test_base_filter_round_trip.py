@@ -122,7 +122,7 @@ def assert_round_trip(
             fault = source.sample([field], timeout_s=30).get(column.name)
             if fault is not None:
                 assert kind != column.type, fault
-                reasons = ("published as", "ambiguous", "no one value")
+                reasons = ("published as", "ambiguous", "no one value", "a row has no column")
                 assert column.name in fault and any(reason in fault for reason in reasons)
                 counts["refused"] += 1
                 assert partial_query_fails(source, field), f"{source.name}: {field}"
