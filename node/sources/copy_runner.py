@@ -14,11 +14,14 @@ from typing import Any, BinaryIO, Self
 
 import duckdb
 
-MEMORY_LIMIT = "256MiB"
+MEMORY_LIMIT = "192MiB"
 """DuckDB's memory limit for one export. It has no directory to spill to."""
 
 THREADS = 2
 """Number of DuckDB's threads for one export. The other cores are left to lookups and consensus."""
+
+PARALLEL_COLUMNS_MAX = 32
+"""Wider tables get one thread, since each has buffers per column that the limit does not cover."""
 
 PIECE_BYTES_MAX = 1024 * 1024
 
@@ -31,13 +34,14 @@ class CopyRunner:
 
     Args:
         check: Called regularly. It stops the statement by raising an error, which is propagated.
+        columns: The number of columns that statements convert.
         path: The only file that statements may read.
 
     Attributes:
         input_path: The name under which statements read the `chunks` that `copy` is given.
     """
 
-    def __init__(self, check: Callable[[], None], path: str | None = None) -> None:
+    def __init__(self, check: Callable[[], None], *, columns: int, path: str | None) -> None:
         self._check = check
         self._failed = threading.Event()
         with ExitStack() as stack:
@@ -46,7 +50,8 @@ class CopyRunner:
             self.input_path = f"/dev/fd/{self._input_reader.fileno()}"
             self._output_path = f"/dev/fd/{self._output_writer.fileno()}"
             paths = [self.input_path, self._output_path, *([path] if path else [])]
-            self._database = stack.enter_context(_connect(paths))
+            threads = THREADS if columns <= PARALLEL_COLUMNS_MAX else 1
+            self._database = stack.enter_context(_connect(paths, threads))
             self._threads = stack.enter_context(ThreadPoolExecutor(2, thread_name_prefix="export"))
             self._resources = stack.pop_all()
 
@@ -134,7 +139,7 @@ def _open_pipe(stack: ExitStack) -> tuple[BinaryIO, BinaryIO]:
     )
 
 
-def _connect(paths: list[str]) -> duckdb.DuckDBPyConnection:
+def _connect(paths: list[str], threads: int) -> duckdb.DuckDBPyConnection:
     database = duckdb.connect(
         ":memory:",
         config={
@@ -143,7 +148,7 @@ def _connect(paths: list[str]) -> duckdb.DuckDBPyConnection:
             "enable_external_file_cache": False,
             "temp_directory": "",
             "memory_limit": MEMORY_LIMIT,
-            "threads": THREADS,
+            "threads": threads,
             "preserve_insertion_order": False,  # so that row groups can be limited in bytes
         },
     )

@@ -146,9 +146,7 @@ def write_export(
             source.cancel_on(cancelled),
             source.open_snapshot(fields=fields, query=query, timeout_s=timeout_s) as snapshot,
             _translate_errors(source.name, required),
-            CopyRunner(
-                check, snapshot.path if isinstance(snapshot, FileSnapshot) else None
-            ) as runner,
+            CopyRunner(check, columns=len(required), path=_get_path(snapshot)) as runner,
         ):
             if snapshot is None or not _is_supported(snapshot, required):
                 rows = source.stream_snapshot(fields=fields, query=query, timeout_s=timeout_s)
@@ -167,14 +165,19 @@ def write_export(
         ) from None
 
 
+def _get_path(snapshot: Snapshot | None) -> str | None:
+    return snapshot.path if isinstance(snapshot, FileSnapshot) else None
+
+
 def _is_supported(snapshot: Snapshot, fields: Sequence[SourceField]) -> bool:
-    for field in fields:
-        column = snapshot.columns[field.name]
-        # One pass cannot tell in advance whether times that are stored as text have a time zone.
-        is_undeclared = field.type == "timestamp" and column.type == "VARCHAR"
-        if not can_cast(field, column) or (is_undeclared and isinstance(snapshot, CsvSnapshot)):
-            return False
-    return True
+    columns = [(field, snapshot.columns[field.name]) for field in fields]
+    time_types = {column.type for field, column in columns if field.type == "timestamp"}
+    # One pass cannot tell in advance whether times that are stored as text have a time zone. And
+    # placeholders are spelled as Python spells a time, which databases do not.
+    needs_python = "VARCHAR" in time_types or any(":" in each for each in snapshot.null_values)
+    if isinstance(snapshot, CsvSnapshot) and time_types and needs_python:
+        return False
+    return all(can_cast(field, column) for field, column in columns)
 
 
 def _plan_file(
