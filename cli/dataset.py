@@ -1,14 +1,26 @@
 """`concordat dataset`: list, publish, change and withdraw datasets."""
 
 import json
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
 import click
 
-from cli.client import connect, node_options, parse_dataset_name
-from cli.output import CommandError, JsonOption, console, emit_json, print_summary, print_table
+from cli.client import Client, connect, node_options, parse_dataset_name
+from cli.dataset_add import dataset_add
+from cli.file_options import file_options
+from cli.output import (
+    CommandError,
+    JsonOption,
+    console,
+    emit_json,
+    error_console,
+    print_summary,
+    print_table,
+)
+from cli.prompts import Prompter
 from cli.write_options import Writer, write_command
 
 
@@ -80,9 +92,12 @@ def dataset_show(url: str, token: str | None, name: str, as_json: bool) -> None:
     print_table("fields", ("field", "title", "type", "meaning"), rows)
 
 
+dataset.add_command(dataset_add)
+
+
 @dataset.command("propose")
+@click.argument("source")
 @node_options
-@click.argument("name")
 @click.option(
     "-o",
     "--output",
@@ -90,49 +105,33 @@ def dataset_show(url: str, token: str | None, name: str, as_json: bool) -> None:
     help="File to create, for `dataset publish`; it must not exist.",
 )
 @JsonOption
+@click.option("--dry-run", is_flag=True, help="For a file: do not write to node.toml.")
+@file_options
 def dataset_propose(
-    url: str, token: str | None, name: str, output: Path | None, as_json: bool
+    source: str, url: str, token: str | None, output: Path | None, as_json: bool, **options: Any
 ) -> None:
-    """Generate a draft description of the dataset NAME from its source.
+    """Draft the description of a dataset from SOURCE, a file or a configured source's dataset.
 
-    The source is configured under `[sources]` in node.toml.
+    For a file on the node's machine, the command suggests its settings, shows sample rows and adds
+    the source to node.toml. With a token, it also makes the node reload its sources. To publish
+    the file as well, use `concordat dataset add` instead.
 
     \b
+    concordat dataset propose residents.csv -o residents.json
     concordat dataset propose residents -o residents.json
     """
-    draft = connect(url, token).get(f"/v1/sources/{name}")
-    offer = draft["offer"]
-    if not offer["fields"]:
-        reasons = (
-            "".join(f"\n  {column}" for column in draft["skipped_columns"]) or " it has no columns"
-        )
-        raise CommandError(
-            f"no column of {name} can be mapped to a field:{reasons}",
-            "Correct the source or its settings in node.toml, then reload the node and retry.",
-        )
-    if output is not None:
-        try:
-            with output.open("x", encoding="utf-8") as file:
-                json.dump(offer, file, ensure_ascii=False, indent=2)
-                file.write("\n")
-        except OSError as error:
-            raise CommandError(f"{output}: {error.strerror}", "Choose another name.") from None
+    if output is not None and output.exists():
+        raise CommandError(f"{output}: File exists", "Choose another name.")
+    if Path(source).is_file():
+        client = None if token is None or options["dry_run"] else connect(url, token)
+        draft = _propose_file(Path(source), client, output, as_json=as_json, **options)
+    elif "." in source or "/" in source or options["settings"]:
+        raise CommandError(f"there is no file {source}", "Run this on the machine that has it.")
+    else:
+        draft = _propose_configured(connect(url, token), source, output, as_json=as_json)
     if as_json:
         emit_json(draft)
         return
-    print_table(
-        name, ("field", "type"), [(column["name"], column["type"]) for column in offer["fields"]]
-    )
-    for column in draft["skipped_columns"]:
-        console.print(f"skipped column {column}", markup=False)
-    if draft["columns"]:
-        pairs = ", ".join(
-            f"{key} = {json.dumps(column, ensure_ascii=False)}"
-            for key, column in draft["columns"].items()
-        )
-        console.print(
-            f"first add to the source in node.toml: columns = {{ {pairs} }}", markup=False
-        )
     file_name = output or "the file that -o writes"
     for line in (
         f"next: complete {file_name}. Remove the fields that must not be shared, describe the "
@@ -143,6 +142,76 @@ def dataset_propose(
         f"concordat dataset publish {output or 'FILE'}",
     ):
         console.print(line, markup=False)
+
+
+def _propose_file(
+    file: Path,
+    client: Client | None,
+    output: Path | None,
+    *,
+    as_json: bool,
+    dry_run: bool,
+    config_path: Path | None,
+    name: str | None,
+    yes: bool,
+    settings: dict[str, Any],
+) -> dict[str, Any]:
+    from cli.file_source import choose_name, load_node_config, plan_source  # imports DuckDB
+
+    prompter = Prompter(yes or as_json)
+    config = load_node_config(config_path, client)
+    given = settings | {"dataset": choose_name(file, name, prompter)}
+    plan = plan_source(file, config, given, prompter, show=not as_json)
+    with nullcontext() if dry_run else plan.install(client):
+        _save_offer(plan.draft.offer, output)
+    if not dry_run:
+        reload = "" if client else "; reload the node before you publish"
+        error_console.print(f"the source is in {config.file}{reload}")
+    return {
+        "source": plan.settings,
+        "offer": plan.draft.offer,
+        "skipped_columns": plan.draft.left_out,
+    }
+
+
+def _propose_configured(client: Client, name: str, output: Path | None, *, as_json: bool) -> Any:
+    draft = client.get(f"/v1/sources/{name}")
+    fields = draft["offer"]["fields"]
+    if not fields:
+        reasons = (
+            "".join(f"\n  {column}" for column in draft["skipped_columns"]) or " it has no columns"
+        )
+        raise CommandError(
+            f"no column of {name} can be mapped to a field:{reasons}",
+            "Correct the source or its settings in node.toml, then reload the node and retry.",
+        )
+    _save_offer(draft["offer"], output)
+    if as_json:
+        return draft
+    rows = [(field["name"], field["title"], field["type"]) for field in fields]
+    print_table(name, ("field", "title", "type"), rows)
+    for column in draft["skipped_columns"]:
+        console.print(f"skipped column {column}", markup=False)
+    if draft["columns"]:
+        pairs = ", ".join(
+            f"{key} = {json.dumps(column, ensure_ascii=False)}"
+            for key, column in draft["columns"].items()
+        )
+        console.print(
+            f"first add to the source in node.toml: columns = {{ {pairs} }}", markup=False
+        )
+    return draft
+
+
+def _save_offer(offer: Any, output: Path | None) -> None:
+    if output is None:
+        return
+    try:
+        with output.open("x", encoding="utf-8") as file:
+            json.dump(offer, file, ensure_ascii=False, indent=2)
+            file.write("\n")
+    except OSError as error:
+        raise CommandError(f"{output}: {error.strerror}", "Choose another name.") from None
 
 
 def _offer_options(command: Any) -> Any:

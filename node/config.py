@@ -5,6 +5,7 @@ a misspelt limit never silently keeps its default.
 """
 
 import ipaddress
+import os
 import re
 import tomllib
 from collections.abc import Mapping
@@ -294,6 +295,17 @@ _TABLES = (
     "jwks_mirrors",
 )
 """Sections whose keys the operator chooses."""
+
+
+INSTALLED_CONFIG = Path("/var/lib/concordat/node.toml")
+"""The configuration of the node that runs as a system service."""
+
+
+def default_config_path() -> Path:
+    """Return `node.toml` in the working directory, falling back to the installed one."""
+    local = Path("node.toml")
+    exists = os.path.exists(local)  # also False if the directory is not accessible
+    return INSTALLED_CONFIG if INSTALLED_CONFIG.parent.is_dir() and not exists else local
 
 
 def load_config(path: Path) -> Config:

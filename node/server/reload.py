@@ -9,6 +9,7 @@ same files load successfully, so renewing the certificate does not clear a confi
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from functools import partial
 
 import structlog
@@ -46,10 +47,12 @@ async def hot_reload(
     reloader = _Reloader(department, certificate)
     workers: list[Worker] = [reloader.watch_certificate, partial(reloader.watch_sighup, sighup)]
     workers += [SourceMonitor(served).run for served in department.departments]
+    department.shared.reload_sources = reloader.reload_sources
     try:
         async with background_tasks(workers):
             yield
     finally:
+        department.shared.reload_sources = None
         reloader.close()
 
 
@@ -124,6 +127,35 @@ class _Reloader:
             self._retire(department.sources.replace_all(sources))
         node.alarms.clear("reload-failed", about=CERTIFICATE)
         log.info("configuration reloaded", needs_restart=needs_restart)
+
+    async def reload_sources(self, department: DepartmentContext) -> None:
+        """Apply one department's `[sources]` if they have changed, and no other setting.
+
+        Raises:
+            NodeError: The configuration is invalid, so the previous sources remain.
+        """
+        node = department.node
+        async with department.shared.reload_lock:
+            if department.is_hosted:
+                loaded = await asyncio.to_thread(load_hosted_config, node.config, department.name)
+            else:
+                loaded = await asyncio.to_thread(load_config, node.config.file)
+            if loaded.sources == department.config.sources:
+                return
+            sources = await asyncio.to_thread(
+                load_sources,
+                loaded.sources,
+                loaded.base,
+                file=loaded.file,
+                outgoing=department.shared.outgoing,
+            )
+            config = replace(department.config, sources=loaded.sources)
+            if department.is_hosted:
+                department.hosted_config = config
+            else:
+                node.reconfigure(config)
+            self._retire(department.sources.replace_all(sources))
+            log.info("sources reloaded", sources_of=department.name)
 
     def _retire(self, sources: SourceRegistry) -> None:
         """Close replaced sources once all queued and running queries have had time to finish."""

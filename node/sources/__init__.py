@@ -18,5 +18,4 @@ before releasing it.
 | HTTP APIs                                         | `http`, `http_requests`, `pagination`   |
 | export a whole table as Parquet or CSV            | `export`, `snapshots`                   |
 | the SQL of an export, and the pipes around it     | `casts`, `copy_runner`                  |
-| draft a dataset from a source's columns           | `schema_inference`                      |
 """

@@ -1,6 +1,7 @@
 """The components that HTTP routes, the console and admin commands work with."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 from audit.reports.anomalies import Alert
@@ -35,6 +36,7 @@ class SharedComponents:
     Attributes:
         usage_stats: None if the console is disabled.
         reload_lock: Held while the node reloads its configuration.
+        reload_sources: Reloads a department's `[sources]`. None while no server is running.
         alerts: Cache of the anomalies found in the usage statistics.
     """
 
@@ -45,6 +47,7 @@ class SharedComponents:
     witness_client: WitnessClient
     usage_stats: UsageStats | None
     reload_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    reload_sources: Callable[["DepartmentContext"], Awaitable[None]] | None = None
     alerts: ThrottledCache[list[Alert]] = field(default_factory=ThrottledCache)
 
 

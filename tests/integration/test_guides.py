@@ -289,6 +289,8 @@ def test_auditor_verifies_queries_and_proves(dev: DevConsortium, terminal: Termi
 
 
 def test_stewards_share_a_dataset(dev: DevConsortium, terminal: Terminal) -> None:
+    added = terminal.run(page_section("Publish a file", guide="sharing-data.md"))
+    assert "01067" in added and "12.5" in added and "registry/parks is published" in added
     terminal.run(page_section("Connect a data source", guide="sharing-data.md"))
     sign_in, draft, publish = page_section("Publish a dataset", guide="sharing-data.md")
     terminal.run(sign_in)

@@ -1,6 +1,5 @@
 """The `--config` option and the error handling that all commands share."""
 
-import os
 import sys
 from collections.abc import Callable
 from functools import wraps
@@ -11,25 +10,15 @@ import click
 
 from contracts.refusals import escape_control_characters
 from ledger.errors import LedgerError
+from node.config import INSTALLED_CONFIG, default_config_path
 from node.replica.errors import NodeError
 from node.system.files import unavailable
-
-INSTALLED_CONFIG = Path("/var/lib/concordat/node.toml")
-"""The configuration of the node that runs as a system service."""
-
-
-def _default_config_path() -> Path:
-    """Return `node.toml` in the working directory, falling back to the installed one."""
-    local = Path("node.toml")
-    exists = os.path.exists(local)  # also False if the directory is not accessible
-    return INSTALLED_CONFIG if INSTALLED_CONFIG.parent.is_dir() and not exists else local
-
 
 config_option = click.option(
     "--config",
     "config_path",
     type=click.Path(path_type=Path, dir_okay=False),
-    default=_default_config_path,
+    default=default_config_path,
     show_default=f"node.toml in the working directory, otherwise {INSTALLED_CONFIG}",
     help="The node's configuration file.",
 )

@@ -3,6 +3,7 @@
 from typing import Annotated, Any
 
 import msgspec
+import structlog
 from fastapi import APIRouter, Path, Query
 
 from contracts import catalogue
@@ -16,6 +17,7 @@ from ledger import store_keys
 from ledger.codec import Format, encode
 from ledger.store_keys import read_document
 from node.credentials.tokens import Token
+from node.drafting.datasets import find_spelling_problems, infer_draft
 from node.http.authorization import DepartmentDep, Reader, ReaderOrApp, Steward
 from node.http.pagination import Consistent, CursorQuery, LimitQuery, open_snapshot, paginate
 from node.http.parameters import check_departments
@@ -23,6 +25,7 @@ from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import (
     CalendarBody,
+    ConfiguredSources,
     DatasetBody,
     DatasetDraft,
     DatasetPage,
@@ -38,11 +41,13 @@ from node.http.schemas.sharing import (
 from node.http.scope import check_scope
 from node.http.serializers import dataset_view, to_jsonable
 from node.http.submit import Options, WriteOptions, write
+from node.replica.errors import NodeError
 from node.sources.base import SourceDataError, SourceUnavailable
-from node.sources.schema_inference import find_spelling_problems, infer_draft
 from node.tasks.department import DepartmentContext
 
 router = APIRouter(tags=["catalogue"], route_class=StrictRoute)
+
+log = structlog.get_logger("concordat")
 
 NamePath = Annotated[Name, Path()]
 
@@ -163,6 +168,25 @@ def get_dataset_description(
         "change_field": description.change_field,
         "fields": [msgspec.structs.asdict(field) for field in description.fields],
     }
+
+
+@router.post("/sources/reload")
+async def reload_sources(department: DepartmentDep, token: Steward) -> ConfiguredSources:
+    """Apply the `[sources]` that the operator has written to this department's node.toml.
+
+    No other setting is reloaded.
+    """
+    reload = department.shared.reload_sources
+    try:
+        if reload is not None:
+            await reload(department)
+    except NodeError as error:
+        # The message may quote the configuration, which a steward need not be allowed to read.
+        log.warning("cannot reload the sources", why=str(error))
+        detail = "node.toml is invalid; `concordat-node check` gives the reason"
+        raise Problem("source-failed", detail) from None
+    names = [n for n in department.sources.datasets if token.covers(f"{department.name}/{n}")]
+    return ConfiguredSources(datasets=names)
 
 
 @router.get("/sources/{name}")

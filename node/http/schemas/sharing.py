@@ -113,6 +113,12 @@ class DatasetBody(RequestModel):
     delivery: Literal["nodes", "external"] = "nodes"
 
 
+class ConfiguredSources(BaseModel):
+    """The names of the department's datasets that have a source on this node."""
+
+    datasets: list[str]
+
+
 class DatasetDraft(BaseModel):
     """A dataset definition drafted from its source.
 

@@ -325,7 +325,7 @@ def test_inaccessible_working_directory_falls_back_to_installed_config(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """As in `sudo -u concordat concordat-node check` from /root."""
-    monkeypatch.setattr("node.admin.commands.options.INSTALLED_CONFIG", tmp_path / "node.toml")
+    monkeypatch.setattr("node.config.INSTALLED_CONFIG", tmp_path / "node.toml")
     real_stat = os.stat
 
     def stat(path: Any, **options: Any) -> os.stat_result:

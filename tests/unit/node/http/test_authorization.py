@@ -54,6 +54,7 @@ ROUTES_BY_ROLES = {
         POST /v1/grants/{grant_id}/resume, POST /v1/grants/{grant_id}/revoke,
         POST /v1/grants/{grant_id}/withdraw, POST /v1/documents/calendar,
         POST /v1/documents/vocabulary, GET /v1/sources/{name}, POST /v1/datasets,
+        POST /v1/sources/reload,
         PUT /v1/datasets/{name}, POST /v1/datasets/{name}/withdraw, POST /v1/policies/{name},
         POST /v1/policies/{name}/simulate, POST /v1/policies/{name}/withdraw,
         POST /v1/emergencies, POST /v1/emergencies/{grant_id}/confirm,

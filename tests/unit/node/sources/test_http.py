@@ -10,6 +10,7 @@ import pytest
 from support.json_api import CODE, ID, Call, JsonApi, Reply, as_rows, json_api, make_people, read
 
 from contracts.catalogue import QueryRefused, SourceField
+from node.drafting.datasets import find_spelling_problems
 from node.errors import ConfigInvalid
 from node.server.source_monitor import check_source
 from node.sources.base import (
@@ -20,7 +21,6 @@ from node.sources.base import (
 )
 from node.sources.config import load_sources
 from node.sources.export import write_export
-from node.sources.schema_inference import find_spelling_problems
 
 
 @pytest.fixture

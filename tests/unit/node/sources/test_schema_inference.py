@@ -1,4 +1,4 @@
-"""`node.sources.schema_inference`: drafting a dataset from a source's columns."""
+"""`node.drafting.datasets`: drafting a dataset from a source's columns."""
 
 import sqlite3
 from contextlib import closing
@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from contracts.catalogue import Query, SourceField
+from node.drafting.datasets import DatasetDraft, infer_draft
 from node.server.source_monitor import check_source
 from node.sources.config import load_sources
 from node.sources.files import FileSource
-from node.sources.schema_inference import DatasetDraft, infer_draft
 
 TABLE = """
 CREATE TABLE people (

@@ -1,0 +1,230 @@
+"""`concordat dataset add`: takes a file on the node's machine to a published dataset."""
+
+import secrets
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, get_args
+
+import click
+
+from audit.click_types import ExistingFile
+from cli.client import Client, connect, node_options
+from cli.file_options import file_options
+from cli.output import CommandError, console, error_console, print_summary
+from cli.prompts import Prompter
+from contracts.catalogue import PERSONAL_CLASSIFICATIONS, SUBJECT_TYPES, FieldType, SourceField
+
+if TYPE_CHECKING:
+    from cli.file_source import FileSourcePlan
+
+CLASSIFICATIONS = {
+    "public": "anybody may know it",
+    "internal": "for government use, and not about individuals",
+    "personal": "about individuals",
+    "sensitive": "about individuals, and needs extra protection",
+}
+SHARING_CLASSES = {
+    "open": "to every member on request",
+    "conditional": "on your decision",
+    "closed": "to nobody",
+}
+_STEPS = ("trim", "uppercase", "lowercase")
+_PATH = "/v1/datasets"
+
+
+@click.command("add")
+@click.argument("file", type=ExistingFile)
+@node_options
+@file_options
+@click.option("--title", help="The dataset's title.")
+@click.option("--description", help="What the dataset contains.")
+@click.option("--field", "fields", multiple=True, help="A field to publish; repeatable.")
+@click.option("--type", "types", multiple=True, metavar="FIELD=TYPE", help="Correct a type.")
+@click.option("--subject-field", help="The field that identifies the person whom a row is about.")
+@click.option(
+    "--about", multiple=True, metavar="FIELD=SUBJECT", help="A field about a further person."
+)
+@click.option(
+    "--normalize", multiple=True, type=click.Choice(_STEPS), help="How to normalize identifiers."
+)
+@click.option("--classification", type=click.Choice(list(CLASSIFICATIONS)), help="How sensitive.")
+@click.option("--sharing", type=click.Choice(list(SHARING_CLASSES)), help="Who may get a grant.")
+def dataset_add(
+    file: Path,
+    url: str,
+    token: str | None,
+    config_path: Path | None,
+    name: str | None,
+    yes: bool,
+    settings: dict[str, Any],
+    **terms: Any,
+) -> None:
+    """Publish the CSV, Parquet, JSON, XLSX, XLS or ODS file FILE as a dataset.
+
+    Run it on the node's machine, as a user who may edit node.toml, with a steward's token. It
+    previews the file, asks for whatever no option has given, and checks every row. Then it adds
+    the source to node.toml, reloads the node's sources and publishes the description. If it fails
+    or is cancelled, node.toml is left as it was. The file stays where it is.
+
+    \b
+    concordat dataset add trees.csv
+    concordat dataset add trees.csv --yes --classification public --sharing open
+    """
+    from cli.file_source import choose_name, load_node_config, plan_source  # imports DuckDB
+
+    client, prompter = connect(url, token), Prompter(yes)
+    config = load_node_config(config_path, client)
+    name = choose_name(file, name, prompter)
+    full_name = f"{config.node.department}/{name}"
+    if any(each["name"] == name for each in client.pages(_PATH, publisher=config.node.department)):
+        raise CommandError(
+            f"{full_name} is already published",
+            "Choose another name with --name, or use `concordat dataset change`.",
+        )
+    plan = plan_source(file, config, settings | {"dataset": name}, prompter)
+    offer = _complete_offer(plan, terms, prompter)
+    _check_offer(client, offer)
+    summary = {
+        "Fields": [f"{field['name']} ({field['type']})" for field in offer["fields"]],
+        "Subject field": offer["subject_field"],
+        "Classification": offer["classification"],
+        "Sharing": offer["sharing"],
+    }
+    print_summary(f"dataset {full_name}", summary)
+    if not prompter.confirm("Publish this description on the ledger?", default=False):
+        raise click.Abort
+    _publish(client, plan, offer)
+    console.print(f"{full_name} is published, and its source is in {config.file}")
+    console.print(
+        f"next: consumers request access; see `concordat grant request {full_name} --help`"
+    )
+
+
+def _complete_offer(
+    plan: "FileSourcePlan", terms: dict[str, Any], prompter: Prompter
+) -> dict[str, Any]:
+    """Return the body of `POST /v1/datasets`, with fields that the whole file can supply."""
+    offer = dict(plan.draft.offer)
+    fields = _choose_fields(offer["fields"], terms, prompter)
+    _check_whole_file(plan, fields, prompter)
+    offer["fields"] = list(fields.values())
+    for key in ("title", "description"):
+        given = terms[key]
+        ask = given is None
+        offer[key] = (
+            prompter.ask(key.capitalize(), f"--{key}", default=offer[key]) if ask else given
+        )
+    offer["classification"] = terms["classification"] or prompter.choose(
+        "Classification", "--classification", CLASSIFICATIONS
+    )
+    subject = terms["subject_field"]
+    if subject is None and offer["classification"] in PERSONAL_CLASSIFICATIONS:
+        subject = prompter.ask(
+            "Field that identifies the person",
+            "--subject-field",
+            choices=[name for name, field in fields.items() if field["type"] in SUBJECT_TYPES],
+        )
+    if subject:
+        offer["subject_field"] = subject
+        offer["normalization"] = list(terms["normalize"]) or _choose_normalization(
+            plan, SourceField(subject, _get_field(fields, subject)["type"], True), prompter
+        )
+    offer["sharing"] = terms["sharing"] or prompter.choose("Sharing", "--sharing", SHARING_CLASSES)
+    return offer
+
+
+def _choose_fields(
+    drafted: Sequence[dict[str, Any]], terms: dict[str, Any], prompter: Prompter
+) -> dict[str, dict[str, Any]]:
+    """Return the selected fields by name. A mistyped answer is asked for again."""
+    available = {field["name"]: dict(field) for field in drafted}
+    while True:
+        names = terms["fields"] or _ask_list(prompter, "Fields to publish (Enter for all)")
+        types = terms["types"] or _ask_list(prompter, "Types to correct, as FIELD=TYPE (or Enter)")
+        try:
+            fields = {name: dict(_get_field(available, name)) for name in names or available}
+            for name, _, kind in (pair.partition("=") for pair in types):
+                if kind not in get_args(FieldType):
+                    remedy = f"Write {name}=TYPE, with one of: {' '.join(get_args(FieldType))}"
+                    raise CommandError(f"there is no type {kind!r}", remedy)
+                _get_field(fields, name)["type"] = kind
+            break
+        except CommandError as error:
+            if prompter.takes_defaults or terms["fields"] or terms["types"]:
+                raise
+            error.show()
+    for name, _, subject in (pair.partition("=") for pair in terms["about"]):
+        _get_field(fields, name)["about"] = _get_field(fields, subject)["name"]
+    return fields
+
+
+def _ask_list(prompter: Prompter, question: str) -> list[str]:
+    return prompter.ask(question, "", default="").replace(",", " ").split()
+
+
+def _get_field(fields: dict[str, dict[str, Any]], name: str) -> dict[str, Any]:
+    if name not in fields:
+        raise CommandError(f"there is no field {name!r}", f"Use one of: {' '.join(fields)}")
+    return fields[name]
+
+
+def _check_whole_file(
+    plan: "FileSourcePlan", fields: dict[str, dict[str, Any]], prompter: Prompter
+) -> None:
+    """Read every row. If a value does not fit its field's type, offer to publish it as text."""
+    error_console.print("checking every row of the file")
+    while errors := plan.find_errors([SourceField(n, f["type"]) for n, f in fields.items()]):
+        failure = CommandError(
+            "nothing was written: the file does not match the fields:"
+            + "".join(f"\n  {message}" for message in dict.fromkeys(errors.values())),
+            "Correct the file, or pass --type FIELD=text, --null-values or --footer-lines.",
+        )
+        if prompter.takes_defaults or any(fields[name]["type"] == "text" for name in errors):
+            raise failure
+        for name, message in errors.items():
+            error_console.print(message)
+            if not prompter.confirm(f"Publish {name} as text?"):
+                raise failure
+            fields[name]["type"] = "text"
+
+
+def _choose_normalization(
+    plan: "FileSourcePlan", subject: SourceField, prompter: Prompter
+) -> list[str]:
+    problems = plan.find_spelling_problems(subject)
+    if not problems:
+        return []
+    for problem in problems:
+        error_console.print(f"{subject.name}: {problem}")
+    question = f"Normalization of identifiers (any of {', '.join(_STEPS)})"
+    return prompter.ask(question, "--normalize").replace(",", " ").split()
+
+
+def _check_offer(client: Client, offer: dict[str, Any]) -> None:
+    """Raise CommandError if the ledger would refuse the offer, or its source does not match it."""
+    result = client.post(_PATH, offer, dry_run=True)
+    reasons = result["warnings"] if result["allowed"] else [f"{result['code']}: {result['detail']}"]
+    if reasons:
+        raise CommandError(
+            "nothing was published:" + "".join(f"\n  {reason}" for reason in reasons),
+            "Correct the file or your answers, and run the command again.",
+        )
+
+
+def _publish(client: Client, plan: "FileSourcePlan", offer: dict[str, Any]) -> None:
+    """Configure the source and publish. The source stays unless the dataset is surely absent."""
+    with plan.install(client):
+        _check_offer(client, offer)
+        try:
+            client.post(_PATH, offer, headers={"Idempotency-Key": secrets.token_hex(8)})
+            return
+        except CommandError as error:
+            if error.code not in ("unknown-outcome", "no-response"):
+                raise
+            reason = error.message
+        except (KeyboardInterrupt, SystemExit):
+            reason = "interrupted"
+    raise CommandError(
+        f"{plan.name} may or may not be published, so its source stays in node.toml: {reason}",
+        "Run the same command again. It publishes the dataset, or says that it is published.",
+    )

@@ -1,0 +1,66 @@
+"""The options that `dataset propose` and `dataset add` have for a file and its settings."""
+
+import csv
+from collections.abc import Callable
+from functools import wraps
+from pathlib import Path
+from typing import Any
+
+import click
+
+SETTINGS: dict[str, tuple[Any, str]] = {
+    "kind": (click.Choice(["csv", "parquet", "json", "xlsx", "xls", "ods"]), "The file's format."),
+    "encoding": (click.STRING, "The encoding of a CSV file, such as gb18030."),
+    "delimiter": (click.STRING, r"The delimiter of a CSV file; \t for a tab."),
+    "sheet": (click.STRING, "The sheet of a workbook."),
+    "header_lines": (click.IntRange(min=0), "Number of lines above the column names."),
+    "footer_lines": (click.IntRange(min=0), "Number of lines below the rows."),
+    "column_names": (click.STRING, "Comma-separated names if the file has none, or '' if it has."),
+    "decimal_sign": (click.Choice([".", ","]), "The decimal sign."),
+    "dates": (click.Choice(["year-first", "day-first", "month-first"]), "The order in dates."),
+    "null_values": (click.STRING, "Comma-separated placeholders for null, or '' for none."),
+}
+"""The type and the help text of each setting's option."""
+
+
+def to_option(setting: str) -> str:
+    """Return the name of a setting's option."""
+    return f"--{setting.replace('_', '-')}"
+
+
+def parse_setting(setting: str, text: object) -> Any:
+    """Convert an option's value or an answer to a value for node.toml. Raises BadParameter."""
+    value = SETTINGS[setting][0].convert(text, None, None)
+    if setting in ("column_names", "null_values"):
+        return next(csv.reader([value], skipinitialspace=True))
+    if value == "":
+        raise click.BadParameter(f"{setting} must not be empty")
+    return value.replace(r"\t", "\t") if setting == "delimiter" else value
+
+
+def file_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options, and pass `config_path`, `name`, `yes` and the given `settings`."""
+
+    @wraps(command)
+    def run(*arguments: Any, **options: Any) -> Any:
+        given = {setting: options.pop(setting) for setting in SETTINGS}
+        settings = {
+            key: parse_setting(key, text) for key, text in given.items() if text is not None
+        }
+        return command(*arguments, settings=settings, **options)
+
+    decorators = [
+        click.option(
+            "--config",
+            "config_path",
+            type=click.Path(path_type=Path, dir_okay=False),
+            help="The node's configuration file. The default is that of `concordat-node`.",
+        ),
+        click.option("--name", help="The dataset's short name. The default is the file's name."),
+        click.option("--yes", "-y", is_flag=True, help="Accept all suggestions, and ask nothing."),
+        *(click.option(to_option(k), type=kind, help=text) for k, (kind, text) in SETTINGS.items()),
+    ]
+    decorated: Callable[..., Any] = run
+    for decorator in reversed(decorators):
+        decorated = decorator(decorated)
+    return decorated

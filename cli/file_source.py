@@ -1,0 +1,238 @@
+"""Agrees with the user on the settings of a file source, and writes them to the node's node.toml.
+
+This is the only part of `concordat` that must run on the node's machine.
+"""
+
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import click
+
+from cli.client import Client, validate_short_name
+from cli.file_options import SETTINGS, parse_setting, to_option
+from cli.output import CommandError, collapse_whitespace, console, error_console, print_table
+from cli.prompts import Prompter
+from contracts.catalogue import Query, SourceField
+from node.config import Config, default_config_path, load_config
+from node.drafting import config_editor
+from node.drafting.datasets import DatasetDraft, find_spelling_problems, infer_draft
+from node.drafting.file_settings import AmbiguousSetting, open_source, suggest_settings
+from node.errors import ConfigInvalid
+from node.replica.errors import NodeError
+from node.sources.base import SAMPLE_BYTES, SourceDataError, SourceUnavailable
+
+PREVIEW_ROWS, PREVIEW_CHARACTERS = 3, 40
+"""Number of rows shown, and the length at which their cells are cut."""
+
+CHECK_TIMEOUT_S = 3_600.0
+"""Timeout for reading a whole file."""
+
+RELOAD_PATH = "/v1/sources/reload"
+
+_UNREADABLE = "Correct the file, or specify its settings with the options that --help lists."
+
+
+@contextmanager
+def _command_errors() -> Iterator[None]:
+    try:
+        yield
+    except NodeError as error:
+        raise CommandError(str(error), error.remedy) from None
+    except (SourceDataError, SourceUnavailable) as error:
+        raise CommandError(str(error), _UNREADABLE) from None
+    except OSError as error:
+        raise CommandError(
+            f"{error.filename}: {error.strerror}", "Check its permissions."
+        ) from None
+
+
+def load_node_config(path: Path | None, client: Client | None) -> Config:
+    """Load the configuration, and check that it belongs to the department that the client acts for.
+
+    Raises:
+        CommandError: It is invalid, or belongs to another department.
+    """
+    with _command_errors():
+        config = load_config(path or default_config_path())
+    department = config.node.department
+    if client is not None and (other := client.get("/v1/status")["department"]) != department:
+        raise CommandError(
+            f"{config.file} belongs to {department}, but the token acts for {other}",
+            "Correct --config, --url or --token.",
+        )
+    return config
+
+
+def choose_name(file: Path, name: str | None, prompter: Prompter) -> str:
+    """Return the dataset's short name. The default derives from the file's name."""
+    stem = re.sub("[^a-z0-9]+", "-", file.stem.lower()).strip("-")
+    default = stem if stem[:1].isalpha() else None
+    return validate_short_name(
+        name or prompter.ask("Short name of the dataset", "--name", default=default)
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class FileSourcePlan:
+    """A source that is not configured yet. Its methods raise `CommandError`.
+
+    Attributes:
+        settings: The table for node.toml.
+    """
+
+    config: Config
+    settings: dict[str, Any]
+    draft: DatasetDraft
+
+    @property
+    def name(self) -> str:
+        """The name of both the source and its dataset."""
+        return str(self.settings["dataset"])
+
+    def find_errors(self, fields: Sequence[SourceField]) -> dict[str, str]:
+        """Read the whole file, and return the first error of each field that has one."""
+        with _command_errors(), open_source(self.settings, self.config.base) as source:
+            return source.sample(fields, rows=2**53, timeout_s=CHECK_TIMEOUT_S)
+
+    def find_spelling_problems(self, field: SourceField) -> list[str]:
+        """Describe the spellings of sampled identifiers that a lookup would miss."""
+        with _command_errors(), open_source(self.settings, self.config.base) as source:
+            return find_spelling_problems(source, field)
+
+    @contextmanager
+    def install(self, client: Client | None) -> Iterator[None]:
+        """Configure the source, and undo that if anything is raised, including an interrupt.
+
+        Args:
+            client: If given, the node reloads its sources and must be able to read the file.
+        """
+        with _command_errors():
+            is_added = config_editor.add_source(self.config.file, self.name, self.settings)
+        try:
+            if client is not None:
+                client.post(RELOAD_PATH)
+                self._check_node_reads_file(client)
+            yield
+        except BaseException:
+            if is_added:
+                self._uninstall(client)
+            raise
+
+    def _check_node_reads_file(self, client: Client) -> None:
+        try:
+            client.get(f"/v1/sources/{self.name}")
+        except CommandError as error:
+            if error.code not in ("no-source", "source-failed"):
+                raise
+            raise CommandError(
+                f"the node cannot read the file: {error.message}",
+                f"Check that the node at {client.url} runs with {self.config.file}, and that its "
+                f"user may read the file, for example in {self.config.base}.",
+            ) from None
+
+    def _uninstall(self, client: Client | None) -> None:
+        with _command_errors():
+            is_removed = config_editor.remove_source(self.config.file, self.name, self.settings)
+        if not is_removed:
+            error_console.print(f"[sources.{self.name}] was edited meanwhile, so it remains")
+        elif client is not None:
+            try:
+                client.post(RELOAD_PATH)
+            except CommandError:
+                error_console.print("node.toml is restored, but the node has not reloaded it")
+
+
+def plan_source(
+    file: Path, config: Config, given: dict[str, Any], prompter: Prompter, *, show: bool = True
+) -> FileSourcePlan:
+    """Suggest the settings of a file and preview it, until the user accepts. Nothing is written.
+
+    Args:
+        given: The dataset's name under `dataset`, and the settings that options have given.
+
+    Raises:
+        CommandError: The file cannot be read or a setting is ambiguous, and nobody can be asked.
+    """
+    location = file.absolute()
+    if location.parent.resolve() == config.base:
+        location = Path(file.name)
+    given = {**given, "path": str(location)}
+    while True:
+        try:
+            plan = _suggest(config, given, show=show)
+        except AmbiguousSetting as error:
+            question = f"The file fits several values of {error.setting}. Which is right?"
+            given[error.setting] = prompter.choose(
+                question, to_option(error.setting), error.choices
+            )
+            continue
+        except CommandError as error:
+            if prompter.takes_defaults:
+                raise
+            error_console.print(f"error: {error.message}")
+        else:
+            if prompter.confirm("Are these settings right?"):
+                break
+        setting = prompter.ask("Setting to correct", "", choices=list(SETTINGS))
+        try:
+            given[setting] = parse_setting(setting, prompter.ask(setting, "", default=""))
+        except click.BadParameter as error:
+            error_console.print(f"error: {error.message}")
+    with _command_errors():
+        config_editor.check_name_is_free(config.sources, plan.name, plan.settings)
+    return plan
+
+
+def _suggest(config: Config, given: dict[str, Any], *, show: bool) -> FileSourcePlan:
+    with _command_errors():
+        settings, skipped = suggest_settings(given, config.base)
+        with open_source(settings, config.base) as source:
+            draft = infer_draft(source, settings["dataset"], {})
+        if not draft.offer["fields"]:
+            raise ConfigInvalid(
+                "no column can be published:" + "".join(f"\n  {each}" for each in draft.left_out),
+                remedy=_UNREADABLE,
+            )
+        plan = FileSourcePlan(
+            config, settings | ({"columns": draft.columns} if draft.columns else {}), draft
+        )
+        if show:
+            _print_preview(plan, skipped)
+        return plan
+
+
+def _print_preview(plan: FileSourcePlan, skipped: Sequence[str]) -> None:
+    """Print the settings, and the first rows as consumers would get them, one field per line."""
+    drafted = plan.draft.offer["fields"]
+    with open_source(plan.settings, plan.config.base) as source:
+        rows = source.read(
+            fields=[SourceField(field["name"], field["type"]) for field in drafted],
+            query=Query(limit=PREVIEW_ROWS),
+            rows_max=PREVIEW_ROWS,
+            bytes_max=SAMPLE_BYTES,
+            timeout_s=CHECK_TIMEOUT_S,
+        ).rows
+    console.print(config_editor.format_source(plan.name, plan.settings))
+    if "column_names" in plan.settings:
+        console.print("the first row is read as data; --column-names '' reads it as column names")
+    for line in skipped:
+        console.print(f"skipped line: {_shorten(line)}")
+    for column in plan.draft.left_out:
+        console.print(f"skipped column {column}")
+    print_table(
+        plan.name,
+        ("field", "title", "type", *(f"row {index + 1}" for index in range(len(rows)))),
+        [
+            (field["name"], field["title"], field["type"], *(_shorten(row[i]) for row in rows))
+            for i, field in enumerate(drafted)
+        ],
+    )
+
+
+def _shorten(value: object) -> str:
+    text = "null" if value is None else collapse_whitespace(str(value))
+    return text if len(text) <= PREVIEW_CHARACTERS else f"{text[: PREVIEW_CHARACTERS - 1]}…"

@@ -1,0 +1,13 @@
+"""All inference about sources: suggestions that a person confirms before they take effect.
+
+Code that serves data never imports this package, as the import layers enforce.
+
+| to                                                | see             |
+|---------------------------------------------------|-----------------|
+| suggest the settings of a file source             | `file_settings` |
+| find a text file's encoding                       | `encodings`     |
+| find the table among a file's titles and notes    | `layouts`       |
+| infer types, notations and placeholders for null  | `field_types`   |
+| draft a dataset from a source's columns           | `datasets`      |
+| add a source to node.toml                         | `config_editor` |
+"""

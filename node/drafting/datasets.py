@@ -1,0 +1,268 @@
+"""Infers a draft dataset description from the columns of a source.
+
+A steward then removes the fields that must not be shared, describes the others, and chooses the
+classification and the sharing class.
+"""
+
+import re
+import time
+import unicodedata
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from contracts.catalogue import (
+    FIELD_TITLE_LENGTH_MAX,
+    FIELDS_MAX,
+    TRIMMED_CHARACTERS,
+    FieldType,
+    Query,
+    QueryRefused,
+    SourceField,
+)
+from node.drafting.field_types import infer_type, is_code
+from node.sources.base import (
+    PROBE_TIMEOUT_S,
+    SAMPLE_BYTES,
+    SAMPLE_ROWS,
+    Column,
+    Source,
+    SourceDataError,
+)
+
+SAMPLING_BUDGET_S = 10.0
+"""Time budget for sampling columns with vague types. Columns that remain after it are omitted."""
+
+_TYPE_HINTS: tuple[tuple[str, FieldType], ...] = (
+    ("bool", "boolean"),
+    ("datetime", "timestamp"),
+    ("timestamp", "timestamp"),
+    ("date", "date"),
+    ("num", "decimal"),
+    ("dec", "decimal"),
+    ("real", "decimal"),
+    ("float", "decimal"),
+    ("double", "decimal"),
+)
+"""The likely field type of a column, by the prefix of its declared type."""
+
+
+class DatasetDraft(NamedTuple):
+    """A draft dataset description.
+
+    Attributes:
+        offer: The body for `POST /v1/datasets`, with null where the steward must decide.
+        columns: Column names by field name, to be added to the source's configuration.
+        left_out: The columns that cannot be published, each with the reason.
+    """
+
+    offer: dict[str, Any]
+    columns: dict[str, str]
+    left_out: list[str]
+
+
+class _Candidate(NamedTuple):
+    """A column with its field name.
+
+    Attributes:
+        key: The name under which the source finds the column as it is configured now.
+        needs_mapping: Whether `columns` must be extended for the source to find it by `name`.
+    """
+
+    column: Column
+    name: str
+    key: str
+    needs_mapping: bool
+
+
+def infer_draft(source: Source, dataset: str, columns: Mapping[str, str]) -> DatasetDraft:
+    """Draft a dataset description from a source. This call blocks.
+
+    Args:
+        columns: The configured column names, by field name.
+
+    Raises:
+        SourceUnavailable: The source is down or timed out.
+        SourceDataError: The source does not match its configuration.
+    """
+    deadline_s = time.monotonic() + SAMPLING_BUDGET_S
+    candidates, left_out = _name_columns(source.describe(), columns)
+    vague = [each.key for each in candidates if each.column.type in (None, "integer")]
+    cells = read_cells(source, vague)
+    types: dict[str, FieldType] = {}
+    for candidate in candidates:
+        column = candidate.column
+        if len(types) == FIELDS_MAX:
+            kind, reason = None, f"a dataset has at most {FIELDS_MAX} fields"
+        elif column.type is None and candidate.key not in cells and time.monotonic() > deadline_s:
+            kind, reason = None, f"sampling the earlier columns took {SAMPLING_BUDGET_S:.0f} s"
+        else:
+            kind, reason = _draft_type(source, candidate, cells.get(candidate.key))
+        if kind is None:
+            left_out.append(f"{column.name or 'no name'} ({column.native}): {reason}")
+        else:
+            types[candidate.key] = kind
+    for key, reason in source.sample([SourceField(*pair) for pair in types.items()]).items():
+        if key in cells and types[key] != "text" and " is ambiguous: " not in reason:
+            types[key] = "text"
+        else:
+            left_out.append(f"{key}: {reason}")
+            del types[key]
+    drafted = [each for each in candidates if each.key in types]
+    offer = {
+        "name": dataset,
+        "title": dataset.replace("-", " ").capitalize(),
+        "description": "",
+        "fields": [
+            {
+                "name": each.name,
+                "title": _field_title(each.column.name),
+                "type": types[each.key],
+                "meaning": "",
+                "about": None,
+            }
+            for each in drafted
+        ],
+        "subject_field": None,
+        "normalization": [],
+        "classification": None,
+        "sharing": None,
+    }
+    renamed = {each.name: each.column.name for each in drafted if each.needs_mapping}
+    return DatasetDraft(offer, renamed, list(dict.fromkeys(left_out)))
+
+
+def read_cells(source: Source, names: Sequence[str]) -> dict[str, list[str]]:
+    """Sample columns as text, without nulls. Columns that cannot be read as text are omitted.
+
+    Raises:
+        SourceUnavailable: The source is down or timed out.
+    """
+    if not names:
+        return {}
+    try:
+        rows = source.read(
+            fields=[SourceField(name, "text") for name in names],
+            query=Query(limit=SAMPLE_ROWS),
+            rows_max=SAMPLE_ROWS,
+            bytes_max=SAMPLE_BYTES,
+            timeout_s=PROBE_TIMEOUT_S,
+        ).rows
+    except (QueryRefused, SourceDataError):
+        if len(names) == 1:
+            return {}
+        middle = len(names) // 2
+        return read_cells(source, names[:middle]) | read_cells(source, names[middle:])
+    return {
+        name: [str(row[index]) for row in rows if row[index] is not None]
+        for index, name in enumerate(names)
+    }
+
+
+def find_spelling_problems(source: Source, field: SourceField) -> list[str]:
+    """Sample a subject field, and describe spellings that a lookup would miss. This call blocks.
+
+    The messages contain no identifier. `Source.sample` reports fields that cannot be read at all.
+
+    Raises:
+        SourceUnavailable: The source is down or timed out.
+    """
+    try:
+        sample = source.read(
+            fields=[field],
+            query=Query(limit=SAMPLE_ROWS),
+            rows_max=SAMPLE_ROWS,
+            bytes_max=SAMPLE_BYTES,
+            timeout_s=PROBE_TIMEOUT_S,
+        )
+    except (QueryRefused, SourceDataError):
+        return []
+    texts = [value for (value,) in sample.rows if isinstance(value, str)]
+    problems = []
+    if any(text != text.strip(TRIMMED_CHARACTERS) for text in texts):
+        problems.append("some identifiers have surrounding whitespace; declare normalization trim")
+    ascii_texts = [text for text in texts if text.isascii()]
+    if any(map(str.islower, ascii_texts)) and any(map(str.isupper, ascii_texts)):
+        problems.append("identifiers occur in both cases; declare normalization uppercase")
+    if any(text.startswith("'") for text in texts):
+        problems.append("some identifiers start with an apostrophe; remove it in the source")
+    return problems
+
+
+def _name_columns(
+    described: Sequence[Column], columns: Mapping[str, str]
+) -> tuple[list[_Candidate], list[str]]:
+    """Give each column a field name. Also return those that cannot have one, with the reason."""
+    identity_first = sorted(columns.items(), key=lambda pair: pair[0] != pair[1])
+    configured = {column: field for field, column in identity_first}
+    name_counts = Counter(column.name for column in described)
+    folded_counts = Counter(column.name.casefold() for column in described)
+    taken = set(columns)
+    candidates, left_out = [], []
+    for position, column in enumerate(described, 1):
+        label = f"{column.name or 'no name'} ({column.native})"
+        if name_counts[column.name] > 1:
+            count = name_counts[column.name]
+            left_out.append(f"{label}: {count} columns have this name; rename them")
+        elif column.name in configured:
+            name = configured[column.name]
+            candidates.append(_Candidate(column, name, name, needs_mapping=False))
+        elif column.name in columns:
+            left_out.append(
+                f"{label}: the source's configuration maps this name to {columns[column.name]}; "
+                "give this column another name in `columns`"
+            )
+        else:
+            name = _field_name(column.name, position, taken=taken)
+            taken.add(name)
+            is_found = name == column.name or (
+                name == column.name.casefold() and folded_counts[name] == 1
+            )
+            candidates.append(_Candidate(column, name, column.name, needs_mapping=not is_found))
+    return candidates, left_out
+
+
+def _draft_type(
+    source: Source, candidate: _Candidate, cells: Sequence[str] | None
+) -> tuple[FieldType | None, str]:
+    """Return a column's field type, or None and the reason.
+
+    Args:
+        cells: A sample, if the column has integers or a vague type and can be read as text.
+    """
+    column = candidate.column
+    names = f"{column.name} {candidate.name}"
+    if column.type == "integer" and cells is not None and is_code(names, set(cells)):
+        return "text", ""
+    if column.type is not None:
+        return column.type, ""
+    likely = [kind for prefix, kind in _TYPE_HINTS if column.native.casefold().startswith(prefix)]
+    errors = source.sample([SourceField(candidate.key, likely[0])]) if likely else {}
+    if likely and not errors:
+        return likely[0], ""
+    if cells is not None:
+        return infer_type(names, cells), ""
+    errors = errors or source.sample([SourceField(candidate.key, "text")])
+    return (None, errors[candidate.key]) if errors else ("text", "")
+
+
+def _field_title(column: str) -> str:
+    """Return the column's name as a title, or "" if it is an identifier that says no more."""
+    if column.isascii() and column.isidentifier():
+        return ""
+    printable = "".join(each if each.isprintable() else " " for each in column)
+    return " ".join(unicodedata.normalize("NFC", printable).split())[:FIELD_TITLE_LENGTH_MAX]
+
+
+def _field_name(column: str, position: int, *, taken: Collection[str]) -> str:
+    """Derive an unused field name from a column's name, or else from its position."""
+    plain = unicodedata.normalize("NFKD", column.casefold()).encode("ascii", "ignore").decode()
+    name = re.sub(r"[^a-z0-9]+", "_", plain).strip("_")[:58]
+    if not name[:1].isalpha():
+        name = f"column_{name or position}"[:58]
+    number = 2
+    candidate = name
+    while candidate in taken:
+        candidate = f"{name}_{number}"
+        number += 1
+    return candidate
