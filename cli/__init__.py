@@ -4,6 +4,8 @@ Start at `main`, which maps each command to its module. The shared modules are:
 
     client          HTTP client and connection options
     write_options   options and output of commands that write a record
+    file_source     suggests and configures a file source, on the node's machine
+    prompts         questions that options can answer
     output          tables, JSON and `CommandError`
     errors          conversion of other exceptions to `CommandError`
     lazy_group      lazy loading of command modules

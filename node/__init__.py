@@ -10,6 +10,7 @@ top to bottom. A layer imports only from those below it (see `tool.importlinter`
 | `server/`      | the server process: wiring, signals, configuration reload         |
 | `console/`     | web pages for officials and citizens                              |
 | `http/`        | the HTTP API: routes, authentication, admission control           |
+| `drafting/`    | suggests source settings and dataset descriptions                 |
 | `tasks/`       | background tasks: block sync, state sync, health checks, email    |
 | `privacy/`     | access logs of personal data, and inquiries                       |
 | `exchange/`    | data exchange: provider, consumer, release gate, vault            |

@@ -141,7 +141,7 @@ def _suggest_remedy(kind: str, raw: object) -> str:
 def _to_text(raw: object) -> str:
     if isinstance(raw, str):
         return raw
-    if isinstance(raw, _AS_TEXT):
+    if type(raw) is int or isinstance(raw, _AS_TEXT):  # codes are often stored as integers
         return str(raw)
     raise _type_error(raw)
 

@@ -167,3 +167,44 @@ def test_incompatible_source_is_reported_before_publishing(
     assert "Fees of next year" in ask("show", "registry/fees").output
     draft.write_text(json.dumps([offer]))
     assert "has no dataset name" in ask("change", str(draft)).output
+
+
+def test_file_is_published_by_one_command_or_not_at_all(
+    node: DevConsortium, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config = node.genesis.parents[1] / "registry" / "node.toml"
+    file, original = tmp_path / "visits.csv", config.read_bytes()
+    rows = "".join(f"0{number};01/02/2024;1\n" for number in range(1100))
+    file.write_bytes(f"身份证号;访问日期;次数\n{rows}0;01/02/2024;many\n".encode("gbk"))
+    port = int(node.url.rpartition(":")[2]) + 4
+    target = ("--url", f"http://127.0.0.1:{port}", "--token", "cct_dev-registry-steward")
+
+    def run(*words: str, answers: str = "") -> Result:
+        return CliRunner().invoke(main, ["dataset", *words, *target], input=answers)
+
+    add = ("add", str(file), "--config", str(config))
+    assert "Pass --dates" in run(*add, "--yes").output
+    late = run(*add, "--yes", "--dates", "day-first")
+    assert late.exit_code == 1 and "line 1102" in late.output
+    answers = "\nmonth-first\nn\ndates\nday-first\ny\n\n\ny\n\n\npersonal\ncolumn_1\nconditional\n"
+    assert run(*add, answers=f"{answers}n\n").exit_code == 1
+    with monkeypatch.context() as patch:  # the reload succeeds, and then the user interrupts
+        check = "cli.file_source.FileSourcePlan._check_node_reads_file"
+        patch.setattr(check, lambda *_: signal.raise_signal(signal.SIGINT))
+        assert run(*add, answers=f"{answers}y\n").exit_code == 1
+    assert config.read_bytes() == original
+    assert "no-source" in run("propose", "visits").output
+    assert run("show", "registry/visits").exit_code == 1
+
+    done = run(*add, answers=f"{answers}y\n")
+    assert done.exit_code == 0 and "2024-02-01" in done.output, done.output
+    fields = json.loads(run("show", "registry/visits", "--json").stdout)["description"]["fields"]
+    assert [(field["title"], field["type"]) for field in fields] == [
+        ("身份证号", "text"),
+        ("访问日期", "date"),
+        ("次数", "text"),
+    ]
+    assert "already published" in run(*add, "--yes").output
+    proposed = run("propose", *add[1:], "--name", "calls", "--dates", "day-first", "--json")
+    assert json.loads(proposed.stdout)["source"]["encoding"] == "gb18030"
+    assert "身份证号" in run("propose", "calls").output

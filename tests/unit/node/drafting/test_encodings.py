@@ -1,0 +1,59 @@
+"""`node.drafting.encodings`: an encoding is suggested only if it does not garble the file."""
+
+from pathlib import Path
+
+import pytest
+
+from node.drafting.encodings import find_encodings
+
+
+def decode_all(folder: Path, text: str, encoding: str) -> list[str]:
+    content = text.encode(encoding)
+    (folder / "a.csv").write_bytes(content)
+    return [content.decode(each).lstrip("\ufeff") for each in find_encodings(folder / "a.csv")]
+
+
+@pytest.mark.parametrize(
+    ("text", "encoding"),
+    [
+        ("id,name\n1,张三\n2,李四\n3,买买提·艾力\n", "gbk"),
+        ("地区,人口,面积\n甲市,120,30\n乙市,340,70\n", "gb18030"),
+        ("编号,姓名\n1,王𠮷\n2,刘䶮\n3,赵志远\n", "gb18030"),
+        ("縣市,人口\n臺北市,250\n高雄市,270\n新竹縣,58\n", "big5"),
+        ("名前,住所\n山田たろう,東京都\nスズキ,大阪府\n", "shift_jis"),
+        ("name;ort\nMüller;Köln\nStraßer;Düsseldorf\n", "cp1252"),
+        ("imię;miasto\nŁukasz;Kraków\nMałgorzata;Gdańsk\n", "cp1250"),
+        ("jméno;obec\nJiří;Plzeň\nTomáš;Děčín\n", "cp1250"),
+        ("имя;город\nИван;Москва\nОльга;Нижний Новгород\nЮрий;Ярославль\n", "cp1251"),
+        ("vārds;pilsēta\nJānis;Rīga\nKārlis;Cēsis\n", "cp1257"),
+        ("ad;şehir\nAyşe;İstanbul\nÇağrı;Muğla\n", "cp1254"),
+        ("id,price\n1,5 €\n", "cp1252"),
+        ("a,b\n" * 50_000 + "Müller,Straße\n", "cp1252"),
+        *(
+            ("id,name\n1,张三\n2,Müller\n", encoding)
+            for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32")
+        ),
+    ],
+    ids=lambda value: value[:9],
+)
+def test_encoding_is_found(tmp_path: Path, text: str, encoding: str) -> None:
+    assert decode_all(tmp_path, text, encoding) == [text]
+
+
+@pytest.mark.parametrize(
+    ("text", "encoding"),
+    [
+        ("id,name\n1,李四\n", "gbk"),
+        ("id,name\n1,谢伟\n", "gbk"),
+        ("id,name\n1,王明\n", "big5"),
+        ("id,name\n1,김철수\n", "cp949"),
+        ("id,name\n1,Muñoz\n", "cp1252"),
+        ("id,name\n1,Toruń\n", "cp1250"),
+        ("id,name\n1,Αθήνα\n", "cp1253"),
+        ("id,name\n1,ירושלים\n", "cp1255"),
+    ],
+)
+def test_right_encoding_is_offered_for_a_tiny_sample(
+    tmp_path: Path, text: str, encoding: str
+) -> None:
+    assert text in decode_all(tmp_path, text, encoding)

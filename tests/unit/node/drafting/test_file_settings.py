@@ -1,0 +1,115 @@
+"""`node.drafting.file_settings`: with the suggested settings, a file yields the right rows."""
+
+import os
+from pathlib import Path
+from typing import Any
+
+import pytest
+import xlsxwriter
+
+from contracts.catalogue import Query, SourceField
+from node.drafting.datasets import infer_draft
+from node.drafting.file_settings import AmbiguousSetting, open_source, suggest_settings
+
+STATISTICS = "数据库：示例\n指标：示例\n时间：2024\n地区,人口,面积\n甲市,120,30.5\n乙市,-,70\n注：示例。\n数据来源：示例\n\n"
+
+
+def propose(path: Path, **given: Any) -> tuple[dict[str, Any], list[dict[str, Any]], list[Any]]:
+    """Return the suggested settings, the drafted fields and the rows."""
+    settings, _ = suggest_settings({"dataset": "a", "path": path.name, **given}, path.parent)
+    with open_source(settings, path.parent) as source:
+        draft = infer_draft(source, "a", {})
+    fields = [SourceField(each["name"], each["type"]) for each in draft.offer["fields"]]
+    with open_source(settings | {"columns": draft.columns}, path.parent) as source:
+        read = source.read(
+            fields=fields, query=Query(), rows_max=10**5, bytes_max=10**8, timeout_s=60
+        )
+    return settings, draft.offer["fields"], list(read.rows)
+
+
+@pytest.mark.parametrize(
+    ("text", "encoding", "rows"),
+    [
+        (
+            "id_number,postcode,phone\n990101199003070011,80331,+49891234\n",
+            "ascii",
+            [("990101199003070011", "80331", "+49891234")],
+        ),
+        (
+            "id,name\n1,张三\n2,李四\n3,买买提·艾力\n",
+            "gbk",
+            [("1", "张三"), ("2", "李四"), ("3", "买买提·艾力")],
+        ),
+        (
+            "Fees;;\n\nday;fee;note\n31.01.2024;1.234,5;a, b\n01.02.2024;x;c\n;;\nSource: us;;\n",
+            "utf-8-sig",
+            [("2024-01-31", "1234.5", "a, b"), ("2024-02-01", None, "c")],
+        ),
+        ("day\tfee\n01/31/2024\t2.5\n", "utf-16", [("2024-01-31", "2.5")]),
+        ("name,age,pet\nA,1,cat\nB,2,dog\nC,,\n", "ascii", [("A", 1, "cat"), ("B", 2, "dog"), ("C", None, None)]),
+        ("A;1\nB;2\n", "ascii", [("A", 1), ("B", 2)]),
+        ("name\nAda Example\nBo Example\n", "ascii", [("Ada Example",), ("Bo Example",)]),
+        ('[{"zip": 80331, "size": 1.234}]', "ascii", [("80331", "1.234")]),
+    ],
+)
+def test_suggested_settings_read_the_rows(
+    tmp_path: Path, text: str, encoding: str, rows: list[Any]
+) -> None:
+    (tmp_path / "a.txt").write_bytes(text.encode(encoding))
+    assert propose(tmp_path / "a.txt")[2] == rows
+
+
+def test_statistics_export_loses_its_notes_and_keeps_its_headings(tmp_path: Path) -> None:
+    (tmp_path / "a.csv").write_bytes(STATISTICS.encode("gb18030"))
+    settings, fields, rows = propose(tmp_path / "a.csv")
+    assert (settings["header_lines"], settings["footer_lines"]) == (3, 2)
+    assert [(field["name"], field["title"]) for field in fields] == [
+        ("column_1", "地区"),
+        ("column_2", "人口"),
+        ("column_3", "面积"),
+    ]
+    assert rows == [("甲市", 120, "30.5"), ("乙市", None, "70")]
+
+
+@pytest.mark.parametrize(
+    ("cell", "setting", "answer", "value"),
+    [("01/02/2024", "dates", "day-first", "2024-02-01"), ("1.250", "decimal_sign", ",", "1250")],
+)
+def test_ambiguous_notation_is_not_guessed(
+    tmp_path: Path, cell: str, setting: str, answer: str, value: str
+) -> None:
+    (tmp_path / "a.csv").write_text(f"a;b\nA;{cell}\n")
+    with pytest.raises(AmbiguousSetting, match=setting):
+        propose(tmp_path / "a.csv")
+    assert propose(tmp_path / "a.csv", **{setting: answer})[2] == [("A", value)]
+
+
+def test_table_is_found_in_a_workbook(tmp_path: Path) -> None:
+    with xlsxwriter.Workbook(tmp_path / "a.xlsx") as workbook:
+        workbook.add_worksheet("Cover").write(0, 0, "Made up")
+        sheet = workbook.add_worksheet("Towns")
+        rows = [["Towns"], [], ["PLZ", "area"], [80331, 1.234], [10115, "."], ["Source: us"]]
+        for number, row in enumerate(rows):
+            sheet.write_row(number, 0, row)
+    settings, _, read = propose(tmp_path / "a.xlsx")
+    assert (settings["kind"], settings["sheet"]) == ("xlsx", "Towns")
+    assert read == [("80331", "1.234"), ("10115", None)]
+
+
+@pytest.mark.parametrize(
+    ("name", "header_lines", "first"),
+    [
+        ("apteegid150220.csv", 2, ("106", "Abja Apteek")),
+        ("lisakoodidadditionalcodes.csv", None, ("Q001", "Diislikütus")),
+        ("meetmedmeasures.csv", None, ("I", "2204298000")),
+        ("meetmeliigidmeasuretypes.csv", None, ("EKE", "Riiklik ekspordikeeld")),
+    ],
+)
+def test_files_of_estonian_public_bodies(
+    name: str, header_lines: int | None, first: tuple[str, str]
+) -> None:
+    folder = os.environ.get("CONCORDAT_ESTONIAN_FILES")
+    if folder is None:
+        pytest.skip("set CONCORDAT_ESTONIAN_FILES to a directory with these open data files")
+    settings, _, rows = propose(Path(folder) / name)
+    assert (settings.get("header_lines"), rows[0][:2]) == (header_lines, first)
