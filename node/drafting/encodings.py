@@ -149,13 +149,15 @@ def _score(encoding: str, text: str) -> float:
             for letters in _LATIN[encoding]
         )
     elif encoding in _SCRIPTS:
-        usual = sum(bool(re.fullmatch(_SCRIPTS[encoding], word.lower())) for word in cased)
+        matching = [word for word in cased if re.fullmatch(_SCRIPTS[encoding], word.lower())]
+        usual = len(matching) if any(len(word) > 1 for word in matching) else 0
     else:
         usual = 0
     if not words:
         return float(encoding in _LATIN)
-    # In a script without case, almost any bytes form words.
-    return usual / len(words) * (1 if encoding in (*_LATIN, "cp1251", "cp1253") else 0.85)
+    # Without capitals, the bytes of one alphabet also form words in most others.
+    has_capitals = encoding in _LATIN or any(word[0].isupper() for word in words)
+    return usual / len(words) * (1 if has_capitals else 0.85)
 
 
 def _score_character(encoding: str, character: str) -> float:

@@ -25,7 +25,7 @@ def decode_all(folder: Path, text: str, encoding: str) -> list[str]:
         ("imię;miasto\nŁukasz;Kraków\nMałgorzata;Gdańsk\n", "cp1250"),
         ("jméno;obec\nJiří;Plzeň\nTomáš;Děčín\n", "cp1250"),
         ("имя;город\nИван;Москва\nОльга;Нижний Новгород\nЮрий;Ярославль\n", "cp1251"),
-        ("vārds;pilsēta\nJānis;Rīga\nKārlis;Cēsis\n", "cp1257"),
+        ("vārds;pilsēta\nJānis;Rīga\nBērziņš;Cēsis\n", "cp1257"),
         ("ad;şehir\nAyşe;İstanbul\nÇağrı;Muğla\n", "cp1254"),
         ("id,price\n1,5 €\n", "cp1252"),
         ("a,b\n" * 50_000 + "Müller,Straße\n", "cp1252"),

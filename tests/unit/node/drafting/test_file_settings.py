@@ -46,7 +46,11 @@ def propose(path: Path, **given: Any) -> tuple[dict[str, Any], list[dict[str, An
             [("2024-01-31", "1234.5", "a, b"), ("2024-02-01", None, "c")],
         ),
         ("day\tfee\n01/31/2024\t2.5\n", "utf-16", [("2024-01-31", "2.5")]),
-        ("name,age,pet\nA,1,cat\nB,2,dog\nC,,\n", "ascii", [("A", 1, "cat"), ("B", 2, "dog"), ("C", None, None)]),
+        (
+            "name,age,pet\nA,1,cat\nB,2,dog\nC,,\n",
+            "ascii",
+            [("A", 1, "cat"), ("B", 2, "dog"), ("C", None, None)],
+        ),
         ("A;1\nB;2\n", "ascii", [("A", 1), ("B", 2)]),
         ("name\nAda Example\nBo Example\n", "ascii", [("Ada Example",), ("Bo Example",)]),
         ('[{"zip": 80331, "size": 1.234}]', "ascii", [("80331", "1.234")]),
