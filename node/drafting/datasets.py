@@ -16,7 +16,6 @@ from contracts.catalogue import (
     FIELDS_MAX,
     TRIMMED_CHARACTERS,
     FieldType,
-    Query,
     QueryRefused,
     SourceField,
 )
@@ -138,12 +137,14 @@ def read_cells(source: Source, names: Sequence[str]) -> dict[str, list[str]]:
     Raises:
         SourceUnavailable: The source is down or timed out.
     """
-    if not names:
+    fields = [SourceField(name, "text") for name in names]
+    query = source.get_sample_query(fields, SAMPLE_ROWS)
+    if not fields or query is None:
         return {}
     try:
         rows = source.read(
-            fields=[SourceField(name, "text") for name in names],
-            query=Query(limit=SAMPLE_ROWS),
+            fields=fields,
+            query=query,
             rows_max=SAMPLE_ROWS,
             bytes_max=SAMPLE_BYTES,
             timeout_s=PROBE_TIMEOUT_S,
@@ -167,10 +168,13 @@ def find_spelling_problems(source: Source, field: SourceField) -> list[str]:
     Raises:
         SourceUnavailable: The source is down or timed out.
     """
+    query = source.get_sample_query([field], SAMPLE_ROWS)
+    if query is None:
+        return []
     try:
         sample = source.read(
             fields=[field],
-            query=Query(limit=SAMPLE_ROWS),
+            query=query,
             rows_max=SAMPLE_ROWS,
             bytes_max=SAMPLE_BYTES,
             timeout_s=PROBE_TIMEOUT_S,

@@ -28,7 +28,7 @@ _WHITESPACE = "".join(filter(str.isspace, map(chr, range(0x3001))))
 _INTEGER_TYPES = "U?(TINY|SMALL|BIG|HUGE)?INT(EGER)?"
 _NUMBER_TYPES = f"{_INTEGER_TYPES}|DECIMAL.*|FLOAT|DOUBLE"
 _SUPPORTED_TYPES = {
-    "text": "VARCHAR|UUID",
+    "text": f"VARCHAR|UUID|{_INTEGER_TYPES}",
     "integer": f"VARCHAR|{_NUMBER_TYPES}",
     "decimal": f"VARCHAR|{_NUMBER_TYPES}",
     "boolean": f"VARCHAR|BOOLEAN|{_NUMBER_TYPES}",
@@ -158,6 +158,8 @@ def _from_native(field: SourceField, raw: str, column_type: str) -> str:
     is_integer = re.fullmatch(_INTEGER_TYPES, column_type)
     text = f"CAST({raw} AS VARCHAR)"
     match field.type, column_type:
+        case "text", _:
+            return text
         case "boolean", "BOOLEAN":
             return raw
         case "boolean", _:
