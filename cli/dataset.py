@@ -22,6 +22,7 @@ from cli.output import (
 )
 from cli.prompts import Prompter
 from cli.write_options import Writer, write_command
+from contracts.catalogue import SourceField
 
 
 @click.group()
@@ -162,6 +163,12 @@ def _propose_file(
     config = load_node_config(config_path, client)
     given = settings | {"dataset": choose_name(file, name, prompter)}
     plan = plan_source(file, config, given, prompter, show=not as_json)
+    fields = {field["name"]: field for field in plan.draft.offer["fields"]}
+    for key, message in plan.find_errors(
+        [SourceField(k, f["type"]) for k, f in fields.items()]
+    ).items():
+        error_console.print(f"{key} is drafted as text: {message}")
+        fields[key]["type"] = "text"
     with nullcontext() if dry_run else plan.install(client):
         _save_offer(plan.draft.offer, output)
     if not dry_run:

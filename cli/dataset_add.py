@@ -106,7 +106,7 @@ def _complete_offer(
     """Return the body of `POST /v1/datasets`, with fields that the whole file can supply."""
     offer = dict(plan.draft.offer)
     fields = _choose_fields(offer["fields"], terms, prompter)
-    _check_whole_file(plan, fields, prompter)
+    _check_whole_file(plan, fields, prompter, fixed=[t.partition("=")[0] for t in terms["types"]])
     offer["fields"] = list(fields.values())
     for key in ("title", "description"):
         given = terms[key]
@@ -169,9 +169,17 @@ def _get_field(fields: dict[str, dict[str, Any]], name: str) -> dict[str, Any]:
 
 
 def _check_whole_file(
-    plan: "FileSourcePlan", fields: dict[str, dict[str, Any]], prompter: Prompter
+    plan: "FileSourcePlan",
+    fields: dict[str, dict[str, Any]],
+    prompter: Prompter,
+    *,
+    fixed: Sequence[str],
 ) -> None:
-    """Read every row. If a value does not fit its field's type, offer to publish it as text."""
+    """Read every row. If a value does not fit its field's type, offer to publish it as text.
+
+    Args:
+        fixed: The fields whose type an option has given.
+    """
     error_console.print("checking every row of the file")
     while errors := plan.find_errors([SourceField(n, f["type"]) for n, f in fields.items()]):
         failure = CommandError(
@@ -179,7 +187,7 @@ def _check_whole_file(
             + "".join(f"\n  {message}" for message in dict.fromkeys(errors.values())),
             "Correct the file, or pass --type FIELD=text, --null-values or --footer-lines.",
         )
-        if prompter.takes_defaults or any(fields[name]["type"] == "text" for name in errors):
+        if any(name in fixed or fields[name]["type"] == "text" for name in errors):
             raise failure
         for name, message in errors.items():
             error_console.print(message)

@@ -121,7 +121,8 @@ def _select(sample: bytes, texts: Mapping[str, str]) -> list[str]:
     ranked = sorted(scores, key=lambda encoding: -scores[encoding])
     if not ranked or scores[ranked[0]] < SCORE_MIN:
         return ranked[:6]
-    tied = [each for each in ranked if scores[each] >= scores[ranked[0]] - SCORE_MARGIN]
+    margin = 0 if ranked[0] in _LATIN else SCORE_MARGIN  # Latin code pages differ in few letters
+    tied = [each for each in ranked if scores[each] >= scores[ranked[0]] - margin]
     if len(tied) == 1 or tied[0] in _LATIN:  # coherence in Latin script rests on ASCII letters
         return tied
     coherence = {}

@@ -14,7 +14,6 @@ before releasing it.
 | files of any format                               | `files`, `file_tables`, `file_filters`  |
 | CSV and JSON files                                | `csv_files`, `json_files`               |
 | Parquet files; XLSX, XLS and ODS files            | `parquet_files`, `spreadsheets`         |
-| suggest the types of a file's columns             | `file_columns`                          |
 | HTTP APIs                                         | `http`, `http_requests`, `pagination`   |
 | export a whole table as Parquet or CSV            | `export`, `snapshots`                   |
 | the SQL of an export, and the pipes around it     | `casts`, `copy_runner`                  |

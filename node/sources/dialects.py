@@ -118,12 +118,13 @@ def _is_row_security_error(error: Any) -> bool:
 
 ColumnKind = Literal[
     "integer", "decimal", "single", "float", "boolean", "date", "naive", "zoned", "text", "padded",
-    "long", "uuid", "other",
+    "long", "uuid", "zerofilled", "other",
 ]  # fmt: skip
 """A database-independent classification of column types.
 
 `single` is a 32-bit float, `naive` and `zoned` are timestamps without and with a time zone,
 `padded` is char(n), and `long` is a text type that Oracle or SQL Server cannot compare.
+`zerofilled` is an integer that MariaDB shows with leading zeros.
 """
 
 FIELD_TYPES: Mapping[ColumnKind, FieldType] = {
@@ -139,10 +140,12 @@ FIELD_TYPES: Mapping[ColumnKind, FieldType] = {
     "padded": "text",
     "long": "text",
     "uuid": "text",
+    "zerofilled": "text",
 }
 """The field type that each kind of column maps to without conversion."""
 
-_NUMBERS = ("integer", "decimal")
+_INTEGERS = ("integer", "zerofilled")
+_NUMBERS = (*_INTEGERS, "decimal")
 _FLOATS = ("single", "float")
 _TIMESTAMPS = ("naive", "zoned")
 
@@ -284,6 +287,9 @@ def _reflect_mysql_table(connection: sqlalchemy.Connection, name: str, schema: s
         names,
     ).one()
     kinds = {column: MYSQL_KINDS.get(data_type.lower(), "other") for column, data_type, *_ in rows}
+    for column, _, declared, *_ in rows:
+        if kinds[column] == "integer" and "zerofill" in declared.lower():
+            kinds[column] = "zerofilled"
     return Table(
         time.monotonic(),
         tuple(
@@ -318,7 +324,7 @@ def get_copy_type(field: SourceField, column: Column, kind: ColumnKind) -> str |
     match field.type, kind:
         case "text", "uuid" | "other" if column.native not in ("BYTEA", "OID", "DOMAIN"):
             return "VARCHAR"
-        case "integer" | "decimal" | "boolean", "integer":
+        case "integer" | "decimal" | "boolean" | "text", "integer":
             return "BIGINT"
         case "integer" | "decimal", "decimal":
             digits = re.fullmatch(r"NUMERIC\((\d+), (\d+)\)", column.native)
@@ -423,6 +429,10 @@ def push_down(
     operator = condition.operator
     values = condition.value if operator == "in" else (condition.value,)
     match condition.field.type:
+        case "text" if kind in _INTEGERS and operator in ("=", "in"):
+            if not all(re.fullmatch("-?[0-9]{1,18}", value) for value in values):
+                return None
+            return Predicate(column, "in", tuple(map(int, values)))
         case "integer" if kind == "integer":
             return Predicate(column, operator, values, is_exact=dialect != "sqlite")
         case "integer" | "decimal" if kind in _FLOATS or (dialect, kind) == ("sqlite", "other"):
@@ -581,6 +591,8 @@ def _select_expression(dialect: str, column: Any, kind: ColumnKind) -> Any:
     timestamp in the session's time zone, where an hour can repeat and the end of 9999 can fall in
     the year 10000.
     """
+    if kind == "zerofilled":  # the driver would drop the zeros
+        return sqlalchemy.func.concat(column).label(None)
     if dialect == "mysql" and kind == "single":
         return (column + sqlalchemy.literal_column("0e0")).label(None)
     if dialect == "mysql" and kind == "zoned":

@@ -61,6 +61,9 @@ def push_down(condition: Condition, source: SnapshotColumn, may_be_rounded: bool
         variants, is_complete = unicode_variants(operands)
         clause = f"{column} IN ({', '.join('?' * len(variants))}){rounded}"
         return Clause(clause if is_complete else f"{clause} OR {non_ascii}", variants)
+    is_equality = operator in ("=", "in")
+    if condition.field.type == "text" and is_equality and INTEGER_TYPES.fullmatch(declared):
+        return Clause(f"CAST({column} AS VARCHAR) IN ({', '.join('?' * len(operands))})", operands)
     if condition.field.type in ("integer", "decimal"):
         if condition.field.type == "integer" and INTEGER_TYPES.fullmatch(declared):
             placeholders = f"({', '.join('?' * len(operands))})" if operator == "in" else "?"

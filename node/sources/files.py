@@ -39,7 +39,6 @@ from node.sources.base import (
     get_codec,
     required_fields,
 )
-from node.sources.file_columns import describe_columns
 from node.sources.file_filters import push_down
 from node.sources.file_tables import (
     UNSUPPORTED_TYPES,
@@ -49,7 +48,7 @@ from node.sources.file_tables import (
     Layout,
     create_database,
 )
-from node.sources.parquet_files import open_parquet
+from node.sources.parquet_files import get_field_type, open_parquet
 from node.sources.snapshots import FileSnapshot, SnapshotColumn
 from node.sources.spreadsheets import load_sheet
 
@@ -169,14 +168,13 @@ class FileSource(Source):
             self._check_unchanged(file.version)
 
     def describe(self) -> tuple[Column, ...]:
-        """List the columns. Types that the file does not declare are inferred from the cells."""
-        with (
-            self._open(DESCRIBE_TIMEOUT_S) as file,
-            _connect(file, DESCRIBE_TIMEOUT_S) as connection,
-        ):
-            if self._kind == "parquet":
-                return describe_columns(file.table)
-            return describe_columns(file.table, connection, self._notations.null_values)
+        """List the columns. Only Parquet declares their types."""
+        with self._open(DESCRIBE_TIMEOUT_S) as file:
+            is_typed = self._kind == "parquet"
+            return tuple(
+                Column(name, get_field_type(declared) if is_typed else None, declared)
+                for name, declared in zip(file.table.names, file.table.types, strict=True)
+            )
 
     def probe(self) -> None:
         """Check that the file has a header and the configured columns."""

@@ -1,10 +1,28 @@
 """Opens a Parquet file as a table."""
 
+import re
 from pathlib import Path
 
 import duckdb
 
+from contracts.catalogue import FieldType
+from node.sources.file_filters import INTEGER_TYPES
 from node.sources.file_tables import DIGITS_MAX, FileTable, quote_literal
+
+_FIELD_TYPES: dict[str, FieldType] = {
+    INTEGER_TYPES.pattern: "integer",
+    r"DECIMAL.*|FLOAT|DOUBLE": "decimal",
+    "BOOLEAN": "boolean",
+    "DATE": "date",
+    "TIMESTAMP.*": "timestamp",
+    r"VARCHAR|ENUM.*|UUID|TIME": "text",
+}
+
+
+def get_field_type(declared: str) -> FieldType | None:
+    """Return the field type that a DuckDB type maps to without conversion, or None."""
+    kinds = (kind for pattern, kind in _FIELD_TYPES.items() if re.fullmatch(pattern, declared))
+    return next(kinds, None)
 
 
 def open_parquet(connection: duckdb.DuckDBPyConnection, path: Path) -> FileTable:

@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import pytest
 from click.testing import CliRunner, Result
 from faults.load import wait_for
 
@@ -184,7 +185,7 @@ def test_file_is_published_by_one_command_or_not_at_all(
 
     add = ("add", str(file), "--config", str(config))
     assert "Pass --dates" in run(*add, "--yes").output
-    late = run(*add, "--yes", "--dates", "day-first")
+    late = run(*add, "--yes", "--dates", "day-first", "--type", "column_3=integer")
     assert late.exit_code == 1 and "line 1102" in late.output
     answers = "\nmonth-first\nn\ndates\nday-first\ny\n\n\ny\n\n\npersonal\ncolumn_1\nconditional\n"
     assert run(*add, answers=f"{answers}n\n").exit_code == 1

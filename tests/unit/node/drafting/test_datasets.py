@@ -104,5 +104,7 @@ def test_each_draft_field_maps_to_its_own_column(
     rows = source(configured | found.columns).read(
         fields=fields, query=Query(), rows_max=1, bytes_max=100, timeout_s=30
     )
-    assert dict(zip(rows.fields, rows.rows[0], strict=True)) == delivered
+    assert dict(zip(rows.fields, map(str, rows.rows[0]), strict=True)) == {
+        name: str(value) for name, value in delivered.items()
+    }
     assert [each.partition(" (")[0] for each in found.left_out] == left_out

@@ -18,6 +18,7 @@ from node.drafting.field_types import infer_type, suggest_null_values
         ("a", "38001010001 49002020002", "text"),
         ("a", "12E3 4E5", "text"),
         ("a", "", "text"),
+        ("a", "00006947 27082440", "text"),
         ("number_of_children", "0 2", "integer"),
         ("人口", "120000000 340000000", "integer"),
         ("a", "-3 2024", "integer"),

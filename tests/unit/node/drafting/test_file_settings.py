@@ -11,7 +11,11 @@ from contracts.catalogue import Query, SourceField
 from node.drafting.datasets import infer_draft
 from node.drafting.file_settings import AmbiguousSetting, open_source, suggest_settings
 
-STATISTICS = "数据库：示例\n指标：示例\n时间：2024\n地区,人口,面积\n甲市,120,30.5\n乙市,-,70\n注：示例。\n数据来源：示例\n\n"
+STATISTICS = (
+    "数据库：示例\n指标：示例\n时间：2024\n"
+    "地区,人口,面积\n甲市,120,30.5\n乙市,-,70\n"
+    "注：示例。\n数据来源：示例\n\n"
+)
 
 
 def propose(path: Path, **given: Any) -> tuple[dict[str, Any], list[dict[str, Any]], list[Any]]:
@@ -22,7 +26,7 @@ def propose(path: Path, **given: Any) -> tuple[dict[str, Any], list[dict[str, An
     fields = [SourceField(each["name"], each["type"]) for each in draft.offer["fields"]]
     with open_source(settings | {"columns": draft.columns}, path.parent) as source:
         read = source.read(
-            fields=fields, query=Query(), rows_max=10**5, bytes_max=10**8, timeout_s=60
+            fields=fields, query=Query(limit=1000), rows_max=10**5, bytes_max=10**8, timeout_s=60
         )
     return settings, draft.offer["fields"], list(read.rows)
 

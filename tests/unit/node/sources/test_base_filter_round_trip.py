@@ -30,6 +30,8 @@ from sqlalchemy import create_engine
 from support.databases import mariadb, postgres
 
 from contracts.catalogue import Condition, Operator, Query, QueryRefused, SourceField
+from node.drafting.datasets import read_cells
+from node.drafting.field_types import infer_value_type
 from node.sources.base import NO_NOTATIONS, Notations, Source, SourceDataError
 from node.sources.coercion import build_matchers as checks_of  # else pytest runs it
 from node.sources.files import FileSource
@@ -115,9 +117,13 @@ def assert_round_trip(
     """Assert the round trip for each column as its own type, or as every type if `in_depth`."""
     counts: Counter[str] = Counter()
     for column in source.describe():
-        if column.type == "text" and has_lookups:
+        own_type = column.type
+        if own_type is None and isinstance(source, FileSource):
+            for cells in read_cells(source, [column.name]).values():
+                own_type = infer_value_type({cell.strip() for cell in cells} - {""})
+        if own_type == "text" and has_lookups:
             assert_every_spelling_is_found(source, column.name)
-        for kind in TYPES if in_depth else (column.type or "text",):
+        for kind in TYPES if in_depth else (own_type or "text",):
             field = SourceField(column.name, kind)
             fault = source.sample([field], timeout_s=30).get(column.name)
             if fault is not None:

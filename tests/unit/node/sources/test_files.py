@@ -177,18 +177,6 @@ def test_unterminated_header_is_rejected_without_leaking_data(tmp_path: Path) ->
     assert "Mueller" not in str(caught.value)
 
 
-def test_types_of_many_columns_are_inferred_separately(tmp_path: Path) -> None:
-    cells = ["a", "1", "1.5"] * 12
-    header = ",".join(f"c{number}" for number in range(len(cells)))
-    source = csv_source(tmp_path, f"{header}\n{','.join(cells)}\n")
-    assert [column.type for column in source.describe()] == ["text", "integer", "decimal"] * 12
-
-
-def test_eight_digit_identifiers_are_not_inferred_as_dates(tmp_path: Path) -> None:
-    source = csv_source(tmp_path, "id,day\n00006947,2024-01-31\n27082440,31.01.2024\n")
-    assert [column.type for column in source.describe()] == ["text", "date"]
-
-
 def test_column_names_are_unicode_normalized(tmp_path: Path) -> None:
     source = csv_source(tmp_path, "Stra\u00dfe,Ma\u0308r\na,b\n", columns={"name": "M\u00e4r"})
     assert read(source, TEXT, {}) == ["b"]
@@ -566,7 +554,6 @@ def test_placeholder_identifier_is_nobody(tmp_path: Path) -> None:
     assert everybody.rows == ((None, 1), (None, None), ("B", 3))
     lookup = Query((Condition(spouse, "=", "NONE"),))
     assert source.read(fields=[NUMBER], query=lookup, **limits).rows == ()
-    assert source.describe()[1].type == "integer"
 
 
 def test_snapshot_applies_layout_and_fails_if_file_is_replaced(tmp_path: Path) -> None:

@@ -642,6 +642,8 @@ def test_mariadb_is_readable_with_column_level_privileges() -> None:
                 "INSERT INTO residents VALUES ('Anna', 1, 's')",
                 "CREATE USER reader",
                 "GRANT SELECT (name, age) ON residents TO reader",
+                "CREATE TABLE towns (postcode int(5) ZEROFILL)",
+                "INSERT INTO towns VALUES (1067)",
             ):
                 connection.exec_driver_sql(statement)
         engine.dispose()
@@ -652,6 +654,13 @@ def test_mariadb_is_readable_with_column_level_privileges() -> None:
         with pytest.raises(SourceDataError, match="no column secret"):
             read(source, [SourceField("secret", "text")], {})
         source.close()
+        towns, postcode = (
+            SqlSource("towns", url=url, table="towns"),
+            SourceField("postcode", "text"),
+        )
+        assert towns.describe()[0].type == "text", "ZEROFILL marks a code"
+        assert read(towns, [postcode], {}) == (("01067",),)
+        towns.close()
 
 
 @pytest.mark.slow
