@@ -104,10 +104,12 @@ async def get_export_content(
     token: App,
     export_id: ExportId,
     byte_range: Annotated[
-        str | None, Header(alias="Range", description="one range, such as `bytes=1048576-`")
+        str | None,
+        Header(alias="Range", max_length=200, description="one range, such as `bytes=1048576-`"),
     ] = None,
     if_range: Annotated[
-        str | None, Header(alias="If-Range", description="the `ETag` of an earlier response")
+        str | None,
+        Header(alias="If-Range", max_length=200, description="the `ETag` of an earlier response"),
     ] = None,
 ) -> Response:
     """Download a job's file, or one range of it. The download stops if the grant is revoked."""

@@ -13,6 +13,9 @@ from node.http.schemas.sharing import (
     TermName,
 )
 
+_SinceText = Annotated[str, Field(min_length=1, max_length=200)]
+_SinceInteger = Annotated[int, Field(ge=-(2**63), lt=2**63)]
+
 
 class ExportRequestBody(RequestModel):
     """A request for all rows that a grant covers, as one file.
@@ -29,7 +32,7 @@ class ExportRequestBody(RequestModel):
     case: str = Field(min_length=1, max_length=200)
     format: Literal["parquet", "csv"]
     fields: list[FieldName] | None = Field(None, min_length=1, max_length=256)
-    since: Annotated[str, Field(min_length=1, max_length=200)] | int | None = None
+    since: _SinceText | _SinceInteger | None = None
     actor: str | None = Field(None, min_length=1, max_length=200)
 
 
