@@ -6,6 +6,7 @@ any warning fails the read.
 
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from itertools import count
 from typing import Any
 
 import sqlalchemy
@@ -15,6 +16,9 @@ from pymysql.cursors import SSCursor
 
 from node.sources.base import SourceDataError
 from node.sources.drivers.base import CONNECT_TIMEOUT_S, Driver, Password, RawRows, Select
+
+UNREAD_ROWS_MAX = 100
+"""Number of unwanted rows that are skipped to keep a connection, since reconnecting is slow."""
 
 _SETTINGS = (
     f"sql_select_limit = {2**64 - 1}",
@@ -61,10 +65,9 @@ class MariadbDriver(Driver):
                 cursor.execute("START TRANSACTION")
                 cursor.execute(_render(select, cursor))
                 yield cursor
-                # Warnings follow the last row. Stored values cause none, so their rest is skipped.
-                is_finished = cursor.fetchone() is None
-                while select.is_computed and not is_finished:
-                    is_finished = cursor.fetchone() is None
+                # Warnings follow the last row, but only computed values cause them.
+                attempts = count() if select.is_computed else range(UNREAD_ROWS_MAX)
+                is_finished = any(cursor.fetchone() is None for _ in attempts)
             finally:
                 native._read_timeout = CONNECT_TIMEOUT_S
                 if not is_finished:
