@@ -292,6 +292,7 @@ async def _set_up_sample_grant(
     delivery: Delivery = "nodes",
     *,
     modes: tuple[AccessMode, ...] = ("lookup",),
+    dataset: str = "residents",
 ) -> str:
     """Publish the residents dataset, and return the id of a valid grant for it.
 
@@ -309,12 +310,12 @@ async def _set_up_sample_grant(
         ),
         subject_field="id_number",
     )
-    offer = DatasetOffer("residents", "personal", "conditional", True, delivery=delivery)
-    await _submit(registry, "dataset.publish", offer, "dataset", document=encode(description))
+    offer = DatasetOffer(dataset, "personal", "conditional", True, delivery=delivery)
+    await _submit(registry, "dataset.publish", offer, dataset, document=encode(description))
     now_ms = time.time_ns() // 1_000_000
     request = GrantRequest(
         provider=registry.node.department,
-        dataset="residents",
+        dataset=dataset,
         fields=("id_number", "name", "registered"),
         purpose="dpv:ResearchAndDevelopment",
         description="trying out Concordat",

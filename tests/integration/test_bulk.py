@@ -114,7 +114,9 @@ def counts(answer: dict[str, Any]) -> tuple[int, int, int, int]:
     return (answer["received"], answer["accepted"], answer["duplicates"], answer["refused"])
 
 
-def run(folder: Path, scenario: Callable[[BulkPair], Awaitable[None]]) -> None:
+def run(
+    folder: Path, scenario: Callable[[BulkPair], Awaitable[None]], *, dataset: str = "residents"
+) -> None:
     """Start two nodes, run the scenario, and shut them down."""
     port = free_ports(3)[0]
     names = ("registry", "service-desk")
@@ -129,7 +131,9 @@ def run(folder: Path, scenario: Callable[[BulkPair], Awaitable[None]]) -> None:
                 BulkPair(
                     services[0],
                     services[1],
-                    await _set_up_sample_grant(services, "external", modes=ALL_MODES),
+                    await _set_up_sample_grant(
+                        services, "external", modes=ALL_MODES, dataset=dataset
+                    ),
                 )
             )
 

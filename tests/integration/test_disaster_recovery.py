@@ -24,7 +24,7 @@ from integration.test_gateway import Pair
 from integration.test_usage_index import exchange_about, publish_index, wait_for_recount
 from ledger.genesis import Setting
 from node.admin import disaster_recovery
-from node.admin.dev import _create_consortium
+from node.admin.dev import _create_consortium, _set_up_sample_grant
 from node.config import load_config
 from node.privacy import usage_index
 
@@ -239,19 +239,20 @@ def test_returning_provider_resubmits_dropped_exchanges_and_index_is_correct(
         async def play(nodes: BulkPair) -> None:
             answer = await nodes.send("receipts", to_ndjson(nodes.entries(range(count))))
             assert counts(answer) == (count, count - known, known, 0)
-            pair = Pair(nodes.provider, nodes.consumer, bytes.fromhex(nodes.grant_id))
+            grant_id = await _set_up_sample_grant([nodes.provider, nodes.consumer])
+            pair = Pair(nodes.provider, nodes.consumer, bytes.fromhex(grant_id))
             await exchange_about(pair, "SYN-0001")
             await publish_index(pair)
             assert (await wait_for_recount(pair)).confirmed == ("service-desk",)
 
         return play
 
-    run(tmp_path, scenario(known=0, count=5))
+    run(tmp_path, scenario(known=0, count=5), dataset="reported")
     configs = [load_config(tmp_path / name / "node.toml") for name in names]
     file = disaster_recovery.draft_genesis(configs[0], suspended=())
     for config in configs:
         file = disaster_recovery.sign(config, file)
-    run(tmp_path, scenario(known=5, count=8))
+    run(tmp_path, scenario(known=5, count=8), dataset="reported")
     for config in configs:
         disaster_recovery.migrate(config, file)
-    run(tmp_path, scenario(known=5, count=8))
+    run(tmp_path, scenario(known=5, count=8), dataset="reported")
