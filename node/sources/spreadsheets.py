@@ -134,7 +134,7 @@ def _find_errors(path: Path, sheet: str) -> list[_Cell]:
     with path.open("rb") as file:
         if file.read(2) != b"PK":
             return []
-    errors = []
+    errors: list[_Cell] = []
     height = width = 0
     with ZipFile(path) as archive:
         is_ods = "content.xml" in archive.namelist()

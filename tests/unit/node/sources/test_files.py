@@ -352,7 +352,7 @@ def test_error_reports_physical_line_number(tmp_path: Path) -> None:
     with pytest.raises(SourceDataError, match="line 6 of the file"):
         read(csv_source(tmp_path, content, header_lines=1), NUMBER, {})
     with pytest.raises(SourceDataError, match="1 cells under 2 columns.*header_lines"):
-        csv_source(tmp_path, "trees, as of May\nage;name\n1;a\n").describe()
+        read(csv_source(tmp_path, "name, as of May\nage;name\n1;a\n"), TEXT, {})
 
 
 @pytest.mark.parametrize(

@@ -119,7 +119,7 @@ def test_single_object_need_not_repeat_the_identifier(api: JsonApi) -> None:
     "body",
     [
         *(b"<html>", b"", b"{}", b"null", b'"[]"', b"[1]", b"[null]", b'"\xff"', b"[" * 100_000),
-        *(b'[{"id": 1}]', b'[{"id": 1, "code": 5}]', b'[{"id": NaN, "code": "a"}]'),
+        *(b'[{"id": 1}]', b'[{"id": 1, "code": 5.5}]', b'[{"id": NaN, "code": "a"}]'),
         b'[{"id": 1, "code": "a", "code": "b"}]',
     ],
     ids=lambda body: repr(body[:40]),
