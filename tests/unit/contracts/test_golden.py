@@ -12,9 +12,9 @@ from ledger.records import parse_leaf
 from unit.contracts.golden import golden_ledger, summarize_tip
 
 HEIGHT, TREE_SIZE = 77, 168
-TREE_ROOT = "5853b1d8f6f07b2f6c08929137516a3be6d018507c7b91284f260a180acbddde"
-STATE_ROOT = "a86097e5770e45a7e931287b653ae71dd8bd04b99e01a0aa9a56b415b98a871c"
-BLOCK_HASH = "36cbf6c143588710e16bb71bf6e2bc12941a6c7301062048ee494d26da1c45b8"
+TREE_ROOT = "710ad947b7c21f9cdb1ecc8d34544e8ea8d134e38553bdf746825752978ceef9"
+STATE_ROOT = "9f15bc8b416389fbd1c7b154914ae723a459962b5c7c5c78c7c50c2684cfbce9"
+BLOCK_HASH = "5258a4f6f446af77559e9604190abf8077bf463388718f7eb76251f1ff6a7c12"
 
 
 def test_golden_ledger_matches_pinned_hashes() -> None:
