@@ -70,7 +70,7 @@ $(API_TOOLS)/.ready: $(STAMP) $(addprefix tests/generated/,requirements.txt pack
 	PATH="$$PWD/$(API_TOOLS)/bin:$$PATH" npm ci --prefix $(API_TOOLS) --silent --ignore-scripts --no-audit --no-fund
 	@touch $@
 
-test-interop: $(API_TOOLS)/.ready ## Install Keycloak, client generators and an API fuzzer, and test against them
+test-interop: $(API_TOOLS)/.ready ## Install Keycloak, PgBouncer, Datasette and other third-party tools, and test against them
 	bash scripts/install_keycloak.sh
 	$(PYTEST) -m interop
 

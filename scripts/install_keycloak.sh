@@ -1,15 +1,16 @@
 #!/bin/bash
 # Install Keycloak for `make test-interop` in the user's cache, where all checkouts share it.
-# Java, Maven and nginx are installed with apt-get if they are missing and this runs as root.
+# Java, Maven, nginx and PgBouncer, which the same suite needs, are installed with apt-get if they
+# are missing and this runs as root.
 set -euo pipefail
 
 version=26.4.0 # also in tests/browser/test_keycloak.py
 cache="${XDG_CACHE_HOME:-$HOME/.cache}/concordat"
 
-if ! type java mvn nginx >/dev/null 2>&1; then
-    packages=(default-jre-headless maven nginx)
+if ! type java mvn nginx pgbouncer >/dev/null 2>&1; then
+    packages=(default-jre-headless maven nginx pgbouncer)
     if [ "$(id -u)" != 0 ] || ! type apt-get >/dev/null 2>&1; then
-        echo "Install Java 17 or later, Maven and nginx (Debian: ${packages[*]})." >&2
+        echo "Install Java 17 or later, Maven, nginx and PgBouncer (Debian: ${packages[*]})." >&2
         exit 1
     fi
     apt-get update -qq
