@@ -8,8 +8,7 @@ from statistics import median_high
 from typing import NamedTuple
 
 from node.drafting.field_types import infer_value_type
-
-DELIMITERS = (",", ";", "\t", "|")
+from node.sources.files import DELIMITERS
 
 _PROSE = re.compile(r"[:：。©*]|\S \S|^_{3}")
 _YEAR = re.compile("(19|20)[0-9]{2}")

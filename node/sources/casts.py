@@ -17,6 +17,8 @@ from string import ascii_lowercase, ascii_uppercase
 from contracts.catalogue import DECIMAL_DIGITS_MAX, TRIMMED_CHARACTERS, Condition, SourceField
 from ledger.codec import MARKS_MAX
 from node.sources.coercion import BOOLEANS, NUMBER_PATTERN, ROUNDED_DIGITS, SCIENTIFIC_PATTERN
+from node.sources.file_filters import INTEGER_TYPES
+from node.sources.file_tables import quote_literal
 from node.sources.locale_formats import GROUPED, ISO_8601, PATTERNS, Notation
 from node.sources.snapshots import SnapshotColumn
 
@@ -25,10 +27,9 @@ TIMESTAMPTZ = "TIMESTAMP WITH TIME ZONE"
 _WHITESPACE = "".join(filter(str.isspace, map(chr, range(0x3001))))
 """The characters that `str.strip` removes."""
 
-_INTEGER_TYPES = "U?(TINY|SMALL|BIG|HUGE)?INT(EGER)?"
-_NUMBER_TYPES = f"{_INTEGER_TYPES}|DECIMAL.*|FLOAT|DOUBLE"
+_NUMBER_TYPES = f"{INTEGER_TYPES.pattern}|DECIMAL.*|FLOAT|DOUBLE"
 _SUPPORTED_TYPES = {
-    "text": f"VARCHAR|UUID|{_INTEGER_TYPES}",
+    "text": f"VARCHAR|UUID|{INTEGER_TYPES.pattern}",
     "integer": f"VARCHAR|{_NUMBER_TYPES}",
     "decimal": f"VARCHAR|{_NUMBER_TYPES}",
     "boolean": f"VARCHAR|BOOLEAN|{_NUMBER_TYPES}",
@@ -64,11 +65,6 @@ class Cast:
     has_zone: str = "false"
 
 
-def quote(text: str) -> str:
-    """Return the SQL literal for a string."""
-    return "'" + text.replace("'", "''") + "'"
-
-
 def can_cast(field: SourceField, column: SnapshotColumn) -> bool:
     """Return whether `build_cast` supports a column's type for this field."""
     return re.fullmatch(_SUPPORTED_TYPES[field.type], column.type) is not None
@@ -100,7 +96,7 @@ def build_cast(
     if null_values:
         spelled = f"if({raw}, 'True', 'False')" if column.type == "BOOLEAN" else text
         # Searching is much faster than stripping.
-        found = " OR ".join(f"contains({spelled}, {quote(each)})" for each in null_values)
+        found = " OR ".join(f"contains({spelled}, {quote_literal(each)})" for each in null_values)
         is_placeholder = f"if({found}, {_strip(spelled)} IN ({_list(null_values)}), false)"
         is_null += f" OR {is_placeholder}"
         value = f"if({is_placeholder}, NULL, {value})"
@@ -126,7 +122,7 @@ def build_match(condition: Condition, cast: Cast) -> str:
     elif operator == "=":
         match = f"{cast.value} IN ({_list(map(str, operands))})"
     else:
-        match = f"{cast.value} {operator} {quote(str(operands[0]))}"
+        match = f"{cast.value} {operator} {quote_literal(str(operands[0]))}"
     return f"coalesce({match}, if({cast.is_null}, false, NULL))"
 
 
@@ -140,7 +136,7 @@ _DECIMAL_KEY = (
 
 def _compare_decimal(operator: str, operand: Decimal) -> str:
     whole, _, fraction = f"{operand.copy_abs():f}".partition(".")
-    digits = quote(f"{len(whole):04}{whole}{fraction.rstrip('0')}")
+    digits = quote_literal(f"{len(whole):04}{whole}{fraction.rstrip('0')}")
     sign = operand.compare(0)
     left, right = ("v.digits", digits) if sign >= 0 else (digits, "v.digits")
     return f"if(v.sign = {sign}, {left} {operator} {right}, v.sign {operator} {sign})"
@@ -155,7 +151,7 @@ def _compare_timestamp(operator: str, operand: str) -> str:
 
 
 def _from_native(field: SourceField, raw: str, column_type: str) -> str:
-    is_integer = re.fullmatch(_INTEGER_TYPES, column_type)
+    is_integer = re.fullmatch(INTEGER_TYPES.pattern, column_type)
     text = f"CAST({raw} AS VARCHAR)"
     match field.type, column_type:
         case "text", _:
@@ -199,7 +195,7 @@ def _to_text(field: SourceField, raw: str, *, may_be_rounded: bool) -> str:
         return value
     usual = raw
     if "trim" in field.normalization:
-        value = f"trim({value}, {quote(TRIMMED_CHARACTERS)})"
+        value = f"trim({value}, {quote_literal(TRIMMED_CHARACTERS)})"
     # DuckDB's own functions would also change letters other than A to Z.
     if "uppercase" in field.normalization:
         usual = f"upper({raw})"
@@ -255,7 +251,7 @@ def _parse_number(raw: str, notation: Notation | None) -> str:
     else:
         point = "," if notation == "comma" else "."
         digits = f"replace(regexp_replace(s, '[^-+0-9eE{point}]', '', 'g'), ',', '.')"
-        plain = f"if(regexp_full_match(s, {quote(PATTERNS[notation])}), {digits}, NULL)"
+        plain = f"if(regexp_full_match(s, {quote_literal(PATTERNS[notation])}), {digits}, NULL)"
     plain = _let("s", _strip(raw), plain)
     parts = r"regexp_extract(s, '(-?)\+?(\d*)\.?(\d*)[eE]?(.*)', ['sign', 'whole', 'part', 'e'])"
     parts = _let("s", plain, f"if(regexp_full_match(s, '{NUMBER_PATTERN}'), {parts}, NULL)")
@@ -332,11 +328,11 @@ def _within_calendar(value: str) -> str:
 
 
 def _strip(text: str) -> str:
-    return f"trim({text}, {quote(_WHITESPACE)})"
+    return f"trim({text}, {quote_literal(_WHITESPACE)})"
 
 
 def _list(texts: Iterable[str]) -> str:
-    return ", ".join(map(quote, texts))
+    return ", ".join(map(quote_literal, texts))
 
 
 def _let(name: str, value: str, body: str) -> str:

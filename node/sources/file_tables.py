@@ -82,7 +82,7 @@ UNSUPPORTED_TYPES = {
 
 
 def quote_literal(text: object) -> str:
-    """Return a SQL string literal, for paths, settings and column names. Values are bound."""
+    """Return a DuckDB string literal, for text that cannot be bound as a parameter."""
     return "'" + str(text).replace("'", "''") + "'"
 
 

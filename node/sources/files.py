@@ -53,7 +53,7 @@ from node.sources.snapshots import FileSnapshot, SnapshotColumn
 from node.sources.spreadsheets import load_sheet
 
 DELIMITERS = (",", ";", "\t", "|")
-"""The common delimiters, which errors suggest."""
+"""The common delimiters, which drafts and errors suggest."""
 
 DESCRIBE_TIMEOUT_S = 60.0
 
