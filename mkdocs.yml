@@ -43,6 +43,7 @@ nav:
       - Exporting a dataset: guides/exporting-data.md
       - Publishing datasets and managing grants: guides/sharing-data.md
       - Connecting a file: guides/file-sources.md
+      - Connecting a database: guides/databases.md
       - Connecting an HTTP API: guides/http-sources.md
       - Using the console: guides/console.md
       - Auditing a ledger: guides/auditing.md
@@ -51,7 +52,6 @@ nav:
       - Installing a node: guides/installation.md
       - Founding a consortium: guides/founding-a-consortium.md
       - Operating a node: guides/operating-a-node.md
-      - Connecting a database: guides/databases.md
       - Running behind a reverse proxy: guides/reverse-proxy.md
       - Configuring the console: guides/configuring-the-console.md
       - Signing in with Keycloak: guides/keycloak.md
