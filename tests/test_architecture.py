@@ -65,4 +65,5 @@ def test_the_client_and_the_node_share_no_code() -> None:
                 imported.add(node.module)
     assert allowed <= {name.split(".")[0] for name in imported} <= allowed | sys.stdlib_module_names
     sources = [path for name in PACKAGES for path in (root / name).rglob("*.py")]
-    assert not [path for path in sources if "concordat_client" in path.read_text(encoding="utf-8")]
+    users = [path for path in sources if "concordat_client" in path.read_text(encoding="utf-8")]
+    assert users == [root / "cli" / "export.py"], "only this command acts as an application"
