@@ -17,11 +17,13 @@ refusal's message states the limit, but never an amount that depends on the data
 
 import asyncio
 import secrets
+import sys
 import threading
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
 from typing import Protocol
 
 import structlog
@@ -34,6 +36,7 @@ from contracts.catalogue import (
     Query,
     QueryRefused,
     get_dataset,
+    is_export_query,
     parse_query,
     source_fields,
 )
@@ -218,6 +221,10 @@ class ResponseBuilder:
         self._vault = vault
         self._spool = spool
         self._export_spool = export_spool
+        # An export's refusal must not fail where its file would succeed, or a consumer who fills a
+        # spool learns the outcome without a receipt. `EXPORTS_MAX` bounds the number of these
+        # refusals, and each is small enough to stay in memory.
+        self._export_refusals = Spool(Path(), bytes_max=sys.maxsize)
         self._limits = node.config.limits
         self._short_pool, self._long_pool = SourcePool(), SourcePool()
         self._export_pool = SourcePool(EXPORT_THREADS_MAX)
@@ -304,7 +311,8 @@ class ResponseBuilder:
         Raises:
             RpcError: The spool is full or its disk is unavailable.
         """
-        result = self._spool.begin(owner=(request.consumer,))
+        spool = self._export_refusals if is_export_query(request.query) else self._spool
+        result = spool.begin(owner=(request.consumer,))
         try:
             for chunk in encode_chunks(request.fields, ()):
                 result.add(chunk)

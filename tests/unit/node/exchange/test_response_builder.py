@@ -212,6 +212,19 @@ def test_result_that_overflows_spool_has_receipt(
     assert (error_code(outcome), set(outcome.tagged)) == ("busy", {"AX"})
 
 
+@pytest.mark.parametrize(
+    ("income", "code"), [(3, "rows-exhausted"), ("unknown", "source-invalid-data")]
+)
+def test_refused_export_has_receipt_although_queries_fill_the_spool(
+    pipeline: Pipeline, directory: Path, monkeypatch: pytest.MonkeyPatch, income: object, code: str
+) -> None:
+    monkeypatch.setattr(pipeline._builder._spool._owner_quota, "total", 0)
+    source = new_source(directory, [COUPLES[0], ("CX", "Lake", income, None, None)])
+    with pipeline.session(source, modes=("export",), limits=Limits(rows_max=1)) as session:
+        outcome = session.request(["income"], {"all": True, "format": "csv"})
+    assert (error_code(outcome), outcome.mode) == (code, "export")
+
+
 # Non-interference. The domains are small, so that conditions often separate the two tables. Values
 # are drawn uniformly: Hypothesis prefers the simplest ones, which rarely make a difference visible.
 
