@@ -9,6 +9,7 @@ and its own checks read only the rows that the setting `sample` names.
 """
 
 import json
+import re
 import time
 import unicodedata
 from collections.abc import Generator, Iterator, Mapping, Sequence
@@ -22,7 +23,7 @@ from typing import Any
 
 import httpx2
 
-from contracts.access_modes import naming_conditions
+from contracts.access_modes import named_identifiers, naming_conditions
 from contracts.catalogue import Condition, FieldType, Query, QueryRefused, SourceField
 from node.outgoing import Outgoing
 from node.sources.base import (
@@ -66,6 +67,8 @@ VALUE_BYTES_MIN = 32
 
 COLUMN_DEPTH_MAX = 20
 """Maximum nesting of the columns that `describe` lists."""
+
+_PLAIN_IDENTIFIER = re.compile("[0-9A-Za-z]+(-[0-9A-Za-z]+)*")
 
 _NO_SNAPSHOT = (
     "the source is an HTTP API whose rows do not come in one response, so it has no consistent "
@@ -226,6 +229,7 @@ class HttpSource(Source):
                 self._describe_missing_filter(naming[0]),
                 public_detail=f"the source cannot look up persons by {naming[0]}",
             )
+        self._check_unconfirmed_identifiers(query)
         # Of several conditions on one field only the first is sent, so prefer the narrowest.
         plan = self._template.plan(sorted(query.conditions, key=lambda c: c.operator != "="))
         if is_export and len(plan) > 1:
@@ -241,6 +245,22 @@ class HttpSource(Source):
             yield from convert_and_filter(
                 fields, raw, query=narrowed, deadline_s=deadline_s, notations=self._notations
             )
+
+    def _check_unconfirmed_identifiers(self, query: Query) -> None:
+        """Refuse unusual spellings of an identifier that the response need not repeat.
+
+        An upstream may take `A1 ` or `A1.json` for `A1`. The node could not notice, and would
+        release that person's record under the tag of somebody who does not exist.
+        """
+        unconfirmed = self._template.required.intersection(self._declaration.optional)
+        for condition in naming_conditions(query):
+            if condition.field.name in unconfirmed and not all(
+                map(_PLAIN_IDENTIFIER.fullmatch, named_identifiers(condition))
+            ):
+                raise QueryRefused(
+                    f"{condition.field.name}: this source takes only identifiers of ASCII letters, "
+                    "digits and hyphens between them"
+                )
 
     def _read_pages(
         self, sent: Sequence[Condition], bytes_max: int, deadline_s: float

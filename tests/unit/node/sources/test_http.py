@@ -115,6 +115,17 @@ def test_single_object_need_not_repeat_the_identifier(api: JsonApi) -> None:
         read(source, code="c")
 
 
+@pytest.mark.parametrize("alias", ["SYN-1 ", " SYN-1", "SYN-1.json", "SYN-*", "+1", "SYN-\uff11"])
+def test_unconfirmed_identifier_must_be_plain(api: JsonApi, alias: str) -> None:
+    """A lenient upstream would return SYN-1's record, and the receipt would tag the alias."""
+    api.respond = lambda _: {"id": 1}
+    source = api.create_source("/{code}", single=True, optional=["code"])
+    with pytest.raises(QueryRefused, match="letters, digits"):
+        read(source, code=alias)
+    assert not api.calls
+    assert read(source, code="SYN-1") == [(1, "SYN-1")]
+
+
 @pytest.mark.parametrize(
     "body",
     [
