@@ -194,7 +194,8 @@ def _build_context(ctx: PageContext, name: str, draft: DatasetDraft) -> dict[str
     """Return the template context. Input overrides published values, which override the draft."""
     view, own_department = ctx.department.node.view(), ctx.department.name
     dataset = get_dataset(view, own_department, name)
-    initial: dict[str, Any] = dict(draft.offer) | {"approvers": (), "authoritative": False}
+    initial: dict[str, Any] = dict(draft.offer)
+    initial |= {"approvers": (), "authoritative": False, "change_field": None}
     published: dict[str, Field] = {}
     if dataset is not None:
         description = parse_description(

@@ -115,12 +115,19 @@ def test_form_preserves_input_and_co_approvers(
         return done.model_copy(update={"warnings": ["there is no column span"]})
 
     monkeypatch.setattr(publishing, "publish_dataset", warned)
+    folder = cluster["taxes"].folder
+    (folder / "trees.csv").write_text("species\noak\n")
+    with (folder / "node.toml").open("a") as file:
+        file.write('\n[sources.trees]\nkind = "csv"\ndataset = "trees"\npath = "trees.csv"\n')
 
     async def scenario() -> None:
         async with (
             run_node(load_config(cluster["taxes"].folder / "node.toml")) as department,
             console_session(department, "steward") as visit,
         ):
+            page = await visit("/console/publish/trees")  # an unpublished source
+            assert page.status_code == 200 and 'name="type.species"' in page.text
+
             long = "\u6865" * 256 * 46
             page = await visit(
                 "/console/publish/spans", **form | {"title": "", "meaning.span": long}
