@@ -24,6 +24,17 @@ from cli.prompts import Prompter
 from cli.write_options import Writer, write_command
 from contracts.catalogue import SourceField
 
+_OFFER_TERMS = (
+    "name",
+    "classification",
+    "sharing",
+    "authoritative",
+    "co_approvers",
+    "derived_from",
+    "delivery",
+)
+"""The entries of an offer that are not part of the dataset's description."""
+
 
 @click.group()
 def dataset() -> None:
@@ -63,13 +74,22 @@ def dataset_list(url: str, token: str | None, publisher: str | None, as_json: bo
 @dataset.command("show")
 @node_options
 @click.argument("name")
+@click.option(
+    "-o",
+    "--output",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="File to create, for `dataset change`; it must not exist.",
+)
 @JsonOption
-def dataset_show(url: str, token: str | None, name: str, as_json: bool) -> None:
+def dataset_show(
+    url: str, token: str | None, name: str, output: Path | None, as_json: bool
+) -> None:
     """Show the dataset NAME (publisher/name) with its fields."""
     parse_dataset_name(name)
     client = connect(url, token)
     value = client.get(f"/v1/datasets/{name}")
     description = client.get(f"/v1/datasets/{name}/description")
+    _save_offer({key: value[key] for key in _OFFER_TERMS} | description, output)
     if as_json:
         emit_json(value | {"description": description})
         return
@@ -253,18 +273,19 @@ def dataset_publish(writer: Writer, offer: Any, skip_source_check: bool) -> None
 def dataset_change(writer: Writer, offer: Any, skip_source_check: bool) -> None:
     """Update this department's dataset to match the JSON file OFFER.
 
-    Edit the file that was passed to `dataset publish`. Fields can be added and their types
-    corrected, but none can be removed. Existing grants remain valid: a consumer that needs a new
-    field must amend its grant.
+    Edit the file that `dataset show -o` writes. Fields can be added and their types corrected,
+    but none can be removed. Existing grants remain valid: a consumer that needs a new field must
+    amend its grant.
 
     \b
+    concordat dataset show registry/residents -o residents.json
     concordat dataset change residents.json
     """
     body = _load_json(offer)
     name = body.get("name") if isinstance(body, dict) else None
     if not isinstance(name, str):
         raise CommandError(
-            f"{offer.name} has no dataset name", "Start from the file used to publish it."
+            f"{offer.name} has no dataset name", "Start from the file of `dataset show -o`."
         )
     _write_offer(
         writer,

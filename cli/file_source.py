@@ -189,7 +189,7 @@ def plan_source(
 
 def _suggest(config: Config, given: dict[str, Any], *, show: bool) -> FileSourcePlan:
     with _command_errors():
-        settings, skipped = suggest_settings(given, config.base)
+        settings, skipped, last_row = suggest_settings(given, config.base)
         with open_source(settings, config.base) as source:
             draft = infer_draft(source, settings["dataset"], {})
         if not draft.offer["fields"]:
@@ -202,6 +202,9 @@ def _suggest(config: Config, given: dict[str, Any], *, show: bool) -> FileSource
         )
         if show:
             _print_preview(plan, skipped)
+            if last_row:
+                console.print(f"last row: {_shorten(last_row)}")
+                console.print("if that is a total or a note, increase footer_lines")
         return plan
 
 
@@ -230,6 +233,7 @@ def _print_preview(plan: FileSourcePlan, skipped: Sequence[str]) -> None:
             (field["name"], field["title"], field["type"], *(_shorten(row[i]) for row in rows))
             for i, field in enumerate(drafted)
         ],
+        has_ids=False,
     )
 
 

@@ -95,12 +95,17 @@ def print_rounding_note(names: Iterable[str]) -> None:
         console.print(f"{' and '.join(rounded)}: upper bounds. {ROUNDING_NOTE}", markup=False)
 
 
-def print_table(title: str, columns: Sequence[str], rows: Sequence[Sequence[Any]]) -> None:
+def print_table(
+    title: str, columns: Sequence[str], rows: Sequence[Sequence[Any]], *, has_ids: bool = True
+) -> None:
     """Print a table, at its natural width if the output is not a terminal.
 
     Ids and dataset names are never wrapped, so that they can be copied. If the terminal is too
     narrow, the last columns without ids are dropped and listed below the table. Cells are untrusted
     and never parsed as markup.
+
+    Args:
+        has_ids: False for a source's data, in which a long number only resembles an id.
     """
     output = console if console.is_terminal else _wide_console
     cells = [[escape_control_characters(format_value(value)) for value in row] for row in rows]
@@ -114,7 +119,7 @@ def print_table(title: str, columns: Sequence[str], rows: Sequence[Sequence[Any]
     ]
     natural_widths = [max(map(cell_len, column)) for column in by_column]
     visible = list(range(len(columns)))
-    is_narrow = any(id_widths) and _table_width(natural_widths) > output.width
+    is_narrow = has_ids and any(id_widths) and _table_width(natural_widths) > output.width
     if is_narrow:
         minimum_widths = [
             id_widths[index] or min(COLUMN_WIDTH_MIN, natural_widths[index]) for index in visible

@@ -47,10 +47,13 @@ class FileProposal(NamedTuple):
 
     Attributes:
         skipped: The text of the header and footer lines, so that a person can check them.
+        last_row: The text of the last row that is read as data, because a total looks like any
+            other row. Empty if there is none, or the format has no footer lines.
     """
 
     settings: dict[str, Any]
     skipped: list[str]
+    last_row: str
 
 
 @contextmanager
@@ -76,16 +79,17 @@ def suggest_settings(given: Mapping[str, Any], base: Path) -> FileProposal:
     path = base / given["path"]
     settings = {"kind": given.get("kind") or _suggest_kind(path), **given}
     skipped: list[str] = []
+    last_row = ""
     try:
         if settings["kind"] == "csv":
-            skipped = _suggest_layout(settings, *_read_text(path, settings))
+            skipped, last_row = _suggest_layout(settings, *_read_text(path, settings))
         elif settings["kind"] in _WORKBOOKS:
-            skipped = _suggest_layout(settings, *_read_workbook(path, settings))
+            skipped, last_row = _suggest_layout(settings, *_read_workbook(path, settings))
     except (InvalidFile, CalamineError, LookupError, UnicodeError) as error:
         raise SourceConfigError(f"{path.name}: {error}") from None
     with open_source(_without_empty(settings), base) as source:
         _suggest_notations(settings, source)
-    return FileProposal(_without_empty(settings), skipped)
+    return FileProposal(_without_empty(settings), skipped, last_row)
 
 
 def _without_empty(settings: Mapping[str, Any]) -> dict[str, Any]:
@@ -156,8 +160,8 @@ def _read_workbook(path: Path, settings: dict[str, Any]) -> tuple[list[Record], 
 
 def _suggest_layout(
     settings: dict[str, Any], head: Sequence[Record], tail: Sequence[Record]
-) -> list[str]:
-    """Complete the position of the table, and return the text above and below it."""
+) -> tuple[list[str], str]:
+    """Complete the position of the table. Return the text around it, and that of its last row."""
     tail = list(tail)
     while tail and not tail[-1].filled:
         tail.pop()
@@ -169,7 +173,11 @@ def _suggest_layout(
         if layouts.looks_like_data(first, rows):
             settings["column_names"] = [f"column_{index + 1}" for index in range(len(first))]
     below = _take(tail[::-1], footer_lines)[::-1]
-    return [" ".join(record.cells).strip() for record in (*above, *below) if record.filled]
+    return _to_texts([*above, *below]), "".join(_to_texts(tail[: len(tail) - len(below)])[-1:])
+
+
+def _to_texts(records: Sequence[Record]) -> list[str]:
+    return [" ".join(record.cells).strip() for record in records if record.filled]
 
 
 def _take(records: Sequence[Record], lines: int) -> list[Record]:

@@ -165,7 +165,13 @@ def test_incompatible_source_is_reported_before_publishing(
     done = ask("change", str(draft))
     assert done.exit_code == 1 and "nothing was written" in done.output
     assert ask("change", str(draft), "--skip-source-check").exit_code == 0
-    assert "Fees of next year" in ask("show", "registry/fees").output
+    saved = tmp_path / "saved.json"
+    assert "Fees of next year" in ask("show", "registry/fees", "-o", str(saved)).output
+    current = json.loads(saved.read_text())
+    assert current["fields"] == offer["fields"]
+    current["fields"][1]["type"] = "text"
+    saved.write_text(json.dumps(current))
+    assert ask("change", str(saved)).exit_code == 0
     draft.write_text(json.dumps([offer]))
     assert "has no dataset name" in ask("change", str(draft)).output
 

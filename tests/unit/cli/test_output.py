@@ -80,6 +80,7 @@ def test_ids_are_not_truncated_on_narrow_terminal(
     assert any(f" {short} │ {texts[0]} " in line and f" {short}… " in line for line in lines)
     assert all(len(line) <= 80 for line in lines) and "hidden columns: c, d, e." in lines[-1]
     print_table("texts", "abcde", [texts])
+    print_table("data", "abcde", [[*texts[:2], *["990101199003070011"] * 3]], has_ids=False)
     assert "hidden columns" not in capsys.readouterr().out
     print_fields("grant", {"grant_id": whole, "a rather long name": 1})
     assert f"grant_id: {whole}\n" in capsys.readouterr().out

@@ -20,7 +20,7 @@ STATISTICS = (
 
 def propose(path: Path, **given: Any) -> tuple[dict[str, Any], list[dict[str, Any]], list[Any]]:
     """Return the suggested settings, the drafted fields and the rows."""
-    settings, _ = suggest_settings({"dataset": "a", "path": path.name, **given}, path.parent)
+    settings, *_ = suggest_settings({"dataset": "a", "path": path.name, **given}, path.parent)
     with open_source(settings, path.parent) as source:
         draft = infer_draft(source, "a", {})
     fields = [SourceField(each["name"], each["type"]) for each in draft.offer["fields"]]
@@ -77,6 +77,15 @@ def test_statistics_export_loses_its_notes_and_keeps_its_headings(tmp_path: Path
         ("column_3", "面积"),
     ]
     assert rows == [("甲市", 120, "30.5"), ("乙市", None, "70")]
+
+
+@pytest.mark.parametrize(("footer_lines", "last_row"), [(1, "Total 3"), (2, "B 2")])
+def test_last_row_is_reported_so_that_a_total_is_noticed(
+    tmp_path: Path, footer_lines: int, last_row: str
+) -> None:
+    (tmp_path / "a.csv").write_text("town,count\nA,1\nB,2\nTotal,3\nSource: us\n\n")
+    given = {"dataset": "a", "path": "a.csv", "footer_lines": footer_lines}
+    assert suggest_settings(given, tmp_path).last_row == last_row
 
 
 @pytest.mark.parametrize(
