@@ -246,8 +246,8 @@ class AsyncClient:
         if self._trust is None:
             return result
         receipt = await self.verify_receipt(result)
-        _check_receipt_matches(receipt, grant_id, result.leaf_index, tree_size)
         verify_request_commitment(result, query or {}, fields, receipt)
+        _check_receipt_matches(receipt, grant_id, result.leaf_index, tree_size)
         return replace(result, receipt=receipt)
 
     async def _prepare_exchange(self, idempotency_key: str | None) -> int:
@@ -446,8 +446,8 @@ class AsyncClient:
                 result = _parse_export_result(path, await self._await_file(job_path, progress))
                 if self._trust is not None:
                     receipt = await self._retry_on_lag(partial(self._fetch_receipt, result))
-                    _check_receipt_matches(receipt, grant_id, result.leaf_index, tree_size)
                     verify_request_commitment(result, query, fields, receipt)
+                    _check_receipt_matches(receipt, grant_id, result.leaf_index, tree_size)
                     verify_file_commitment(result, receipt)
                     result = replace(result, receipt=receipt)
                 await self._download(f"{job_path}/content", download, result.size_bytes, progress)

@@ -255,6 +255,7 @@ DATASET = fields(
     about=array(fields(name=FIELD_NAME, subject_field=FIELD_NAME)),
     normalization=NORMALIZATION,
     change_field=optional(FIELD_NAME),
+    filtered=array(fields(name=FIELD_NAME, grants=natural)),
 )
 MEMBER = fields(
     title=text(maximum=200),

@@ -247,8 +247,8 @@ class Client:
         if self._trust is None:
             return result
         receipt = self.verify_receipt(result)
-        _check_receipt_matches(receipt, grant_id, result.leaf_index, tree_size)
         verify_request_commitment(result, query or {}, fields, receipt)
+        _check_receipt_matches(receipt, grant_id, result.leaf_index, tree_size)
         return replace(result, receipt=receipt)
 
     def _prepare_exchange(self, idempotency_key: str | None) -> int:
@@ -447,8 +447,8 @@ class Client:
                 result = _parse_export_result(path, self._await_file(job_path, progress))
                 if self._trust is not None:
                     receipt = self._retry_on_lag(partial(self._fetch_receipt, result))
-                    _check_receipt_matches(receipt, grant_id, result.leaf_index, tree_size)
                     verify_request_commitment(result, query, fields, receipt)
+                    _check_receipt_matches(receipt, grant_id, result.leaf_index, tree_size)
                     verify_file_commitment(result, receipt)
                     result = replace(result, receipt=receipt)
                 self._download(f"{job_path}/content", download, result.size_bytes, progress)

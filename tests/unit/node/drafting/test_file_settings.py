@@ -1,6 +1,5 @@
 """`node.drafting.file_settings`: with the suggested settings, a file yields the right rows."""
 
-import os
 from pathlib import Path
 from typing import Any
 
@@ -123,10 +122,7 @@ def test_table_is_found_in_a_workbook(tmp_path: Path) -> None:
     ],
 )
 def test_files_of_estonian_public_bodies(
-    name: str, header_lines: int | None, first: tuple[str, str]
+    shared: Path, name: str, header_lines: int | None, first: tuple[str, str]
 ) -> None:
-    folder = os.environ.get("CONCORDAT_ESTONIAN_FILES")
-    if folder is None:
-        pytest.skip("set CONCORDAT_ESTONIAN_FILES to a directory with these open data files")
-    settings, _, rows = propose(Path(folder) / name)
+    settings, _, rows = propose(shared / "data" / "estonia-opendata" / "downloads" / name)
     assert (settings.get("header_lines"), rows[0][:2]) == (header_lines, first)
