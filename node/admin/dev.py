@@ -321,7 +321,9 @@ async def _set_up_sample_grant(
         subject_field="id_number",
     )
     offer = DatasetOffer(dataset, "personal", "conditional", True, delivery=delivery)
-    await _submit(registry, "dataset.publish", offer, dataset, document=encode(description))
+    await _submit(
+        registry, "dataset.publish", offer, f"sample-{dataset}", document=encode(description)
+    )
     now_ms = time.time_ns() // 1_000_000
     request = GrantRequest(
         provider=registry.node.department,
