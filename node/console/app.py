@@ -375,6 +375,7 @@ class Console:
             translator.translations, newstyle=True
         )
         environment.policies["ext.i18n.trimmed"] = True
+        environment.policies["json.dumps_kwargs"] = {"sort_keys": True, "ensure_ascii": False}
         environment.globals.update(
             translator=translator,
             logo=draw_seal([True] * 5, checked=True),

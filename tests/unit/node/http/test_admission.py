@@ -144,7 +144,7 @@ def test_token_revoked_during_an_exchange_gets_no_rows(
         assert response.status_code == 401
         assert "personal data" not in response.text
 
-    grant = Mock(grant_id=bytes(32), request=Mock(applications=("app",)))
+    grant = Mock(grant_id=bytes(32), consumer="housing", request=Mock(applications=("app",)))
     monkeypatch.setattr(exchanges, "get_grant", lambda *_: grant)
     monkeypatch.setattr(exchanges, "_get_page", page)
     monkeypatch.setattr(Consumer, "exchange", exchange)
