@@ -13,6 +13,7 @@ rows of one `stream` are piped to it. Either way, the file has the values that l
 | timestamp  | microseconds; in UTC if it has a time zone  | `2024-01-31T09:00:00+00:00`    |
 """
 
+import codecs
 import re
 import threading
 import time
@@ -267,7 +268,9 @@ def _plan_bulk(
         columns[name] = column
     casts = {name: column.cast for name, column in columns.items()}
     rows = f"{_read_pipe(path, types)} WHERE {_build_filter(query, casts)}"
-    return _Plan(rows, [columns[field.name] for field in fields], snapshot.chunks)
+    # DuckDB drops one leading byte order mark, which must not be part of the first value.
+    chunks = chain([codecs.BOM_UTF8], snapshot.chunks)
+    return _Plan(rows, [columns[field.name] for field in fields], chunks)
 
 
 def _plan_stream(

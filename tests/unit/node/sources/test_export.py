@@ -321,6 +321,11 @@ def test_an_error_of_write_stops_the_source() -> None:
         export(FakeSource(endless_rows()), [NAME], "csv", write=write)
 
 
+def test_a_byte_order_mark_in_the_first_value_is_kept() -> None:
+    snapshot = CsvSnapshot(["\ufeffAda\n".encode()], {"name": SnapshotColumn()})
+    assert "\ufeffAda".encode() in export(FakeSource(snapshot=snapshot), [NAME], "csv")
+
+
 def test_cancelling_stops_the_source() -> None:
     cancelled = threading.Event()
     with pytest.raises(ExportCancelled):
