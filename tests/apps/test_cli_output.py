@@ -7,6 +7,7 @@ import signal
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner, Result
@@ -197,7 +198,7 @@ def test_file_is_published_by_one_command_or_not_at_all(
     assert run(*add, answers=f"{answers}n\n").exit_code == 1
     with monkeypatch.context() as patch:  # the reload succeeds, and then the user interrupts
         check = "cli.file_source.FileSourcePlan._check_node_reads_file"
-        patch.setattr(check, lambda *_: signal.raise_signal(signal.SIGINT))
+        patch.setattr(check, Mock(side_effect=KeyboardInterrupt))
         assert run(*add, answers=f"{answers}y\n").exit_code == 1
     assert config.read_bytes() == original
     assert "no-source" in run("propose", "visits").output

@@ -437,22 +437,42 @@ def test_sqlite_with_utf16_encoding(tmp_path: Path, encoding: str) -> None:
 @pytest.mark.parametrize(
     ("columns", "kind", "value"),
     [
-        ("SELECT name FROM t UNION ALL SELECT id + 35 FROM t", "text", "37"),
-        ("SELECT name FROM t UNION SELECT id FROM t", "text", "2"),
         ("SELECT id AS name FROM t UNION ALL SELECT name FROM t", "integer", 2),
-        ("SELECT coalesce(name, id) AS name FROM t", "text", "2"),
         ("SELECT CAST(name AS BLOB) AS name FROM t", "text", "Anna"),
         ("SELECT bytes AS name FROM t", "text", "Anna"),
         ("SELECT age AS name FROM t", "integer", 5),
         ("bytes", "text", "Anna"),
         ("age", "integer", 5),
-        ("loose", "text", "5"),
         ("loose", "integer", 5),
     ],
 )
 def test_invalid_sqlite_value_fails_every_query(
     tmp_path: Path, columns: str, kind: str, value: Any
 ) -> None:
+    source, column = create_mixed_source(tmp_path, columns)
+    assert_every_query_fails(source, SourceField(column, kind), value)
+
+
+@pytest.mark.parametrize(
+    ("columns", "value"),
+    [
+        ("SELECT name FROM t UNION ALL SELECT id + 35 FROM t", "37"),
+        ("SELECT name FROM t UNION SELECT id FROM t", "2"),
+        ("SELECT coalesce(name, id) AS name FROM t", "2"),
+        ("loose", "5"),
+    ],
+)
+def test_sqlite_integer_in_a_text_field_is_found(tmp_path: Path, columns: str, value: str) -> None:
+    source, column = create_mixed_source(tmp_path, columns)
+    field = SourceField(column, "text")
+    with closing(source):
+        shown = read(source, field, Query())
+        assert value in shown
+        assert assert_values_found(source, field, shown)
+
+
+def create_mixed_source(tmp_path: Path, columns: str) -> tuple[Source, str]:
+    """Return a source and a column of mixed types, given by its name or by a view's query."""
     view = columns if columns.startswith("SELECT") else "SELECT 1"
     with closing(sqlite3.connect(tmp_path / "t.db")) as connection:
         connection.executescript(
@@ -461,8 +481,7 @@ def test_invalid_sqlite_value_fails_every_query(
             f" (2, NULL, 'Anna', 5, 5); CREATE VIEW v AS {view}"
         )
     table, column = ("v", "name") if view == columns else ("t", columns)
-    source = SqlSource("SQLite", url=f"sqlite:///{tmp_path}/t.db", table=table)
-    assert_every_query_fails(source, SourceField(column, kind), value)
+    return SqlSource("SQLite", url=f"sqlite:///{tmp_path}/t.db", table=table), column
 
 
 @pytest.mark.parametrize(

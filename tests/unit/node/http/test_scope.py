@@ -1,4 +1,4 @@
-"""`node.http.routes.exchanges`: which grants a token may use."""
+"""`node.http.scope`: which grants a token may use."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -7,7 +7,7 @@ import pytest
 
 from node.credentials.tokens import Token
 from node.http.problems import Problem
-from node.http.routes.exchanges import _check_may_use
+from node.http.scope import check_may_use
 from unit.contracts.harness import grant_request
 
 
@@ -15,7 +15,7 @@ def test_application_cannot_use_grant_of_namesake_in_another_department() -> Non
     token = Token("parking", "app", "", 0)
     request = grant_request(applications=("parking",))
     grant: Any = SimpleNamespace(consumer="housing", request=request)
-    _check_may_use("housing", token, grant)
+    check_may_use("housing", token, grant)
     with pytest.raises(Problem) as refused:
-        _check_may_use("transport", token, grant)
+        check_may_use("transport", token, grant)
     assert refused.value.code == "application-not-granted"
