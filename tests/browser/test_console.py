@@ -447,7 +447,7 @@ def test_table_is_published_and_malicious_names_are_escaped(city: City) -> None:
     page = city.person("tax-office")
     page.goto("/console/publish/companies")
     title = ATTACK + "y" * 100
-    page.get_by_label("Title").fill(title)
+    page.get_by_label("Title", exact=True).fill(title)
     page.get_by_label("Short description").fill("x" * 200)
     page.get_by_role("button", name="Sign the change").click()
     page.get_by_text("Consumers").wait_for()

@@ -47,7 +47,7 @@ def test_consumer_rejects_response_whose_receipt_tags_other_subjects(
 ) -> None:
     async def scenario(pair: Pair) -> None:
         def lying(collector: SubjectCollector, rows: Iterable[Any]) -> Iterable[Any]:
-            collector.subjects = dict.fromkeys(people, collector.subjects[ADA])
+            collector.subjects.update(dict.fromkeys(people, collector.subjects.pop(ADA)))
             return rows
 
         monkeypatch.setattr(SubjectCollector, "collect", lying)
