@@ -139,7 +139,7 @@ def test_sources_are_reloaded_at_runtime_and_failures_reported(
         wait_for(
             lambda: "source-incompatible: sources.flats" in shown("alarms"), "the missing file"
         )
-        (node.folder / "flats.csv").write_text("number\n1\n")
+        (node.folder / "flats.csv").write_text("rooms\n1\n")
         wait_for(lambda: shown("alarms") == "[]", "the file to be seen")
         right = (node.folder / "node.toml").read_text()
         (node.folder / "node.toml").write_text(right.replace("path", "paht"))
@@ -162,13 +162,13 @@ def test_sources_are_reloaded_at_runtime_and_failures_reported(
         (node.folder / "node.toml").write_text(wanted)
         wait_for(lambda: shown("alarms") == "[]", "the alarm to be over")
         assert [(each["name"], each["type"]) for each in proposed["fields"]] == [
-            ("number", "integer")
+            ("rooms", "integer")
         ]
         proposed["fields"][0]["type"] = "date"
         decided = {"classification": "public", "sharing": "open"}
         node.client("steward").post("/v1/datasets", proposed | decided)
-        wait_for(lambda: "number is published as date" in shown("alarms"), "the misfit")
-        assert "rents cannot serve the field number" in source_errors(node)
+        wait_for(lambda: "rooms is published as date" in shown("alarms"), "the misfit")
+        assert "rents cannot serve the field rooms" in source_errors(node)
         (node.folder / "tokens.json").chmod(0o644)
         reload()
         wait_for(lambda: "can be read by others" in shown("alarms"), "the open token file")
