@@ -12,6 +12,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -70,10 +71,21 @@ class Terminal:
 
     def _wait_for_earlier_writes(self) -> None:
         """Use a read barrier, because the previous command may have gone to another node."""
-        if "CONCORDAT_URL" in self.variables:
-            client = Client(self.variables["CONCORDAT_URL"], self.variables["CONCORDAT_TOKEN"])
-            client.get("/v1/datasets", consistent="true")
-            client.close()
+        if "CONCORDAT_URL" not in self.variables:
+            return
+
+        def is_confirmed() -> bool:
+            try:
+                client.get("/v1/datasets", consistent="true")
+            except CommandError as error:
+                if error.code != "no-leader":
+                    raise
+                return False
+            return True
+
+        url, token = self.variables["CONCORDAT_URL"], self.variables["CONCORDAT_TOKEN"]
+        with closing(Client(url, token)) as client:
+            wait_for(is_confirmed, "a leader to confirm a read")
 
 
 # A consortium that is founded and governed as documented.
