@@ -6,7 +6,7 @@ quorum of the voters before it signed it; if it changes the voters, a quorum of 
 have signed too (`ledger.checkpoints`). Each change is verified against the voters after the
 previous one. So if two chains diverge, the voters at that point certified both, and those who
 signed both are Byzantine, or their keys were used after they had left. The chain therefore ends at
-a trust anchor (`ledger.anchors`), and must not come from whoever supplied the proof.
+a trust anchor (`ledger.anchors`), and must not come from the sender of the proof.
 """
 
 from collections.abc import Sequence

@@ -3,7 +3,7 @@
 A *voter chain* file contains the blocks that have changed the voters since the genesis. Each of
 them is verified against the voters in force before it. The discarded keys of former voters can sign
 an invented past, so a checkpoint must also be confirmed by a *trust anchor*: the block at which the
-chain ends. Get the chain from a node that you trust, never from whoever supplied the proof.
+chain ends. Get the chain from a node that you trust, never from the sender of the proof.
 """
 
 from base64 import b64encode

@@ -25,7 +25,7 @@ TOOLS = Path(sys.prefix) / "api-tools" / "bin"
 PACKAGES = TOOLS.parent / "node_modules"
 GENERATED = Path(__file__).parent.parent / "generated"
 
-MODELS_MAX = 200
+MODELS_MAX = 160
 """Maximum number of model files in a generated client. Without shared schemas there were 711."""
 
 EXCLUDED = (
