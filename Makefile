@@ -106,7 +106,7 @@ docs: $(STAMP) ## Regenerate the reference pages and build the site in site/ (CH
 screenshots: $(STAMP) ## Regenerate the screenshots in docs/images from a simulated city
 	PYTHONPATH=tests:client:examples $(BIN)/python -m browser.screenshots
 
-messages: $(STAMP) ## Extract translatable messages into audit/locale
+messages: $(STAMP) ## Extract translatable messages into common/locale
 	$(BIN)/python -m node.console.message_extraction
 
 release: ## Build the packages, documentation, SBOM and checksums of the last commit in dist/

@@ -7,7 +7,7 @@ from datetime import UTC, date, datetime, timedelta
 from numbers import Number
 from typing import Any
 
-from audit.csv_text import escape_csv_text
+from common.csv_text import escape_csv_text
 
 UNIX_MS_MIN = 10**12
 """Millisecond values from this one (September 2001) up are timestamps; smaller ones durations."""

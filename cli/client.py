@@ -9,11 +9,11 @@ from typing import Any
 import click
 import httpx2
 
-from audit.click_types import ExistingFile
-from audit.sources.ca_bundle import InvalidCaBundle, get_tls_remedy, load_ca_bundle
-from audit.sources.proxy import InvalidProxy, select_proxy
-from audit.sources.tokens import InvalidToken, read_token
 from cli.output import CommandError
+from common.ca_bundle import InvalidCaBundle, get_tls_remedy, load_ca_bundle
+from common.click_types import ExistingFile
+from common.proxy import InvalidProxy, select_proxy
+from common.tokens import InvalidToken, read_token
 
 TIMEOUT_S = 60.0
 

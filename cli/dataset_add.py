@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any, get_args
 
 import click
 
-from audit.click_types import ExistingFile, translation_option
 from cli.client import Client, connect, node_options
 from cli.file_options import add_options, file_options
 from cli.output import CommandError, Output, console, error_console, output_options, print_summary
 from cli.prompts import Prompter
+from common.click_types import ExistingFile, translation_option
 from contracts.calendars import DAY_MS
 from contracts.catalogue import (
     PERSONAL_CLASSIFICATIONS,

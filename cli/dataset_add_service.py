@@ -5,12 +5,12 @@ from typing import Any
 
 import click
 
-from audit.click_types import ExistingFile
 from cli.client import connect, node_options
 from cli.dataset_add import OFFER_TERMS, ask_class, fill_common_terms, offer_options, publish_offer
 from cli.file_options import source_options
 from cli.output import Output, output_options
 from cli.prompts import Prompter
+from common.click_types import ExistingFile
 
 
 @click.command("add-service")

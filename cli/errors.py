@@ -52,7 +52,7 @@ def to_command_error(error: Exception) -> CommandError:
         )
     import duckdb  # slow to import, and not needed for the errors above
 
-    from audit.sources import leveldb
+    from common import leveldb
 
     if isinstance(error, duckdb.Error | leveldb.Error):
         return CommandError(f"local store error: {error}", _FILE_REMEDY, code="file-error")

@@ -29,13 +29,13 @@ from rich.progress import (
     TransferSpeedColumn,
 )
 
-from audit.click_types import ExistingFile
 from audit.id_prefix import normalize_id
-from audit.sources.ca_bundle import load_ca_bundle
-from audit.sources.proxy import select_proxy
-from audit.sources.tokens import read_token
 from cli.client import TIMEOUT_S, node_options
 from cli.output import CommandError, ExitCode, Output, console, error_console, format_option
+from common.ca_bundle import load_ca_bundle
+from common.click_types import ExistingFile
+from common.proxy import select_proxy
+from common.tokens import read_token
 from contracts.catalogue import INTEGER
 from contracts.refusals import format_count
 

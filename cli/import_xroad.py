@@ -7,11 +7,11 @@ from typing import Any
 
 import click
 
-from audit.click_types import ExistingFile
-from audit.sources.text_files import read_text_file
 from cli.client import connect, node_options
 from cli.output import CommandError, Output, console, output_options
 from cli.xroad import REASONS, Grants, ImportResult, Side, convert_records, iter_records
+from common.click_types import ExistingFile
+from common.text_files import read_text_file
 
 ROUTES = {"producer": "/v1/reports", "client": "/v1/reports/acknowledgements"}
 

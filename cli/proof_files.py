@@ -4,8 +4,8 @@ from pathlib import Path
 
 import click
 
-from audit.click_types import ExistingFile
 from cli.output import CommandError, Output, console
+from common.click_types import ExistingFile
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile, parse_genesis_file
 

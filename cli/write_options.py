@@ -10,10 +10,10 @@ from typing import Any, NoReturn
 
 import click
 
-from audit.click_types import ExistingDirectory
 from cli.client import Client, connect, node_options
 from cli.consortium.offline_signer import sign_record
 from cli.output import CommandError, ExitCode, Output, console, output_options
+from common.click_types import ExistingDirectory
 
 RECORDS_PATH = "/v1/records"
 

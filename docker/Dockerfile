@@ -14,6 +14,7 @@ COPY pyproject.toml README.md LICENSE ./
 COPY ledger ledger
 COPY consensus consensus
 COPY contracts contracts
+COPY common common
 COPY audit audit
 COPY node node
 COPY cli cli

@@ -14,7 +14,7 @@ from typing import Self
 
 import httpx2
 
-from audit.sources.proxy import InvalidProxy, get_no_proxy, is_exempt, parse_proxy_url
+from common.proxy import InvalidProxy, get_no_proxy, is_exempt, parse_proxy_url
 from node.config import Config, OutgoingSection
 from node.errors import ConfigInvalid
 from node.system.deadline_client import DeadlineClient, ProxySelector

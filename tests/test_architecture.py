@@ -13,7 +13,7 @@ RUNTIME = ("asyncio", "socket", "ssl", "audit.sources", "fastapi", "duckdb", "ne
 
 CORES = ("ledger", "consensus", "contracts", "audit.verify.verifier")
 
-PACKAGES = {"ledger", "consensus", "contracts", "audit", "node", "cli"}
+PACKAGES = {"ledger", "consensus", "contracts", "common", "audit", "node", "cli"}
 
 
 def modules_of(package: str) -> list[str]:

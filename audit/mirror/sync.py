@@ -14,10 +14,8 @@ import msgspec
 from msgspec.structs import replace
 
 from audit.evidence.forks import KeyValueReader, TruncatedLedger
-from audit.files import replace_file
 from audit.mirror.reader import read_mirror_genesis
 from audit.mirror.tables import STAMP_FILE, are_tables_current, update_tables
-from audit.sources import leveldb
 from audit.sources.directory import copy_store
 from audit.sources.loader import is_live, open_ledger
 from audit.sources.mirror_source import (
@@ -31,11 +29,13 @@ from audit.sources.mirror_source import (
     read_status,
 )
 from audit.sources.spill_store import LevelDbScratchStore
-from audit.sources.tokens import digest_token
 from audit.verify.findings import Finding
 from audit.verify.resume import MISSING_ATTACHMENT, PROGRESS_KEY, Progress, contains_checkpoint
 from audit.verify.verifier import LedgerSource, Report, SourceUnreadable, Verifier
 from audit.verify.workers import LocalWorkerPool
+from common import leveldb
+from common.files import replace_file
+from common.tokens import digest_token
 from contracts.calendars import DAY_MS
 from contracts.state_machine import find_attachment_error
 from ledger import store_keys

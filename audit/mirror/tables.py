@@ -14,12 +14,12 @@ import duckdb
 import msgspec
 
 from audit.evidence.forks import KeyValueReader
-from audit.files import replace_file
 from audit.reports.database import Database
 from audit.reports.tables import BUFFERED_ROWS_MAX, SCHEMA, STATE_PREFIXES, Tables, TableWriter
 from audit.sources.mirror_source import MirrorSource, MirrorStatus
 from audit.verify.segment_reader import verify_segments, with_attachment
 from audit.verify.segments import parse_verified_leaves, verify_inline
+from common.files import replace_file
 from ledger import store_keys
 from ledger.blocks import BlockHeader, parse_any_leaf
 from ledger.records import Record, parse_leaf

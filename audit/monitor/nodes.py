@@ -12,13 +12,13 @@ from audit.evidence.blame import collect_evidence
 from audit.evidence.forks import read_head_anchor
 from audit.evidence.format import check_evidence
 from audit.evidence.statements import ConsistencyPath, Statements, certificate_statements
-from audit.files import replace_file
 from audit.mirror import Mirror
 from audit.monitor.store import FindingStore, MonitorFinding, derive_id
 from audit.sources.live_source import create_client
 from audit.verify.certificates import VoterHistory
 from audit.verify.resume import PROGRESS_KEY, Progress, contains_checkpoint
 from audit.verify.verifier import SourceUnreadable
+from common.files import replace_file
 from ledger.checkpoints import (
     Certificate,
     are_conflicting,

@@ -10,12 +10,12 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from audit.i18n import LATEST_MS, N_, Language
 from audit.mirror import Mirror
 from audit.monitor import list_findings
 from audit.reports.metrics import Figure, Totals, compute_figures
 from audit.reports.queries import NAMED_QUERIES
-from audit.reports.workbook import Value
+from common.i18n import LATEST_MS, N_, Language
+from common.workbook import Value
 from contracts.refusals import REFUSALS, escape_control_characters
 from contracts.vocabularies import term_title
 from ledger.translations import Translations
@@ -241,7 +241,7 @@ def build_tables(mirror: Mirror, *, from_ms: int, to_ms: int, language: str) -> 
     """Run the queries of `SECTIONS` for the period [from_ms, to_ms).
 
     Args:
-        language: A key of `audit.i18n.LOCALES`.
+        language: A key of `common.i18n.LOCALES`.
     """
     formatter = _Formatter(mirror, Language(language))
     tables = {}

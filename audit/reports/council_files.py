@@ -8,9 +8,7 @@ from babel.dates import format_skeleton
 from babel.units import format_unit
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
-from audit.i18n import LOCALES, Language, load_translations
 from audit.mirror import Mirror
-from audit.reports.charts import Cell, render_heatmap, render_time_series
 from audit.reports.council import (
     HEADINGS,
     MARKS,
@@ -21,7 +19,9 @@ from audit.reports.council import (
 )
 from audit.reports.metrics import QUALITY_LABELS, Unit
 from audit.reports.queries import NAMED_QUERIES
-from audit.reports.workbook import Sheet, Value, render_workbook
+from common.charts import Cell, render_heatmap, render_time_series
+from common.i18n import LOCALES, Language, load_translations
+from common.workbook import Sheet, Value, render_workbook
 from contracts.calendars import DAY_MS
 from contracts.refusals import escape_control_characters
 
@@ -47,7 +47,7 @@ _SKELETONS = {"minute": "Hm", "hour": "MMMd", "day": "MMMd", "month": "yMMM"}
 
 
 class CouncilReport:
-    """The report on the period [from_ms, to_ms), in a language of `audit.i18n.LOCALES`.
+    """The report on the period [from_ms, to_ms), in a language of `common.i18n.LOCALES`.
 
     Attributes:
         tables: The result of each section, by the name of its query.

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import astuple, dataclass, fields
 from typing import Literal
 
-from audit.i18n import N_
+from common.i18n import N_
 from contracts.calendars import DAY_MS
 from contracts.subjects import COUNT_STEP
 

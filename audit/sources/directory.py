@@ -12,9 +12,9 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-from audit.sources import leveldb
 from audit.sources.leveldb_files import check_files, delete_unreferenced_tables
 from audit.verify.verifier import SourceUnreadable
+from common import leveldb
 
 
 class DirectorySource:

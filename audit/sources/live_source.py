@@ -14,10 +14,10 @@ import httpx2
 import msgspec
 
 from audit.evidence.statements import PROPOSALS_MAX
-from audit.sources import leveldb
-from audit.sources.ca_bundle import InvalidCaBundle, get_tls_remedy, load_ca_bundle
-from audit.sources.proxy import InvalidProxy, select_proxy
 from audit.verify.verifier import NodeUnreachable, SourceUnreadable
+from common import leveldb
+from common.ca_bundle import InvalidCaBundle, get_tls_remedy, load_ca_bundle
+from common.proxy import InvalidProxy, select_proxy
 from ledger import store_keys
 
 PAGE_LEAVES = 5_000

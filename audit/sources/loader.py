@@ -16,9 +16,9 @@ from audit.sources.directory import DirectorySource
 from audit.sources.export_source import ExportSource
 from audit.sources.live_source import LiveSource
 from audit.sources.mirror_source import STATUS_FILE, open_mirror_source
-from audit.sources.tokens import InvalidToken, read_token
 from audit.verify.trusted_checkpoint import parse_trusted_checkpoint
 from audit.verify.verifier import LedgerSource, SourceUnreadable
+from common.tokens import InvalidToken, read_token
 from ledger.checkpoints import (
     CERTIFICATE_BYTES_MAX,
     Checkpoint,

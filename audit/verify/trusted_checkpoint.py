@@ -9,7 +9,7 @@ import os
 from pathlib import Path
 from typing import Any
 
-from audit.files import replace_file
+from common.files import replace_file
 from ledger.anchors import Anchor
 from ledger.blocks import VoterSets
 from ledger.checkpoints import Checkpoint

@@ -9,7 +9,6 @@ from typing import Any, NoReturn
 
 import click
 
-from audit.click_types import ExistingFile
 from audit.evidence.forks import KeyValueReader
 from audit.evidence.format import EVIDENCE_PREFIX, VerifiedEvidence, check_evidence
 from audit.proofs.build import Prover
@@ -18,7 +17,6 @@ from audit.proofs.format import PROOF_BYTES_MAX, InvalidProof, parse_proof
 from audit.proofs.trust import TrustRoot, UnconfirmedProof, describe_anchor
 from audit.proofs.verify import VerifiedProof, check_proof, check_tlog_proof
 from audit.sources.loader import open_ledger
-from audit.sources.text_files import read_text_file
 from audit.verify.trusted_checkpoint import (
     CheckpointStoreCorrupt,
     TrustedCheckpointStore,
@@ -29,6 +27,8 @@ from cli.audit.prove import with_derived_keys
 from cli.client import target_options
 from cli.output import ROUNDING_NOTE, CommandError, ExitCode, Output, console, output_options
 from cli.proof_files import GenesisOption, VotersOption, read_genesis, write_new_file
+from common.click_types import ExistingFile
+from common.text_files import read_text_file
 from contracts.refusals import format_time
 from ledger.anchors import Anchor
 from ledger.genesis import GenesisFile

@@ -23,13 +23,13 @@ from audit.evidence.statements import CheckpointSignature, Statements, parse_ser
 from audit.proofs.trust import TrustRoot
 from audit.sources.live_source import LiveSource
 from audit.sources.loader import CheckpointFile, check_ledger, is_live, open_ledger, read_checkpoint
-from audit.sources.text_files import read_text_file
 from audit.verify.verifier import SourceUnreadable
 from cli.audit.check import evidence_as_json, load_saved_anchors, print_evidence
 from cli.audit.target import unreadable_error
 from cli.client import CaOption
 from cli.output import CommandError, ExitCode, Output, console, output_options
 from cli.proof_files import VotersOption, check_path_is_free, read_genesis, write_new_file
+from common.text_files import read_text_file
 from ledger.checkpoints import are_conflicting
 from ledger.errors import Malformed
 from ledger.genesis import GenesisFile

@@ -14,7 +14,6 @@ from audit.reports.database import QueryError
 from audit.reports.requested_fields import REQUESTED_FIELDS_FILE, ImportSummary, import_openings
 from audit.reports.subject_counts import SUBJECT_VIOLATIONS, SubjectViolation, recount
 from audit.sources.loader import is_live
-from audit.sources.text_files import read_text_lines
 from cli.audit.mirror_options import describe_status, mirror_option, status_json
 from cli.audit.query import resolve_names
 from cli.client import ReasonOption, connect, target_options
@@ -27,6 +26,7 @@ from cli.output import (
     print_table,
     progress_bar,
 )
+from common.text_files import read_text_lines
 from ledger.errors import Malformed
 
 _RESULTS = {

@@ -8,7 +8,6 @@ from typing import Any
 
 import click
 
-from audit.click_types import ExistingFile
 from audit.evidence.forks import KeyValueReader
 from audit.id_prefix import PREFIX_LENGTH_MIN, find_ids, normalize_id
 from audit.mirror.reader import read_mirror_genesis
@@ -29,6 +28,7 @@ from cli.client import (
 )
 from cli.output import CommandError, Output, console, format_option
 from cli.proof_files import check_path_is_free, read_genesis, write_new_file
+from common.click_types import ExistingFile
 from contracts.refusals import format_time
 from ledger.genesis import GenesisFile
 from ledger.records import parse_leaf

@@ -4,12 +4,12 @@ from pathlib import Path
 
 import click
 
-from audit.i18n import LATEST_MS, LOCALES
 from audit.mirror import Mirror
 from audit.reports.council_files import CouncilReport
 from cli.audit.mirror_options import describe_status, mirror_option, status_json
 from cli.files import replace_atomically
 from cli.output import Output, TimestampType, console, format_option
+from common.i18n import LATEST_MS, LOCALES
 
 
 @click.command()

@@ -8,12 +8,12 @@ import click
 from audit.mirror import Mirror, MirrorStatus, SyncResult, sync_mirror
 from audit.mirror.sync import SourceUnconfirmed
 from audit.sources.loader import is_live
-from audit.sources.tokens import InvalidToken, digest_token
 from audit.verify.trusted_checkpoint import TrustedCheckpointStore, default_directory
 from cli.audit.mirror_options import describe_status, mirror_option, status_json
 from cli.client import target_options
 from cli.output import CommandError, ExitCode, Output, console, output_options, progress_bar
 from cli.proof_files import read_genesis
+from common.tokens import InvalidToken, digest_token
 from ledger.signatures import self_test
 
 

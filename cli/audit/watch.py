@@ -13,13 +13,13 @@ from audit.monitor.nodes import WatchedNode
 from audit.monitor.store import FindingStore
 from audit.monitor.watcher import UNAVAILABLE_MS, Round, Watcher
 from audit.sources.loader import is_live
-from audit.sources.tokens import read_token
 from cli.audit.compare import TokensOption, assign_tokens
 from cli.audit.findings import print_findings
 from cli.audit.mirror_options import mirror_option
 from cli.client import CaOption
 from cli.output import CommandError, ExitCode, Output, error_console, output_options
 from cli.proof_files import read_genesis
+from common.tokens import read_token
 
 
 @click.command("watch")

@@ -14,7 +14,6 @@ from typing import Any
 
 import click
 
-from audit.click_types import ExistingFile, translation_option
 from cli.consortium.offline_signer import LocalRecordKey
 from cli.files import replace_atomically
 from cli.output import (
@@ -28,6 +27,7 @@ from cli.output import (
     print_table,
 )
 from cli.proof_files import write_new_file
+from common.click_types import ExistingFile, translation_option
 from contracts.consortium import SETTINGS, check_genesis
 from contracts.refusals import format_count
 from ledger.checkpoints import signatures_needed

@@ -6,13 +6,13 @@ from typing import Any
 
 import click
 
-from audit.click_types import ExistingFile
 from audit.id_prefix import PREFIX_LENGTH_MIN, normalize_id
-from audit.sources.text_files import read_text_file
 from cli.client import Client, connect, node_options, parse_dataset_name
 from cli.consortium.genesis import describe_fault_tolerance
 from cli.output import CommandError, Output, console, output_options, print_fields, print_table
 from cli.write_options import Writer, governance_command, write_command
+from common.click_types import ExistingFile
+from common.text_files import read_text_file
 from contracts.refusals import format_time
 
 ReasonOption = click.option("--reason", required=True, help="The reason; visible to all members.")

@@ -12,7 +12,7 @@ from babel.dates import format_date, format_datetime, format_time, format_timede
 from babel.numbers import format_decimal
 from markupsafe import Markup
 
-from audit.i18n import LATEST_MS, LOCALES, N_, Language
+from common.i18n import LATEST_MS, LOCALES, N_, Language
 from contracts.catalogue import Dataset
 from contracts.limits import Hours, Limits
 from contracts.refusals import REFUSALS

@@ -8,8 +8,8 @@ from babel.messages.catalog import Catalog
 from babel.messages.extract import extract_from_file
 from babel.messages.pofile import write_po
 
-from audit.i18n import LOCALE_DIR, load_catalogue
 from audit.reports.anomalies import RULES
+from common.i18n import LOCALE_DIR, load_catalogue
 from contracts.consortium import SETTINGS
 from contracts.refusals import REFUSALS
 from contracts.row_filters import ROW_FILTER_ERRORS

@@ -19,7 +19,7 @@ from zoneinfo import ZoneInfo
 
 import structlog
 
-from audit.i18n import N_
+from common.i18n import N_
 from contracts import consortium
 from contracts.calendars import DAY_MS
 from contracts.consortium import get_active_departments

@@ -12,7 +12,7 @@ from starlette.datastructures import FormData
 from starlette.requests import Request
 from starlette.responses import Response
 
-from audit.i18n import N_
+from common.i18n import N_
 from contracts.calendars import DAY_MS
 from contracts.consortium import get_setting
 from ledger.codec import has_long_marks, text_error

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from datetime import date, timedelta
 from typing import ClassVar
 
-from audit.i18n import N_
+from common.i18n import N_
 from contracts.calendars import DAY_MS, MINUTE_MS, get_working_days
 from node.console.dashboard import Period
 from node.console.page_context import PageContext

@@ -9,8 +9,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from audit.i18n import LATEST_MS, N_
-from audit.reports.workbook import Sheet, render_csv
+from common.i18n import LATEST_MS, N_
+from common.workbook import Sheet, render_csv
 from node.console.page_context import PageContext, PageResponse, file_response
 from node.errors import LocalizedText
 from node.http.problems import Problem

@@ -7,10 +7,10 @@ from typing import Literal
 from babel.numbers import format_compact_decimal
 from markupsafe import Markup
 
-from audit.i18n import N_
 from audit.reports.anomalies import HOUR_MS
-from audit.reports.charts import render_sparkline, render_time_series
 from audit.reports.metrics import METRICS, QUALITY_LABELS, Figure, Unit
+from common.charts import render_sparkline, render_time_series
+from common.i18n import N_
 from contracts.calendars import DAY_MS, MINUTE_MS
 from node.console.dashboard import Series
 from node.console.i18n import Translator

@@ -7,9 +7,9 @@ auditor's listing it is meant for the person, so it omits everything under a def
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from audit.i18n import Language
-from audit.reports.workbook import Sheet
 from audit.usage_index import ACCESS_LOG, SubjectAccesses, get_line_terms, read_access
+from common.i18n import Language
+from common.workbook import Sheet
 from contracts.grants import Grant
 from contracts.refusals import format_time
 from contracts.usage_index import AccessTerms, is_disclosed

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from audit.i18n import Language
+from common.i18n import Language
 from contracts.calendars import DAY_MS
 from contracts.catalogue import Dataset, Field, get_dataset, parse_description
 from contracts.consortium import get_member

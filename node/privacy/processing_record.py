@@ -7,8 +7,8 @@ does not know is marked as not recorded, for the data protection officer to comp
 
 from collections.abc import Iterable
 
-from audit.i18n import Language
-from audit.reports.workbook import Sheet
+from common.i18n import Language
+from common.workbook import Sheet
 from contracts.catalogue import Dataset
 from contracts.grants import Grant
 from contracts.refusals import format_time

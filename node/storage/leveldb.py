@@ -19,7 +19,7 @@ from typing import Any
 
 import structlog
 
-from audit.sources import leveldb
+from common import leveldb
 from ledger import store_keys
 from ledger.store_keys import read_leaf
 from ledger.tree import NodeReader, TileRoots, node_reader

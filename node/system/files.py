@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-from audit.sources.permissions import is_private
+from common.permissions import is_private
 from node.errors import ConfigInvalid, Unavailable
 from node.replica.errors import NodeError
 

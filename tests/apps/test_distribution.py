@@ -26,7 +26,7 @@ def test_client_installs_and_imports_without_node_packages(project: Path, tmp_pa
 import sys
 sys.path.insert(0, {str(tmp_path)!r})
 import concordat_client
-ours = {{"ledger", "contracts", "audit", "consensus", "node", "cli"}}
+ours = {{"ledger", "contracts", "common", "audit", "consensus", "node", "cli"}}
 print(concordat_client.__file__, sorted(ours.intersection(sys.modules)))
 """
     done = subprocess.run(

@@ -19,8 +19,8 @@ import click
 from support.factories import START_MS, Consortium
 from support.leveldb_ledger import GRANT_TERMS, LedgerBuilder, dataset, grant_request
 
-from audit.sources import leveldb
 from audit.verify.key_names import KEY_KINDS
+from common import leveldb
 from contracts.exchanges import (
     Acknowledgement,
     Acknowledgements,

@@ -15,7 +15,7 @@ import pytest
 HERE = Path(__file__).resolve().parent
 VERIFIERS = ("test_export.py", "test_record_proof.py", "test_usage_proofs.py")
 ALLOWED = {"msgpack", "cryptography", "pytest"}
-PRODUCT = ("ledger", "contracts", "audit", "consensus", "node", "cli")
+PRODUCT = ("ledger", "contracts", "common", "audit", "consensus", "node", "cli")
 
 
 def imported_packages(tree: ast.AST) -> Iterator[str]:

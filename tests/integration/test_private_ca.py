@@ -21,8 +21,8 @@ from support.forward_proxy import forward_proxy
 from support.in_process_cluster import bootstrap_cluster
 from support.private_ca import issue_certificates
 
-from audit.sources.ca_bundle import get_tls_remedy
 from cli.main import main
+from common.ca_bundle import get_tls_remedy
 
 pytestmark = pytest.mark.slow
 

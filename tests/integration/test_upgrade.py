@@ -15,8 +15,8 @@ from support.patched_versions import make_patched_version
 from support.proposals import pass_proposal
 from support.releases import VERSIONS, install
 
-from audit.sources import leveldb
 from cli.output import CommandError
+from common import leveldb
 from integration.test_governance import add_delegate_token
 from ledger import store_keys
 

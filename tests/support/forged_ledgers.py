@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from copy import deepcopy
 from pathlib import Path
 
-from audit.sources import leveldb
 from audit.verify.replay import Replay
+from common import leveldb
 from contracts.consortium import next_config_change, voters_after
 from contracts.governance import Ballot, Propose
 from contracts.membership import Action

@@ -4,7 +4,7 @@ import shutil
 from pathlib import Path
 
 PROJECT = Path(__file__).resolve().parents[2]
-PACKAGES = ("ledger", "consensus", "contracts", "audit", "node", "cli")
+PACKAGES = ("ledger", "consensus", "contracts", "common", "audit", "node", "cli")
 
 
 def make_patched_version(directory: Path, *changes: tuple[str, str, str]) -> tuple[str, ...]:

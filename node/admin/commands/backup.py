@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from audit.click_types import ExistingFile
+from common.click_types import ExistingFile
 from node.admin.backup_key import BackupKey
 from node.admin.commands.options import config_option, handle_errors, pkcs11_option
 from node.admin.commands.prompts import (

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from audit.click_types import ExistingFile, translation_option
+from common.click_types import ExistingFile, translation_option
 from contracts.consortium import genesis_state
 from ledger.genesis import parse_enrolment_file
 from ledger.translations import Translations

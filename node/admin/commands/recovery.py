@@ -4,7 +4,7 @@ from pathlib import Path
 
 import click
 
-from audit.click_types import ExistingFile
+from common.click_types import ExistingFile
 from ledger.genesis import GenesisFile
 from node.admin.backup_key import BACKUP_KEY_FILE
 from node.admin.commands.options import config_option, handle_errors, pkcs11_option

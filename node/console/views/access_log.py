@@ -1,6 +1,6 @@
 """The access log page: who read this department's data in a period, how often and why."""
 
-from audit.i18n import N_
+from common.i18n import N_
 from node.console.dashboard import get_breakdown, get_usage_stats
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.periods import get_period_choice

@@ -4,7 +4,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple
 
-from audit.i18n import N_
+from common.i18n import N_
 from contracts.catalogue import get_dataset
 from contracts.consortium import get_active_departments
 from contracts.emergencies import get_unreviewed

@@ -7,7 +7,6 @@ from typing import NamedTuple
 from anyio.to_thread import run_sync
 from pydantic import ValidationError
 
-from audit.i18n import N_
 from audit.reports.anomalies import (
     HOUR_MS,
     RULES,
@@ -16,6 +15,7 @@ from audit.reports.anomalies import (
     filter_open_alerts,
     group_alerts,
 )
+from common.i18n import N_
 from contracts.calendars import DAY_MS, get_working_days
 from contracts.consortium import get_active_departments, get_member
 from contracts.grants import get_grant

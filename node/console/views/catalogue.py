@@ -8,7 +8,7 @@ import msgspec
 from anyio.to_thread import run_sync
 from pydantic import ValidationError
 
-from audit.i18n import N_
+from common.i18n import N_
 from contracts.access_modes import ALL_MODES, default_modes
 from contracts.catalogue import Dataset, Description, get_dataset
 from contracts.grants import APPLICATIONS_MAX, Applications, Grant, check_grant_usable

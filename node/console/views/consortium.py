@@ -7,7 +7,7 @@ from typing import Any
 
 from anyio.to_thread import run_sync
 
-from audit.i18n import N_
+from common.i18n import N_
 from contracts.consortium import SETTINGS
 from contracts.governance import Proposal, get_open_proposals, get_proposal, is_open
 from contracts.state import PROPOSALS_LIST

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from anyio.to_thread import run_sync
 
-from audit.i18n import N_
+from common.i18n import N_
 from contracts.exchanges import EXCHANGE_ID, Acknowledgement, Void, parse_item
 from ledger.attachments import parse_items
 from ledger.blocks import find_block_time

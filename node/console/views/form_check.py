@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator
 
-from audit.i18n import N_
+from common.i18n import N_
 from contracts.catalogue import Dataset, Field, parse_description
 from ledger.store_keys import read_document
 from node.console.page_context import PageContext, PageResponse, WebPage

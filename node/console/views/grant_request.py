@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from anyio.to_thread import run_sync
 from msgspec.structs import replace
 
-from audit.i18n import N_
+from common.i18n import N_
 from contracts.catalogue import Field, get_dataset
 from contracts.consortium import have_common_signer
 from contracts.emergencies import EmergencyConfirm, EmergencyReview

@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping
 from urllib.parse import urlencode
 
-from audit.i18n import N_
+from common.i18n import N_
 from contracts.consortium import get_active_departments
 from contracts.grants import Grant, check_grant_usable, get_grant, has_ended
 from contracts.vocabularies import get_current_terms

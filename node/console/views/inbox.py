@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from audit.i18n import N_
+from common.i18n import N_
 from contracts.calendars import DAY_MS
 from contracts.grants import Grant, NextAction, check_grant_usable, get_next_action
 from ledger.quotas import select_fairly

@@ -14,7 +14,7 @@ from itertools import islice
 from typing import NamedTuple, cast
 from urllib.parse import urlencode
 
-from audit.i18n import N_
+from common.i18n import N_
 from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, get_dataset
 from contracts.consortium import get_setting
 from contracts.subject_requests import NOTIFIED_KINDS, TEXT_LENGTH_MAX, RequestDraft, RequestKind

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from anyio.to_thread import run_sync
 
-from audit.i18n import N_
+from common.i18n import N_
 from node.console.cells import CellBuilder
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.tables import Table

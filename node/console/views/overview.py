@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from audit.i18n import N_
+from common.i18n import N_
 from contracts.calendars import DAY_MS, MINUTE_MS
 from node.console import dashboard
 from node.console.cells import CellBuilder

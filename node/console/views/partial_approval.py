@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from pydantic import ValidationError
 from starlette.datastructures import FormData
 
-from audit.i18n import N_
+from common.i18n import N_
 from contracts.calendars import DAY_MS
 from contracts.catalogue import Dataset
 from contracts.grants import GrantRequest

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, get_args
 from pydantic import ValidationError
 from starlette.datastructures import FormData
 
-from audit.i18n import N_
+from common.i18n import N_
 from contracts.calendars import DAY_MS
 from contracts.catalogue import (
     PERSONAL_CLASSIFICATIONS,

@@ -12,7 +12,7 @@ from typing import Any
 
 from starlette.datastructures import FormData
 
-from audit.i18n import N_
+from common.i18n import N_
 from contracts.catalogue import Dataset, get_dataset, parse_description
 from ledger.store_keys import read_document
 from node.console.page_context import PageContext, PageResponse, WebPage, invalid_form

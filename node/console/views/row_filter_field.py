@@ -4,7 +4,7 @@ from typing import Any
 
 from starlette.datastructures import FormData
 
-from audit.i18n import N_
+from common.i18n import N_
 from contracts.catalogue import Dataset
 from contracts.row_filters import (
     InvalidRowFilter,

@@ -8,8 +8,8 @@ from typing import Any, cast, get_args
 
 from anyio.to_thread import run_sync
 
-from audit.i18n import N_
-from audit.reports.workbook import Sheet
+from common.i18n import N_
+from common.workbook import Sheet
 from contracts.grants import get_grant
 from contracts.subject_requests import (
     IDENTIFIERS_MAX,

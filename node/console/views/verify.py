@@ -12,8 +12,8 @@ from hashlib import sha256
 
 from markupsafe import Markup
 
-from audit.i18n import N_
 from audit.proofs.build import Unprovable
+from common.i18n import N_
 from contracts.consortium import get_active_departments, get_active_nodes, get_member, get_node
 from contracts.vocabularies import get_current_terms
 from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage

@@ -6,8 +6,8 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, Query
 from starlette.responses import Response
 
-from audit.i18n import Language
-from audit.reports.workbook import XLSX, Sheet, render_csv, render_workbook
+from common.i18n import Language
+from common.workbook import XLSX, Sheet, render_csv, render_workbook
 from node.http.authorization import AuditorOrDpo, DepartmentDep
 from node.http.openapi_bodies import produces
 from node.http.pagination import open_snapshot

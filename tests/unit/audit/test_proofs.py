@@ -24,10 +24,10 @@ from audit.evidence.format import VerifiedEvidence
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.format import InvalidProof, Proof, parse_proof
 from audit.proofs.verify import VerifiedProof, check_proof
-from audit.sources import leveldb
 from cli.audit.check import check_file
 from cli.audit.prove import KINDS as COMMANDS_KINDS
 from cli.main import main
+from common import leveldb
 from contracts import grants
 from contracts.exchanges import Receipt, ReceiptLine, Receipts
 from ledger import store_keys

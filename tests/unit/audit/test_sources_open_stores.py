@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from audit.sources import leveldb
 from audit.sources.directory import DirectorySource
 from audit.sources.leveldb_files import read_live_files
+from common import leveldb
 
 
 def test_table_written_after_manifest_is_never_overwritten(tmp_path: Path) -> None:

@@ -47,7 +47,7 @@ def test_interrupt_during_import_exits_without_traceback(module: str, words: lis
 def test_help_lists_every_command_without_importing_database() -> None:
     program = (
         "import sys; from cli.main import main; main(['--help'], standalone_mode=False); "
-        "databases = {'duckdb', 'networkx', 'audit.sources.leveldb'}; "
+        "databases = {'duckdb', 'networkx', 'common.leveldb'}; "
         "print(sorted(databases & set(sys.modules)))"
     )
     done = subprocess.run(

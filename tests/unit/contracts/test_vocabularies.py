@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from audit.i18n import Language
+from common.i18n import Language
 from contracts.state import adopted_document_key
 from contracts.vocabularies import (
     DEFAULT_TERMS,

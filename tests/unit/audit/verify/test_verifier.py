@@ -8,10 +8,10 @@ import pytest
 from support.factories import Consortium
 from support.leveldb_ledger import build_populated_store
 
-from audit.sources import leveldb
 from audit.verify.findings import FINDINGS
 from audit.verify.trusted_checkpoint import CheckpointStoreCorrupt, TrustedCheckpointStore
 from audit.verify.verifier import Level, Report, SourceUnreadable, Verifier
+from common import leveldb
 from ledger import store_keys
 from ledger.anchors import Anchor
 from ledger.blocks import VoterSets, parse_block_header

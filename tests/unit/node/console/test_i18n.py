@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from babel.messages.pofile import read_po
 
-from audit.i18n import LOCALE_DIR
+from common.i18n import LOCALE_DIR
 from node.console.i18n import LANGUAGES, Translator, negotiate_language, strip_bidi_controls
 from node.console.message_extraction import extract_messages
 from node.errors import LocalizedText, join_localized

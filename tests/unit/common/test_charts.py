@@ -1,10 +1,10 @@
-"""`audit.reports.charts`: time series and sparklines."""
+"""`common.charts`: time series and sparklines."""
 
 import re
 
 import pytest
 
-from audit.reports.charts import render_sparkline, render_time_series
+from common.charts import render_sparkline, render_time_series
 
 
 def get_texts(svg: str) -> list[str]:

@@ -6,8 +6,8 @@ import pytest
 from concordat_client import TrustRoot, check_proof, encoding
 from support.mailed_files import MAILINGS
 
-from audit.sources.text_files import read_text_file, read_text_lines
-from audit.sources.tokens import read_token
+from common.text_files import read_text_file, read_text_lines
+from common.tokens import read_token
 from ledger.genesis import parse_genesis_file
 from ledger.text_files import normalize_text
 

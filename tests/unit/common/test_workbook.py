@@ -1,6 +1,6 @@
-"""`audit.reports.workbook`: tables as CSV."""
+"""`common.workbook`: tables as CSV."""
 
-from audit.reports.workbook import Sheet, render_csv
+from common.workbook import Sheet, render_csv
 
 
 def test_csv_has_no_notes_and_no_formulas() -> None:

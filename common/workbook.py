@@ -8,7 +8,7 @@ from datetime import datetime
 
 import xlsxwriter
 
-from audit.csv_text import escape_csv_text
+from common.csv_text import escape_csv_text
 
 XLSX = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet"
 

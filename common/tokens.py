@@ -5,7 +5,7 @@ import re
 from hashlib import sha256
 from pathlib import Path
 
-from audit.sources.text_files import read_text_file
+from common.text_files import read_text_file
 
 
 class InvalidToken(ValueError):

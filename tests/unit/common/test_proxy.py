@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from audit.sources.proxy import InvalidProxy, select_proxy
+from common.proxy import InvalidProxy, select_proxy
 
 PROXIES = {"HTTPS_PROXY": "http://secure:1", "HTTP_PROXY": "plain:2"}
 
