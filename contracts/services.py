@@ -4,7 +4,7 @@ A service is a dataset whose description has a `Service`. Its fields are its ope
 `get_person`, and the parts of their JSON responses, such as `get_person.address`. So grants,
 partial approvals, policies, audit queries and access logs need nothing specific to services.
 
-This module defines the formats. It parses no HTTP message: that is the job of `node.services`.
+This module defines the formats. It parses no HTTP message: that is the job of `node.protocols`.
 """
 
 from collections.abc import Collection

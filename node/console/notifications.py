@@ -38,6 +38,7 @@ from node.console.views.notices import NOTICES_PATH
 from node.console.views.subject_requests import KIND_LABELS, PATH, ROLES
 from node.http.pagination import open_snapshot
 from node.http.routes.consortium import action_to_json, list_members
+from node.outbound.mail import deliver
 from node.privacy.grant_descriptions import get_department_title
 from node.replica.errors import NodeError
 from node.replica.ports import Alarm
@@ -45,7 +46,6 @@ from node.storage.leveldb import StateView
 from node.system.files import write_atomically
 from node.system.periodic import run_periodically
 from node.tasks.department import DepartmentContext
-from node.tasks.mail import deliver
 
 POLL_INTERVAL_S = 300.0
 """Interval between polls for pending items. A poll sends at most one email per role."""

@@ -33,7 +33,7 @@ from node.drafting.json_schemas import (
     is_within,
     parse_document,
 )
-from node.services.bodies import get_media_type
+from node.protocols.bodies import get_media_type
 
 _METHODS = ("get", "head", "post", "put", "patch", "delete", "options", "trace")
 _DELIMITERS: dict[str, Literal[" ", "|"]] = {"spaceDelimited": " ", "pipeDelimited": "|"}

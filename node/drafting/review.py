@@ -20,8 +20,8 @@ from contracts.catalogue import Description
 from contracts.services import Operation, Service, SubjectLocator
 from node.drafting.interfaces import InvalidDescription, to_title
 from node.drafting.services import ServiceProposal, describe_service
-from node.services.json import InvalidJson, find_values
-from node.services.xml import InvalidXml, XmlDocument
+from node.protocols.json import InvalidJson, find_values
+from node.protocols.xml import InvalidXml, XmlDocument
 
 _NOTATION = (
     "Write path, query, header, json or xml, then a name, JSONPath or XPath, "

@@ -12,8 +12,8 @@ from ledger.codec import encode
 from node.config import LimitsSection
 from node.exchange.adapter import Adapter
 from node.exchange.spool import FILE_CHUNK_BYTES, FileWriter, SpooledResult
-from node.services import calls
-from node.services.messages import InvalidResponse, ParsedRequest
+from node.protocols import calls
+from node.protocols.messages import InvalidResponse, ParsedRequest
 from node.sources.base import SourceDataError, SourceQueryFailed, SourceUnavailable
 from node.sources.service import ServiceSource
 from node.system import tracing

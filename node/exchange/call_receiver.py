@@ -25,9 +25,9 @@ from node.exchange.call_adapter import CallAdapter
 from node.exchange.response_builder import Denied
 from node.peers.frames import REQUEST_BYTES_MAX
 from node.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
+from node.protocols.calls import parse_request
+from node.protocols.messages import CallRefused, HttpRequest, ParsedRequest
 from node.runtime.node import Node
-from node.services.calls import parse_request
-from node.services.messages import CallRefused, HttpRequest, ParsedRequest
 from node.sources.base import SourceRegistry
 from node.sources.service import ServiceSource
 from node.system.tracing import TRACEPARENT_PATTERN

@@ -58,8 +58,8 @@ from node.exchange.spool import (
     SpoolFull,
 )
 from node.exchange.vault import ConsumerEntry, StoredFailure, Vault
+from node.protocols.messages import ParsedRequest
 from node.runtime.node import Node
-from node.services.messages import ParsedRequest
 from node.system import tracing
 
 TRANSIENT_FAILURES = ("busy", "no-leader", "signing-unavailable", "source-unavailable")

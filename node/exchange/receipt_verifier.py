@@ -41,9 +41,9 @@ from node.exchange.spool import (
     find_chunk_error,
 )
 from node.exchange.subject_tags import TagVerifier
+from node.protocols import calls
+from node.protocols.messages import InvalidResponse, ParsedRequest
 from node.runtime.node import Node
-from node.services import calls
-from node.services.messages import InvalidResponse, ParsedRequest
 from node.system import tracing
 
 

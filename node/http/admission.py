@@ -45,7 +45,7 @@ XROAD_SOAP_PATH = "/cgi-bin/consumer_proxy"
 """Where X-Road's SOAP clients post, if not to the root."""
 
 CALL_PATHS = re.compile(f"/(v1/services|r1)/.*|{XROAD_SOAP_PATH}", re.DOTALL)
-"""Routes of service calls. They accept HTTP Basic, and only `node.services` reads their bodies."""
+"""Routes of service calls. They accept HTTP Basic, and only `node.protocols` reads their bodies."""
 
 UPLOAD_PATHS = ("/v1/reports", "/v1/reports/acknowledgements")
 """Routes that read their bodies incrementally, so the body limit does not apply."""

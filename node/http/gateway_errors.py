@@ -8,7 +8,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from node.http.admission import CALL_PATHS, XROAD_SOAP_PATH
 from node.http.problems import ERROR_HEADER
-from node.services import soap
+from node.protocols import soap
 
 _XROAD_TYPES = {
     403: "Server.ServerProxy.AccessDenied",

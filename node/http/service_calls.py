@@ -20,8 +20,8 @@ from node.http.consent_url import exchange_problem
 from node.http.downloads import stream_download
 from node.http.problems import Problem, refusal_problem
 from node.http.service_grants import list_grants, select_grant
-from node.services.calls import parse_request
-from node.services.messages import CallRefused, HttpRequest, ParsedRequest
+from node.protocols.calls import parse_request
+from node.protocols.messages import CallRefused, HttpRequest, ParsedRequest
 from node.tasks.department import DepartmentContext
 
 INLINE_PARSE_BYTES_MAX = 8 * 1024

@@ -9,7 +9,7 @@ import msgspec
 from authlib.oauth2.auth import ClientAuth
 
 from node.errors import Unavailable
-from node.outgoing import Outgoing
+from node.outbound.http import Outgoing
 
 REQUEST_TIMEOUT_S = 10.0
 RESPONSE_BYTES_MAX = 256 * 1024

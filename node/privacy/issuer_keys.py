@@ -20,7 +20,7 @@ from joserfc.jwk import ECKey, OKPKey, RSAKey, import_key
 from contracts.issuers import ISSUERS_MAX, get_issuers
 from contracts.state import View
 from node.config import Config
-from node.outgoing import Outgoing
+from node.outbound.http import Outgoing
 from node.privacy.issuer_client import IssuerUnavailable, discover, request_json
 
 REFRESH_INTERVAL_S = 300.0

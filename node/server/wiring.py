@@ -27,7 +27,7 @@ from node.exchange.spool import ExportSpool, Spool
 from node.exchange.subject_tags import COUNT_INTERVAL_S, TAG_KEY_METHOD, TagKeys
 from node.exchange.vault import Vault, open_vault
 from node.exchange.write_sender import WriteSender
-from node.outgoing import Outgoing
+from node.outbound.http import Outgoing
 from node.peers.rpc import RpcHandler, hosted_method_name
 from node.privacy.access_log import DETAILS_METHOD, AccessLogService
 from node.privacy.consents import CONSENT_FIND_METHOD, CONSENT_STORE_METHOD, ConsentService

@@ -21,14 +21,14 @@ from msgspec import Meta
 
 from node.config import parse_table, parse_value
 from node.errors import ConfigInvalid
-from node.outgoing import Outgoing
+from node.outbound.http import Outgoing
+from node.outbound.upstream import create_secret_reader
 from node.sources.base import Notations, Source, SourceRegistry
 from node.sources.file_tables import FileKind
 from node.sources.files import FileSource
 from node.sources.http import HttpDeclaration, HttpSource
 from node.sources.locale_formats import Notation
 from node.sources.service import ServiceDeclaration, ServiceSource
-from node.upstream import create_secret_reader
 
 DELIMITER_BYTES_MAX = 4
 """Maximum size of a CSV delimiter that DuckDB supports."""

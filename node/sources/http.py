@@ -25,7 +25,8 @@ import httpx2
 
 from contracts.access_modes import named_identifiers, naming_conditions
 from contracts.catalogue import Condition, FieldType, Query, QueryRefused, SourceField
-from node.outgoing import Outgoing
+from node.outbound.http import Outgoing
+from node.outbound.upstream import UpstreamClient, UpstreamSettings, UpstreamUnavailable, read_body
 from node.sources.base import (
     NO_NOTATIONS,
     PROBE_TIMEOUT_S,
@@ -54,7 +55,6 @@ from node.sources.pagination import (
     Paginator,
     Selector,
 )
-from node.upstream import UpstreamClient, UpstreamSettings, UpstreamUnavailable, read_body
 
 ROW_OVERHEAD_BYTES = 4096
 """Bytes of JSON that a response may have for each permitted row, beyond the result's size limit."""

@@ -17,7 +17,7 @@ from urllib.parse import parse_qsl, quote, urlencode, urlsplit
 import httpx2
 
 from contracts.catalogue import Condition, Operator, QueryRefused
-from node.upstream import parse_url
+from node.outbound.upstream import parse_url
 
 REQUESTS_MAX = 1_000
 """Maximum number of requests into which a query's `in` conditions are split."""

@@ -13,7 +13,8 @@ from msgspec import Meta
 
 from contracts.catalogue import ServiceFieldType, SourceField
 from contracts.services import Call
-from node.outgoing import Outgoing
+from node.outbound.http import Outgoing
+from node.outbound.upstream import UpstreamClient, UpstreamSettings, UpstreamUnavailable, parse_url
 from node.sources.base import (
     Column,
     Row,
@@ -23,7 +24,6 @@ from node.sources.base import (
     SourceQueryFailed,
     SourceUnavailable,
 )
-from node.upstream import UpstreamClient, UpstreamSettings, UpstreamUnavailable, parse_url
 
 CONNECTION_TIMEOUT_S = 10.0
 """Timeout of `ServiceSource.check_connection`."""

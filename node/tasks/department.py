@@ -17,7 +17,7 @@ from node.exchange.idempotency import IdempotentExchanges
 from node.exchange.provider import Provider
 from node.exchange.vault import Vault
 from node.exchange.write_sender import WriteSender
-from node.outgoing import Outgoing
+from node.outbound.http import Outgoing
 from node.privacy.access_log import AccessLogService
 from node.privacy.consents import ConsentService
 from node.privacy.issuer_keys import IssuerKeys

@@ -27,7 +27,7 @@ from ledger.witnesses import (
     is_valid_cosignature,
     parse_cosignatures,
 )
-from node.outgoing import Outgoing
+from node.outbound.http import Outgoing
 from node.runtime.node import Node
 from node.storage.leveldb import tree_node_reader
 from node.system.periodic import run_periodically

@@ -16,7 +16,7 @@ from node.admin.doctor.running_node import check_running_node
 from node.admin.doctor.sources import check_all_sources
 from node.config import Config, load_config, load_hosted_config
 from node.credentials.identity import is_hosted
-from node.outgoing import Outgoing
+from node.outbound.http import Outgoing
 from node.system.threads import run_in_daemon_thread
 from node.tasks.health_checks import (
     HealthCheck,

@@ -22,7 +22,8 @@ from ledger.witnesses import AddCheckpoint
 from node.admin.doctor.identity_providers import check_identity_providers
 from node.config import Config
 from node.credentials.identity import is_hosted, load_genesis, load_identity
-from node.outgoing import Outgoing
+from node.outbound.http import Outgoing
+from node.outbound.mail import check_server
 from node.replica.errors import NodeError
 from node.server.tracing import check_collector
 from node.system.threads import run_in_daemon_thread
@@ -33,7 +34,6 @@ from node.tasks.health_checks import (
     failed_check,
     format_date,
 )
-from node.tasks.mail import check_server
 
 REQUEST_TIMEOUT_S = 10.0
 

@@ -11,7 +11,7 @@ from contracts.state import View
 from node.admin.offline_state import read_stored_state
 from node.config import Config
 from node.errors import ConfigInvalid
-from node.outgoing import Outgoing
+from node.outbound.http import Outgoing
 from node.privacy.issuer_client import IssuerRefusal, IssuerUnavailable, discover, request_token
 from node.privacy.issuer_keys import IssuerKeys, list_issuer_urls
 from node.replica.errors import NodeError

@@ -11,7 +11,7 @@ from contracts.state import View
 from node.admin.offline_state import read_stored_state
 from node.config import Config
 from node.credentials.identity import is_hosted
-from node.outgoing import Outgoing
+from node.outbound.http import Outgoing
 from node.replica.errors import NodeError
 from node.server.source_monitor import check_source, published_fields
 from node.sources.base import SourceRegistry, SourceUnavailable

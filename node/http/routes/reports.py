@@ -25,9 +25,9 @@ from node.http.authorization import DepartmentDep, Reporter
 from node.http.openapi_bodies import BYTES_TYPE, consumes
 from node.http.problems import Problem, refusal_problem
 from node.http.routing import StrictRoute
-from node.services.bodies import get_media_type
-from node.services.messages import CallRefused, HttpRequest
-from node.services.subrequests import parse_subrequest
+from node.protocols.bodies import get_media_type
+from node.protocols.messages import CallRefused, HttpRequest
+from node.protocols.subrequests import parse_subrequest
 from node.tasks.department import DepartmentContext
 
 router = APIRouter(prefix="/reports", tags=["exchanges"], route_class=StrictRoute)

@@ -11,9 +11,9 @@ from node.http.problems import Problem
 from node.http.routes.catalogue import get_description_file
 from node.http.service_calls import call_service, get_header, parse_call, read_request
 from node.http.service_grants import XRoadIndex, ambiguous_xroad_id
-from node.services import soap
-from node.services.messages import CallRefused
-from node.services.xml import InvalidXml
+from node.protocols import soap
+from node.protocols.messages import CallRefused
+from node.protocols.xml import InvalidXml
 
 router = APIRouter(include_in_schema=False)
 

@@ -18,6 +18,7 @@ import sqlalchemy
 from psycopg import pq
 from psycopg.types.string import TextLoader
 
+from node.outbound.deadline_client import HostResolver
 from node.sources.base import SourceDataError, fetch_pages
 from node.sources.drivers.base import (
     CANCEL_POLL_S,
@@ -28,7 +29,6 @@ from node.sources.drivers.base import (
     Select,
     refresh_password_on_connect,
 )
-from node.system.deadline_client import HostResolver
 
 COPY_CHUNK_BYTES = 256 * 1024
 """Size at which the buffered output of COPY is yielded."""

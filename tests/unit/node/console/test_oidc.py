@@ -15,7 +15,7 @@ from node.console import oidc
 from node.console.oidc import STATE_COOKIE, ClientRegistration, OpenIdClient, TokenResponse
 from node.console.sessions import CookieSigner
 from node.http.problems import Problem
-from node.outgoing import Outgoing
+from node.outbound.http import Outgoing
 from node.privacy.issuer_keys import IssuerKeys
 from node.system.files import read_secret
 from unit.node.privacy.test_id_token import FixedKeys

@@ -19,7 +19,7 @@ from contracts.issuers import Issuer
 from contracts.state import ISSUERS
 from ledger.codec import encode
 from node.exchange.errors import SignInRefused
-from node.outgoing import Outgoing
+from node.outbound.http import Outgoing
 from node.privacy import id_token
 from node.privacy.id_token import VerifiedSubject, verify_id_token
 from node.privacy.issuer_keys import IssuerKeys

@@ -10,7 +10,7 @@ from joserfc.jwk import ECKey
 from support import id_tokens
 
 from node.exchange.errors import SignInRefused
-from node.outgoing import Outgoing
+from node.outbound.http import Outgoing
 from node.privacy import issuer_client, issuer_keys
 from node.privacy.id_token import validate_id_token
 from node.privacy.issuer_client import IssuerUnavailable

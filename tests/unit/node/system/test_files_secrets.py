@@ -11,8 +11,8 @@ from support.requirements import needs_root
 from node.admin.doctor import run_checks
 from node.config import load_config, load_hosted_config
 from node.errors import ConfigInvalid
+from node.outbound.upstream import create_secret_reader
 from node.system.files import read_secret
-from node.upstream import create_secret_reader
 
 SECRET = "correct horse"
 

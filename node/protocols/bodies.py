@@ -7,9 +7,9 @@ from typing import Any, NamedTuple
 from urllib.parse import unquote
 
 from contracts.services import Operation
-from node.services.json import RequestObject, parse_json
-from node.services.messages import InvalidResponse, invalid_call
-from node.services.xml import XmlDocument
+from node.protocols.json import RequestObject, parse_json
+from node.protocols.messages import InvalidResponse, invalid_call
+from node.protocols.xml import XmlDocument
 
 _WORD = r"[\w!#$%&'*+.^`|~-]+"
 _PARAMETER = re.compile(rf'[ \t]*;[ \t]*(?:({_WORD})=(?:({_WORD})|"([^"\\]*)"))?')

@@ -10,7 +10,7 @@ import structlog
 
 from node.config import Config, parse_address, split_email_addresses
 from node.errors import Unavailable
-from node.outgoing import Outgoing
+from node.outbound.http import Outgoing
 from node.system.threads import run_in_daemon_thread
 
 REPLY_TIMEOUT_S = 10.0

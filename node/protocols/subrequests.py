@@ -4,9 +4,9 @@ import re
 
 from contracts.catalogue import Dataset
 from contracts.services import Call, Operation, Service
-from node.services.bodies import get_media_type
-from node.services.calls import parse_request
-from node.services.messages import CallRefused, HttpRequest
+from node.protocols.bodies import get_media_type
+from node.protocols.calls import parse_request
+from node.protocols.messages import CallRefused, HttpRequest
 
 
 def parse_subrequest(dataset: Dataset, request: HttpRequest, *, has_body: bool) -> Call:

@@ -1,4 +1,4 @@
-"""`node.outgoing`: proxy selection, proxy authentication and private certificate authorities."""
+"""`node.outbound.http`: proxy selection, proxy authentication and private certificate authorities."""
 
 import asyncio
 import base64
@@ -16,7 +16,7 @@ from support.forward_proxy import forward_proxy
 
 from node.config import OutgoingSection, load_config, load_hosted_config
 from node.errors import ConfigInvalid
-from node.outgoing import Outgoing
+from node.outbound.http import Outgoing
 
 
 def select(url: str, environment: dict[str, str] | None = None, **settings: str) -> str | None:

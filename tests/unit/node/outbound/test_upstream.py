@@ -1,4 +1,4 @@
-"""`node.upstream`: credentials, TLS, the proxy and `Retry-After`."""
+"""`node.outbound.upstream`: credentials, TLS, the proxy and `Retry-After`."""
 
 import socket
 import ssl
@@ -18,7 +18,7 @@ from support.private_ca import issue_certificates
 
 from node.config import OutgoingSection
 from node.errors import ConfigInvalid
-from node.outgoing import Outgoing
+from node.outbound.http import Outgoing
 from node.sources.base import SourceUnavailable
 from node.sources.http import HttpDeclaration, HttpSource
 
@@ -104,8 +104,8 @@ def test_retry_after_is_honoured_within_the_deadline(
     api: JsonApi, monkeypatch: pytest.MonkeyPatch, status: int, value: str
 ) -> None:
     waits: list[float] = []
-    monkeypatch.setattr("node.upstream.time.sleep", waits.append)
-    monkeypatch.setattr("node.upstream.time.time", lambda: 1_000.0)
+    monkeypatch.setattr("node.outbound.upstream.time.sleep", waits.append)
+    monkeypatch.setattr("node.outbound.upstream.time.time", lambda: 1_000.0)
     value = formatdate(1_007, usegmt=True) if value == "date" else value
     busy = Reply(status=status, headers={"Retry-After": value})
     first = Reply(make_people(1), headers={"Link": '</more>; rel="next"'})

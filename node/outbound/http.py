@@ -17,7 +17,7 @@ import httpx2
 from common.proxy import InvalidProxy, get_no_proxy, is_exempt, parse_proxy_url
 from node.config import Config, OutgoingSection
 from node.errors import ConfigInvalid
-from node.system.deadline_client import DeadlineClient, ProxySelector
+from node.outbound.deadline_client import DeadlineClient, ProxySelector
 from node.system.files import read_secret
 
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from contracts.services import Operation, Service, SubjectLocator
-from node.services.bodies import (
+from node.protocols.bodies import (
     Body,
     accepts,
     parse_body,
@@ -16,8 +16,8 @@ from node.services.bodies import (
     percent_decode,
     split_pairs,
 )
-from node.services.json import Number, check_shape, find_values, fold_case, fold_name
-from node.services.messages import CallRefused, HttpRequest, invalid_call
+from node.protocols.json import Number, check_shape, find_values, fold_case, fold_name
+from node.protocols.messages import CallRefused, HttpRequest, invalid_call
 
 URL_LENGTH_MAX = 16_384
 """Maximum length of a call's path and query together, in characters."""

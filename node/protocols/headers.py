@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable
 
 from contracts.services import Operation
-from node.services.messages import HttpRequest, InvalidResponse, invalid_call
+from node.protocols.messages import HttpRequest, InvalidResponse, invalid_call
 
 Headers = tuple[tuple[str, str], ...]
 

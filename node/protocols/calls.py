@@ -10,22 +10,22 @@ from typing import Any
 from contracts.catalogue import Dataset, normalize_identifier
 from contracts.exchanges import QUERY_BYTES_MAX
 from contracts.services import Call, Operation, ResponseHead, SubjectLocator, encode_call
-from node.services import rest, soap
-from node.services.bodies import MediaType, parse_media_type, read_whole_body
-from node.services.headers import (
+from node.protocols import rest, soap
+from node.protocols.bodies import MediaType, parse_media_type, read_whole_body
+from node.protocols.headers import (
     check_request_headers,
     select_request_headers,
     select_response_headers,
 )
-from node.services.json import InvalidJson, Number, filter_json, find_values, parse_json
-from node.services.messages import (
+from node.protocols.json import InvalidJson, Number, filter_json, find_values, parse_json
+from node.protocols.messages import (
     CallRefused,
     HttpRequest,
     InvalidResponse,
     ParsedRequest,
     invalid_call,
 )
-from node.services.xml import InvalidXml, XmlDocument
+from node.protocols.xml import InvalidXml, XmlDocument
 
 Subjects = dict[str, frozenset[str]]
 """The accessed fields about each data subject, by normalized identifier."""

@@ -5,7 +5,7 @@ from itertools import chain, repeat
 
 import pytest
 
-from node.services.multipart import InvalidMultipart, parse_root, stream_root
+from node.protocols.multipart import InvalidMultipart, parse_root, stream_root
 
 TYPE = 'multipart/related; start-info="a; action=\\"b\\""; boundary="edge"; start="<root>"'
 START = (

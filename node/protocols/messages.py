@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from contracts.services import Call, Operation
-from node.services.xroad import XRoadHeader
+from node.protocols.xroad import XRoadHeader
 
 
 class CallRefused(Exception):

@@ -5,8 +5,8 @@ import pytest
 
 from contracts.catalogue import Dataset, DatasetOffer, Normalization
 from contracts.services import Discriminator, Operation, Parameter, Service, SubjectLocator
-from node.services.calls import parse_request
-from node.services.messages import CallRefused, HttpRequest, ParsedRequest
+from node.protocols.calls import parse_request
+from node.protocols.messages import CallRefused, HttpRequest, ParsedRequest
 
 JSON, FORM = "application/json", "application/x-www-form-urlencoded"
 MULTIPART = "multipart/form-data; boundary=b"

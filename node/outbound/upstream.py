@@ -24,9 +24,9 @@ from authlib.oauth2.rfc6749 import OAuth2Token
 from authlib.oauth2.rfc6749.parameters import prepare_token_request
 
 from node.errors import ConfigInvalid
-from node.outgoing import Outgoing
+from node.outbound.deadline_client import SEND_ONCE, DeadlineClient
+from node.outbound.http import Outgoing
 from node.system import tracing
-from node.system.deadline_client import SEND_ONCE, DeadlineClient
 from node.system.files import read_secret
 
 TOKEN_RESPONSE_BYTES_MAX = 64 * 1024

@@ -2,7 +2,7 @@
 
 import pytest
 
-from node.services.xml import InvalidXml, XmlDocument
+from node.protocols.xml import InvalidXml, XmlDocument
 
 XSI = 'xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance"'
 

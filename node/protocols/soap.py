@@ -14,10 +14,10 @@ from typing import Literal
 from lxml import etree
 
 from contracts.services import Operation, Service
-from node.services.bodies import get_media_type, read_whole_body
-from node.services.messages import CallRefused, HttpRequest, InvalidResponse, invalid_call
-from node.services.multipart import InvalidMultipart, Part, parse_root, stream_root
-from node.services.xml import (
+from node.protocols.bodies import get_media_type, read_whole_body
+from node.protocols.messages import CallRefused, HttpRequest, InvalidResponse, invalid_call
+from node.protocols.multipart import InvalidMultipart, Part, parse_root, stream_root
+from node.protocols.xml import (
     Element,
     InvalidXml,
     XmlDocument,
@@ -25,7 +25,7 @@ from node.services.xml import (
     get_local_name,
     read_text,
 )
-from node.services.xroad import XRoadHeader, read_xroad_header
+from node.protocols.xroad import XRoadHeader, read_xroad_header
 
 Version = Literal["1.1", "1.2"]
 

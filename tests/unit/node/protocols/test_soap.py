@@ -19,10 +19,10 @@ from support.soap import (
 
 from contracts.catalogue import Dataset, DatasetOffer
 from contracts.services import ResponseHead, Service, SubjectLocator
-from node.services import calls
-from node.services.messages import CallRefused, HttpRequest, InvalidResponse, ParsedRequest
-from node.services.soap import NAMESPACES, Version, encode_fault
-from node.services.xroad import XRoadHeader
+from node.protocols import calls
+from node.protocols.messages import CallRefused, HttpRequest, InvalidResponse, ParsedRequest
+from node.protocols.soap import NAMESPACES, Version, encode_fault
+from node.protocols.xroad import XRoadHeader
 
 SOAP_12 = "application/soap+xml"
 XROAD = build_xroad_header()
