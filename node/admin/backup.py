@@ -83,11 +83,13 @@ from node.errors import (
     Unavailable,
 )
 from node.exchange.vault import Vault, check_vault_exists
+from node.health.checks import BACKUP_FILE
 from node.replica.errors import StoreCorrupt
 from node.runtime.peer_monitor import TIMESTAMP_MAX_S
 from node.storage.leveldb import LedgerStore
 from node.storage.scoped_store import SCOPES_DIRECTORY, is_scope_file
 from node.storage.torn_write import truncate_torn_writes
+from node.sync.block_sync import MEMBERS_FILE
 from node.system.files import (
     ENVIRONMENT_PREFIX,
     atomic_writer,
@@ -98,8 +100,6 @@ from node.system.files import (
     unavailable,
     write_atomically,
 )
-from node.tasks.block_sync import MEMBERS_FILE
-from node.tasks.health_checks import BACKUP_FILE
 
 VERSION = 1
 """Version of the backup format. Later versions are rejected."""

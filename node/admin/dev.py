@@ -45,6 +45,7 @@ from node.credentials.tokens import PREFIX
 from node.drafting import config_editor
 from node.drafting.services import propose_service
 from node.errors import ConfigInvalid, Unavailable
+from node.handlers.context import DepartmentContext
 from node.replica import ports
 from node.roles import ROLES
 from node.server.http_server import HttpServer
@@ -52,7 +53,6 @@ from node.server.main import bind_http_socket
 from node.server.reload import hot_reload
 from node.server.wiring import run_node
 from node.system.files import write_atomically
-from node.tasks.department import DepartmentContext
 
 YEAR_MS = 365 * 86_400_000
 

@@ -54,11 +54,11 @@ from node.console.views import PAGES
 from node.console.views.grant_history import dataset_title
 from node.console.widgets import Widgets
 from node.errors import StatsNotReady, Unavailable, describe_unavailable
+from node.handlers.context import DepartmentContext
 from node.http.pagination import open_snapshot
 from node.http.problems import PROBLEMS, Problem
 from node.privacy.grant_descriptions import get_department_title, load_field_titles
 from node.storage.leveldb import StateView
-from node.tasks.department import DepartmentContext
 
 PACKAGE_DIR = Path(__file__).parent
 

@@ -36,6 +36,7 @@ from node.console.views.grant_history import dataset_title, grant_title
 from node.console.views.inbox import EXPIRING_MS, SHOWN_MAX
 from node.console.views.notices import NOTICES_PATH
 from node.console.views.subject_requests import KIND_LABELS, PATH, ROLES
+from node.handlers.context import DepartmentContext
 from node.http.pagination import open_snapshot
 from node.http.routes.consortium import action_to_json, list_members
 from node.outbound.mail import deliver
@@ -45,7 +46,6 @@ from node.replica.ports import Alarm
 from node.storage.leveldb import StateView
 from node.system.files import write_atomically
 from node.system.periodic import run_periodically
-from node.tasks.department import DepartmentContext
 
 POLL_INTERVAL_S = 300.0
 """Interval between polls for pending items. A poll sends at most one email per role."""

@@ -23,9 +23,9 @@ from node.console.pseudonyms import Pseudonyms
 from node.console.sessions import Session
 from node.credentials.tokens import Token
 from node.errors import LocalizedText
+from node.handlers.context import DepartmentContext
 from node.http.problems import Problem
 from node.roles import ROLES
-from node.tasks.department import DepartmentContext
 
 PUBLIC: tuple[str, ...] = ()
 """The `roles` of a page that requires no sign-in."""

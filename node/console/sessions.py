@@ -15,8 +15,8 @@ import msgspec
 from itsdangerous import BadData, Signer, URLSafeSerializer
 
 from node.credentials.tokens import Token, principal_key
+from node.handlers.context import DepartmentContext
 from node.roles import READER_ROLES
-from node.tasks.department import DepartmentContext
 
 T = TypeVar("T")
 

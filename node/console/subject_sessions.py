@@ -25,10 +25,10 @@ from node.console.page_context import PageContext, PageResponse
 from node.console.sessions import CookieSigner
 from node.credentials.tokens import Token
 from node.errors import LocalizedText
+from node.handlers.context import DepartmentContext, SharedComponents
 from node.http.problems import Problem
 from node.http.schemas.my_data import AccessLogView
 from node.privacy.id_token import SIGN_IN_AGE_MS_MAX
-from node.tasks.department import DepartmentContext, SharedComponents
 
 HOME = "/my-data"
 SESSION_COOKIE = "concordat-my-data"

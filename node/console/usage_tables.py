@@ -10,7 +10,7 @@ from node.console.page_context import PageContext
 from node.console.periods import PeriodChoice
 from node.console.tables import Cell, Table, Value
 from node.http.pagination import open_snapshot
-from node.tasks.usage_reader import ROWS_MAX, Selection
+from node.usage.reader import ROWS_MAX, Selection
 
 
 def build_usage_table(

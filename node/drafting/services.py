@@ -28,7 +28,7 @@ from node.drafting.interfaces import (
 )
 from node.drafting.openapi import read_openapi
 from node.drafting.wsdl import read_wsdl
-from node.tasks.service_files import FILE_BYTES_MAX
+from node.handlers.service_files import FILE_BYTES_MAX
 
 FILE_OPERATIONS_MAX = 2_000
 """Maximum number of operations in an OpenAPI or WSDL file."""

@@ -23,12 +23,12 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from ledger.quotas import FairQuota
 from node.config import HttpSection
 from node.credentials.tokens import Token, principal_key
+from node.handlers.context import DepartmentContext
 from node.http.availability import check_backfilled, check_in_service
 from node.http.json_limits import check_json
 from node.http.problems import Problem
 from node.system.listener import ConnectionSlot, client_network
 from node.system.rlimits import descriptors_max
-from node.tasks.department import DepartmentContext
 
 RETRY_AFTER_MS = 1_000
 

@@ -8,6 +8,7 @@ from starlette.exceptions import HTTPException
 from starlette.types import Scope
 
 from node.errors import StatsNotReady, Unavailable
+from node.handlers.context import DepartmentContext
 from node.http.openapi import ERROR_RESPONSES
 from node.http.problems import (
     Problem,
@@ -51,7 +52,6 @@ from node.http.routes import (
 )
 from node.http.service_grants import XRoadIndex
 from node.system import tracing
-from node.tasks.department import DepartmentContext
 
 
 def create_api(department: DepartmentContext) -> FastAPI:

@@ -11,10 +11,10 @@ from fastapi import Depends, Path, Request
 
 from audit.id_prefix import find_ids
 from node.credentials.tokens import Token
+from node.handlers.context import DepartmentContext
 from node.http.problems import Problem
 from node.http.schemas.sharing import ShortId
 from node.roles import READER_ROLES, ROLES
-from node.tasks.department import DepartmentContext
 
 
 def get_department(request: Request) -> DepartmentContext:

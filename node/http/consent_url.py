@@ -2,8 +2,8 @@
 
 from contracts.issuers import get_portal_departments
 from node.exchange.errors import ExchangeRefused
+from node.handlers.context import DepartmentContext
 from node.http.problems import Problem, refusal_problem
-from node.tasks.department import DepartmentContext
 
 
 def exchange_problem(

@@ -9,7 +9,7 @@ from node.credentials.tokens import Token
 from node.errors import Unavailable
 from node.exchange.errors import ExchangeRefused
 from node.exchange.spool import ResultDiscarded
-from node.tasks.department import DepartmentContext
+from node.handlers.context import DepartmentContext
 
 
 async def stream_download(

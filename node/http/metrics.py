@@ -13,9 +13,9 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from contracts.consortium import RULES_SUPPORTED
-from node.tasks.department import DepartmentContext
-from node.tasks.health import VERSION
-from node.tasks.health_checks import STATES
+from node.handlers.context import DepartmentContext
+from node.health.checks import STATES
+from node.health.runtime_checks import VERSION
 
 
 def render_metrics(department: DepartmentContext) -> bytes:

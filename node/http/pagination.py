@@ -13,11 +13,11 @@ from contracts.catalogue import Dataset, parse_dataset
 from contracts.state_machine import parse_tip
 from ledger import store_keys
 from ledger.store_keys import find_header
+from node.handlers.context import DepartmentContext
 from node.http.authorization import AnyRole, get_department
 from node.http.problems import Problem, blocks_missing
 from node.replica.ports import StoreReader
 from node.storage.leveldb import StateView
-from node.tasks.department import DepartmentContext
 
 CursorQuery = Annotated[
     str | None, Query(max_length=600, description="`next` from the previous page")

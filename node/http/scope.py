@@ -20,9 +20,9 @@ from ledger.errors import Malformed
 from ledger.records import Record, parse_leaf
 from ledger.store_keys import find_record, read_leaf
 from node.credentials.tokens import Token
+from node.handlers.context import DepartmentContext
 from node.http.problems import Problem
 from node.privacy.notices import ReceivedNotice
-from node.tasks.department import DepartmentContext
 
 
 def check_scope(token: Token, dataset: str) -> None:

@@ -15,6 +15,7 @@ from node.credentials.tokens import Token
 from node.exchange.consumer import CallRequest, DataResponse
 from node.exchange.errors import ExchangeRefused
 from node.exchange.export_jobs import BARRIER_INTERVAL_S
+from node.handlers.context import DepartmentContext
 from node.http.authorization import get_department
 from node.http.consent_url import exchange_problem
 from node.http.downloads import stream_download
@@ -22,7 +23,6 @@ from node.http.problems import Problem, refusal_problem
 from node.http.service_grants import list_grants, select_grant
 from node.protocols.calls import parse_request
 from node.protocols.messages import CallRefused, HttpRequest, ParsedRequest
-from node.tasks.department import DepartmentContext
 
 INLINE_PARSE_BYTES_MAX = 8 * 1024
 """A larger request body is parsed in a thread."""

@@ -8,12 +8,12 @@ from contracts.grants import Grant, check_grant_valid, get_grant
 from contracts.state import consumer_grants_list
 from ledger import store_keys
 from node.credentials.tokens import Token
+from node.handlers.context import DepartmentContext
 from node.http.authorization import resolve_id
 from node.http.pagination import iter_latest_items
 from node.http.problems import Problem
 from node.http.scope import check_may_use, check_scope, may_see_grant
 from node.runtime.node import Node
-from node.tasks.department import DepartmentContext
 
 RECENT_GRANTS_MAX = 128
 """Only this many of a department's latest grants on a service are found without being named."""

@@ -21,13 +21,13 @@ from ledger.records import RECORD_BYTES_MAX, Record, parse_record
 from node.credentials.record_signer import IdempotencyKeyReused, UnsignedRecord
 from node.credentials.tokens import Token, principal_key
 from node.errors import Unavailable
+from node.handlers.context import DepartmentContext
 from node.http.problems import Problem
 from node.http.schemas.sharing import DryRunResult, WriteResult
 from node.http.scope import check_write_scope
 from node.replica import ports
 from node.runtime.node import OutcomeUnknown, Wait
 from node.system import tracing
-from node.tasks.department import DepartmentContext
 
 WaitQuery = Annotated[
     Literal["certified", "committed"],

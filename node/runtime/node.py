@@ -54,7 +54,7 @@ from node.storage.watermark import WatermarkFile
 from node.system.alarms import Alarms
 
 SUCCESSOR_GENESIS_METHOD = "successor-genesis"
-"""The RPC method that `node.tasks.successor_ledger` serves."""
+"""The RPC method that `node.sync.successor_ledger` serves."""
 
 BACKFILL_POLL_INTERVAL_S = 1.0
 """Seconds between two checks whether backfill has finished."""

@@ -4,6 +4,7 @@ import asyncio
 
 from starlette.types import ASGIApp
 
+from node.handlers.context import DepartmentContext
 from node.http.admission import AdmissionMiddleware, ConsoleApp
 from node.http.app import create_api
 from node.http.gateway_errors import GatewayErrorMiddleware
@@ -13,7 +14,6 @@ from node.http.middleware import (
     SubPathMiddleware,
     TrustedProxyMiddleware,
 )
-from node.tasks.department import DepartmentContext
 
 
 def make_app(department: DepartmentContext) -> ASGIApp:

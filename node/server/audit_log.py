@@ -21,12 +21,12 @@ from node.config import SECTIONS, TABLES
 from node.credentials.record_signer import UnsignedRecord
 from node.credentials.tokens import Token
 from node.errors import SigningUnavailable
+from node.handlers.context import DepartmentContext
+from node.health.checks import read_last_backup_ms
 from node.replica.errors import NodeError
 from node.replica.ports import Accepted
 from node.system.files import write_atomically
 from node.system.periodic import run_periodically
-from node.tasks.department import DepartmentContext
-from node.tasks.health_checks import read_last_backup_ms
 
 FLUSH_INTERVAL_S = 60.0
 """Interval between flushes. Each writes at most one record of changes, and one per sign-in."""

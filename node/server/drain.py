@@ -13,8 +13,8 @@ import msgspec
 from node.config import Config
 from node.credentials.identity import load_genesis, load_identity
 from node.errors import Unavailable
+from node.handlers.context import DepartmentContext
 from node.peers import DialFailure
-from node.tasks.department import DepartmentContext
 
 MAINTENANCE_METHOD = "maintenance"
 """RPC method. The request body is `on`, `off`, or empty to poll. It returns a `DrainStatus`."""
@@ -80,7 +80,7 @@ async def leave_maintenance(config: Config) -> None:
 
 
 async def _request(config: Config, body: bytes) -> DrainStatus:
-    from node.tasks.peer_probe import PeerProbe  # not needed by a running node
+    from node.health.peer_probe import PeerProbe  # not needed by a running node
 
     identity = load_identity(config.path(config.node.keys))
     probe = PeerProbe(identity, load_genesis(config.path(config.node.genesis)))

@@ -10,14 +10,14 @@ import structlog
 
 from node.config import Config, parse_address
 from node.credentials.tls_certificate import HttpCertificate
+from node.handlers.context import DepartmentContext
 from node.replica.errors import StateSyncDiverged
 from node.server.http_server import HttpServer
 from node.server.reload import hot_reload
 from node.server.wiring import run_node
+from node.sync.state_sync import NO_SOURCE, open_store_unless_stopped, wait_for_snapshot_source
 from node.system.listener import bind
 from node.system.rlimits import raise_descriptor_limit
-from node.tasks.department import DepartmentContext
-from node.tasks.state_sync import NO_SOURCE, open_store_unless_stopped, wait_for_snapshot_source
 
 GC_THRESHOLD = 20_000
 """Threshold of the youngest garbage collector generation (allocations minus deallocations).

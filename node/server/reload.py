@@ -17,6 +17,7 @@ import structlog
 from node.config import apply_reloadable, load_config, load_hosted_config
 from node.credentials.tls_certificate import FileVersion, HttpCertificate
 from node.credentials.tokens import TokenStore
+from node.handlers.context import DepartmentContext
 from node.replica.errors import NodeError
 from node.replica.ports import Alarm
 from node.server.source_monitor import SourceMonitor
@@ -24,7 +25,6 @@ from node.sources.base import SourceRegistry
 from node.sources.config import load_sources
 from node.system.files import unavailable
 from node.system.periodic import Worker, background_tasks, run_periodically
-from node.tasks.department import DepartmentContext
 
 CERTIFICATE_POLL_INTERVAL_S = 10.0
 """Interval between checks of the certificate files for changes."""

@@ -15,8 +15,8 @@ from contextlib import contextmanager
 import structlog
 
 from node.errors import ConfigInvalid
+from node.health.checks import HealthCheck
 from node.system import tracing
-from node.tasks.health_checks import HealthCheck
 
 SHUTDOWN_TIMEOUT_S = 2.0
 """How long a stopping node waits for the collector. Spans that are still queued then are lost."""

@@ -27,6 +27,10 @@ from node.exchange.spool import ExportSpool, Spool
 from node.exchange.subject_tags import COUNT_INTERVAL_S, TAG_KEY_METHOD, TagKeys
 from node.exchange.vault import Vault, open_vault
 from node.exchange.write_sender import WriteSender
+from node.handlers.context import DepartmentContext, SharedComponents
+from node.handlers.service_files import SERVICE_FILE_METHOD, ServiceFileServer
+from node.health.key_monitor import PROBE_INTERVAL_S, probe_keys
+from node.health.runtime_checks import HEALTH_METHOD, Health
 from node.outbound.http import Outgoing
 from node.peers.rpc import RpcHandler, hosted_method_name
 from node.privacy.access_log import DETAILS_METHOD, AccessLogService
@@ -51,18 +55,14 @@ from node.server import drain
 from node.server.audit_log import AuditLog
 from node.sources.config import load_sources
 from node.storage.leveldb import LedgerStore
+from node.sync.announcer import announce
+from node.sync.block_sync import BLOCKS_METHOD, BlockFetcher
+from node.sync.state_sync import SnapshotServer
+from node.sync.successor_ledger import create_genesis_handler, watch_for_successor
+from node.sync.witness_client import WitnessClient
 from node.system.files import make_private_directory
 from node.system.periodic import Worker, background_tasks, run_periodically
-from node.tasks.announcer import announce
-from node.tasks.block_sync import BLOCKS_METHOD, BlockFetcher
-from node.tasks.department import DepartmentContext, SharedComponents
-from node.tasks.health import HEALTH_METHOD, Health
-from node.tasks.key_monitor import PROBE_INTERVAL_S, probe_keys
-from node.tasks.service_files import SERVICE_FILE_METHOD, ServiceFileServer
-from node.tasks.state_sync import SnapshotServer
-from node.tasks.successor_ledger import create_genesis_handler, watch_for_successor
-from node.tasks.usage_stats import UsageStats
-from node.tasks.witness_client import WitnessClient
+from node.usage.updater import UsageStats
 
 SHUTDOWN_TIMEOUT_S = 30.0
 """Maximum time that a stopping node waits for its last records to be certified."""

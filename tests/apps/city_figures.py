@@ -14,8 +14,8 @@ from city.town.bootstrap import Town
 from city.town.members import BOOKING_SYSTEMS, PORTAL
 
 from audit.reports.metrics import Totals
-from node.tasks.usage_reader import Selection, UsageStatsReader
-from node.tasks.usage_stats import DATABASE_FILE
+from node.usage.reader import Selection, UsageStatsReader
+from node.usage.updater import DATABASE_FILE
 
 WAIT_S = 120
 

@@ -31,8 +31,8 @@ from node.admin.dev import _submit
 from node.config import load_config
 from node.exchange.consumer import DataRequest
 from node.exchange.errors import ExchangeRefused
+from node.handlers.context import DepartmentContext
 from node.server.wiring import run_node
-from node.tasks.department import DepartmentContext
 
 PROVIDER, APPROVER, CONSUMER = NAMES[:3]
 ROWS, ROW_BYTES = 3_000, 8_192

@@ -19,9 +19,9 @@ from support import id_tokens, services
 
 from node.config import load_config
 from node.credentials.identity import load_identity
+from node.handlers.context import DepartmentContext
 from node.privacy import issuer_keys
 from node.server.wiring import run_node
-from node.tasks.department import DepartmentContext
 
 DEPARTMENTS = ("registry", "service-desk")
 

@@ -28,9 +28,9 @@ from node.console.grant_cache import RECENT_MS, GrantCache
 from node.console.notifications import Notifier
 from node.console.views import grants
 from node.console.views.access_changes import list_access_changes
+from node.handlers.context import DepartmentContext
 from node.http.pagination import open_snapshot
 from node.server.app import make_app
-from node.tasks.department import DepartmentContext
 
 pytestmark = pytest.mark.slow
 

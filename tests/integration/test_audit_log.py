@@ -11,9 +11,9 @@ from integration.test_openings import get_as_auditor
 from integration.test_refused_exchanges import Harness, run
 from node.console.sessions import Sessions
 from node.credentials.tokens import TokenStore
+from node.health.checks import BACKUP_FILE
 from node.server import audit_log
 from node.server.audit_log import AuditLog
-from node.tasks.health_checks import BACKUP_FILE
 
 pytestmark = pytest.mark.slow
 

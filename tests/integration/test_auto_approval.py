@@ -20,10 +20,10 @@ from node.admin.dev import YEAR_MS, _create_consortium, _set_up_sample_grant, _s
 from node.config import load_config
 from node.exchange import auto_approval
 from node.exchange.consumer import DataRequest
+from node.handlers.context import DepartmentContext
 from node.replica.ports import Accepted, Rejected
 from node.runtime.node import Node, OutcomeUnknown
 from node.server.wiring import run_node
-from node.tasks.department import DepartmentContext
 
 POLICY = """
 @id("a-few-rows")

@@ -13,13 +13,13 @@ from integration.test_submit_retries import DOCUMENT, DRAFT, STEWARD, create_con
 from node.admin.replace_identity import replace_identity
 from node.config import load_config
 from node.credentials.record_signer import UnsignedRecord
+from node.handlers.context import DepartmentContext
 from node.peers.dialer import KEY_MISMATCH
 from node.replica import ports
 from node.replica.messages import BlocksRequest
 from node.replica.rollback_guard import ReplicaStatus
 from node.server.wiring import run_node
-from node.tasks import block_sync
-from node.tasks.department import DepartmentContext
+from node.sync import block_sync
 
 UNREACHABLE_ADDRESS = "127.0.0.1:9"
 """An address that nothing listens on."""

@@ -27,12 +27,12 @@ from node.admin.dev import YEAR_MS, _create_consortium, _set_up_sample_grant, _s
 from node.config import load_config
 from node.exchange import bulk
 from node.exchange.bulk import BATCH_ITEMS_MAX, IN_FLIGHT_MAX
+from node.handlers.context import DepartmentContext
 from node.http.routes.reports import BATCH_ENTRIES, ENTRY_BYTES_MAX, MALFORMED_MAX, NDJSON
 from node.replica import ports
 from node.runtime.node import OutcomeUnknown
 from node.server.app import make_app
 from node.server.wiring import run_node
-from node.tasks.department import DepartmentContext
 
 pytestmark = pytest.mark.slow
 

@@ -26,6 +26,7 @@ from node.exchange.consumer import DataRequest
 from node.exchange.errors import ExchangeRefused
 from node.exchange.query_adapter import QueryAdapter
 from node.exchange.vault import ProviderEntry, Scope
+from node.handlers.context import DepartmentContext
 from node.http.consent_url import exchange_problem
 from node.http.routes import consents as routes
 from node.http.routes.my_data import authenticate_person
@@ -37,7 +38,6 @@ from node.privacy.department_rpc import call_department
 from node.privacy.request_store import UNRECORDED_MS
 from node.privacy.retention import _has_lapsed
 from node.server.wiring import run_node
-from node.tasks.department import DepartmentContext
 
 BY_CONSENT: dict[str, Any] = {"legal_basis": "dpv:Consent", "modes": ("lookup",)}
 TOKEN: Any = None

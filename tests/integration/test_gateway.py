@@ -46,6 +46,7 @@ from node.exchange.response_builder import NO_SUBJECTS
 from node.exchange.spool import ReleaseHeader, Resume
 from node.exchange.subject_tags import TagKeys
 from node.exchange.vault import UnfinishedExchange
+from node.handlers.context import DepartmentContext
 from node.http.problems import Problem
 from node.http.submit import block_releases, stopped_grant_id, submit_signed
 from node.peers.frames import Request
@@ -53,7 +54,6 @@ from node.peers.rpc import ResponsePart, RpcError, RpcServer
 from node.replica.ports import Rejected
 from node.runtime.node import OutcomeUnknown
 from node.server.wiring import run_node
-from node.tasks.department import DepartmentContext
 
 pytestmark = pytest.mark.slow
 

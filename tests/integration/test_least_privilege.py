@@ -17,10 +17,10 @@ from contracts.grants import GrantApprove, get_grant
 from integration.test_refused_exchanges import Harness, run
 from node.exchange.consumer import DataRequest
 from node.exchange.errors import ExchangeRefused
+from node.handlers.context import DepartmentContext
 from node.http.routes.events import EventFeed, Position
 from node.roles import Role
 from node.server.app import make_app
-from node.tasks.department import DepartmentContext
 
 pytestmark = pytest.mark.slow
 

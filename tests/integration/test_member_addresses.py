@@ -8,7 +8,7 @@ from support import event_loop
 from integration.test_submit_retries import create_configs
 from node.config import load_config
 from node.server.wiring import run_node
-from node.tasks.block_sync import MEMBERS_FILE, BlockFetcher, load_known_addresses
+from node.sync.block_sync import MEMBERS_FILE, BlockFetcher, load_known_addresses
 
 
 def test_member_addresses_are_saved_on_shutdown(tmp_path: Path) -> None:

@@ -24,10 +24,10 @@ from ledger.codec import encode
 from node.admin.dev import _submit
 from node.exchange.consumer import DataRequest
 from node.exchange.errors import ExchangeRefused
+from node.handlers.context import DepartmentContext
 from node.peers.rpc import RpcError, method_name_at
 from node.privacy import portal_grants
 from node.privacy.access_log import DETAILS_METHOD, DETAILS_RESPONSE, AccessDetailsRequest
-from node.tasks.department import DepartmentContext
 
 pytestmark = pytest.mark.slow
 

@@ -24,8 +24,8 @@ from node.exchange.errors import ExchangeRefused
 from node.exchange.query_adapter import QueryAdapter
 from node.exchange.response_builder import SHORT_QUERY_SUBJECTS_MAX
 from node.exchange.source_pool import THREADS_MAX
+from node.handlers.context import DepartmentContext
 from node.server.wiring import run_node
-from node.tasks.department import DepartmentContext
 
 LONG_LIST = {
     "id_number": {"in": [f"SYN-{number:04}" for number in range(SHORT_QUERY_SUBJECTS_MAX + 1)]}

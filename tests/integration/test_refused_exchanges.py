@@ -42,10 +42,10 @@ from node.exchange.batcher import CertifiedItem, ReceiptTerms
 from node.exchange.consumer import DataRequest
 from node.exchange.errors import ExchangeRefused
 from node.exchange.response_builder import NO_SUBJECTS
+from node.handlers.context import DepartmentContext
 from node.http.routes.exchanges import create_exchange, search_exchanges
 from node.http.schemas.sharing import DryRunResult, ExchangeRequestBody
 from node.server.wiring import run_node
-from node.tasks.department import DepartmentContext
 
 PURPOSE = "dpv:ResearchAndDevelopment"
 ONE = {"id_number": "SYN-0001"}

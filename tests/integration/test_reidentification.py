@@ -42,13 +42,13 @@ from ledger.vrf import PROOF_BYTES, VrfKey
 from node.exchange.consumer import DataRequest, encode_query
 from node.exchange.errors import ExchangeRefused
 from node.exchange.vault import ConsumerEntry, ProviderEntry
+from node.handlers.context import DepartmentContext
 from node.http.routes import my_data
 from node.peers.rpc import RpcError
 from node.privacy.usage_index import UsageIndexer
 from node.server.source_monitor import check_source, published_fields
 from node.storage.leveldb import LedgerStore
 from node.system.threads import in_thread
-from node.tasks.department import DepartmentContext
 
 pytestmark = pytest.mark.slow
 

@@ -36,11 +36,11 @@ from node.credentials.tokens import Token
 from node.errors import Unavailable, describe_unavailable
 from node.exchange.consumer import DataRequest
 from node.exchange.vault import ConsumerEntry, ProviderEntry
+from node.handlers.context import DepartmentContext
 from node.http.problems import Problem
 from node.http.routes.exchanges import get_exchange
 from node.privacy import portal_grants, usage_index
 from node.server.wiring import run_node
-from node.tasks.department import DepartmentContext
 
 CASE, HELD_CASE = "CASE-EXPIRES-17", "CASE-HELD-18"
 

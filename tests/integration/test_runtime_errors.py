@@ -13,8 +13,8 @@ from contracts.catalogue import DatasetOffer
 from integration.test_submit_retries import DRAFT, single_node
 from node.credentials.record_signer import UnsignedRecord
 from node.errors import InternalError
+from node.handlers.context import DepartmentContext
 from node.system.logs import LINES_PER_MINUTE_MAX
-from node.tasks.department import DepartmentContext
 
 
 def offer(name: str) -> UnsignedRecord:

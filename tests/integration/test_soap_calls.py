@@ -19,9 +19,9 @@ from support.wsdl_service import OfflineTransport, call_with_samples, serve_wsdl
 
 from integration.test_gateway import Pair, run
 from node.drafting.services import propose_service
+from node.handlers.context import DepartmentContext
 from node.protocols.soap import NAMESPACES
 from node.server.app import make_app
-from node.tasks.department import DepartmentContext
 
 URL, XROAD_URL = "/v1/services/registry/persons", "/cgi-bin/consumer_proxy"
 XML = {"Content-Type": "text/xml; charset=utf-8", "SOAPAction": '""'}

@@ -14,12 +14,12 @@ from ledger.records import parse_leaf
 from ledger.store_keys import find_header, read_leaf
 from node.config import Config, load_config
 from node.credentials.tokens import TokenStore
+from node.handlers.context import DepartmentContext
 from node.roles import Role
 from node.server.http_server import HttpServer
 from node.server.main import bind_http_socket
 from node.server.wiring import run_node
-from node.tasks import state_sync
-from node.tasks.department import DepartmentContext
+from node.sync import state_sync
 
 pytestmark = pytest.mark.slow
 

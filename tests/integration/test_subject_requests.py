@@ -25,6 +25,7 @@ from ledger.codec import encode
 from ledger.genesis import Setting, parse_genesis_file
 from ledger.records import RecordLeaf, parse_leaf
 from node.credentials.tokens import Token
+from node.handlers.context import DepartmentContext
 from node.http.routes import my_data
 from node.http.scope import may_see_record
 from node.peers.rpc import RpcError
@@ -34,7 +35,6 @@ from node.privacy.request_documents import Reply, RequestDocuments
 from node.privacy.request_store import SYNC_METHOD
 from node.roles import Role
 from node.server.app import make_app
-from node.tasks.department import DepartmentContext
 
 pytestmark = pytest.mark.slow
 

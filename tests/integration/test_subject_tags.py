@@ -25,10 +25,10 @@ from node.config import load_config
 from node.exchange import subject_tags
 from node.exchange.subject_collector import SubjectCollector
 from node.exchange.vault import ConsumerEntry, ProviderEntry, Vault, _term
+from node.handlers.context import DepartmentContext
 from node.peers.rpc import RpcError
 from node.server.wiring import run_node
-from node.tasks.department import DepartmentContext
-from node.tasks.usage_reader import Selection
+from node.usage.reader import Selection
 
 pytestmark = pytest.mark.slow
 

@@ -30,11 +30,11 @@ from integration.test_subject_tags import grant_seen_by, request_grant
 from ledger.genesis import Setting
 from node.config import load_config
 from node.exchange.vault import ProviderEntry
+from node.handlers.context import DepartmentContext
 from node.peers.rpc import PeerUnavailable, ResponsePart, RpcError
 from node.privacy import usage_index
 from node.privacy.usage_index import UsageIndexer
 from node.server.wiring import run_node
-from node.tasks.department import DepartmentContext
 
 ADA, EVE = "SYN-0001", "SYN-0002"
 EVERY_SECOND = (Setting("index-interval-ms", 1_000),)

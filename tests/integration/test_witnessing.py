@@ -17,10 +17,10 @@ from node.admin.commands import main as node_cli
 from node.config import load_config
 from node.credentials.identity import load_identity
 from node.errors import ConfigInvalid
+from node.handlers.context import DepartmentContext
 from node.http.routes.tlog import get_log_checkpoint
 from node.http.submit import WriteOptions, write
 from node.server.wiring import run_node
-from node.tasks.department import DepartmentContext
 
 pytestmark = pytest.mark.slow
 

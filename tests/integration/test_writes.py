@@ -31,10 +31,10 @@ from node.exchange.receipt_certifier import ReceiptCertifier
 from node.exchange.response_builder import ResponseBuilder
 from node.exchange.vault import ProviderEntry
 from node.exchange.write_executor import WriteExecutor
+from node.handlers.context import DepartmentContext
 from node.server.wiring import run_node
 from node.sources.base import SourceUnavailable
 from node.sources.service import ServiceSource
-from node.tasks.department import DepartmentContext
 
 STEPS = {
     "persons tagged": "completed",

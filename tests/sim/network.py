@@ -58,7 +58,7 @@ class Network:
                 self._world.schedule(5, self.connect, address, other)
 
     def fetch(self, address: bytes, process: Process) -> None:
-        """Request blocks from a random node if no voter responds (`node.tasks.block_sync`).
+        """Request blocks from a random node if no voter responds (`node.sync.block_sync`).
 
         Older protocol versions neither send nor serve such requests.
         """

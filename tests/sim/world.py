@@ -53,7 +53,7 @@ CLOCK_MS = START_MS + 10_000
 """The time on an accurate clock at the start of a run."""
 
 FETCH_TICKS = 16
-"""Ticks between fallback block sync attempts (`node.tasks.block_sync`)."""
+"""Ticks between fallback block sync attempts (`node.sync.block_sync`)."""
 
 BOUNDS_TICKS = 4
 """Ticks between checks of a node's queue limits."""

@@ -3,9 +3,9 @@
 from types import SimpleNamespace
 from typing import cast
 
+from node.handlers.context import DepartmentContext
 from node.http.app import create_api
 from node.http.openapi import build_openapi
-from node.tasks.department import DepartmentContext
 
 APP = create_api(cast("DepartmentContext", SimpleNamespace()))
 """The application. Listing its routes does not require a running node."""

@@ -30,9 +30,9 @@ from contracts.services import (
 from ledger.codec import encode
 from node.admin.dev import YEAR_MS, _submit
 from node.exchange.consumer import CallRequest, DataResponse
+from node.handlers.context import DepartmentContext
 from node.protocols.calls import parse_request
 from node.protocols.messages import HttpRequest
-from node.tasks.department import DepartmentContext
 
 DATASET, APPLICATION, PURPOSE = "persons", "developer-app", "dpv:ResearchAndDevelopment"
 JSON = "application/json"

@@ -43,7 +43,7 @@ def check(config_path: Path, output_format: str) -> None:
 def _report_and_exit(config_path: Path, output_format: str, *, live: bool) -> None:
     from node.admin.doctor import run_checks
     from node.admin.doctor.report import format_report
-    from node.tasks.health_checks import is_healthy
+    from node.health.checks import is_healthy
 
     checks = run_checks(config_path, live=live)
     healthy = is_healthy(checks)

@@ -16,13 +16,13 @@ from node.admin.doctor.running_node import check_running_node
 from node.admin.doctor.sources import check_all_sources
 from node.config import Config, load_config, load_hosted_config
 from node.credentials.identity import is_hosted
-from node.outbound.http import Outgoing
-from node.system.threads import run_in_daemon_thread
-from node.tasks.health_checks import (
+from node.health.checks import (
     HealthCheck,
     catch_as_failed_check,
     run_local_checks,
 )
+from node.outbound.http import Outgoing
+from node.system.threads import run_in_daemon_thread
 
 EXTERNAL_TIMEOUT_S = 60.0
 """Timeout of one `ExternalCheck`, in case its own timeouts do not end it."""

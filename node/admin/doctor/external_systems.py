@@ -22,18 +22,18 @@ from ledger.witnesses import AddCheckpoint
 from node.admin.doctor.identity_providers import check_identity_providers
 from node.config import Config
 from node.credentials.identity import is_hosted, load_genesis, load_identity
-from node.outbound.http import Outgoing
-from node.outbound.mail import check_server
-from node.replica.errors import NodeError
-from node.server.tracing import check_collector
-from node.system.threads import run_in_daemon_thread
-from node.tasks.health import NODE_HEADER
-from node.tasks.health_checks import (
+from node.health.checks import (
     EXPIRES_SOON_MS,
     HealthCheck,
     failed_check,
     format_date,
 )
+from node.health.runtime_checks import NODE_HEADER
+from node.outbound.http import Outgoing
+from node.outbound.mail import check_server
+from node.replica.errors import NodeError
+from node.server.tracing import check_collector
+from node.system.threads import run_in_daemon_thread
 
 REQUEST_TIMEOUT_S = 10.0
 

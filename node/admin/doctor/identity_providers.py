@@ -11,11 +11,11 @@ from contracts.state import View
 from node.admin.offline_state import read_stored_state
 from node.config import Config
 from node.errors import ConfigInvalid
+from node.health.checks import HealthCheck, check_issuers
 from node.outbound.http import Outgoing
 from node.privacy.issuer_client import IssuerRefusal, IssuerUnavailable, discover, request_token
 from node.privacy.issuer_keys import IssuerKeys, list_issuer_urls
 from node.replica.errors import NodeError
-from node.tasks.health_checks import HealthCheck, check_issuers
 
 
 class _Client(NamedTuple):

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from textwrap import TextWrapper
 
-from node.tasks.health_checks import (
+from node.health.checks import (
     STATES,
     HealthCheck,
 )

@@ -17,6 +17,15 @@ from node.admin.offline_state import read_stored_state
 from node.admin.replace_identity import find_department_and_address
 from node.config import Config, parse_address
 from node.credentials.identity import load_genesis, load_identity
+from node.health.checks import (
+    HealthCheck,
+    PeerState,
+    check_clocks,
+    check_peers,
+)
+from node.health.latency_checks import check_disk_latency
+from node.health.peer_probe import NO_RESPONSE, RESPONSE_TIMEOUT_S, PeerProbe
+from node.health.runtime_checks import HEALTH_METHOD, HealthResponse
 from node.peers import DialFailure
 from node.peers.dialer import KEY_MISMATCH
 from node.peers.frames import abort
@@ -24,15 +33,6 @@ from node.replica.errors import NodeError
 from node.runtime.peer_monitor import PeerClocks
 from node.storage.sync_monitor import SLOW_SYNCS_MIN, STALLED_S, SlowDisk, get_slow_threshold_s
 from node.system.threads import run_in_daemon_thread
-from node.tasks.health import HEALTH_METHOD, HealthResponse
-from node.tasks.health_checks import (
-    HealthCheck,
-    PeerState,
-    check_clocks,
-    check_peers,
-)
-from node.tasks.latency_checks import check_disk_latency
-from node.tasks.peer_probe import NO_RESPONSE, RESPONSE_TIMEOUT_S, PeerProbe
 
 _START_REMEDY = (
     "Start it: `systemctl start concordat`, or `concordat-node run`. If it has just started, "

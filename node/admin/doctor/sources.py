@@ -11,18 +11,18 @@ from contracts.state import View
 from node.admin.offline_state import read_stored_state
 from node.config import Config
 from node.credentials.identity import is_hosted
+from node.health.checks import (
+    HealthCheck,
+    catch_as_failed_check,
+    failed_check,
+    format_names,
+)
 from node.outbound.http import Outgoing
 from node.replica.errors import NodeError
 from node.server.source_monitor import check_source, published_fields
 from node.sources.base import SourceRegistry, SourceUnavailable
 from node.sources.config import load_sources
 from node.sources.service import ServiceSource
-from node.tasks.health_checks import (
-    HealthCheck,
-    catch_as_failed_check,
-    failed_check,
-    format_names,
-)
 
 SOURCE_THREADS = 8
 """Maximum number of sources checked in parallel."""

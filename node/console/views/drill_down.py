@@ -21,7 +21,7 @@ from node.http.pagination import open_snapshot
 from node.http.problems import Problem
 from node.privacy.grant_descriptions import get_grant_dataset
 from node.roles import READER_ROLES
-from node.tasks.usage_reader import Selection
+from node.usage.reader import Selection
 
 
 def _show_department(ctx: PageContext) -> PageResponse:

@@ -20,12 +20,12 @@ from ledger.store_keys import (
 )
 from ledger.types import LeafIndex
 from node.console.page_context import PageContext, PageResponse, WebPage, invalid_form
+from node.handlers.context import DepartmentContext
 from node.http.pagination import height_of_leaf, open_snapshot
 from node.http.problems import Problem
 from node.http.routes.exchanges import get_exchange, list_exchanges
 from node.http.schemas.sharing import ExchangeSummary
 from node.replica.ports import StoreReader
-from node.tasks.department import DepartmentContext
 
 SHOWN_MAX = 20
 """Maximum number of exchanges of a case on one page."""

@@ -52,6 +52,7 @@ from node.console.views.partial_approval import (
 )
 from node.exchange.auto_approval import ACTOR as POLICY_ENGINE
 from node.exchange.batcher import ACTOR as GATEWAY
+from node.handlers.context import DepartmentContext
 from node.http.authorization import resolve_id
 from node.http.pagination import open_snapshot
 from node.http.problems import Problem
@@ -59,7 +60,6 @@ from node.http.routes.grants import approve_grant, build_partial_approval
 from node.http.serializers import retention_view
 from node.http.submit import WriteOptions, write
 from node.storage.leveldb import StateView
-from node.tasks.department import DepartmentContext
 
 SYSTEM_ACTORS = (POLICY_ENGINE, GATEWAY)
 """Actor names that denote a node's automated components instead of users."""

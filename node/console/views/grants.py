@@ -17,7 +17,7 @@ from node.http.pagination import PAGE_ROWS_MAX, open_snapshot
 from node.http.problems import Problem
 from node.roles import READER_ROLES
 from node.storage.leveldb import StateView
-from node.tasks.usage_reader import Selection
+from node.usage.reader import Selection
 
 PAGE_SIZE = 50
 

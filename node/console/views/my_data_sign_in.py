@@ -25,11 +25,11 @@ from node.console.subject_sessions import (
     portal_token,
 )
 from node.console.views.my_data_consents import finish_consent
+from node.handlers.context import DepartmentContext
 from node.http.problems import Problem
 from node.http.routes import my_data
 from node.http.schemas.my_data import AccessLogRequest
 from node.privacy.id_token import SIGN_IN_AGE_MS_MAX
-from node.tasks.department import DepartmentContext
 
 
 def _cookie_header(ctx: PageContext, value: str, max_age_s: int) -> tuple[str, str]:

@@ -16,7 +16,7 @@ from node.console.tables import Cell, Table
 from node.console.widgets import SHOWN_MAX, Widgets
 from node.http.pagination import open_snapshot
 from node.roles import READER_ROLES
-from node.tasks.usage_reader import ROWS_MAX, Selection
+from node.usage.reader import ROWS_MAX, Selection
 
 RELOAD_S = 15
 """How often the page reloads if a user without JavaScript asks for that."""

@@ -22,6 +22,8 @@ from node.credentials.tokens import Token
 from node.drafting.datasets import find_spelling_problems, infer_draft
 from node.drafting.interfaces import InvalidDescription
 from node.drafting.review import check_expressions
+from node.handlers.context import DepartmentContext
+from node.handlers.service_files import fetch_service_file, read_configured_file
 from node.http.authorization import DepartmentDep, Reader, ReaderOrApp, Steward
 from node.http.catalogue_search import QUERY_LENGTH_MAX, is_internal, match_dataset
 from node.http.openapi_bodies import BYTES_TYPE, produces
@@ -51,8 +53,6 @@ from node.http.submit import Options, WriteOptions, write
 from node.peers.rpc import PeerUnavailable, RpcError
 from node.replica.errors import NodeError
 from node.sources.base import SourceDataError, SourceUnavailable
-from node.tasks.department import DepartmentContext
-from node.tasks.service_files import fetch_service_file, read_configured_file
 
 router = APIRouter(tags=["catalogue"], route_class=StrictRoute)
 

@@ -12,6 +12,7 @@ from contracts.grants import Grant, get_grant
 from ledger.codec import encode
 from ledger.errors import Malformed
 from node.exchange.errors import ExchangeRefused
+from node.handlers.context import DepartmentContext
 from node.http.authorization import DepartmentDep, Portal
 from node.http.problems import PROBLEMS, Problem
 from node.http.routes.my_data import authenticate_person
@@ -27,7 +28,6 @@ from node.http.schemas.consents import (
 from node.http.schemas.sharing import Hex32
 from node.http.schemas.subject_requests import IdTokenBody
 from node.privacy.consents import TERMS, ConsentEntry
-from node.tasks.department import DepartmentContext
 
 router = APIRouter(prefix="/my-data/consents", tags=["people"], route_class=StrictRoute)
 

@@ -24,6 +24,7 @@ from ledger.blocks import parse_any_leaf
 from ledger.records import RecordLeaf, parse_leaf
 from ledger.types import LeafIndex
 from node.credentials.tokens import Token
+from node.handlers.context import DepartmentContext
 from node.http.authorization import DepartmentDep, ReaderOrApp
 from node.http.openapi_bodies import UNBUFFERED, produces
 from node.http.parameters import KindQuery
@@ -35,7 +36,6 @@ from node.http.serializers import record_view
 from node.privacy.notices import ReceivedNotice
 from node.replica.ports import StoreReader
 from node.runtime.node import Node
-from node.tasks.department import DepartmentContext
 
 router = APIRouter(tags=["events"], route_class=StrictRoute)
 

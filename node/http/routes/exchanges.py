@@ -23,6 +23,7 @@ from node.exchange.openings import build_bundle_openings
 from node.exchange.response_builder import parse_request_query
 from node.exchange.spool import ResultDiscarded
 from node.exchange.vault import ConsumerEntry
+from node.handlers.context import DepartmentContext
 from node.http.authorization import App, AppOrAuditor, Auditor, DepartmentDep, resolve_id
 from node.http.consent_url import exchange_problem
 from node.http.openapi_bodies import BYTES_TYPE, produces
@@ -41,7 +42,6 @@ from node.http.schemas.sharing import (
 from node.http.scope import check_is_table, check_may_use, check_scope
 from node.http.submit import DryRunQuery, ReasonQuery, log_data_access
 from node.storage.leveldb import StateView
-from node.tasks.department import DepartmentContext
 
 router = APIRouter(prefix="/exchanges", tags=["exchanges"], route_class=StrictRoute)
 

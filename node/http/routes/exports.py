@@ -13,6 +13,7 @@ from node.exchange.errors import ExchangeRefused
 from node.exchange.export_jobs import ExportJob, UnknownExport
 from node.exchange.idempotency import IdempotencyConflict, derive_owner
 from node.exchange.spool import ResultDiscarded
+from node.handlers.context import DepartmentContext
 from node.http.authorization import App, DepartmentDep, resolve_id
 from node.http.downloads import stream_download
 from node.http.openapi_bodies import BYTES, BYTES_TYPE, UNBUFFERED
@@ -22,7 +23,6 @@ from node.http.routing import StrictRoute
 from node.http.schemas.exports import ExportFile, ExportRequestBody, ExportView
 from node.http.schemas.sharing import Hex32
 from node.http.scope import check_is_table, check_may_use
-from node.tasks.department import DepartmentContext
 
 router = APIRouter(prefix="/exports", tags=["exports"], route_class=StrictRoute)
 

@@ -19,6 +19,7 @@ from contracts.state import grant_events_list, receipts_list
 from contracts.vocabularies import get_current_terms
 from ledger import store_keys
 from ledger.store_keys import find_record, hash_key, read_leaf
+from node.handlers.context import DepartmentContext
 from node.http.authorization import DepartmentDep, GrantPath, Reader, ReaderOrApp, Steward
 from node.http.pagination import Consistent, CursorQuery, LimitQuery, open_snapshot, paginate
 from node.http.parameters import check_departments
@@ -41,7 +42,6 @@ from node.http.schemas.sharing import (
 from node.http.scope import get_visible_grant, may_see_grant
 from node.http.serializers import grant_view, record_view
 from node.http.submit import Options, write
-from node.tasks.department import DepartmentContext
 
 router = APIRouter(prefix="/grants", tags=["grants"], route_class=StrictRoute)
 

@@ -10,15 +10,15 @@ from prometheus_client import CONTENT_TYPE_LATEST
 from starlette.responses import JSONResponse
 
 from consensus.leader import PeerProgress
+from node.handlers.context import DepartmentContext
+from node.health.checks import is_healthy
+from node.health.runtime_checks import NODE_HEADER
 from node.http.authorization import DepartmentDep, Operator, ReaderOrApp
 from node.http.metrics import render_metrics
 from node.http.openapi_bodies import produces
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import NodeStatus, Readiness
-from node.tasks.department import DepartmentContext
-from node.tasks.health import NODE_HEADER
-from node.tasks.health_checks import is_healthy
 
 router = APIRouter(tags=["operations"], route_class=StrictRoute)
 public_router = APIRouter(tags=["operations"])

@@ -38,6 +38,7 @@ from node.credentials.tokens import Token
 from node.exchange.consumer import DataRequest, DataResponse
 from node.exchange.error_codes import FAILURES
 from node.exchange.errors import ExchangeRefused, SignInRefused
+from node.handlers.context import DepartmentContext
 from node.http.authorization import DepartmentDep, Portal
 from node.http.pagination import open_snapshot
 from node.http.problems import Problem
@@ -72,7 +73,6 @@ from node.privacy.id_token import VerifiedSubject, verify_id_token
 from node.privacy.portal_grants import latest_portal_grant
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 from node.storage.leveldb import StateView
-from node.tasks.department import DepartmentContext
 
 router = APIRouter(prefix="/my-data", tags=["people"], route_class=StrictRoute)
 

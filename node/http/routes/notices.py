@@ -9,6 +9,7 @@ from pydantic import BaseModel
 from audit.proofs.build import Unprovable
 from contracts.subject_requests import SubjectRequestState, get_subject_request
 from node.credentials.tokens import Token
+from node.handlers.context import DepartmentContext
 from node.http.authorization import AuditorOrDpo, DepartmentDep, Portal, require_role
 from node.http.openapi_bodies import produces
 from node.http.pagination import CursorQuery, LimitQuery, decode_cursor, encode_cursor
@@ -22,7 +23,6 @@ from node.http.scope import check_unscoped, list_visible_notices, may_see_grant_
 from node.http.submit import log_data_access
 from node.privacy.notices import NoticeStatus, ReceivedNotice
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
-from node.tasks.department import DepartmentContext
 
 router = APIRouter(tags=["people"], route_class=StrictRoute)
 

@@ -10,6 +10,7 @@ from starlette.responses import StreamingResponse
 
 from node.credentials.tokens import Token
 from node.exchange.openings import export_openings
+from node.handlers.context import DepartmentContext
 from node.http.authorization import Auditor, DepartmentDep, resolve_id
 from node.http.openapi_bodies import UNBUFFERED, produces
 from node.http.pagination import open_snapshot
@@ -18,7 +19,6 @@ from node.http.routing import StrictRoute
 from node.http.schemas.sharing import ShortId
 from node.http.scope import get_visible_grant
 from node.http.submit import ReasonQuery, log_data_access
-from node.tasks.department import DepartmentContext
 
 router = APIRouter(tags=["audit"], route_class=StrictRoute)
 

@@ -21,6 +21,7 @@ from contracts.state import consumer_grants_list, inquiries_list
 from ledger import store_keys
 from ledger.store_keys import hash_key
 from node.errors import StatsNotReady
+from node.handlers.context import DepartmentContext
 from node.http.authorization import Auditor, DepartmentDep, Reader, Steward, resolve_id
 from node.http.pagination import (
     Consistent,
@@ -44,7 +45,6 @@ from node.http.schemas.sharing import (
 from node.http.scope import may_see_grant_id
 from node.http.submit import Options, write
 from node.storage.leveldb import StateView
-from node.tasks.department import DepartmentContext
 
 router = APIRouter(tags=["audit"], route_class=StrictRoute)
 

@@ -14,6 +14,7 @@ from fastapi import APIRouter, Query, Request, Response
 
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.format import BundleOpenings
+from node.handlers.context import DepartmentContext
 from node.http.authorization import (
     DepartmentDep,
     GrantPath,
@@ -32,7 +33,6 @@ from node.http.schemas.sharing import Hex32
 from node.http.scope import check_record_visible, get_visible_grant
 from node.runtime.node import Node
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
-from node.tasks.department import DepartmentContext
 
 router = APIRouter(tags=["proofs"], route_class=StrictRoute)
 

@@ -9,6 +9,7 @@ from pydantic import BaseModel
 from ledger.errors import Malformed
 from ledger.records import Record, parse_record
 from node.credentials.tokens import principal_key
+from node.handlers.context import DepartmentContext
 from node.http.authorization import DepartmentDep, Steward
 from node.http.openapi_bodies import BYTES_TYPE, consumes
 from node.http.problems import Problem
@@ -18,7 +19,6 @@ from node.http.scope import check_write_scope
 from node.http.submit import GRANT_STOPPING_KINDS, WaitQuery
 from node.replica import ports
 from node.runtime.node import OutcomeUnknown
-from node.tasks.department import DepartmentContext
 
 router = APIRouter(tags=["ledger"], route_class=StrictRoute)
 

@@ -21,6 +21,7 @@ from contracts.reports import HexDigest, MessageId, Report, reported_exchange_id
 from node.credentials.tokens import Token
 from node.exchange.bulk import BulkImporter, ImportInterrupted, RefusedStreamEntry, StreamEntry
 from node.exchange.errors import ExchangeRefused
+from node.handlers.context import DepartmentContext
 from node.http.authorization import DepartmentDep, Reporter
 from node.http.openapi_bodies import BYTES_TYPE, consumes
 from node.http.problems import Problem, refusal_problem
@@ -28,7 +29,6 @@ from node.http.routing import StrictRoute
 from node.protocols.bodies import get_media_type
 from node.protocols.messages import CallRefused, HttpRequest
 from node.protocols.subrequests import parse_subrequest
-from node.tasks.department import DepartmentContext
 
 router = APIRouter(prefix="/reports", tags=["exchanges"], route_class=StrictRoute)
 

@@ -9,6 +9,7 @@ from pydantic import BaseModel, Field
 
 from audit.usage_index import SubjectAccesses, UnindexedAccess
 from node.credentials.tokens import Token
+from node.handlers.context import DepartmentContext
 from node.http.authorization import AuditorOrDpo, DepartmentDep
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
@@ -18,7 +19,6 @@ from node.http.submit import contains_identifier, log_data_access
 from node.privacy.id_token import IDENTIFIER_LENGTH_MAX
 from node.sources.base import SourceUnavailable
 from node.system.threads import in_thread
-from node.tasks.department import DepartmentContext
 
 router = APIRouter(tags=["audit"], route_class=StrictRoute)
 

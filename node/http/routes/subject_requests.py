@@ -11,6 +11,7 @@ from contracts.catalogue import get_dataset
 from contracts.subject_requests import Outcome, RequestDraft, SubjectRequestState
 from ledger.errors import Malformed
 from node.credentials.tokens import Token
+from node.handlers.context import DepartmentContext
 from node.http.authorization import (
     App,
     DepartmentDep,
@@ -43,7 +44,6 @@ from node.http.scope import check_scope, check_unscoped
 from node.http.submit import log_data_access
 from node.privacy.request_documents import Access, SubjectRequest
 from node.privacy.subject_requests import RequestRefused
-from node.tasks.department import DepartmentContext
 
 router = APIRouter(tags=["people"], route_class=StrictRoute)
 

@@ -26,6 +26,7 @@ from ledger.tree import (
     parse_index_path,
 )
 from ledger.types import TreeSize
+from node.handlers.context import DepartmentContext
 from node.http.authorization import Auditor, DepartmentDep, Reader, ReaderOrApp, RecordPath
 from node.http.openapi_bodies import BYTES_TYPE, produces
 from node.http.pagination import check_leaf_backfilled, open_snapshot
@@ -34,7 +35,6 @@ from node.http.routing import StrictRoute
 from node.http.schemas.sharing import ConsistencyView, InclusionView
 from node.http.scope import check_record_visible, check_unscoped
 from node.storage.leveldb import tree_node_reader
-from node.tasks.department import DepartmentContext
 
 router = APIRouter(tags=["transparency"], route_class=StrictRoute)
 tlog_router = APIRouter(tags=["transparency"])

@@ -1,4 +1,4 @@
-"""Routes for the node's usage statistics (`node.tasks.usage_stats`)."""
+"""Routes for the node's usage statistics (`node.usage.updater`)."""
 
 from typing import Annotated
 
@@ -8,14 +8,14 @@ from pydantic import BaseModel
 from audit.reports.queries import ALL_TIME
 from audit.reports.usage_stats import GrantUsage, Usage, UsageBucket
 from node.errors import StatsNotReady
+from node.handlers.context import DepartmentContext
 from node.http.authorization import DepartmentDep, Reader
 from node.http.parameters import check_departments
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import Name
 from node.http.scope import check_unscoped
-from node.tasks.department import DepartmentContext
-from node.tasks.usage_stats import UsageStats
+from node.usage.updater import UsageStats
 
 router = APIRouter(prefix="/usage", tags=["audit"], route_class=StrictRoute)
 

@@ -14,6 +14,7 @@ from ledger.types import LeafIndex
 from node.credentials.tokens import Token
 from node.exchange.errors import ExchangeRefused
 from node.exchange.idempotency import derive_owner
+from node.handlers.context import DepartmentContext
 from node.http.authorization import App, DepartmentDep
 from node.http.openapi_bodies import BYTES_TYPE, produces
 from node.http.pagination import open_snapshot
@@ -22,7 +23,6 @@ from node.http.routes.proofs import BUNDLE_LEAVES_MAX, build_bundle_response
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import Hex32
 from node.http.scope import get_visible_grant
-from node.tasks.department import DepartmentContext
 
 router = APIRouter(tags=["exchanges"], route_class=StrictRoute)
 

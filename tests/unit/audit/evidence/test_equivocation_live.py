@@ -28,9 +28,9 @@ from ledger.evidence import ProposedTwice
 from ledger.evidence import SignedProposal as KeptProposal
 from node.config import HttpSection
 from node.credentials.tokens import TokenStore
+from node.handlers.context import DepartmentContext
 from node.runtime.metrics import Metrics
 from node.server.app import make_app
-from node.tasks.department import DepartmentContext
 
 
 class Snapshot(Branch):

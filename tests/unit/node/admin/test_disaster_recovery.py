@@ -31,7 +31,7 @@ from node.replica.rollback_guard import ReplicaStatus
 from node.runtime.node import Node
 from node.server.wiring import run_node
 from node.storage.leveldb import LedgerStore
-from node.tasks import successor_ledger
+from node.sync import successor_ledger
 
 
 def certify_next_block(folder: Path) -> int:

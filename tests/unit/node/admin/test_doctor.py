@@ -22,6 +22,7 @@ from node.admin.doctor.report import format_report
 from node.admin.doctor.running_node import _check_http
 from node.config import load_config
 from node.credentials.identity import load_genesis, load_identity
+from node.health.checks import HealthCheck, run_local_checks
 from node.peers.frames import (
     REQUEST,
     Chunk,
@@ -35,7 +36,6 @@ from node.peers.tls import create_tls_context
 from node.replica.ports import Watermark
 from node.storage.leveldb import LedgerStore
 from node.storage.watermark import WatermarkFile
-from node.tasks.health_checks import HealthCheck, run_local_checks
 
 SOURCE = '\n[sources.x]\ndataset = "x"\n'
 

@@ -18,7 +18,7 @@ from ledger.notes import COSIGNATURE_TYPE, verifier_key
 from node.admin.doctor import run_checks
 from node.admin.doctor.external_systems import ExternalCheck
 from node.credentials.identity import load_genesis
-from node.tasks.health_checks import HealthCheck
+from node.health.checks import HealthCheck
 
 SECRET = "a-secret-of-the-node"
 WITNESS_KEY = verifier_key("witness.example", COSIGNATURE_TYPE, bytes(32))

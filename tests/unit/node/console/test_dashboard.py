@@ -11,9 +11,9 @@ from support.leveldb_ledger import LedgerBuilder, dataset
 from contracts.consortium import get_active_nodes, get_node
 from node.console.dashboard import LAG_MS_MAX, UnreachableNode, get_status
 from node.storage.leveldb import StateView
-from node.tasks.usage_reader import Selection, UsageStatsReader
-from node.tasks.usage_stats import DATABASE_FILE
-from node.tasks.usage_writer import UsageStatsWriter
+from node.usage.reader import Selection, UsageStatsReader
+from node.usage.updater import DATABASE_FILE
+from node.usage.writer import UsageStatsWriter
 
 
 class Console:

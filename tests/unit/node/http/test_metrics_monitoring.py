@@ -15,10 +15,10 @@ from support.in_process_cluster import bootstrap_single_node
 from support.requirements import needs_tool
 
 from node.config import load_config
+from node.health.checks import BACKUP_FILE
 from node.http.metrics import render_metrics
 from node.peers.tls import create_certificate
 from node.server.wiring import run_node
-from node.tasks.health_checks import BACKUP_FILE
 
 MONITORING = Path(__file__).resolve().parents[4] / "docker" / "monitoring"
 NAME = re.compile(r"\b(?:concordat|process)_\w+")

@@ -10,6 +10,7 @@ from joserfc.jwk import ECKey
 from support import id_tokens
 
 from node.exchange.errors import SignInRefused
+from node.health.checks import check_issuers
 from node.outbound.http import Outgoing
 from node.privacy import issuer_client, issuer_keys
 from node.privacy.id_token import validate_id_token
@@ -20,7 +21,6 @@ from node.privacy.issuer_keys import (
     REFRESH_INTERVAL_S,
     IssuerKeys,
 )
-from node.tasks.health_checks import check_issuers
 
 URL = id_tokens.URL
 DISCOVERY, JWKS = f"{URL}/.well-known/openid-configuration", f"{URL}/keys"

@@ -18,13 +18,13 @@ import node.server.main
 from node.config import Config, load_config
 from node.credentials.identity import mark_keys_disabled
 from node.errors import ConfigInvalid, Unavailable
+from node.health import runtime_checks as health
 from node.peers.tls import create_certificate
 from node.runtime.node import Node
 from node.server.app import make_app
 from node.server.main import serve
 from node.server.wiring import run_node
-from node.tasks import health
-from node.tasks.state_sync import NO_SOURCE
+from node.sync.state_sync import NO_SOURCE
 
 
 async def get_responses(config: Config, *paths: str) -> list[Any]:

@@ -15,7 +15,7 @@ from node.console.i18n import Translator
 from node.console.views import alert_lists
 from node.console.views.alert_lists import AlertFilter, list_emergencies
 from node.storage.leveldb import StateView
-from unit.node.tasks.test_usage_stats import UsageLedger
+from unit.node.usage.test_updater import UsageLedger
 
 
 def test_declarations_do_not_hide_a_verdict(

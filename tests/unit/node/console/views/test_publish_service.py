@@ -15,9 +15,9 @@ from support.in_process_cluster import bootstrap_cluster
 
 from contracts.catalogue import get_dataset
 from node.config import load_config
+from node.handlers.service_files import fetch_service_file
 from node.peers.rpc import RpcError
 from node.server.wiring import run_node
-from node.tasks.service_files import fetch_service_file
 
 PAGE = "/console/publish-service"
 FILE = "/console/catalogue/taxes/persons/description"

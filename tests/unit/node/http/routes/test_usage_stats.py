@@ -11,9 +11,9 @@ from node.config import load_config
 from node.credentials.tokens import TokenStore
 from node.server.app import make_app
 from node.server.wiring import run_node
-from node.tasks import usage_stats
-from node.tasks.usage_reader import UsageStatsReader
-from node.tasks.usage_stats import DATABASE_FILE
+from node.usage import updater as usage_stats
+from node.usage.reader import UsageStatsReader
+from node.usage.updater import DATABASE_FILE
 
 
 @pytest.mark.parametrize("counts", [True, False])

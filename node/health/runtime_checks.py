@@ -18,18 +18,7 @@ from contracts.consortium import RULES_SUPPORTED, get_next_rules, get_supported_
 from ledger.checkpoints import signatures_needed
 from ledger.types import NodeId
 from node.errors import LocalizedText, join_localized
-from node.peers import DialFailure, PeerUnavailable, RpcError
-from node.peers.dialer import KEY_MISMATCH
-from node.peers.rpc import read_response
-from node.privacy.issuer_keys import IssuerKeys, list_issuer_urls
-from node.replica.alarms import ALARMS
-from node.replica.errors import NodeError
-from node.replica.rollback_guard import ReplicaStatus
-from node.runtime.node import Node
-from node.runtime.peer_monitor import TIMESTAMP_MAX_S
-from node.storage.sync_monitor import Store
-from node.system.periodic import run_periodically
-from node.tasks.health_checks import (
+from node.health.checks import (
     HealthCheck,
     LocalStats,
     PeerState,
@@ -42,7 +31,18 @@ from node.tasks.health_checks import (
     run_local_checks,
     sample_free_space,
 )
-from node.tasks.latency_checks import check_disk_latency, check_elections, check_peer_disks
+from node.health.latency_checks import check_disk_latency, check_elections, check_peer_disks
+from node.peers import DialFailure, PeerUnavailable, RpcError
+from node.peers.dialer import KEY_MISMATCH
+from node.peers.rpc import read_response
+from node.privacy.issuer_keys import IssuerKeys, list_issuer_urls
+from node.replica.alarms import ALARMS
+from node.replica.errors import NodeError
+from node.replica.rollback_guard import ReplicaStatus
+from node.runtime.node import Node
+from node.runtime.peer_monitor import TIMESTAMP_MAX_S
+from node.storage.sync_monitor import Store
+from node.system.periodic import run_periodically
 
 HEALTH_METHOD = "health"
 """The RPC method. It returns a `HealthResponse` as JSON."""
@@ -325,7 +325,7 @@ class Health:
         return HealthCheck("version", "ok", text)
 
     def _check_hsm(self) -> list[HealthCheck]:
-        """Report the latest results of `node.tasks.key_monitor`."""
+        """Report the latest results of `node.health.key_monitor`."""
         if failures := self._node.alarms.get_details("signing-unavailable"):
             return [HealthCheck("hsm", "failed", failures[0], ALARMS["signing-unavailable"].remedy)]
         text = LocalizedText("the PKCS#11 token signs with this node's keys")

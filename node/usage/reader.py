@@ -1,4 +1,4 @@
-"""Queries of the usage statistics (`node.tasks.usage_database`)."""
+"""Queries of the usage statistics (`node.usage.database`)."""
 
 import json
 import sqlite3
@@ -38,7 +38,7 @@ from contracts.calendars import DAY_MS, MINUTE_MS
 from contracts.subjects import COUNT_STEP
 from ledger.quotas import select_fairly
 from node.errors import StatsNotReady
-from node.tasks.usage_database import (
+from node.usage.database import (
     DAYS,
     HOURLY_RETENTION_MINUTES,
     HOURS,

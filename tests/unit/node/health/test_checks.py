@@ -1,4 +1,4 @@
-"""`node.tasks.health_checks`: warning and failure thresholds."""
+"""`node.health.checks`: warning and failure thresholds."""
 
 import json
 import subprocess
@@ -14,8 +14,7 @@ from support.in_process_cluster import bootstrap_single_node
 from support.requirements import needs_tool
 
 from node.config import Config, load_config
-from node.peers import DialFailure
-from node.tasks.health_checks import (
+from node.health.checks import (
     DAY_MS,
     SAMPLE_INTERVAL_MS,
     Disk,
@@ -27,6 +26,7 @@ from node.tasks.health_checks import (
     run_local_checks,
     sample_free_space,
 )
+from node.peers import DialFailure
 
 NOW_MS = 1_800_000_000_000
 DIAL_FAILURE = DialFailure("nobody listens there", "Does that node run?")

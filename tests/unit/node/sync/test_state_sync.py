@@ -1,4 +1,4 @@
-"""`node.tasks.state_sync`: when a node searches for a snapshot source."""
+"""`node.sync.state_sync`: when a node searches for a snapshot source."""
 
 import asyncio
 from types import SimpleNamespace
@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from node.tasks import state_sync
+from node.sync import state_sync
 
 
 @pytest.mark.parametrize("before", [None, SimpleNamespace()])

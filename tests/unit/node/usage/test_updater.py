@@ -1,4 +1,4 @@
-"""`node.tasks.usage_stats`: statistics over certified blocks agree with `audit sql`."""
+"""`node.usage.updater`: statistics over certified blocks agree with `audit sql`."""
 
 import random
 import sqlite3
@@ -30,10 +30,11 @@ from ledger.vrf import VrfKey
 from node.replica.ports import Accepted
 from node.system import throttled_cache
 from node.system.throttled_cache import ThrottledCache
-from node.tasks import usage_reader, usage_writer
-from node.tasks.usage_reader import Selection, UsageStatsReader
-from node.tasks.usage_stats import DATABASE_FILE
-from node.tasks.usage_writer import UsageStatsWriter
+from node.usage import reader as usage_reader
+from node.usage import writer as usage_writer
+from node.usage.reader import Selection, UsageStatsReader
+from node.usage.updater import DATABASE_FILE
+from node.usage.writer import UsageStatsWriter
 
 CONSUMERS = ("housing", "tourism", "transport")
 CODES = ("rate-exceeded", "grant-suspended", "source-unavailable")

@@ -17,6 +17,7 @@ from node.exchange.idempotency import IdempotentExchanges
 from node.exchange.provider import Provider
 from node.exchange.vault import Vault
 from node.exchange.write_sender import WriteSender
+from node.health.runtime_checks import Health
 from node.outbound.http import Outgoing
 from node.privacy.access_log import AccessLogService
 from node.privacy.consents import ConsentService
@@ -29,10 +30,9 @@ from node.privacy.subject_requests import SubjectRequestService
 from node.privacy.usage_index import UsageIndexer
 from node.runtime.node import Node
 from node.sources.base import SourceRegistry
+from node.sync.witness_client import WitnessClient
 from node.system.throttled_cache import ThrottledCache
-from node.tasks.health import Health
-from node.tasks.usage_stats import UsageStats
-from node.tasks.witness_client import WitnessClient
+from node.usage.updater import UsageStats
 
 
 @dataclass(slots=True, kw_only=True)

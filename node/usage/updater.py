@@ -1,6 +1,6 @@
 """The background task that keeps `usage_stats.sqlite` in the `node.data` directory up to date.
 
-A thread counts blocks in steps (`node.tasks.usage_writer`), and a node that is far behind throttles
+A thread counts blocks in steps (`node.usage.writer`), and a node that is far behind throttles
 itself between them. The database is created on the first query, so nodes whose statistics are never
 read pay nothing.
 """
@@ -19,12 +19,12 @@ from node.errors import Unavailable
 from node.runtime.node import Node
 from node.system.files import remedy_for_message
 from node.system.threads import in_thread
-from node.tasks.usage_database import (
+from node.usage.database import (
     is_corruption,
     remove_database,
 )
-from node.tasks.usage_reader import UsageStatsReader
-from node.tasks.usage_writer import UsageStatsWriter
+from node.usage.reader import UsageStatsReader
+from node.usage.writer import UsageStatsWriter
 
 DATABASE_FILE = "usage_stats.sqlite"
 

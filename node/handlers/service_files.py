@@ -13,10 +13,10 @@ from pathlib import Path
 
 from contracts.catalogue import Dataset, get_dataset
 from contracts.consortium import get_member, get_serving_department
+from node.handlers.context import DepartmentContext
 from node.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
 from node.runtime.node import Node
 from node.sources.service import ServiceSource
-from node.tasks.department import DepartmentContext
 
 SERVICE_FILE_METHOD = "service-file"
 

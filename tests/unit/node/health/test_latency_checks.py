@@ -11,12 +11,12 @@ from structlog.testing import capture_logs
 from consensus.types import Role
 from ledger.types import NodeId
 from node.config import RpcSection, load_config
+from node.health.latency_checks import check_disk_latency, check_elections
 from node.runtime.election_monitor import BURST_LINES, LINE_INTERVAL_S, ElectionMonitor
 from node.runtime.metrics import Metrics
 from node.storage import sync_monitor
 from node.storage.sync_monitor import STALLED_S, WINDOW_S, SlowDisk, Store, SyncMonitor
 from node.system.logs import LINES_PER_MINUTE_MAX
-from node.tasks.latency_checks import check_disk_latency, check_elections
 
 HOUSING, HEALTH = NodeId(bytes(32)), NodeId(b"\x01" * 32)
 

@@ -9,7 +9,7 @@ checks. A node is healthy if no check has failed.
 | `warning` | The node works, but action is needed within days.    |
 | `failed`  | Something is not working now.                        |
 
-The remaining checks are in `node.tasks.health`.
+The remaining checks are in `node.health.runtime_checks`.
 """
 
 import json

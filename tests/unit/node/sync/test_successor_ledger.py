@@ -1,4 +1,4 @@
-"""`node.tasks.successor_ledger`: fetching a successor ledger's genesis from peers."""
+"""`node.sync.successor_ledger`: fetching a successor ledger's genesis from peers."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -17,7 +17,7 @@ from ledger.errors import Malformed
 from ledger.genesis import GenesisFile
 from node.peers.rpc import PeerUnavailable
 from node.runtime.transport import ReplicaTransport
-from node.tasks import successor_ledger
+from node.sync import successor_ledger
 
 
 def test_stalled_genesis_download_times_out(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""`node.tasks.block_sync`: peer addresses that are known without the ledger."""
+"""`node.sync.block_sync`: peer addresses that are known without the ledger."""
 
 from pathlib import Path
 from types import SimpleNamespace
@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from node.tasks.block_sync import MEMBERS_FILE, load_known_addresses
+from node.sync.block_sync import MEMBERS_FILE, load_known_addresses
 
 
 @pytest.mark.parametrize("damaged", [b"", b"\0\0", b'{"ab":"c\xff:7400"}', b'{"ab":1}', b"[]"])

@@ -47,10 +47,10 @@ from node.replica.state_sync import (
 from node.replica.write_buffer import WriteBuffer
 from node.runtime.node import Node
 from node.storage.leveldb import LedgerStore, Snapshot, open_node_store
+from node.sync.block_sync import load_known_addresses
 from node.system.periodic import run_periodically
 from node.system.rate_limit import RateLimiter
 from node.system.threads import in_thread
-from node.tasks.block_sync import load_known_addresses
 
 OFFER_METHOD, ROWS_METHOD = "state", "state-rows"
 """The RPC methods. The first returns a `StateOffer`, and the second takes a `RowsRequest`."""

@@ -1,4 +1,4 @@
-"""`node.tasks.state_sync`: a node spends at most half of its time serving snapshot rows."""
+"""`node.sync.state_sync`: a node spends at most half of its time serving snapshot rows."""
 
 import asyncio
 from types import SimpleNamespace
@@ -8,7 +8,7 @@ import pytest
 
 from ledger.codec import encode
 from node.replica.state_sync import RowsRequest
-from node.tasks import state_sync
+from node.sync import state_sync
 
 
 @pytest.mark.parametrize("fails", [False, True])

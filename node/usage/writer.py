@@ -1,4 +1,4 @@
-"""Aggregates certified blocks into the usage statistics (`node.tasks.usage_database`).
+"""Aggregates certified blocks into the usage statistics (`node.usage.database`).
 
 The counting rules are in `audit.reports.usage_stats` for amounts, and in
 `audit.reports.request_counter` for outcomes.
@@ -54,7 +54,7 @@ from ledger.store_keys import (
 from ledger.types import LeafIndex
 from node.replica.ports import StoreReader
 from node.storage.leveldb import LedgerStore, StateView
-from node.tasks.usage_database import (
+from node.usage.database import (
     DAYS,
     HOURLY_RETENTION_MINUTES,
     HOURS,

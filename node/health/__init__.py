@@ -1,0 +1,1 @@
+"""Health checks of a node. Start with `checks`, then read `runtime_checks`."""

@@ -1,0 +1,1 @@
+"""Keeps a node in step with the consortium: catching up, announcing itself, and witnesses."""

@@ -1,1 +1,0 @@
-"""Background tasks of a running node, and the components that serve each department."""

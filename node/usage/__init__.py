@@ -1,0 +1,1 @@
+"""Usage statistics for dashboards and alerts, in SQLite. Start with `updater`."""
