@@ -403,7 +403,7 @@ GENERATORS: dict[str, Callable[[], str]] = {
         "contracts.exchanges:SignedRequest ExchangeRequest TagGroup",
         "contracts.services:Call ResponseHead",
         "contracts.consents:ConsentSet",
-        "node.exchange.call_receiver",
+        "node.exchange.provider.call_receiver",
         "node.exchange.spool",
         "node.exchange.subject_tags",
         "audit.usage_index:OpenedTags",

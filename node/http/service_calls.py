@@ -12,9 +12,9 @@ from starlette.types import Receive, Scope, Send
 
 from contracts.catalogue import Dataset
 from node.credentials.tokens import Token
-from node.exchange.consumer import CallRequest, DataResponse
+from node.exchange.consumer.client import CallRequest, DataResponse
+from node.exchange.consumer.export_jobs import BARRIER_INTERVAL_S
 from node.exchange.errors import ExchangeRefused
-from node.exchange.export_jobs import BARRIER_INTERVAL_S
 from node.handlers.context import DepartmentContext
 from node.http.authorization import get_department
 from node.http.consent_url import exchange_problem

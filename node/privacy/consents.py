@@ -46,9 +46,9 @@ from ledger.errors import Malformed
 from ledger.types import Identifier, Natural, NodeId
 from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.errors import Unavailable, describe_unavailable
-from node.exchange.authorizer import CATCH_UP_S
 from node.exchange.batcher import ACTOR, TIMEOUT_S
 from node.exchange.errors import ExchangeRefused, SignInRefused
+from node.exchange.provider.authorizer import CATCH_UP_S
 from node.exchange.vault import Scope, Vault
 from node.peers.rpc import ResponsePart, RpcError
 from node.privacy.department_rpc import call_department

@@ -13,26 +13,26 @@ from node.credentials.pkcs11 import Pkcs11Signer
 from node.credentials.record_signer import RecordSigner
 from node.credentials.tokens import TokenStore
 from node.errors import Unavailable
-from node.exchange.auto_approval import AutoApprover
-from node.exchange.bulk import VALID_MS as BULK_VALID_MS
-from node.exchange.bulk import AcknowledgementImporter, ReportImporter
-from node.exchange.bulk_journal import BulkJournal
-from node.exchange.call_receiver import BODY_METHOD, CALL_METHOD
-from node.exchange.consumer import Consumer
-from node.exchange.export_jobs import ExportJobs
-from node.exchange.idempotency import IdempotentExchanges
-from node.exchange.idempotency_store import IdempotencyStore
-from node.exchange.provider import Provider
+from node.exchange.consumer.client import Consumer
+from node.exchange.consumer.export_jobs import ExportJobs
+from node.exchange.consumer.idempotency import IdempotentExchanges
+from node.exchange.consumer.idempotency_store import IdempotencyStore
+from node.exchange.consumer.write_sender import WriteSender
+from node.exchange.provider.call_receiver import BODY_METHOD, CALL_METHOD
+from node.exchange.provider.server import Provider
+from node.exchange.reported.bulk import VALID_MS as BULK_VALID_MS
+from node.exchange.reported.bulk import AcknowledgementImporter, ReportImporter
+from node.exchange.reported.bulk_journal import BulkJournal
 from node.exchange.spool import ExportSpool, Spool
 from node.exchange.subject_tags import COUNT_INTERVAL_S, TAG_KEY_METHOD, TagKeys
 from node.exchange.vault import Vault, open_vault
-from node.exchange.write_sender import WriteSender
 from node.handlers.context import DepartmentContext, SharedComponents
 from node.handlers.service_files import SERVICE_FILE_METHOD, ServiceFileServer
 from node.health.key_monitor import PROBE_INTERVAL_S, probe_keys
 from node.health.runtime_checks import HEALTH_METHOD, Health
 from node.outbound.http import Outgoing
 from node.peers.rpc import RpcHandler, hosted_method_name
+from node.policies.auto_approval import AutoApprover
 from node.privacy.access_log import DETAILS_METHOD, AccessLogService
 from node.privacy.consents import CONSENT_FIND_METHOD, CONSENT_STORE_METHOD, ConsentService
 from node.privacy.issuer_keys import POLL_INTERVAL_S as ISSUER_POLL_INTERVAL_S

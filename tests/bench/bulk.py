@@ -25,7 +25,7 @@ from bench.measure import measure
 from bench.records import DATASET, build_grant_request, publish
 from bench.report import Result
 from bench.settings import Settings
-from node.exchange.bulk import BATCH_ITEMS_MAX
+from node.exchange.reported.bulk import BATCH_ITEMS_MAX
 from node.http.routes.record_batches import MSGPACK, RECORDS_MAX
 from node.http.routes.reports import NDJSON
 

@@ -29,7 +29,7 @@ from contracts.grants import GrantRequest, get_grant
 from contracts.limits import Limits
 from node.admin.dev import _submit
 from node.config import load_config
-from node.exchange.consumer import DataRequest
+from node.exchange.consumer.client import DataRequest
 from node.exchange.errors import ExchangeRefused
 from node.handlers.context import DepartmentContext
 from node.server.wiring import run_node

@@ -13,8 +13,8 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-from node.exchange.acknowledger import Acknowledger
-from node.exchange.provider import Provider
+from node.exchange.consumer.acknowledger import Acknowledger
+from node.exchange.provider.server import Provider
 
 CHUNKS = 3
 

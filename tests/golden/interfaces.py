@@ -37,8 +37,8 @@ Entry = tuple[str, str, str]
 
 STORED_AS_MAPS = {
     "node.admin.backup": ("_Manifest",),
-    "node.exchange.bulk": ("StreamEntry", "_PreparedEntry"),
-    "node.exchange.idempotency_store": ("StoredResponse", "IdempotencyEntry"),
+    "node.exchange.reported.bulk": ("StreamEntry", "_PreparedEntry"),
+    "node.exchange.consumer.idempotency_store": ("StoredResponse", "IdempotencyEntry"),
     "node.replica.ports": ("Watermark",),
     "audit.monitor.store": ("MonitorFinding",),
     "audit.sources.mirror_source": ("MirrorStatus",),

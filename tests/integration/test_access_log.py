@@ -21,7 +21,7 @@ from integration.test_gateway import PURPOSE, Pair, run
 from integration.test_usage_index import EVERY_SECOND, publish_index
 from node.admin.dev import YEAR_MS, _submit
 from node.credentials.tokens import Token
-from node.exchange.consumer import DataRequest, DataResponse
+from node.exchange.consumer.client import DataRequest, DataResponse
 from node.http.problems import Problem
 from node.http.routes import my_data
 from node.http.schemas.my_data import AccessLogRequest, AccessLogView, MissingView, ProviderView

@@ -18,9 +18,9 @@ from contracts.limits import Limits
 from contracts.policies import PolicyPublish
 from node.admin.dev import YEAR_MS, _create_consortium, _set_up_sample_grant, _submit
 from node.config import load_config
-from node.exchange import auto_approval
-from node.exchange.consumer import DataRequest
+from node.exchange.consumer.client import DataRequest
 from node.handlers.context import DepartmentContext
+from node.policies import auto_approval
 from node.replica.ports import Accepted, Rejected
 from node.runtime.node import Node, OutcomeUnknown
 from node.server.wiring import run_node

@@ -25,8 +25,8 @@ from contracts.reports import reported_exchange_id
 from ledger.records import Record
 from node.admin.dev import YEAR_MS, _create_consortium, _set_up_sample_grant, _submit
 from node.config import load_config
-from node.exchange import bulk
-from node.exchange.bulk import BATCH_ITEMS_MAX, IN_FLIGHT_MAX
+from node.exchange.reported import bulk
+from node.exchange.reported.bulk import BATCH_ITEMS_MAX, IN_FLIGHT_MAX
 from node.handlers.context import DepartmentContext
 from node.http.routes.reports import BATCH_ENTRIES, ENTRY_BYTES_MAX, MALFORMED_MAX, NDJSON
 from node.replica import ports

@@ -19,7 +19,7 @@ from contracts.access_modes import ALL_MODES
 from contracts.grants import get_grant
 from node.admin.dev import _create_consortium, _set_up_sample_grant
 from node.config import load_config
-from node.exchange.consumer import DataRequest
+from node.exchange.consumer.client import DataRequest
 from node.server.wiring import run_node
 
 pytestmark = pytest.mark.slow

@@ -22,9 +22,9 @@ from integration.test_gateway import PURPOSE, Pair, run
 from ledger.codec import encode
 from node.admin.dev import _submit
 from node.config import load_config
-from node.exchange.consumer import DataRequest
+from node.exchange.consumer.client import DataRequest
 from node.exchange.errors import ExchangeRefused
-from node.exchange.query_adapter import QueryAdapter
+from node.exchange.provider.query_adapter import QueryAdapter
 from node.exchange.vault import ProviderEntry, Scope
 from node.handlers.context import DepartmentContext
 from node.http.consent_url import exchange_problem

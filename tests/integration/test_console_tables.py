@@ -12,7 +12,7 @@ from integration.test_gateway import PURPOSE, Pair, run
 from ledger.codec import encode
 from node.admin.dev import _submit
 from node.console.views import catalogue, grant_history
-from node.exchange.consumer import DataRequest
+from node.exchange.consumer.client import DataRequest
 
 pytestmark = pytest.mark.slow
 

@@ -19,7 +19,7 @@ from integration.test_usage_index import EVERY_SECOND, publish_index
 from node.admin.dev import YEAR_MS, _submit
 from node.console.grant_cache import GrantCache
 from node.console.notifications import Notifier
-from node.exchange.consumer import DataRequest
+from node.exchange.consumer.client import DataRequest
 from node.http import submit
 from node.http.problems import Problem
 from node.privacy import usage_index

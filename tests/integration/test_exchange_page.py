@@ -15,7 +15,7 @@ from node.console.pseudonyms import Pseudonyms
 from node.console.sessions import Sessions
 from node.console.views import exchange
 from node.credentials.tokens import Token
-from node.exchange.consumer import DataRequest
+from node.exchange.consumer.client import DataRequest
 from node.http.routes.exchanges import search_exchanges
 from node.roles import Role
 

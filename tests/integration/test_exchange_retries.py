@@ -14,11 +14,11 @@ from integration.test_gateway import PURPOSE, Pair, run
 from integration.test_large_results import first_column, insert_residents
 from ledger import store_keys
 from node.credentials.record_signer import UnsignedRecord
-from node.exchange import idempotency_store
-from node.exchange.consumer import DataRequest, DataResponse
+from node.exchange.consumer import idempotency_store
+from node.exchange.consumer.client import DataRequest, DataResponse
+from node.exchange.consumer.idempotency import IdempotencyConflict, IdempotentExchanges
+from node.exchange.consumer.idempotency_store import RETAINED_MS, IdempotencyStore
 from node.exchange.errors import ExchangeRefused
-from node.exchange.idempotency import IdempotencyConflict, IdempotentExchanges
-from node.exchange.idempotency_store import RETAINED_MS, IdempotencyStore
 from node.peers import rpc
 from node.replica.ports import Accepted
 from node.server.app import make_app

@@ -24,9 +24,9 @@ from integration.test_gateway import PURPOSE, Pair, run
 from integration.test_large_results import insert_residents, set_limits, wait_for_counters
 from ledger.tree import leaf_hashes
 from node.admin.dev import _submit
-from node.exchange.consumer import DataRequest, DataResponse
+from node.exchange.consumer.client import DataRequest, DataResponse
 from node.exchange.errors import ExchangeRefused
-from node.exchange.provider import Provider
+from node.exchange.provider.server import Provider
 from node.exchange.spool import FILE_CHUNK_BYTES, KEEP_ALIVE, RESUME
 from node.peers.rpc import ResponsePart
 from node.sources.base import SourceDataError, SourceUnavailable
@@ -36,7 +36,7 @@ pytestmark = pytest.mark.slow
 ROWS = 2_000
 CHUNKS = 4
 ONE = {"id_number": "SYN-0001"}
-WRITE_EXPORT = "node.exchange.export_adapter.write_export"
+WRITE_EXPORT = "node.exchange.provider.export_adapter.write_export"
 
 
 def fill_table(folder: Path) -> None:
@@ -198,7 +198,7 @@ def test_export_gets_new_release_window_only_through_read_barrier(
             return None
 
         async def isolate(sent: int) -> None:
-            monkeypatch.setattr("node.exchange.exchange_table.RESUMABLE_S", 0.3)
+            monkeypatch.setattr("node.exchange.provider.exchange_table.RESUMABLE_S", 0.3)
             if sent == 2:
                 monkeypatch.setattr(node, "read_barrier", isolated)
                 await clock.expire_window()
@@ -234,7 +234,7 @@ def test_revocation_stops_export_between_chunks(
 def test_long_read_blocks_no_lookup_and_is_cancelled(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: str
 ) -> None:
-    monkeypatch.setattr("node.exchange.provider.KEEP_ALIVE_S", 0.05)
+    monkeypatch.setattr("node.exchange.provider.server.KEEP_ALIVE_S", 0.05)
 
     async def scenario(pair: Pair) -> None:
         network = pair.consumer.node.network
@@ -299,9 +299,12 @@ def test_failure_that_depends_on_data_has_voided_receipt(
             terms = msgspec.structs.replace(grant.request, limits=limits)
             limited = msgspec.structs.replace(grant, request=terms)
             with monkeypatch.context() as patch:
-                patch.setattr("node.exchange.authorizer.get_grant", lambda *_, it=limited: it)
                 patch.setattr(
-                    "node.exchange.authorizer.check_exchange_request", lambda *_, **__: None
+                    "node.exchange.provider.authorizer.get_grant", lambda *_, it=limited: it
+                )
+                patch.setattr(
+                    "node.exchange.provider.authorizer.check_exchange_request",
+                    lambda *_, **__: None,
                 )
                 assert (await refusal_of(pair)).code == code
         with closing(sqlite3.connect(tmp_path / "registry" / "residents.db")) as db, db:
@@ -354,7 +357,9 @@ def test_file_that_is_not_what_was_requested_is_rejected_despite_matching_receip
 ) -> None:
     async def scenario(pair: Pair) -> None:
         with monkeypatch.context() as patch:
-            patch.setattr("node.exchange.export_adapter.FILE_MEDIA_TYPES", {"csv": "text/html"})
+            patch.setattr(
+                "node.exchange.provider.export_adapter.FILE_MEDIA_TYPES", {"csv": "text/html"}
+            )
             assert "media type" in (await refusal_of(pair)).detail
         monkeypatch.setattr("node.exchange.spool.FILE_CHUNK_BYTES", 16)
         assert "wrong size" in (await refusal_of(pair)).detail

@@ -39,10 +39,10 @@ from node.credentials.record_signer import UnsignedRecord
 from node.credentials.tokens import Token
 from node.errors import Unavailable
 from node.exchange.batcher import ReceiptTerms
-from node.exchange.consumer import DataRequest, DataResponse
+from node.exchange.consumer.client import DataRequest, DataResponse
 from node.exchange.errors import ExchangeRefused
-from node.exchange.provider import Provider
-from node.exchange.response_builder import NO_SUBJECTS
+from node.exchange.provider.response_builder import NO_SUBJECTS
+from node.exchange.provider.server import Provider
 from node.exchange.spool import ReleaseHeader, Resume
 from node.exchange.subject_tags import TagKeys
 from node.exchange.vault import UnfinishedExchange
@@ -284,7 +284,7 @@ def test_expired_release_window_stops_release_and_voids_receipt(
 def test_temporarily_rejected_void_is_retried(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.exchange.voids.RETRY_S", 0.01)
+    monkeypatch.setattr("node.exchange.provider.voids.RETRY_S", 0.01)
 
     async def scenario(pair: Pair) -> None:
         provider = pair.provider.provider
@@ -343,7 +343,7 @@ def test_receipt_certified_only_after_restart_is_voided(tmp_path: Path) -> None:
 def test_expired_suspension_record_blocks_exchanges_until_resubmitted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.exchange.revocations.RETRY_S", 0.01)
+    monkeypatch.setattr("node.exchange.provider.revocations.RETRY_S", 0.01)
 
     async def scenario(pair: Pair) -> None:
         department, grant_id = pair.provider, pair.grant_id
@@ -620,7 +620,7 @@ def test_outage_fills_only_affected_consumers_slots(
         (await pair.exchange({"id_number": "SYN-0001"})).close()
         while provider.in_flight:
             await asyncio.sleep(0)
-        monkeypatch.setattr("node.exchange.receipt_certifier.TIMEOUT_S", 0.05)
+        monkeypatch.setattr("node.exchange.provider.receipt_certifier.TIMEOUT_S", 0.05)
         monkeypatch.setattr(provider._clock, "monotonic_s", lambda: now_s)
         monkeypatch.setattr(node, "submit", after_the_outage)
         provider._table.slots.total = 4  # one consumer may use half

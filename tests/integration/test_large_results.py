@@ -18,7 +18,7 @@ from concordat_client import AsyncClient, InvalidProof
 from contracts.grants import get_grant
 from integration.test_gateway import PURPOSE, Pair, run
 from ledger.codec import encode
-from node.exchange.consumer import DataResponse
+from node.exchange.consumer.client import DataResponse
 from node.exchange.errors import ExchangeRefused
 from node.exchange.spool import RESUME, Chunk, Row
 from node.peers.rpc import ResponsePart
@@ -169,7 +169,7 @@ def test_rows_without_values_are_rejected_despite_matching_receipt(
         return [encode(Chunk(tuple(fields), tuple(() for _ in rows)))]
 
     async def scenario(pair: Pair) -> None:
-        monkeypatch.setattr("node.exchange.query_adapter.encode_chunks", emptied)
+        monkeypatch.setattr("node.exchange.provider.query_adapter.encode_chunks", emptied)
         assert await pair.refused(ONE) == "malformed-response"
 
     run(tmp_path, scenario)
@@ -180,7 +180,7 @@ def test_exchange_beyond_concurrency_limit_is_refused(
 ) -> None:
     many = 200
     # small results are never retained
-    monkeypatch.setattr("node.exchange.consumer.RETAINED_MAX", 1)
+    monkeypatch.setattr("node.exchange.consumer.client.RETAINED_MAX", 1)
 
     async def scenario(pair: Pair) -> None:
         department = pair.consumer

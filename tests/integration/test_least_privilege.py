@@ -15,7 +15,7 @@ from support.console_client import console_session
 from contracts.catalogue import DatasetOffer
 from contracts.grants import GrantApprove, get_grant
 from integration.test_refused_exchanges import Harness, run
-from node.exchange.consumer import DataRequest
+from node.exchange.consumer.client import DataRequest
 from node.exchange.errors import ExchangeRefused
 from node.handlers.context import DepartmentContext
 from node.http.routes.events import EventFeed, Position

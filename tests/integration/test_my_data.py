@@ -32,7 +32,7 @@ from node.console import subject_sessions
 from node.console.app import ANONYMOUS_THREADS_MAX, Console
 from node.console.oidc import TokenResponse
 from node.console.views import my_data, my_data_sign_in
-from node.exchange.consumer import DataRequest
+from node.exchange.consumer.client import DataRequest
 from node.http.routes import data_tracker
 from node.privacy.id_token import SIGN_IN_AGE_MS_MAX
 

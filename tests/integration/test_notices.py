@@ -37,7 +37,7 @@ from ledger.statements import notice_confirmation_statement
 from node.admin.dev import YEAR_MS, _submit
 from node.credentials.identity import load_genesis
 from node.credentials.tokens import Token
-from node.exchange.consumer import DataRequest
+from node.exchange.consumer.client import DataRequest
 from node.http.problems import Problem
 from node.http.routes import events, notices
 from node.http.routes.subject_requests import submit_for_person

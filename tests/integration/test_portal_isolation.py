@@ -22,7 +22,7 @@ from integration.test_gateway import Pair, run
 from integration.test_usage_index import EVERY_SECOND, publish_index
 from ledger.codec import encode
 from node.admin.dev import _submit
-from node.exchange.consumer import DataRequest
+from node.exchange.consumer.client import DataRequest
 from node.exchange.errors import ExchangeRefused
 from node.handlers.context import DepartmentContext
 from node.peers.rpc import RpcError, method_name_at

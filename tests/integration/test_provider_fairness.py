@@ -19,11 +19,11 @@ from integration.test_large_results import LONG_WINDOW_MS, ONE, insert_residents
 from ledger.genesis import Setting
 from node.admin.dev import _create_consortium, _set_up_sample_grant, _submit
 from node.config import load_config
-from node.exchange.consumer import DataRequest, DataResponse
+from node.exchange.consumer.client import DataRequest, DataResponse
 from node.exchange.errors import ExchangeRefused
-from node.exchange.query_adapter import QueryAdapter
-from node.exchange.response_builder import SHORT_QUERY_SUBJECTS_MAX
-from node.exchange.source_pool import THREADS_MAX
+from node.exchange.provider.query_adapter import QueryAdapter
+from node.exchange.provider.response_builder import SHORT_QUERY_SUBJECTS_MAX
+from node.exchange.provider.source_pool import THREADS_MAX
 from node.handlers.context import DepartmentContext
 from node.server.wiring import run_node
 

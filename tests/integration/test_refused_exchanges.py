@@ -39,9 +39,9 @@ from node.admin.dev import YEAR_MS, _create_consortium, _set_up_sample_grant, _s
 from node.config import load_config
 from node.credentials.tokens import Token
 from node.exchange.batcher import CertifiedItem, ReceiptTerms
-from node.exchange.consumer import DataRequest
+from node.exchange.consumer.client import DataRequest
 from node.exchange.errors import ExchangeRefused
-from node.exchange.response_builder import NO_SUBJECTS
+from node.exchange.provider.response_builder import NO_SUBJECTS
 from node.handlers.context import DepartmentContext
 from node.http.routes.exchanges import create_exchange, search_exchanges
 from node.http.schemas.sharing import DryRunResult, ExchangeRequestBody
@@ -341,7 +341,7 @@ def test_burst_exceeds_no_limit_and_refusals_reveal_only_limit(
     """Each query matches 11 rows, which a receipt rounds up to 20. Four of them fit."""
     limit = 50
     if another_node_uses_the_grant:  # this node's exact count then does not reflect it
-        monkeypatch.setattr("node.exchange.reservations._check_exact", lambda *_: None)
+        monkeypatch.setattr("node.exchange.provider.reservations._check_exact", lambda *_: None)
 
     async def scenario(harness: Harness) -> None:
         grant = [f"SYN-8{number:03}" for number in range(11)]
@@ -427,7 +427,7 @@ def test_consumer_rejects_ungranted_field_served_by_provider(
 ) -> None:
     async def scenario(harness: Harness) -> None:
         monkeypatch.setattr(
-            "node.exchange.authorizer.check_exchange_request", lambda *_, **__: None
+            "node.exchange.provider.authorizer.check_exchange_request", lambda *_, **__: None
         )
         row = Row("field-not-granted", fields=("id_number", "born"))
         assert await harness.ask(row, harness.sample_grant_id) == row.code

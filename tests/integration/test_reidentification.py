@@ -39,7 +39,7 @@ from integration.test_portal_isolation import get_portal_grant
 from integration.test_usage_index import EVE, EVERY_SECOND, exchange_about, publish_index
 from ledger.codec import encode
 from ledger.vrf import PROOF_BYTES, VrfKey
-from node.exchange.consumer import DataRequest, encode_query
+from node.exchange.consumer.client import DataRequest, encode_query
 from node.exchange.errors import ExchangeRefused
 from node.exchange.vault import ConsumerEntry, ProviderEntry
 from node.handlers.context import DepartmentContext

@@ -34,7 +34,7 @@ from node.admin.recovery_key import RecoveryKey
 from node.config import load_config
 from node.credentials.tokens import Token
 from node.errors import Unavailable, describe_unavailable
-from node.exchange.consumer import DataRequest
+from node.exchange.consumer.client import DataRequest
 from node.exchange.vault import ConsumerEntry, ProviderEntry
 from node.handlers.context import DepartmentContext
 from node.http.problems import Problem

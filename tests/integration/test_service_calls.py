@@ -32,9 +32,9 @@ from ledger.codec import encode
 from ledger.tree import leaf_hashes
 from ledger.vrf import VrfKey
 from node.admin.dev import _submit
-from node.exchange.call_adapter import CallAdapter
-from node.exchange.consumer import CallRequest, DataRequest, DataResponse
+from node.exchange.consumer.client import CallRequest, DataRequest, DataResponse
 from node.exchange.errors import ExchangeRefused
+from node.exchange.provider.call_adapter import CallAdapter
 from node.exchange.spool import FILE_CHUNK_BYTES
 from node.exchange.vault import ConsumerEntry, ProviderEntry
 from node.peers.rpc import RpcError
@@ -232,7 +232,7 @@ def test_neither_node_trusts_the_others_account_of_a_call(
         assert on_table.code == "field-not-granted"
         query = DataRequest(world.grant_id, services.PURPOSE, "", {"all": True}, None, "tester")
         with monkeypatch.context() as patch, pytest.raises(ExchangeRefused, match="is a service"):
-            patch.setattr("node.exchange.consumer.parse_request_query", lambda *_: None)
+            patch.setattr("node.exchange.consumer.client.parse_request_query", lambda *_: None)
             await world.pair.consumer.consumer.exchange(query, timeout_s=10)
         assert not world.service.received and not world.pair.receipts()
 
@@ -305,7 +305,7 @@ def test_document_passes_in_constant_memory(tmp_path: Path, chunks: int) -> None
 def test_only_large_bodies_need_further_requests(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.exchange.provider.KEEP_ALIVE_S", 0.01)
+    monkeypatch.setattr("node.exchange.provider.server.KEEP_ALIVE_S", 0.01)
 
     async def transfers(world: World) -> None:
         pair, methods, keep_alive = world.pair, [], threading.Event()
@@ -333,7 +333,7 @@ def test_only_large_bodies_need_further_requests(
         assert world.service.received[-1].body == upload.parsed.body
         assert methods[1:] == ["call", "call-body"]
         with monkeypatch.context() as patch:
-            patch.setattr("node.exchange.call_receiver.BODIES_MAX", 0)
+            patch.setattr("node.exchange.provider.call_receiver.BODIES_MAX", 0)
             assert (await world.refusal_of(upload)).code == "busy"
         assert not pair.provider.provider._calls._body_quota.used
 

@@ -19,7 +19,7 @@ from integration.test_existing_gateway import serve_node
 from integration.test_gateway import PURPOSE, Pair, run
 from integration.test_usage_index import EVERY_SECOND, publish_index, wait_for_recount
 from node.admin.dev import YEAR_MS
-from node.exchange.consumer import DataRequest
+from node.exchange.consumer.client import DataRequest
 from node.exchange.vault import ProviderEntry
 from node.http import submit
 from node.http.problems import Problem

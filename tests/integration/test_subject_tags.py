@@ -23,7 +23,7 @@ from ledger.codec import encode
 from node.admin.dev import _submit
 from node.config import load_config
 from node.exchange import subject_tags
-from node.exchange.subject_collector import SubjectCollector
+from node.exchange.provider.subject_collector import SubjectCollector
 from node.exchange.vault import ConsumerEntry, ProviderEntry, Vault, _term
 from node.handlers.context import DepartmentContext
 from node.peers.rpc import RpcError
@@ -73,7 +73,9 @@ def test_consumer_rejects_search_whose_receipt_states_a_lookup(
         search = {"name": "Nobody"}
         (await pair.exchange(search)).close()
         assert grant_seen_by(pair.provider, pair.grant_id).searches == 1
-        monkeypatch.setattr("node.exchange.query_adapter.classify_query", lambda _: "lookup")
+        monkeypatch.setattr(
+            "node.exchange.provider.query_adapter.classify_query", lambda _: "lookup"
+        )
         assert await pair.refused(search) == "receipt-mismatch"
 
     run(tmp_path, scenario)
@@ -151,7 +153,7 @@ def test_provider_cannot_bypass_tags_for_data_it_delivers(
         source = sources.for_dataset("residents")
         monkeypatch.setattr(sources, "for_dataset", lambda _: source)
         monkeypatch.setattr(
-            "node.exchange.authorizer.check_exchange_request", lambda *_, **__: None
+            "node.exchange.provider.authorizer.check_exchange_request", lambda *_, **__: None
         )
         assert await harness.ask(row, grant_id) == "receipt-mismatch"
 

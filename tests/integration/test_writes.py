@@ -24,13 +24,14 @@ from node.admin.dev import _submit
 from node.config import load_config
 from node.credentials.identity import Identity
 from node.errors import InternalError, SigningUnavailable
-from node.exchange import release_fetcher, write_executor, write_sender
+from node.exchange.consumer import release_fetcher, write_sender
+from node.exchange.consumer.idempotency import derive_owner
 from node.exchange.errors import ExchangeRefused
-from node.exchange.idempotency import derive_owner
-from node.exchange.receipt_certifier import ReceiptCertifier
-from node.exchange.response_builder import ResponseBuilder
+from node.exchange.provider import write_executor
+from node.exchange.provider.receipt_certifier import ReceiptCertifier
+from node.exchange.provider.response_builder import ResponseBuilder
+from node.exchange.provider.write_executor import WriteExecutor
 from node.exchange.vault import ProviderEntry
-from node.exchange.write_executor import WriteExecutor
 from node.handlers.context import DepartmentContext
 from node.server.wiring import run_node
 from node.sources.base import SourceUnavailable

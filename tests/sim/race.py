@@ -38,7 +38,7 @@ from contracts.subjects import SubjectsKey
 from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.vrf import VrfKey
-from node.exchange.release_gate import GateContext, PendingRevocations, ReleaseGate
+from node.exchange.provider.release_gate import GateContext, PendingRevocations, ReleaseGate
 from node.replica import ports
 from sim.keys import DEPARTMENTS, record_signer
 from sim.options import Options

@@ -4,7 +4,12 @@ from collections import Counter
 
 import pytest
 
-from node.exchange.release_gate import GateContext, PendingRevocations, ReleaseGate, StopReason
+from node.exchange.provider.release_gate import (
+    GateContext,
+    PendingRevocations,
+    ReleaseGate,
+    StopReason,
+)
 from sim.race import WINDOW_MS, run_races
 
 

@@ -29,7 +29,7 @@ from contracts.services import (
 )
 from ledger.codec import encode
 from node.admin.dev import YEAR_MS, _submit
-from node.exchange.consumer import CallRequest, DataResponse
+from node.exchange.consumer.client import CallRequest, DataResponse
 from node.handlers.context import DepartmentContext
 from node.protocols.calls import parse_request
 from node.protocols.messages import HttpRequest

@@ -50,7 +50,6 @@ from node.console.views.partial_approval import (
     limit_fields,
     parse_partial_approval,
 )
-from node.exchange.auto_approval import ACTOR as POLICY_ENGINE
 from node.exchange.batcher import ACTOR as GATEWAY
 from node.handlers.context import DepartmentContext
 from node.http.authorization import resolve_id
@@ -59,6 +58,7 @@ from node.http.problems import Problem
 from node.http.routes.grants import approve_grant, build_partial_approval
 from node.http.serializers import retention_view
 from node.http.submit import WriteOptions, write
+from node.policies.auto_approval import ACTOR as POLICY_ENGINE
 from node.storage.leveldb import StateView
 
 SYSTEM_ACTORS = (POLICY_ENGINE, GATEWAY)

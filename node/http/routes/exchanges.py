@@ -16,11 +16,11 @@ from contracts.refusals import REFUSALS
 from ledger.records import parse_leaf
 from ledger.store_keys import find_record, read_leaf
 from node.credentials.tokens import Token
-from node.exchange.consumer import DataRequest, DataResponse, encode_query
+from node.exchange.consumer.client import DataRequest, DataResponse, encode_query
+from node.exchange.consumer.idempotency import IdempotencyConflict
 from node.exchange.errors import ExchangeRefused
-from node.exchange.idempotency import IdempotencyConflict
 from node.exchange.openings import build_bundle_openings
-from node.exchange.response_builder import parse_request_query
+from node.exchange.provider.response_builder import parse_request_query
 from node.exchange.spool import ResultDiscarded
 from node.exchange.vault import ConsumerEntry
 from node.handlers.context import DepartmentContext

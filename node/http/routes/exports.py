@@ -8,10 +8,10 @@ from starlette.responses import StreamingResponse
 from contracts.grants import get_grant
 from ledger.tree import root_of
 from node.credentials.tokens import Token
-from node.exchange.consumer import DataRequest, DataResponse
+from node.exchange.consumer.client import DataRequest, DataResponse
+from node.exchange.consumer.export_jobs import ExportJob, UnknownExport
+from node.exchange.consumer.idempotency import IdempotencyConflict, derive_owner
 from node.exchange.errors import ExchangeRefused
-from node.exchange.export_jobs import ExportJob, UnknownExport
-from node.exchange.idempotency import IdempotencyConflict, derive_owner
 from node.exchange.spool import ResultDiscarded
 from node.handlers.context import DepartmentContext
 from node.http.authorization import App, DepartmentDep, resolve_id

@@ -35,7 +35,7 @@ from ledger.codec import encode
 from ledger.errors import LedgerError
 from ledger.types import HASH_BYTES
 from node.credentials.tokens import Token
-from node.exchange.consumer import DataRequest, DataResponse
+from node.exchange.consumer.client import DataRequest, DataResponse
 from node.exchange.error_codes import FAILURES
 from node.exchange.errors import ExchangeRefused, SignInRefused
 from node.handlers.context import DepartmentContext

@@ -19,8 +19,13 @@ from contracts.catalogue import Dataset, get_dataset
 from contracts.grants import Grant, get_grant
 from contracts.reports import HexDigest, MessageId, Report, reported_exchange_id
 from node.credentials.tokens import Token
-from node.exchange.bulk import BulkImporter, ImportInterrupted, RefusedStreamEntry, StreamEntry
 from node.exchange.errors import ExchangeRefused
+from node.exchange.reported.bulk import (
+    BulkImporter,
+    ImportInterrupted,
+    RefusedStreamEntry,
+    StreamEntry,
+)
 from node.handlers.context import DepartmentContext
 from node.http.authorization import DepartmentDep, Reporter
 from node.http.openapi_bodies import BYTES_TYPE, consumes

@@ -12,8 +12,8 @@ from ledger.records import parse_leaf
 from ledger.store_keys import attached_key, find_record, read_leaf
 from ledger.types import LeafIndex
 from node.credentials.tokens import Token
+from node.exchange.consumer.idempotency import derive_owner
 from node.exchange.errors import ExchangeRefused
-from node.exchange.idempotency import derive_owner
 from node.handlers.context import DepartmentContext
 from node.http.authorization import App, DepartmentDep
 from node.http.openapi_bodies import BYTES_TYPE, produces

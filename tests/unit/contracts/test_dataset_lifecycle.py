@@ -16,7 +16,7 @@ from contracts.catalogue import (
 from contracts.row_filters import RowCondition
 from ledger.codec import encode
 from ledger.records import Record
-from node.exchange.subject_collector import SubjectCollector
+from node.exchange.provider.subject_collector import SubjectCollector
 from unit.contracts.harness import DATASET, PROVIDER, Scenario, description, offer
 
 ADULTS = (RowCondition("insured", ">=", ("18",)),)

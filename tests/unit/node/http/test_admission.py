@@ -15,7 +15,7 @@ from support.in_process_cluster import bootstrap_single_node
 
 from node.config import load_config
 from node.credentials.tokens import TokenStore
-from node.exchange.consumer import Consumer
+from node.exchange.consumer.client import Consumer
 from node.http import admission
 from node.http.admission import LARGE_BODY_BYTES, ConcurrencyLimiter
 from node.http.problems import Problem

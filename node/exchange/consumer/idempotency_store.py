@@ -1,0 +1,290 @@
+"""The consumer's encrypted store of exchange attempts and responses, by idempotency key.
+
+An entry's name is derived from the application and its `Idempotency-Key`. The entry contains the
+attempt, written before the provider receives it, and later the response. Entries are short-lived,
+so a corrupt store is replaced by an empty one.
+
+Deleted entries stay in LevelDB's files for a while. They are therefore encrypted under the key of
+the exchange's vault scope, and expire with it. An entry's *location* is that scope and the name
+hashed under its key, because an idempotency key may be a case number.
+
+| key                        | value                                                  |
+|----------------------------|--------------------------------------------------------|
+| `a` location               | the name, the attempt, and the position of its receipt |
+| `c` location, chunk number | a chunk of the response                                |
+"""
+
+import asyncio
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+import structlog
+
+from contracts.consents import ConsentSet
+from ledger.quotas import FairEvictionIndex
+from node.credentials.identity import Identity
+from node.errors import Unavailable
+from node.exchange.consumer.client import DataResponse
+from node.exchange.consumer.release_fetcher import Attempt
+from node.exchange.vault import Scope, Vault
+from node.replica.errors import StoreCorrupt
+from node.storage.group_commit import GroupCommitWriter
+from node.storage.kv_store import KeyValueStore
+from node.system.alarms import Alarms
+
+log = structlog.get_logger("concordat.exchange")
+
+RETAINED_MS = 600_000
+"""How long after its first attempt an exchange can be retried."""
+
+RETAINED_MAX = 20_000
+"""Maximum number of entries for all applications. An application's oldest are evicted first."""
+
+RETAINED_BYTES_MAX = 512 * 1024 * 1024
+"""Maximum total size of the stored responses."""
+
+ENTRY_OVERHEAD_BYTES = 1_000
+"""Size charged for each entry in addition to its query and response."""
+
+_CHUNK_NUMBER_BYTES = 4
+_NAME_BYTES = 32
+
+
+class StoredResponse(msgspec.Struct, frozen=True):
+    """Metadata of a stored response: the location and opening of its receipt, and its size."""
+
+    receipt_record: bytes
+    height: int
+    leaf_index: int
+    chunks: int
+    size_bytes: int
+    blinding: bytes
+    consents: ConsentSet
+
+
+class IdempotencyEntry(msgspec.Struct, frozen=True):
+    """An attempt and, once it has succeeded, its response.
+
+    Attributes:
+        app: Name of the application's token.
+        request_digest: Digest of the application's request.
+        expires_ms: Unix time at which the entry expires.
+        voided: Number of the grant's voided exchanges before the first attempt.
+    """
+
+    app: str
+    request_digest: bytes
+    expires_ms: int
+    attempt: Attempt
+    response: StoredResponse | None = None
+    voided: int = 0
+
+
+class IdempotencyStore:
+    """Stores attempts and responses. Use it on the event loop; `now_ms` returns Unix time."""
+
+    def __init__(
+        self,
+        path: Path,
+        identity: Identity,
+        vault: Vault,
+        alarms: Alarms,
+        now_ms: Callable[[], int],
+    ) -> None:
+        """Open or create the store, and delete expired entries.
+
+        Raises:
+            StoreInUse: Another process has it open.
+            Unavailable: The disk cannot be accessed.
+        """
+        self._now_ms = now_ms
+        self._identity = identity
+        self._vault = vault
+        self._store = _open_or_reset(path, alarms)
+        self._writer = GroupCommitWriter(self._store.write)
+        self._quotas: FairEvictionIndex[bytes, str] = FairEvictionIndex(
+            count_max=RETAINED_MAX, size_max=RETAINED_BYTES_MAX
+        )
+        self._locations: dict[bytes, bytes] = {}
+        self._chunk_counts: dict[bytes, int] = {}
+        self._timers: dict[bytes, asyncio.TimerHandle] = {}
+        self._restore()
+
+    def derive_name(self, owner: str, key: str) -> bytes:
+        """Derive the entry name for the idempotency key of an owner (`derive_owner`).
+
+        Deriving it needs the node's secret, and it survives a move to another node.
+        """
+        return self._identity.derive("retry", owner.encode(), key.encode())
+
+    async def find(self, name: bytes) -> IdempotencyEntry | None:
+        """Return an entry, or None if it does not exist or has expired."""
+        if name not in self._locations:
+            return None
+        _, entry = await asyncio.to_thread(self._read, self._locations[name])
+        return entry if entry is not None and entry.expires_ms > self._now_ms() else None
+
+    async def begin(self, name: bytes, entry: IdempotencyEntry) -> None:
+        """Persist an attempt before it is sent, or raise `Unavailable`."""
+        location = await self._locate(name, entry)
+        if location is not None and self._admit(name, location, entry):
+            await self._writer.write(self._encrypt(b"a" + location, name + _ENCODER.encode(entry)))
+
+    async def finish(self, name: bytes, entry: IdempotencyEntry, response: DataResponse) -> None:
+        """Persist a response. If it exceeds the application's quota, only the attempt is retained.
+
+        Raises:
+            Unavailable: The write failed. The attempt is retained.
+        """
+        result = response.result
+        stored = StoredResponse(
+            response.receipt_record,
+            response.height,
+            response.leaf_index,
+            result.count,
+            result.size_bytes,
+            response.blinding,
+            response.consents,
+        )
+        completed = msgspec.structs.replace(entry, response=stored)
+        location = await self._locate(name, entry)
+        if location is None:
+            return
+        if not self._admit(name, location, completed):
+            self._admit(name, location, entry)
+            return
+        puts = self._encrypt(b"a" + location, name + _ENCODER.encode(completed))
+        if result.is_small and result.count == 1:
+            puts |= self._encrypt(_chunk_key(location, 0), result.chunk(0))
+        else:
+            await asyncio.to_thread(self._write_chunks, location, response)
+            if name not in self._quotas:  # evicted meanwhile
+                self._writer.write(
+                    {_chunk_key(location, number): None for number in range(result.count)}
+                )
+                return
+        await self._writer.write(puts)
+
+    def read_chunk(self, name: bytes, number: int) -> bytes:
+        """Read a chunk of a response. Blocking.
+
+        Raises:
+            StoreCorrupt: The chunk is missing or corrupt.
+        """
+        location = self._locations.get(name)
+        content = None if location is None else self._get_plaintext(_chunk_key(location, number))
+        if content is None:
+            raise StoreCorrupt(f"a response in {self._store.path} is incomplete", remedy=_REMEDY)
+        return content
+
+    def delete(self, name: bytes) -> None:
+        """Delete an entry. The write happens in the background."""
+        self._quotas.remove(name)
+        if (timer := self._timers.pop(name, None)) is not None:
+            timer.cancel()
+        chunks = range(self._chunk_counts.pop(name, 0))
+        if (location := self._locations.pop(name, None)) is not None:
+            chunk_keys = (_chunk_key(location, number) for number in chunks)
+            self._writer.write(dict.fromkeys([b"a" + location, *chunk_keys]))
+
+    async def close(self) -> None:
+        """Flush pending writes and close the store."""
+        for timer in self._timers.values():
+            timer.cancel()
+        await self._writer.flush()
+        self._store.close()
+
+    async def _locate(self, name: bytes, entry: IdempotencyEntry) -> bytes | None:
+        """Return an entry's location, or None if its scope has been destroyed."""
+        scope = Scope(entry.attempt.request.grant_id, entry.attempt.period)
+        await self._vault.create_scope(scope)
+        cipher = self._vault.get_cipher(scope)
+        return None if cipher is None else scope.to_bytes() + cipher.hash(name)
+
+    def _admit(self, name: bytes, location: bytes, entry: IdempotencyEntry) -> bool:
+        """Charge an entry to its quota and schedule its expiry. Return False if over quota."""
+        if self._locations.get(name, location) != location:  # an attempt of an earlier period
+            self.delete(name)
+        size = len(entry.attempt.request.query) + ENTRY_OVERHEAD_BYTES
+        if entry.response is not None:
+            size += entry.response.size_bytes
+        for evicted in self._quotas.add(name, entry.app, size):
+            if evicted == name:
+                return False
+            self.delete(evicted)
+        self._locations[name] = location
+        if entry.response is not None:
+            self._chunk_counts[name] = entry.response.chunks
+        if (timer := self._timers.pop(name, None)) is not None:
+            timer.cancel()
+        remaining_s = max(0, entry.expires_ms - self._now_ms()) / 1_000
+        self._timers[name] = asyncio.get_running_loop().call_later(remaining_s, self.delete, name)
+        return True
+
+    def _restore(self) -> None:
+        """Load the unexpired entries, and delete the chunks of incomplete responses."""
+        now_ms = self._now_ms()
+        for key in list(self._store.keys(b"a")):
+            name, entry = self._read(key[1:])
+            is_current = entry is not None and now_ms < entry.expires_ms <= now_ms + RETAINED_MS
+            if entry is None or not is_current or not self._admit(name, key[1:], entry):
+                self._store.write({}, [key])
+        counts = {self._locations[name]: count for name, count in self._chunk_counts.items()}
+        orphans = [
+            key
+            for key in self._store.keys(b"c")
+            if int.from_bytes(key[-_CHUNK_NUMBER_BYTES:], "big")
+            >= counts.get(key[1:-_CHUNK_NUMBER_BYTES], 0)
+        ]
+        if orphans:
+            self._store.write({}, orphans)
+
+    def _read(self, location: bytes) -> tuple[bytes, IdempotencyEntry | None]:
+        """Return the name and the entry at a location."""
+        content = self._get_plaintext(b"a" + location) or b""
+        try:
+            return content[:_NAME_BYTES], _ENTRY.decode(content[_NAME_BYTES:])
+        except msgspec.DecodeError:  # missing, or written by another version of the node
+            return b"", None
+
+    def _write_chunks(self, location: bytes, response: DataResponse) -> None:
+        """Write a large response chunk by chunk, so that it is never fully in memory. Blocking."""
+        for number in range(response.result.count):
+            key = _chunk_key(location, number)
+            self._store.write(self._encrypt(key, response.result.chunk(number)))
+
+    def _encrypt(self, key: bytes, content: bytes) -> dict[bytes, bytes]:
+        cipher = self._vault.get_cipher(Scope.from_bytes(key[1:]))
+        return {} if cipher is None else {key: cipher.encrypt(key, content)}
+
+    def _get_plaintext(self, key: bytes) -> bytes | None:
+        """Return a value, or None if it is missing or corrupt, or the vault lacks its key."""
+        stored = self._store.get(key)
+        try:
+            cipher = self._vault.get_cipher(Scope.from_bytes(key[1:]))
+            return None if stored is None or cipher is None else cipher.decrypt(key, stored)
+        except (StoreCorrupt, Unavailable):
+            return None
+
+
+_ENCODER = msgspec.msgpack.Encoder()
+_ENTRY = msgspec.msgpack.Decoder(IdempotencyEntry)
+_REMEDY = (
+    "Stop the node, remove this directory, and start the node. Earlier exchanges can then no "
+    "longer be retried."
+)
+
+
+def _chunk_key(location: bytes, number: int) -> bytes:
+    return b"c" + location + number.to_bytes(_CHUNK_NUMBER_BYTES, "big")
+
+
+def _open_or_reset(path: Path, alarms: Alarms) -> KeyValueStore:
+    try:
+        return KeyValueStore(path, corruption_remedy=_REMEDY, alarms=alarms)
+    except StoreCorrupt as error:
+        log.warning("idempotency store is corrupt and was reset", error=str(error))
+        shutil.rmtree(path)
+        return KeyValueStore(path, corruption_remedy=_REMEDY, alarms=alarms)

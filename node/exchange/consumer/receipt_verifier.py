@@ -1,0 +1,300 @@
+"""The consumer's verification of a release against its certified receipt (promise P1).
+
+The receipt is read from the consumer's own copy of the ledger, so the provider is not trusted.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from contracts.access_modes import accessed_fields, classify_call, classify_query, named_subjects
+from contracts.catalogue import AccessMode, Dataset, QueryRefused, get_dataset
+from contracts.exchanges import (
+    FILE_MEDIA_TYPES,
+    ROWS_MEDIA_TYPE,
+    ExchangeRequest,
+    Receipt,
+    ReceiptLine,
+    group_tags,
+    parse_item,
+    request_commitment,
+    response_commitment,
+    subjects_root,
+)
+from contracts.grants import Grant, get_subject_tag_key
+from contracts.limits import round_up_bytes, round_up_count
+from contracts.registry import CONTRACTS
+from contracts.services import CALL_MEDIA_TYPE, Operation, ResponseHead
+from contracts.writes import WriteOutcome, call_commitment, derive_write_id
+from ledger.errors import Malformed
+from ledger.records import parse_leaf
+from ledger.store_keys import read_leaf
+from node.exchange.errors import ExchangeRefused
+from node.exchange.provider.response_builder import parse_request_query
+from node.exchange.receipt_lookup import ReceiptLineCache, wait_until_certified
+from node.exchange.spool import (
+    CHUNK,
+    FILE_CHUNK_BYTES,
+    RESPONSE_HEAD,
+    Chunk,
+    ReleaseHeader,
+    SpooledResult,
+    find_chunk_error,
+)
+from node.exchange.subject_tags import TagVerifier
+from node.protocols import calls
+from node.protocols.messages import InvalidResponse, ParsedRequest
+from node.runtime.node import Node
+from node.system import tracing
+
+
+class _Expected(NamedTuple):
+    """What a request determines about its receipt.
+
+    Attributes:
+        subjects: The accessed fields about each data subject. Empty unless the request alone
+            determines them: it names persons, and the response cannot be about others.
+    """
+
+    media_type: str
+    mode: AccessMode
+    subjects: Mapping[str, frozenset[str]]
+
+
+class ReceiptVerifier:
+    """Verifies that a release header matches the request and a certified receipt."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._lines = ReceiptLineCache(node)
+        self.tags = TagVerifier()
+
+    @tracing.traced("verify receipt")
+    async def verify(
+        self,
+        request: ExchangeRequest,
+        grant: Grant,
+        header: ReleaseHeader,
+        timeout_s: float,
+        call: ParsedRequest | None = None,
+    ) -> tuple[Receipt, int, int]:
+        """Verify a release header against the certified receipt (promise P1) and the grant.
+
+        An honest provider would have refused, and recorded, any request that exceeds the grant.
+
+        Args:
+            call: The request to a service, or None for a table. For a write, the caller must also
+                verify the content with `verify_outcome`.
+
+        Returns:
+            The receipt, its block height and its leaf index.
+
+        Raises:
+            ExchangeRefused: The receipt is missing or does not match, or a field is not granted.
+        """
+        ungranted = sorted(set(request.fields) - set(grant.request.fields))
+        if ungranted:
+            raise ExchangeRefused("field-not-granted", ", ".join(ungranted))
+        location = await wait_until_certified(
+            self._node, header.receipt_record, timeout_s=timeout_s
+        )
+        if location is None:
+            raise ExchangeRefused("receipt-missing", "the receipt is not certified at this node")
+        receipt, line = self._find_receipt(request, grant, header, location.leaf_index)
+        ledger_id = self._node.ledger_id
+        expected_commitment = request_commitment(ledger_id, request)
+        commitments = (receipt.request, receipt.case, receipt.actor)
+        if (
+            commitments != (expected_commitment, request.case, request.actor)
+            or receipt.application != request.application
+        ):
+            raise ExchangeRefused("receipt-mismatch", "the receipt belongs to another request")
+        is_write = call is not None and call.operation.effect == "write"
+        if not is_write and receipt.response != self._commit_to_response(header):
+            raise ExchangeRefused("receipt-mismatch", "the content does not match the receipt")
+        terms = grant.request
+        dataset = get_dataset(self._node.executed_view(), terms.provider, terms.dataset)
+        assert dataset is not None, "the dataset of a grant exists"
+        if call is None:
+            expected = _expect_for_query(request, grant, dataset)
+        else:
+            expected = _expect_for_call(request, call, dataset)
+        if header.media_type != expected.media_type:
+            raise ExchangeRefused("receipt-mismatch", "the content has another media type")
+        if line.mode != expected.mode:
+            raise ExchangeRefused("receipt-mismatch", "the receipt states another access mode")
+        if expected.subjects and not await self._has_subjects(expected, header, receipt, line):
+            detail = "the receipt's data subjects differ from those in the query"
+            raise ExchangeRefused("receipt-mismatch", detail)
+        return receipt, location.height, location.leaf_index
+
+    @tracing.traced("verify receipt")
+    async def verify_outcome(
+        self,
+        request: ExchangeRequest,
+        grant: Grant,
+        header: ReleaseHeader,
+        head: ResponseHead,
+        timeout_s: float,
+    ) -> None:
+        """Verify a write's response against its certified outcome, or raise ExchangeRefused."""
+        location = header.outcome_record and await wait_until_certified(
+            self._node, header.outcome_record, timeout_s=timeout_s
+        )
+        if not location:
+            raise ExchangeRefused("receipt-missing", "the outcome is not certified at this node")
+        record = parse_leaf(read_leaf(self._node.store.get, location.leaf_index)).header
+        outcome = CONTRACTS[record.kind].body.decode(bytes(record.body))
+        blinding = request.request_blinding
+        call = call_commitment(self._node.ledger_id, grant, blinding=blinding, call=request.query)
+        if not (
+            isinstance(outcome, WriteOutcome)
+            and outcome.request.write_id == derive_write_id(blinding)
+            and outcome.request.grant_id == request.grant_id
+            and (outcome.request.exchange_id, outcome.request.call) == (request.exchange_id, call)
+            and outcome.status == head.status
+            and outcome.response == self._commit_to_response(header)
+        ):
+            raise ExchangeRefused("receipt-mismatch", "the response does not match the outcome")
+
+    def _commit_to_response(self, header: ReleaseHeader) -> bytes:
+        return response_commitment(
+            self._node.ledger_id,
+            blinding=header.response_blinding,
+            media_type=header.media_type,
+            hashes=header.hashes,
+        )
+
+    async def _has_subjects(
+        self, expected: _Expected, header: ReleaseHeader, receipt: Receipt, line: ReceiptLine
+    ) -> bool:
+        """Return True if the receipt has exactly the expected data subjects and their fields."""
+        subjects = sorted(expected.subjects)
+        view = self._node.executed_view()
+        key, proofs = get_subject_tag_key(view, line.grant_id, line.subjects_epoch), header.subjects
+        count = round_up_count(len(subjects))
+        if key is None or proofs is None or receipt.subjects != count:
+            return False
+        tags = await self.tags.verify(key, line.grant_id, subjects, proofs.proofs)
+        if tags is None:
+            return False
+        groups = group_tags(
+            {tag: expected.subjects[name] for tag, name in zip(tags, subjects, strict=True)}
+        )
+        root = subjects_root(self._node.ledger_id, proofs.blinding, groups, count=count)
+        return root == receipt.subjects_root
+
+    def _find_receipt(
+        self, request: ExchangeRequest, grant: Grant, header: ReleaseHeader, index: int
+    ) -> tuple[Receipt, ReceiptLine]:
+        """Return the receipt, and the grant's line of its record."""
+        line = self._lines.find_line(
+            index, header.item, department=grant.request.provider, grant_id=request.grant_id
+        )
+        if line is not None:
+            assert isinstance(line, ReceiptLine), "a receipt's line"
+            terms = (line.version, line.purpose)
+            expected_terms = (request.grant_version, request.purpose)
+            try:
+                item = parse_item(header.item)
+            except Malformed as error:
+                raise ExchangeRefused("malformed-response", str(error)) from None
+            if not isinstance(item, Receipt) or item.exchange_id != request.exchange_id:
+                raise ExchangeRefused("receipt-mismatch", "the receipt belongs to another exchange")
+            if terms == expected_terms:
+                return item, line
+        raise ExchangeRefused("receipt-mismatch", "the specified record contains no such receipt")
+
+
+def _expect_for_query(request: ExchangeRequest, grant: Grant, dataset: Dataset) -> _Expected:
+    try:
+        query = parse_request_query(request, grant, dataset)
+    except QueryRefused as error:
+        raise ExchangeRefused("query-refused", str(error)) from None
+    accessed = list(accessed_fields(dataset, grant.request, request.fields, query).values())
+    return _Expected(
+        FILE_MEDIA_TYPES[query.file_format] if query.file_format else ROWS_MEDIA_TYPE,
+        classify_query(query),
+        dict.fromkeys(named_subjects(query), accessed[0]) if len(accessed) == 1 else {},
+    )
+
+
+def _expect_for_call(request: ExchangeRequest, call: ParsedRequest, dataset: Dataset) -> _Expected:
+    may_find_others = bool(call.operation.response_subjects)
+    subjects = {} if may_find_others else calls.named_subjects(dataset, call, request.fields)
+    return _Expected(CALL_MEDIA_TYPE, classify_call(dataset, call.call), subjects)
+
+
+def verify_call(
+    request: ExchangeRequest, operation: Operation, receipt: Receipt, result: SpooledResult
+) -> ResponseHead:
+    """Verify the result of a call like a file, and return the head of the response.
+
+    Raises:
+        ExchangeRefused: As for `verify_file`, or the head has a header that the operation does not
+            return, such as a cookie.
+    """
+    if operation.effect == "write":  # its receipt precedes the response
+        _verify_chunk_sizes(result.sizes[1:])
+    else:
+        verify_file(receipt, result, rows=1, start=1)
+    try:
+        head = RESPONSE_HEAD.decode(result.chunk(0))
+        if calls.build_head(operation, head.status, head.headers, request.fields) == head:
+            return head
+    except (Malformed, InvalidResponse) as error:
+        raise ExchangeRefused("malformed-response", str(error)) from None
+    raise ExchangeRefused("malformed-response", "the response has an undeclared header")
+
+
+def verify_file(receipt: Receipt, result: SpooledResult, *, rows: int, start: int = 0) -> None:
+    """Verify the size of a file and of its chunks. The node does not parse it or count its rows.
+
+    Args:
+        rows: The number of rows that the provider states.
+        start: The number of the file's first chunk.
+
+    Raises:
+        ExchangeRefused: The size differs from the receipt, or the file was cut differently, so that
+            a saved copy could not be verified.
+    """
+    _verify_chunk_sizes(result.sizes[start:])
+    if round_up_bytes(result.size_bytes) != receipt.size_bytes:
+        raise ExchangeRefused("receipt-mismatch", "the size differs from the receipt")
+    if round_up_count(rows) != receipt.rows:
+        raise ExchangeRefused("receipt-mismatch", "the number of rows differs from the receipt")
+
+
+def _verify_chunk_sizes(sizes: Sequence[int]) -> None:
+    if set(sizes[:-1]) - {FILE_CHUNK_BYTES} or (sizes and not 0 < sizes[-1] <= FILE_CHUNK_BYTES):
+        raise ExchangeRefused("malformed-response", "a chunk of the file has the wrong size")
+
+
+def verify_rows(request: ExchangeRequest, receipt: Receipt, result: SpooledResult) -> Chunk | None:
+    """Verify the fields of each chunk, and the totals against the receipt.
+
+    Blocking unless the result is small.
+
+    Returns:
+        The decoded chunk if the result is small and has only one, otherwise None.
+
+    Raises:
+        ExchangeRefused: The content is malformed or does not match.
+    """
+    chunk = None
+    rows = size = 0
+    for number in range(result.count):
+        content = result.chunk(number)
+        try:
+            chunk = CHUNK.decode(content)
+        except Malformed as error:
+            raise ExchangeRefused("malformed-response", str(error)) from None
+        if chunk.fields != request.fields:
+            raise ExchangeRefused("receipt-mismatch", "the fields differ from those requested")
+        problem = find_chunk_error(chunk)
+        if problem is not None:
+            raise ExchangeRefused("malformed-response", problem)
+        rows += len(chunk.rows)
+        size += len(content)
+    if (round_up_count(rows), round_up_bytes(size)) != (receipt.rows, receipt.size_bytes):
+        raise ExchangeRefused("receipt-mismatch", "rows or bytes differ from the receipt")
+    return chunk if result.count == 1 and result.is_small else None

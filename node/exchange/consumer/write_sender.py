@@ -1,0 +1,168 @@
+"""The consumer's side of a write: answers a retry from the ledger instead of sending it again.
+
+The contract, not this module, guarantees that a write is executed at most once. So a retry may
+arrive at any of the consumer's nodes, at any time. Only the node that received the service's
+response can return it again, and only for `RETAINED_MS`.
+"""
+
+from contextlib import suppress
+from typing import Literal
+
+import structlog
+
+from contracts.retention import period_of
+from contracts.services import encode_call
+from contracts.writes import (
+    Outcome,
+    WriteState,
+    call_commitment,
+    derive_write_blinding,
+    derive_write_id,
+    get_write,
+)
+from node.errors import Unavailable, describe_unavailable
+from node.exchange.consumer.client import CallRequest, Consumer, DataResponse
+from node.exchange.consumer.idempotency import IdempotentExchanges, derive_owner
+from node.exchange.consumer.idempotency_store import RETAINED_MS, IdempotencyEntry
+from node.exchange.consumer.release_fetcher import Attempt
+from node.exchange.errors import ExchangeRefused, WriteNotRepeated
+from node.exchange.receipt_lookup import wait_until_certified
+from node.exchange.spool import RESPONSE_HEAD
+from node.exchange.vault import Scope, Vault
+from node.runtime.node import Node
+
+OVERDUE_MS = 600_000
+"""A request without an outcome is reported as `unknown` after this time: its node may be lost."""
+
+log = structlog.get_logger("concordat.exchange")
+
+
+class WriteSender:
+    """Sends the writes of a department's applications, and looks up their outcomes."""
+
+    def __init__(
+        self, node: Node, consumer: Consumer, exchanges: IdempotentExchanges, vault: Vault
+    ) -> None:
+        self._node = node
+        self._department = consumer.department
+        self._consumer = consumer
+        self._vault = vault
+        self._store = exchanges.store
+        self._exchanges = exchanges
+        self._running: dict[bytes, bytes] = {}  # the call commitments, by blinding
+
+    async def send(self, request: CallRequest, key: str) -> DataResponse:
+        """Send a write with an idempotency key, or return the stored response to an earlier one.
+
+        Raises:
+            WriteNotRepeated: The key belongs to a write whose response is not available.
+            ExchangeRefused: The write was refused or failed, and may be retried with the same key.
+        """
+        blinding = self.derive_blinding(derive_owner(request.application, request.actor), key)
+        grant, query = self._consumer.get_grant(request.grant_id), encode_call(request.parsed.call)
+        call = call_commitment(self._node.ledger_id, grant, blinding=blinding, call=query)
+        if blinding in self._running:
+            _check_same_call(self._running[blinding], call)
+            raise WriteNotRepeated("write-in-progress", "this node is sending the write")
+        self._running[blinding] = call
+        try:
+            await self._vault.ready()
+            period = period_of(self._node.view(), self._node.ledger_clock.now_ms())
+            await self._vault.put_write_call(call, query, scope=Scope(grant.grant_id, period))
+            return await self._send_or_replay(request, blinding, call)
+        except Unavailable as error:  # the node's alarm has the details
+            raise ExchangeRefused(*describe_unavailable(error)) from None
+        finally:
+            del self._running[blinding]
+
+    def derive_blinding(self, owner: str, key: str) -> bytes:
+        """Derive the blinding that identifies a write. `owner` comes from `derive_owner`."""
+        ledger_id = self._node.ledger_id
+        return derive_write_blinding(ledger_id, consumer=self._department, owner=owner, key=key)
+
+    async def find(self, blinding: bytes) -> WriteState | None:
+        """Return a write's current, certified state, or None if it has no request so far.
+
+        Raises:
+            ExchangeRefused: This node cannot confirm that it is up to date.
+        """
+        timeout_s = self._timeout_s
+        if await self._node.read_barrier(timeout_s=timeout_s) is not None:
+            write = self._get_local(blinding)
+            if write is None or await wait_until_certified(
+                self._node, write.outcome_record or write.request_record, timeout_s=timeout_s
+            ):
+                return write
+        raise ExchangeRefused("no-leader", "no majority confirmed the state of the write")
+
+    def get_state(self, write: WriteState) -> Literal["in-progress"] | Outcome:
+        """Return a write's outcome, or what is known without one."""
+        if write.result is not None:
+            return write.result.outcome
+        is_overdue = self._node.ledger_clock.now_ms() > write.requested.time_ms + OVERDUE_MS
+        return "unknown" if is_overdue else "in-progress"
+
+    @property
+    def _timeout_s(self) -> float:
+        return self._node.config.http.wait_timeout_ms / 1000
+
+    def _get_local(self, blinding: bytes) -> WriteState | None:
+        return get_write(self._node.executed_view(), self._department, derive_write_id(blinding))
+
+    async def _send_or_replay(
+        self, request: CallRequest, blinding: bytes, call: bytes
+    ) -> DataResponse:
+        # A new write needs no read barrier: if this node lags, the provider refuses the duplicate.
+        write = None if self._get_local(blinding) is None else await self.find(blinding)
+        cause = "this node does not have the service's response"
+        if write is None or (write.may_repeat and write.request.call == call):
+            try:
+                return await self._send(request, blinding, call)
+            except ExchangeRefused as error:
+                with suppress(ExchangeRefused):
+                    write = await self.find(blinding)
+                if write is None or (write.was_never_sent and write.request.call == call):
+                    raise
+                cause = f"the service's response is not available ({error})"
+        _check_same_call(write.request.call, call)
+        response = await self._replay(write)
+        if response is not None:
+            return response
+        state = self.get_state(write)
+        detail = "its outcome is not certified yet" if write.result is None else cause
+        raise WriteNotRepeated(f"write-{state}", detail, write)
+
+    async def _send(self, request: CallRequest, blinding: bytes, call: bytes) -> DataResponse:
+        attempts: list[Attempt] = []
+
+        async def record_attempt(attempt: Attempt) -> None:
+            attempts.append(attempt)
+
+        voided = self._consumer.get_grant(request.grant_id).voided
+        response = await self._consumer.call(request, blinding=blinding, persist=record_attempt)
+        expires_ms = self._node.clock.now_ms() + RETAINED_MS
+        entry = IdempotencyEntry(request.actor, call, expires_ms, attempts[-1], voided=voided)
+        try:
+            await self._store.finish(self._derive_name(response.exchange_id), entry, response)
+        except Unavailable as error:
+            log.warning("cannot store response for retries", error=str(error), remedy=error.remedy)
+        return response
+
+    async def _replay(self, write: WriteState) -> DataResponse | None:
+        """Return the stored response, or None if there is none or its grant has ended."""
+        name = self._derive_name(write.request.exchange_id)
+        entry, response = await self._store.find(name), None
+        if entry is not None and entry.response is not None:
+            with suppress(ExchangeRefused):
+                response = await self._exchanges.replay(name, entry, self._timeout_s)
+        if response is not None:
+            response.head = RESPONSE_HEAD.decode(response.result.chunk(0))
+        return response
+
+    def _derive_name(self, exchange_id: bytes) -> bytes:
+        return self._store.derive_name("write", exchange_id.hex())
+
+
+def _check_same_call(first: bytes, second: bytes) -> None:
+    if first != second:
+        raise WriteNotRepeated("write-key-reused", "the key belongs to a different request")

@@ -1,0 +1,161 @@
+"""Authentication, replay protection and authorization of exchange requests at the provider."""
+
+from contracts.consortium import department_of_key, may_act_for
+from contracts.exchanges import (
+    ExchangeRequest,
+    SignedRequest,
+    check_exchange_request,
+    parse_request,
+    parse_signed_request,
+)
+from contracts.grants import Grant, check_grant_valid, get_grant
+from contracts.refusals import Refusal
+from contracts.reports import REPORTED_ID_SUFFIX
+from ledger.errors import Malformed
+from ledger.signatures import verify
+from ledger.statements import exchange_request_statement
+from ledger.types import NodeId
+from node.exchange.provider.release_gate import REVOCATION_PENDING, PendingRevocations
+from node.exchange.provider.response_builder import Denied
+from node.exchange.vault import Vault
+from node.peers.rpc import RpcError
+from node.runtime.node import Node
+from node.system import tracing
+
+REQUEST_AGE_MS_MAX = 300_000
+"""Maximum difference between a request's timestamp and this node's clock."""
+
+SEEN_IDS_MAX = 100_000
+"""Maximum number of exchange ids that are kept in memory to detect replays."""
+
+POSSIBLY_STALE_CODES = ("unknown-grant", "grant-not-active", "version-mismatch")
+"""Refusals that may only mean that this node lags behind the consumer's."""
+
+CATCH_UP_S = 1.0
+"""Timeout of the read barrier with which the provider's node catches up."""
+
+
+class RequestAuthorizer:
+    """Decides whether a provider may serve a request."""
+
+    def __init__(
+        self, *, node: Node, department: str, vault: Vault, revocations: PendingRevocations
+    ) -> None:
+        self._node = node
+        self._department = department
+        self._vault = vault
+        self._revocations = revocations
+        self._seen_ids: dict[bytes, None] = {}
+
+    def speaks_for(self, sender: bytes, consumer: str) -> bool:
+        """Return True if the node `sender` belongs to the department `consumer` or hosts it."""
+        return may_act_for(self._node.executed_view(), NodeId(sender), consumer)
+
+    def parse(self, sender: bytes, body: bytes) -> tuple[SignedRequest, ExchangeRequest]:
+        """Parse the body of the `exchange` RPC, without verifying its signature.
+
+        Raises:
+            RpcError: The body is malformed, or `sender` does not speak for its consumer.
+        """
+        try:
+            signed = parse_signed_request(body)
+            request = parse_request(signed.request)
+        except Malformed as error:
+            raise RpcError("malformed-request", str(error)) from None
+        if not self.speaks_for(sender, request.consumer):
+            raise RpcError(
+                "bad-signature", "the request was not sent by the consumer that it specifies"
+            )
+        return signed, request
+
+    def authenticate(self, signed: SignedRequest, request: ExchangeRequest) -> None:
+        """Verify that the consumer signed the request recently and for this ledger.
+
+        Raises:
+            RpcError: The signature is invalid or the request is stale.
+        """
+        view = self._node.executed_view()
+        statement = exchange_request_statement(self._node.ledger_id, signed.request)
+        if (
+            request.ledger_id != self._node.ledger_id
+            or department_of_key(view, signed.key) != request.consumer
+            or not verify(signed.key, statement, signed.signature)
+        ):
+            raise RpcError(
+                "bad-signature", "the request is not signed by its consumer for this ledger"
+            )
+        if abs(self._node.clock.now_ms() - request.created_ms) > REQUEST_AGE_MS_MAX:
+            raise RpcError("stale-request", "the request's timestamp is too far from this clock")
+
+    def claim_id(self, exchange_id: bytes) -> bool:
+        """Mark an exchange id as used. Return False if it was used before.
+
+        Ids on the ledger are public, and a second exchange must not overwrite the vault entry of
+        the first. The ids of reported exchanges are predictable, so they are reserved.
+
+        Raises:
+            Unavailable: The vault cannot be read.
+        """
+        if exchange_id.endswith(REPORTED_ID_SUFFIX):
+            return False
+        if exchange_id in self._seen_ids or self._vault.has_entry(exchange_id):
+            return False
+        self._seen_ids[exchange_id] = None
+        if len(self._seen_ids) > SEEN_IDS_MAX:
+            del self._seen_ids[next(iter(self._seen_ids))]
+        return True
+
+    @tracing.traced("authorize")
+    async def authorize(self, request: ExchangeRequest) -> Grant:
+        """Return the grant that allows the request.
+
+        If a refusal may be due to replication lag, the node catches up and evaluates it again.
+
+        Raises:
+            Denied: The grant does not allow the request.
+        """
+        decision = self._evaluate(request)
+        if isinstance(decision, Refusal) and decision.code in POSSIBLY_STALE_CODES:
+            await self._node.read_barrier(timeout_s=CATCH_UP_S)
+            decision = self._evaluate(request)
+        if isinstance(decision, Refusal):
+            raise Denied(decision.code, decision.detail)
+        return decision
+
+    def check_still_granted(self, request: ExchangeRequest) -> Refusal | None:
+        """Return a refusal if the grant of an authorized request has ended or was amended since."""
+        view = self._node.executed_view()
+        grant = get_grant(view, request.grant_id)
+        assert grant is not None, "the grant of an authorized request exists"
+        if self._revocations.is_pending(request.grant_id):
+            return REVOCATION_PENDING
+        if grant.version != request.grant_version:
+            return Refusal("version-mismatch", "the grant has a newer version")
+        return check_grant_valid(view, grant, time_ms=self._node.ledger_clock.now_ms())
+
+    def _evaluate(self, request: ExchangeRequest) -> Grant | Refusal:
+        view = self._node.executed_view()
+        grant = get_grant(view, request.grant_id)
+        if grant is None:
+            return Refusal("unknown-grant", request.grant_id.hex())
+        if self._revocations.is_pending(request.grant_id):
+            return REVOCATION_PENDING
+        times_ms = [self._node.ledger_clock.now_ms()]
+        if self._node.ledger_clock.ahead_ms:  # the grant must be valid by the local clock too
+            times_ms.append(self._node.clock.now_ms())
+        for time_ms in times_ms:
+            refusal = check_exchange_request(
+                view, grant, request, provider=self._department, time_ms=time_ms
+            )
+            if refusal is not None:
+                return refusal
+        return grant
+
+
+def describe_grant(grant: Grant) -> tracing.Attributes:
+    """Return the span attributes of an exchange under a grant. All of them are on the ledger."""
+    return {
+        "concordat.consumer": grant.consumer,
+        "concordat.provider": grant.request.provider,
+        "concordat.dataset": grant.request.dataset,
+    }

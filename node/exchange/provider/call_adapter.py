@@ -1,0 +1,120 @@
+"""The adapter for service calls: one request to a service, and the persons whom it is about."""
+
+import threading
+import time
+from collections.abc import Iterator
+
+from contracts.access_modes import classify_call
+from contracts.catalogue import Dataset
+from contracts.exchanges import ExchangeRequest
+from contracts.services import CALL_MEDIA_TYPE, ResponseHead
+from ledger.codec import encode
+from node.config import LimitsSection
+from node.exchange.provider.adapter import Adapter
+from node.exchange.spool import FILE_CHUNK_BYTES, FileWriter, SpooledResult
+from node.protocols import calls
+from node.protocols.messages import InvalidResponse, ParsedRequest
+from node.sources.base import SourceDataError, SourceQueryFailed, SourceUnavailable
+from node.sources.service import ServiceSource
+from node.system import tracing
+
+
+class CallAdapter(Adapter):
+    """Calls the service, and spools the head of its response and then the body. A call is one row.
+
+    Args:
+        stopping: Interrupts a response of more than one chunk when the node stops.
+
+    Attributes:
+        head: The head of the response, once it has arrived.
+        status: Its status code, even if the head is invalid.
+        may_have_arrived: False as long as the service certainly did not get the request.
+    """
+
+    def __init__(
+        self,
+        source: ServiceSource,
+        *,
+        dataset: Dataset,
+        request: ExchangeRequest,
+        parsed: ParsedRequest,
+        traceparent: str,
+        limits: LimitsSection,
+        stopping: threading.Event,
+    ) -> None:
+        mode = classify_call(dataset, parsed.call)
+        super().__init__(media_type=CALL_MEDIA_TYPE, mode=mode, timeout_s=source.timeout_s)
+        self.parsed = parsed
+        self.head: ResponseHead | None = None
+        self.status: int | None = None
+        self.may_have_arrived = False
+        self._source = source
+        self._dataset = dataset
+        self._fields = request.fields
+        self._limits = limits
+        self._stopping = stopping
+        context = {
+            "Concordat-Consumer": request.consumer,
+            "Concordat-Application": request.application,
+            "Concordat-Purpose": request.purpose,
+            "Concordat-Exchange": request.exchange_id.hex(),
+            "traceparent": traceparent,
+        }
+        self._context = {name: value for name, value in context.items() if value}
+        self.subjects = self._found = calls.named_subjects(dataset, parsed, request.fields)
+        self.named = frozenset(self._found)
+        self.may_find_others = bool(parsed.operation.response_subjects)
+        self.must_finish = True
+
+    @tracing.traced("call service")
+    def fetch(self, result: SpooledResult) -> int:
+        """Spool the response, collect its subjects, and return 1. Blocking."""
+        self.may_have_arrived = True
+        try:
+            self._fetch(result)
+        except SourceUnavailable as error:
+            self.may_have_arrived = self.has_data or isinstance(error, SourceQueryFailed)
+            raise
+        return 1
+
+    def _fetch(self, result: SpooledResult) -> None:
+        parsed, writer = self.parsed, FileWriter(result)
+        is_write = parsed.operation.effect == "write"
+        with self._source.call(
+            parsed.call, parsed.body, context=self._context, is_write=is_write
+        ) as response:
+            self.has_data = True
+            self.status = response.status if 200 <= response.status <= 599 else None
+            try:
+                self.head = calls.build_head(
+                    parsed.operation, response.status, response.headers, self._fields
+                )
+                for data in response.check_released([encode(self.head)]):
+                    result.add(data)
+                body = calls.read_response(
+                    self._dataset,
+                    parsed,
+                    self._fields,
+                    self.head,
+                    self._enforce_deadline(response.body),
+                    self._found,
+                    parse_bytes_max=self._limits.result_bytes_max,
+                )
+                for data in response.check_released(body):
+                    writer.write(data)
+            except InvalidResponse as error:
+                raise SourceDataError(
+                    f"{self._source.name}: {error}",
+                    public_detail="the service's response does not match its description",
+                ) from None
+        writer.finish()
+
+    def _enforce_deadline(self, body: Iterator[bytes]) -> Iterator[bytes]:
+        deadline_s = time.monotonic() + self._limits.export_timeout_ms / 1000
+        size_bytes = 0
+        for data in body:
+            size_bytes += len(data)
+            is_interrupted = size_bytes > FILE_CHUNK_BYTES and self._stopping.is_set()
+            if is_interrupted or time.monotonic() > deadline_s:
+                raise SourceQueryFailed(f"{self._source.name}: the response took too long")
+            yield data

@@ -1,0 +1,177 @@
+"""Receives a service call at the provider, and checks it before the service sees any of it.
+
+A small request body arrives with the signed request. The provider fetches a larger one from the
+consumer's node once the call is authorized. So peers cannot make a node buffer large messages, and
+the size and rate limits of peer requests apply to calls unchanged.
+"""
+
+import asyncio
+import threading
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Annotated
+
+from msgspec import Meta
+
+from contracts.access_modes import check_mode, classify_call
+from contracts.catalogue import Dataset, get_dataset
+from contracts.exchanges import ExchangeRequest
+from contracts.grants import Grant
+from contracts.services import Call, parse_call
+from ledger.codec import Decoder, Format
+from ledger.errors import Malformed
+from ledger.quotas import FairQuota
+from node.exchange.provider.call_adapter import CallAdapter
+from node.exchange.provider.response_builder import Denied
+from node.peers.frames import REQUEST_BYTES_MAX
+from node.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
+from node.protocols.calls import parse_request
+from node.protocols.messages import CallRefused, HttpRequest, ParsedRequest
+from node.runtime.node import Node
+from node.sources.base import SourceRegistry
+from node.sources.service import ServiceSource
+from node.system.tracing import TRACEPARENT_PATTERN
+
+CALL_METHOD, BODY_METHOD = "call", "call-body"
+
+INLINE_BODY_BYTES_MAX = 32 * 1024
+"""Maximum size of a request body that is sent with the signed request."""
+
+BODIES_MAX = 16
+"""Quota for fetched bodies, in units of `limits.call_body_bytes_max`. A consumer gets half."""
+
+BODY_TIMEOUT_S = 60.0
+"""Time allowed for fetching a request body."""
+
+
+class CallEnvelope(Format, frozen=True):
+    """Body of the `call` RPC.
+
+    Attributes:
+        signed: An encoded SignedRequest. Its query has the digest and size of the request body.
+        body: The request body, or empty if the provider must fetch it with the `call-body` RPC.
+        traceparent: The application's trace context, or empty.
+    """
+
+    signed: bytes
+    body: Annotated[bytes, Meta(max_length=INLINE_BODY_BYTES_MAX)]
+    traceparent: Annotated[str, Meta(pattern=TRACEPARENT_PATTERN)]
+
+
+CALL_ENVELOPE: Decoder[CallEnvelope] = Decoder(
+    CallEnvelope, what="service call", bytes_max=REQUEST_BYTES_MAX
+)
+
+
+class CallReceiver:
+    """Turns authorized requests into adapters, without trusting how the consumer parsed them."""
+
+    def __init__(self, *, node: Node, sources: SourceRegistry) -> None:
+        self._node = node
+        self._sources = sources
+        self._body_quota: FairQuota[str] = FairQuota(0)
+        self._stopping = threading.Event()
+
+    def stop(self) -> None:
+        """Interrupt long responses. Their calls fail with a receipt."""
+        self._stopping.set()
+
+    @asynccontextmanager
+    async def receive(
+        self, sender: bytes, envelope: CallEnvelope, request: ExchangeRequest, grant: Grant
+    ) -> AsyncIterator[CallAdapter]:
+        """Provide the adapter of a call. Its request body counts against the quota meanwhile.
+
+        Args:
+            sender: Id of the node that has the request body.
+
+        Raises:
+            Denied: The call is malformed, ambiguous or not covered by the grant.
+            RpcError: There is no source, the node is busy, or the body did not arrive.
+        """
+        terms, limits = grant.request, self._node.config.limits
+        dataset = get_dataset(self._node.executed_view(), terms.provider, terms.dataset)
+        assert dataset is not None, "the dataset of an approved grant exists"
+        call = _check_call(request, grant, dataset, body_bytes_max=limits.call_body_bytes_max)
+        source = self._sources.for_dataset(terms.dataset)
+        if not isinstance(source, ServiceSource):
+            raise RpcError("no-source", f"{terms.dataset} has no service at this node")
+        fetched_bytes = call.body_bytes if call.body_bytes > INLINE_BODY_BYTES_MAX else 0
+        self._body_quota.total = BODIES_MAX * limits.call_body_bytes_max
+        if fetched_bytes and not self._body_quota.acquire(request.consumer, fetched_bytes):
+            raise RpcError("busy", "too many large request bodies are in progress")
+        try:
+            with source.lease():
+                if fetched_bytes:
+                    body = await self._fetch_body(sender, request, fetched_bytes)
+                    parsed = await asyncio.to_thread(_parse_and_verify, dataset, call, body)
+                else:
+                    parsed = _parse_and_verify(dataset, call, envelope.body)
+                _check_xroad_client(parsed, source, request.consumer)
+                yield CallAdapter(
+                    source,
+                    dataset=dataset,
+                    request=request,
+                    parsed=parsed,
+                    traceparent=envelope.traceparent,
+                    limits=limits,
+                    stopping=self._stopping,
+                )
+        finally:
+            if fetched_bytes:
+                self._body_quota.release(request.consumer, fetched_bytes)
+
+    async def _fetch_body(self, sender: bytes, request: ExchangeRequest, size_bytes: int) -> bytes:
+        network = self._node.network
+        assert network is not None
+        name = method_name_at(self._node.executed_view(), sender, BODY_METHOD, request.consumer)
+        try:
+            async with asyncio.timeout(BODY_TIMEOUT_S):
+                chunks = network.call(sender, name, request.exchange_id, timeout_s=BODY_TIMEOUT_S)
+                return await read_response(chunks, size_bytes)
+        except (RpcError, PeerUnavailable, TimeoutError):
+            detail = "the provider could not fetch the request body from the consumer's node"
+            raise RpcError("release-interrupted", detail) from None
+
+
+def _check_call(
+    request: ExchangeRequest, grant: Grant, dataset: Dataset, *, body_bytes_max: int
+) -> Call:
+    """Return the call that a request claims to be, or raise `Denied` if that is not allowed."""
+    if dataset.service is None:
+        raise Denied("invalid-call", f"{dataset.offer.name} is a table, not a service")
+    try:
+        call = parse_call(request.query)
+    except Malformed:
+        raise Denied("invalid-call", "the query is not a service call") from None
+    operation = dataset.service.get_operation(call.operation)
+    if operation is None or request.fields != operation.select_fields(grant.request.fields):
+        raise Denied("invalid-call", "the fields are not the granted ones of the operation")
+    refusal = check_mode(grant.request, classify_call(dataset, call))
+    if refusal is not None:
+        raise Denied(refusal.code, refusal.detail)
+    if call.body_bytes > body_bytes_max:
+        raise Denied(
+            "body-too-large", f"the provider accepts bodies of up to {body_bytes_max} bytes"
+        )
+    return call
+
+
+def _check_xroad_client(parsed: ParsedRequest, source: ServiceSource, consumer: str) -> None:
+    """Prevent impersonation: services trust this header, because X-Road's servers verify it."""
+    if parsed.xroad and parsed.xroad.client not in source.xroad_clients.get(consumer, ()):
+        detail = f"the provider's xroad_clients does not list this X-Road client for {consumer}"
+        raise Denied("xroad-client-not-allowed", detail)
+
+
+def _parse_and_verify(dataset: Dataset, call: Call, body: bytes) -> ParsedRequest:
+    """Parse the request. Raises `Denied` unless the result is the call that the consumer signed."""
+    try:
+        parsed = parse_request(
+            dataset, HttpRequest(call.method, call.path, call.query, call.headers, body)
+        )
+    except CallRefused as error:
+        raise Denied(error.code, error.detail) from None
+    if parsed.call != call:
+        raise Denied("invalid-call", "the provider reads the request differently")
+    return parsed

@@ -1,0 +1,94 @@
+"""Records denied and failed exchange requests on the ledger, with equal ones aggregated."""
+
+import msgspec
+
+from contracts.exchanges import (
+    Denial,
+    ExchangeRequest,
+    request_commitment,
+)
+from ledger.codec import encode
+from ledger.quotas import FairQuota
+from node.credentials.record_signer import RecordSigner
+from node.exchange.batcher import TRANSIENT_REJECTIONS, Batcher
+from node.exchange.provider.release_clock import ReleaseClock
+from node.exchange.task_set import TaskSet
+from node.replica.ports import Rejected
+from node.runtime.node import Node
+
+DENIAL_DELAY_S = 0.2
+"""How long equal denials are aggregated before they are submitted."""
+
+FAILURE_INTERVAL_S = 10.0
+"""Interval at which the failures of all grants, such as an unavailable source, are submitted.
+
+It bounds how late the console of another node learns that a service is failing.
+"""
+
+RETRY_S = 1.0
+"""Delay before a denial that the ledger could not accept is submitted again."""
+
+PENDING_MAX = 1_000
+"""Maximum number of distinct denials that wait for submission, shared fairly among consumers."""
+
+_Key = tuple[bytes, str, str]
+"""Grant id, consumer and error code. The id is empty for grants that do not exist."""
+
+
+class DenialRecorder:
+    """Puts denials on the ledger.
+
+    Attributes:
+        denied: Number of denied requests since the node started, without failures.
+    """
+
+    def __init__(
+        self, *, node: Node, author: RecordSigner, clock: ReleaseClock, tasks: TaskSet
+    ) -> None:
+        self._node = node
+        self._clock = clock
+        self._tasks = tasks
+        self._batcher = Batcher(
+            "exchange.denials", node=node, author=author, delay_s=lambda: DENIAL_DELAY_S
+        )
+        self._pending: dict[_Key, tuple[bytes, Denial]] = {}
+        self._quota: FairQuota[str] = FairQuota(PENDING_MAX)
+        self.denied = 0
+
+    def record_denial(self, request: ExchangeRequest, code: str) -> None:
+        """Record that a request was refused."""
+        self.denied += 1
+        self._aggregate(request, code, DENIAL_DELAY_S)
+
+    def record_failure(self, request: ExchangeRequest, code: str) -> None:
+        """Record that this node was unable to serve a request."""
+        delay_s = FAILURE_INTERVAL_S - self._clock.monotonic_s() % FAILURE_INTERVAL_S
+        self._aggregate(request, code, delay_s)
+
+    async def stop(self) -> None:
+        """Submit the queued denials and wait for the outcome."""
+        await self._batcher.stop()
+
+    def _aggregate(self, request: ExchangeRequest, code: str, delay_s: float) -> None:
+        commitment = request_commitment(self._node.ledger_id, request)
+        denial = Denial(request.exchange_id, request.consumer, commitment, code, 1)
+        self._add(request.grant_id, denial, delay_s)
+
+    def _add(self, grant_id: bytes, denial: Denial, delay_s: float) -> None:
+        key = (b"" if denial.code == "unknown-grant" else grant_id, denial.consumer, denial.code)
+        if key in self._pending:
+            grant_id, first = self._pending[key]
+            count = first.count + denial.count
+            self._pending[key] = grant_id, msgspec.structs.replace(first, count=count)
+        elif self._quota.acquire(denial.consumer):
+            self._pending[key] = grant_id, denial
+            self._tasks.spawn(self._submit_after(delay_s, key))
+
+    async def _submit_after(self, delay_s: float, key: _Key) -> None:
+        await self._tasks.sleep(delay_s)
+        grant_id, denial = self._pending.pop(key)
+        self._quota.release(denial.consumer)
+        outcome = await self._batcher.add(grant_id, encode(denial), requests=denial.count)
+        is_transient = isinstance(outcome, Rejected) and outcome.code in TRANSIENT_REJECTIONS
+        if is_transient and not self._tasks.is_stopping:
+            self._add(grant_id, denial, RETRY_S)

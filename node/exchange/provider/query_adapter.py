@@ -1,0 +1,95 @@
+"""The adapter for table queries: the matching rows, and the persons whom they are about."""
+
+from collections.abc import Generator, Iterable, Mapping, Sequence
+from contextlib import closing
+from dataclasses import replace
+from functools import partial
+
+from contracts.access_modes import classify_query
+from contracts.catalogue import Condition, Query, QueryRefused, SourceField
+from contracts.exchanges import ROWS_MEDIA_TYPE
+from node.config import LimitsSection
+from node.exchange.provider.adapter import Adapter
+from node.exchange.provider.row_filter import stream_filtered
+from node.exchange.provider.subject_collector import SubjectCollector
+from node.exchange.spool import CHUNK_BYTES_MAX, Row, SpooledResult, encode_chunks
+from node.sources.base import RowLimiter, Source
+from node.system import tracing
+
+
+class QueryAdapter(Adapter):
+    """Streams rows from a source into chunks, so that the result is never fully in memory.
+
+    Args:
+        row_filter: The conditions of the grant, which apply in addition to the query.
+        accessed: The result of `contracts.access_modes.accessed_fields`.
+    """
+
+    def __init__(
+        self,
+        source: Source,
+        *,
+        fields: Sequence[SourceField],
+        query: Query,
+        row_filter: tuple[Condition, ...],
+        accessed: Mapping[str, frozenset[str]],
+        limits: LimitsSection,
+    ) -> None:
+        mode, timeout_s = classify_query(query), limits.source_timeout_ms / 1000
+        super().__init__(media_type=ROWS_MEDIA_TYPE, mode=mode, timeout_s=timeout_s)
+        self._source = source
+        self._field_names = tuple(field.name for field in fields)
+        self._query = query
+        self._row_filter = row_filter
+        self._filtered_query = replace(query, conditions=row_filter + query.conditions)
+        self._limits = limits
+        self._collector = SubjectCollector(fields, self._filtered_query, mode, accessed)
+        self.named = self._collector.named
+        self.subjects = self._collector.subjects
+        self.may_find_others = self._collector.widened_query is not None
+
+    @tracing.traced("query source")
+    def fetch(self, result: SpooledResult) -> int:
+        """Spool the rows, collect their subjects, and return the number of rows. Blocking."""
+        collector, limits = self._collector, self._limits
+        limit_rows = partial(
+            RowLimiter, rows_max=limits.result_rows_max, bytes_max=limits.result_bytes_max
+        )
+        if collector.widened_query is None:
+            with closing(self._stream(self._query, self._row_filter)) as rows:
+                released = limit_rows(rows)
+                self._write_chunks(collector.collect(released), result)
+        else:
+            with closing(self._stream(collector.widened_query, ())) as rows:
+                scanned = iter(limit_rows(collector.collect(rows)))
+                released = limit_rows(collector.narrow(scanned, self._filtered_query))
+                self._write_chunks(released, result)
+                for _ in scanned:  # the rows beyond the query's limit have subjects too
+                    pass
+        return released.count
+
+    def _stream(
+        self, query: Query, row_filter: tuple[Condition, ...]
+    ) -> Generator[Row, None, None]:
+        rows = stream_filtered(
+            self._source,
+            row_filter,
+            fields=self._collector.columns,
+            query=query,
+            rows_max=self._limits.result_rows_max,
+            bytes_max=self._limits.result_bytes_max,
+            timeout_s=self.timeout_s,
+        )
+        with closing(rows):
+            for row in rows:
+                self.has_data = True
+                yield row
+
+    def _write_chunks(self, rows: Iterable[Row], result: SpooledResult) -> None:
+        """Spool the requested fields, with which each row starts, and finish the result."""
+        names = self._field_names
+        for chunk in encode_chunks(names, (row[: len(names)] for row in rows)):
+            if len(chunk) > CHUNK_BYTES_MAX:
+                raise QueryRefused(f"a row has more than {CHUNK_BYTES_MAX} bytes")
+            result.add(chunk)
+        result.finish()

@@ -1,0 +1,714 @@
+"""Builds a provider's response: reads the granted data, spools it, and prepares the receipt.
+
+An `Adapter` fetches the content and identifies its data subjects. What the ledger records for an
+exchange without data depends on the cause:
+
+| cause                                 | recorded                                           |
+|---------------------------------------|----------------------------------------------------|
+| refused before the source is read     | a denial                                           |
+| refused because of the data           | a denial, and a receipt that counts and is voided  |
+| a named person has not consented      | the same, with tags that list no fields            |
+| any failure after the first data      | the same, because it reveals that data exists      |
+| an error response to this query       | the same, because a row may have caused it         |
+| source down or broken, or node busy   | no receipt; only an aggregated count of failures   |
+
+So every response that depends on the data has a receipt and counts against the grant's limits. A
+refusal's message states the limit, but never an amount that depends on the data.
+"""
+
+import asyncio
+import secrets
+import sys
+import threading
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import Protocol
+
+import structlog
+
+from contracts.access_modes import accessed_fields, check_query, named_subjects
+from contracts.catalogue import (
+    ACCESS_LOG_DATASET,
+    AccessMode,
+    Dataset,
+    Query,
+    QueryRefused,
+    get_dataset,
+    parse_query,
+    source_fields,
+)
+from contracts.consents import NO_CONSENTS, ConsentSet
+from contracts.exchanges import (
+    ROWS_MEDIA_TYPE,
+    ExchangeRequest,
+    Receipt,
+    TagGroup,
+    group_tags,
+    request_commitment,
+    response_commitment,
+    subjects_root,
+)
+from contracts.grants import Grant, needs_consent
+from contracts.limits import EXCHANGE_USAGE_MIN, Counts, round_up_bytes, round_up_count
+from contracts.refusals import Refusal
+from contracts.retention import period_of
+from contracts.row_filters import InvalidRowFilter, to_query_conditions
+from contracts.services import CALL_MEDIA_TYPE
+from node.errors import Unavailable, describe_unavailable
+from node.exchange.batcher import CertifiedItem, ReceiptTerms
+from node.exchange.errors import SignInRefused
+from node.exchange.provider.adapter import Adapter
+from node.exchange.provider.export_adapter import ExportAdapter
+from node.exchange.provider.query_adapter import QueryAdapter
+from node.exchange.provider.source_pool import SourcePool
+from node.exchange.spool import (
+    Spool,
+    SpooledResult,
+    SpoolFull,
+    SubjectProofs,
+    encode_chunks,
+)
+from node.exchange.subject_tags import TagKeys
+from node.exchange.vault import (
+    PendingEntry,
+    ProviderEntry,
+    SubjectLimitExceeded,
+    SubjectTag,
+    TagKey,
+    UnfinishedExchange,
+    Vault,
+)
+from node.peers.rpc import RpcError
+from node.runtime.node import Node
+from node.sources.base import (
+    Source,
+    SourceConfigError,
+    SourceDataError,
+    SourceQueryFailed,
+    SourceRegistry,
+    SourceUnavailable,
+)
+from node.system import tracing
+
+SHORT_QUERY_SUBJECTS_MAX = 16
+"""Maximum number of data subjects in a short query. A thousand occupy a thread for seconds."""
+
+EXPORT_THREADS_MAX = 4
+"""Maximum number of exports that are read at once. One consumer or source may have half."""
+
+CALL_THREADS_MAX = 32
+"""Maximum number of concurrent calls to services. One consumer or service may have half."""
+
+NO_SUBJECTS = bytes(32)
+
+log = structlog.get_logger("concordat.exchange")
+
+
+class Denied(Exception):
+    """A refusal that must be recorded as a denial. `code` and `detail` go to the consumer."""
+
+    def __init__(self, code: str, detail: str) -> None:
+        super().__init__(code)
+        self.code = code
+        self.detail = detail
+
+
+_EXPECTED_ERRORS = (
+    Denied,
+    QueryRefused,
+    SpoolFull,
+    SubjectLimitExceeded,
+    SourceUnavailable,
+    SourceDataError,
+    Unavailable,
+)
+
+
+@dataclass(slots=True)
+class EarlyReceipt:
+    """The receipt of a write, which is certified before there is a response.
+
+    Attributes:
+        window_start_ms: The start of the release window, read before the outcome was submitted.
+        outcome_record: Id of the `write.outcome` record, which commits to the response.
+        second_record: Id of the record with a receipt for further persons in the response.
+    """
+
+    certified: CertifiedItem
+    window_start_ms: int = 0
+    outcome_record: bytes | None = None
+    second_record: bytes | None = None
+
+
+@dataclass(slots=True)
+class PreparedResponse:
+    """A spooled response with its receipt, ready for submission.
+
+    Attributes:
+        grant: The grant at the time the source was read.
+        blinding: Opens the receipt's commitment to the content.
+        subjects: None if the dataset has no subject field, and once the receipt is certified.
+        vault_entry: Persisted before the receipt is submitted. None once the receipt is queued.
+        subject_proofs: Proofs of the tags of the data subjects that the query names, if any.
+        denied: A refusal caused by the data. The result is then empty and is not released.
+        early: Set for a write whose receipt is already certified.
+        consents: The consents that the release gate must check.
+    """
+
+    request: ExchangeRequest
+    grant: Grant
+    terms: ReceiptTerms
+    result: SpooledResult
+    blinding: bytes
+    receipt: Receipt
+    subjects: "_Subjects | None"
+    vault_entry: PendingEntry | None
+    subject_proofs: SubjectProofs | None = None
+    denied: Denied | None = None
+    row_count: int = 0
+    media_type: str = ROWS_MEDIA_TYPE
+    early: EarlyReceipt | None = None
+    consents: ConsentSet = NO_CONSENTS
+
+    @property
+    def exact_amount(self) -> Counts:
+        """The rows and bytes to charge to the grant's limits. A refusal has none."""
+        return Counts() if self.denied else Counts(0, self.row_count, self.result.size_bytes)
+
+    @property
+    def retained_bytes(self) -> int:
+        """The size of the response when retained. Even a tiny result can have long proofs."""
+        proofs = 0 if self.subject_proofs is None else len(self.subject_proofs.proofs)
+        return self.result.size_bytes + len(self.request.query) + proofs
+
+
+@dataclass(slots=True)
+class _ReadJob:
+    """The read of one exchange, and its progress.
+
+    Attributes:
+        subjects: The tagged subjects, or None until they are tagged.
+        claim: A lock that is never released. The reading thread acquires it before it counts
+            subjects or starts a read that must finish, and the caller on timeout. So neither
+            happens for an exchange that has already timed out.
+        started_s: Monotonic time at which a thread started reading.
+        finished_s: Monotonic time at which the source had returned all data.
+    """
+
+    adapter: Adapter
+    subjects: "_Subjects | None" = None
+    claim: "threading.RLock" = field(default_factory=threading.RLock)
+    started_s: float | None = None
+    finished_s: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class _Subjects:
+    """The tagged data subjects of a response.
+
+    Attributes:
+        tagged: Each subject's tag, with the accessed fields about her, sorted by identifier.
+        is_verifiable: Whether the query alone determines the subjects. Only then does the consumer
+            get the opening, with which it could otherwise identify persons whom it did not name.
+    """
+
+    key: TagKey
+    tagged: Sequence[tuple[SubjectTag, frozenset[str]]] = ()
+    is_verifiable: bool = False
+
+
+class AccessLogSource(Protocol):
+    """Supplies the built-in dataset that holds each data subject's access log."""
+
+    async def source(self, request: ExchangeRequest, named: frozenset[str]) -> Source:
+        """Return a source that serves only this request, or raise `SignInRefused`."""
+
+
+class ConsentSource(Protocol):
+    """Knows who has consented to a grant."""
+
+    async def find_active(self, grant: Grant, named: frozenset[str]) -> ConsentSet | None:
+        """Return a valid consent for each named person, or None if any of them has none."""
+
+
+class _MissingConsent(Adapter):
+    """Refuses a lookup without reading the source.
+
+    The refusal reveals something about the named persons, so they are tagged. No other tag lists no
+    fields, which is how an access log proves that nothing was released.
+    """
+
+    def __init__(self, lookup: Adapter) -> None:
+        super().__init__(media_type=lookup.media_type, mode=lookup.mode, timeout_s=lookup.timeout_s)
+        self.named = lookup.named
+        self.subjects = dict.fromkeys(lookup.named, frozenset())
+
+    def fetch(self, result: SpooledResult) -> int:
+        del result
+        raise Denied("consent-required", "a named person has no valid consent to this grant")
+
+
+class ResponseBuilder:
+    """Reads a provider's sources and prepares responses with their receipts."""
+
+    def __init__(
+        self,
+        *,
+        node: Node,
+        sources: SourceRegistry,
+        vault: Vault,
+        spool: Spool,
+        export_spool: Spool,
+        tag_keys: TagKeys,
+        access_log: AccessLogSource,
+        consents: ConsentSource,
+    ) -> None:
+        self._node = node
+        self._access_log = access_log
+        self._consents = consents
+        self._tag_keys = tag_keys
+        self._sources = sources
+        self._vault = vault
+        self._spool = spool
+        self._export_spool = export_spool
+        # The refusal of an export or a call must not fail where its result would succeed, or a
+        # consumer who fills a spool learns the outcome without a receipt. The concurrency slots
+        # bound the number of these refusals, and each is small enough to stay in memory.
+        self._export_refusals = Spool(Path(), bytes_max=sys.maxsize)
+        self._limits = node.config.limits
+        self._short_pool, self._long_pool = SourcePool(), SourcePool()
+        self._export_pool = SourcePool(EXPORT_THREADS_MAX)
+        self._call_pool = SourcePool(CALL_THREADS_MAX)
+        self._unresponsive: set[str] = set()  # datasets whose latest read failed or timed out
+
+    @tracing.traced("prepare response")
+    async def prepare(
+        self, request: ExchangeRequest, grant: Grant, adapter: Adapter | None = None
+    ) -> PreparedResponse:
+        """Read the data for an authorized request. Cancelling the call interrupts an export.
+
+        Args:
+            adapter: The adapter of a service call. For a table, the query selects one.
+
+        Raises:
+            Denied: The request is refused for a reason that does not depend on the data.
+            RpcError: The source, the spool or the tag key is unavailable, or the node is busy.
+        """
+        dataset = get_dataset(
+            self._node.executed_view(), grant.request.provider, grant.request.dataset
+        )
+        assert dataset is not None, "the dataset of an approved grant exists"
+        adapter = adapter or await self._create_adapter(request, grant, dataset)
+        if not needs_consent(self._node.executed_view(), grant.request, dataset):
+            return await self._read(request, grant, dataset, adapter)
+        try:
+            consents = await self._consents.find_active(grant, adapter.named)
+        except Unavailable as error:
+            raise _translate_error(error, dataset.offer.name) from None
+        if consents is None:
+            return await self._read(request, grant, dataset, _MissingConsent(adapter))
+        prepared = await self._read(request, grant, dataset, adapter)
+        if prepared.denied is None and adapter.subjects.keys() - adapter.named:
+            # Unlike a table's fields, a service's response shows only now whom it is about.
+            refusal = Refusal("consent-not-applicable", "the response is about further persons")
+            return self.replace_with_refusal(prepared, refusal)
+        return replace(prepared, consents=consents)
+
+    async def _read(
+        self, request: ExchangeRequest, grant: Grant, dataset: Dataset, adapter: Adapter
+    ) -> PreparedResponse:
+        job = _ReadJob(adapter)
+        key = await self._tag_keys.get_or_create(grant) if dataset.needs_tags else None
+        pool, spool = self._select_resources(adapter)
+        result = spool.begin(owner=(request.consumer,))
+        timeout_s = adapter.timeout_s + 1.0
+        metrics, name, started_s = self._node.metrics, dataset.offer.name, time.monotonic()
+        future = pool.read(
+            partial(self._run_job, request, grant, job, key, result),
+            consumer=request.consumer,
+            source=name,
+            timeout_s=timeout_s,
+        )
+        prepared = None
+        try:
+            await asyncio.wait([future], timeout=timeout_s)
+            if not future.done() and not job.claim.acquire(blocking=False):
+                await asyncio.wait([future])  # too late to cancel: the thread has the claim
+            if not future.done():
+                raise TimeoutError
+            prepared = future.result()
+            return prepared
+        except (*_EXPECTED_ERRORS, TimeoutError) as error:
+            timed_out = isinstance(error, TimeoutError)
+            if isinstance(error, SourceUnavailable) or (timed_out and _has_source_timed_out(job)):
+                self._unresponsive.add(name)
+            elif timed_out and name not in self._unresponsive:
+                raise RpcError("busy", "too many queries are in progress") from None
+            if isinstance(error, SourceUnavailable | SourceDataError | TimeoutError):
+                metrics.source_errors.labels(name).inc()
+            failure = _translate_error(error, name)
+            reveals_data = (adapter.has_data and not timed_out) or _may_depend_on_data(error)
+            if reveals_data and isinstance(failure, RpcError):
+                failure = Denied(failure.code, failure.detail)
+            if not isinstance(failure, Denied) or (adapter.named and job.subjects is None):
+                raise failure from None
+            result.discard()  # makes room for the refusal
+            no_subjects = None if key is None else _Subjects(key)
+            subjects = job.subjects or no_subjects
+            mode, media_type = adapter.mode, adapter.media_type
+            return self._prepare_refusal(request, grant, mode, media_type, failure, subjects)
+        finally:
+            finished_s = job.finished_s or time.monotonic()
+            metrics.source_read.labels(name).observe(finished_s - started_s)
+            if prepared is None:
+                adapter.cancel()
+                future.add_done_callback(lambda done: _discard_abandoned(done, result))
+
+    def _select_resources(self, adapter: Adapter) -> tuple[SourcePool, Spool]:
+        """Keep long reads from delaying short ones, and files from taking their spool space."""
+        if isinstance(adapter, ExportAdapter):
+            return self._export_pool, self._export_spool
+        if adapter.media_type == CALL_MEDIA_TYPE:
+            return self._call_pool, self._export_spool
+        is_short = 0 < len(adapter.named) <= SHORT_QUERY_SUBJECTS_MAX
+        return self._short_pool if is_short else self._long_pool, self._spool
+
+    def _prepare_refusal(
+        self,
+        request: ExchangeRequest,
+        grant: Grant,
+        mode: AccessMode,
+        refused_media_type: str,
+        denied: Denied,
+        subjects: "_Subjects | None",
+    ) -> PreparedResponse:
+        """Prepare an empty response for a refusal that the data caused.
+
+        Its receipt counts like any other, so refused requests cannot be used to probe the data. A
+        refused lookup keeps its tags, because the refusal reveals something about these persons.
+
+        Raises:
+            RpcError: The spool is full or its disk is unavailable.
+        """
+        spool = self._spool if refused_media_type == ROWS_MEDIA_TYPE else self._export_refusals
+        result = spool.begin(owner=(request.consumer,))
+        try:
+            for chunk in encode_chunks(request.fields, ()):
+                result.add(chunk)
+            result.finish()
+        except (SpoolFull, Unavailable) as error:
+            result.discard()
+            raise _translate_error(error, grant.request.dataset) from None
+        if subjects is not None and mode != "lookup":
+            subjects = _Subjects(subjects.key)
+        prepared = self._build_response(
+            request, grant, mode, result, ROWS_MEDIA_TYPE, EXCHANGE_USAGE_MIN, subjects
+        )
+        prepared.denied = denied
+        return prepared
+
+    def replace_with_refusal(
+        self, prepared: PreparedResponse, refusal: Refusal
+    ) -> PreparedResponse:
+        """Discard a response that exceeds its grant's limits, and prepare a refusal that counts.
+
+        Raises:
+            RpcError: The spool is full or its disk is unavailable.
+        """
+        prepared.result.discard()
+        denied = Denied(refusal.code, refusal.detail)
+        if prepared.early is not None:
+            return replace(prepared, denied=denied)
+        request, grant, mode = prepared.request, prepared.grant, prepared.terms.mode
+        return self._prepare_refusal(
+            request, grant, mode, prepared.media_type, denied, prepared.subjects
+        )
+
+    async def _create_adapter(
+        self, request: ExchangeRequest, grant: Grant, dataset: Dataset
+    ) -> Adapter:
+        """Parse and check the query, and select the source and the adapter for it."""
+        name = dataset.offer.name
+        source = self._sources.for_dataset(name)
+        if source is None and name != ACCESS_LOG_DATASET:
+            raise RpcError("no-source", f"{name} has no source at this node")
+        try:
+            query = parse_request_query(request, grant, dataset)
+            row_filter = to_query_conditions(grant.request.row_filter, dataset)
+        except QueryRefused as error:
+            raise Denied("query-refused", str(error)) from None
+        except InvalidRowFilter as error:
+            raise Denied("invalid-row-filter", str(error)) from None
+        refusal = check_query(grant.request, query)
+        if refusal is not None:
+            raise Denied(refusal.code, refusal.detail)
+        if name == ACCESS_LOG_DATASET:
+            try:
+                source = await self._access_log.source(request, named_subjects(query))
+            except SignInRefused as error:
+                raise Denied(error.code, error.detail) from None
+        assert source is not None, "checked above"
+        published = {field.name: field for field in query.published}
+        fields = [published[field_name] for field_name in request.fields]
+        if query.file_format is not None:
+            return ExportAdapter(
+                source,
+                fields=fields,
+                conditions=row_filter + query.conditions,
+                file_format=query.file_format,
+                timeout_s=self._limits.export_timeout_ms / 1000,
+            )
+        return QueryAdapter(
+            source,
+            fields=fields,
+            query=query,
+            row_filter=row_filter,
+            accessed=accessed_fields(dataset, grant.request, request.fields, query),
+            limits=self._limits,
+        )
+
+    def _run_job(
+        self,
+        request: ExchangeRequest,
+        grant: Grant,
+        job: _ReadJob,
+        key: TagKey | None,
+        result: SpooledResult,
+    ) -> PreparedResponse:
+        """Read the data, tag its subjects and prepare the receipt. Blocking.
+
+        The caller checks all limits except the one on subjects. A query that names too many
+        subjects is refused regardless of the data, usually without reading it. Errors of the source
+        and the spool propagate.
+
+        Raises:
+            SubjectLimitExceeded: The response has more data subjects than the grant allows.
+        """
+        job.started_s = time.monotonic()
+        adapter, named = job.adapter, job.adapter.named
+        if key is not None and named:
+            self._vault.check_subject_limit(key, named, grant.request.limits.subjects_max)
+        if adapter.must_finish and not job.claim.acquire(blocking=False):
+            raise TimeoutError
+        try:
+            row_count = adapter.fetch(result)
+        except Denied:
+            self._tag_subjects(grant, key, job)
+            raise
+        except (QueryRefused, SourceDataError, SourceUnavailable, SpoolFull, Unavailable) as error:
+            if not isinstance(error, SourceUnavailable):
+                self._unresponsive.discard(grant.request.dataset)
+            if named and (adapter.has_data or _may_depend_on_data(error)):
+                self._tag_subjects(grant, key, job)
+            raise
+        job.finished_s = time.monotonic()
+        self._unresponsive.discard(grant.request.dataset)
+        self._tag_subjects(grant, key, job)
+        amount = Counts(1, round_up_count(row_count), round_up_bytes(result.size_bytes))
+        prepared = self._build_response(
+            request, grant, adapter.mode, result, adapter.media_type, amount, job.subjects
+        )
+        prepared.row_count = row_count
+        return prepared
+
+    def _tag_subjects(self, grant: Grant, key: TagKey | None, job: _ReadJob) -> None:
+        """Tag the exchange's data subjects and count them against the grant. Blocking.
+
+        Raises:
+            SubjectLimitExceeded: The grant's limit on subjects would be exceeded.
+            TimeoutError: The caller has already timed out.
+        """
+        if not job.claim.acquire(blocking=False):
+            raise TimeoutError
+        if key is None:
+            return
+        adapter, subjects_max = job.adapter, grant.request.limits.subjects_max
+        identifiers = tuple(sorted(adapter.subjects))
+        fields = [adapter.subjects[identifier] for identifier in identifiers]
+        tag = partial(self._vault.tag_subjects, key, subjects_max=subjects_max)
+        try:
+            tags = tag(identifiers, proofs=bool(adapter.named))
+        except SubjectLimitExceeded:
+            if adapter.may_find_others:
+                # The refusal reveals that the rows have further persons. They are tagged, but only
+                # the named ones count.
+                tags = [key.compute_tag(identifier, proof=False) for identifier in identifiers]
+                job.subjects = _Subjects(key, list(zip(tags, fields, strict=True)))
+                tag(sorted(adapter.named), proofs=True)
+            raise
+        is_verifiable = bool(adapter.named) and not adapter.may_find_others
+        job.subjects = _Subjects(key, list(zip(tags, fields, strict=True)), is_verifiable)
+
+    def _build_response(
+        self,
+        request: ExchangeRequest,
+        grant: Grant,
+        mode: AccessMode,
+        result: SpooledResult,
+        media_type: str,
+        amount: Counts,
+        subjects: _Subjects | None,
+    ) -> PreparedResponse:
+        """Build the receipt and the vault entry for a finished result.
+
+        Args:
+            amount: The rounded amounts for the receipt.
+            subjects: None if the dataset has no subject field.
+        """
+        blinding, subjects_blinding = secrets.token_bytes(32), secrets.token_bytes(32)
+        tagged, epoch = ((), 0) if subjects is None else (subjects.tagged, subjects.key.epoch)
+        period = period_of(self._node.view(), self._node.ledger_clock.now_ms())
+        groups = group_tags({subject.tag: fields for subject, fields in tagged})
+        subjects_opening = None if subjects is None else (subjects_blinding, groups)
+        response = response_commitment(
+            self._node.ledger_id, blinding=blinding, media_type=media_type, hashes=result.hashes
+        )
+        receipt = self._build_receipt(request, response, amount, subjects_opening)
+        vault_entry = PendingEntry(
+            request.exchange_id,
+            UnfinishedExchange(request.grant_id, self._node.events.height),
+            ProviderEntry(
+                request.grant_id,
+                request.request_blinding,
+                blinding,
+                request.query,
+                request.fields,
+                groups,
+                subjects_blinding,
+                epoch,
+                request.application,
+            ),
+            period if subjects is None else subjects.key.period,
+            request.created_ms,
+        )
+
+        subject_proofs = None
+        if subjects is not None and subjects.is_verifiable:
+            proofs = b"".join([subject.proof for subject, _ in tagged])
+            subject_proofs = SubjectProofs(subjects_blinding, proofs)
+        terms = ReceiptTerms(
+            grant.version, grant.request.purpose, grant.request.legal_basis, epoch, mode
+        )
+        return PreparedResponse(
+            request,
+            grant,
+            terms,
+            result,
+            blinding,
+            receipt,
+            subjects,
+            vault_entry,
+            subject_proofs,
+            media_type=media_type,
+        )
+
+    def _build_receipt(
+        self,
+        request: ExchangeRequest,
+        response: bytes,
+        amount: Counts,
+        subjects_opening: tuple[bytes, Sequence[TagGroup]] | None,
+    ) -> Receipt:
+        """Build the receipt.
+
+        Args:
+            response: The commitment to the response.
+            subjects_opening: The blinding and the tags, if the dataset has a subject field.
+        """
+        ledger_id = self._node.ledger_id
+        subject_count, root = 0, NO_SUBJECTS
+        if subjects_opening is not None:
+            subjects_blinding, groups = subjects_opening
+            subject_count = round_up_count(sum(len(group.tags) for group in groups))
+            root = subjects_root(ledger_id, subjects_blinding, groups, count=subject_count)
+        return Receipt(
+            exchange_id=request.exchange_id,
+            request=request_commitment(ledger_id, request),
+            response=response,
+            case=request.case,
+            rows=amount.rows,
+            size_bytes=amount.size_bytes,
+            subjects=subject_count,
+            subjects_root=root,
+            actor=request.actor,
+            application=request.application,
+        )
+
+
+def _has_source_timed_out(job: _ReadJob) -> bool:
+    """Return True if the source had its full timeout, not counting time in the queue."""
+    return job.started_s is not None and time.monotonic() >= job.started_s + job.adapter.timeout_s
+
+
+def _may_depend_on_data(error: Exception) -> bool:
+    """Return True if a row may have caused an error, even though none was returned."""
+    is_refusal = isinstance(error, QueryRefused | SourceDataError | SourceQueryFailed)
+    return is_refusal and not isinstance(error, SourceConfigError)
+
+
+def _translate_error(error: Exception, dataset_name: str) -> Exception:
+    """Convert an error to the one that the consumer receives. Details are only logged."""
+    match error:
+        case QueryRefused():
+            return Denied("query-refused", str(error))
+        case SpoolFull():
+            return RpcError("busy", f"at the provider, {error}")
+        case Unavailable():
+            log.error("cannot spool response", error=str(error), remedy=error.remedy)
+            return RpcError(*describe_unavailable(error))
+        case SubjectLimitExceeded():
+            return Denied("subjects-exhausted", str(error))
+        case TimeoutError():
+            log.warning("source timed out", dataset=dataset_name)
+            return RpcError("source-unavailable", "the source timed out")
+        case SourceUnavailable():
+            log.warning("source unavailable", dataset=dataset_name, error=str(error))
+            return RpcError("source-unavailable", "the department's source is down")
+        case SourceConfigError():
+            log.error("source broken", dataset=dataset_name, error=str(error))
+            return RpcError("source-invalid-data", error.public_detail)
+        case SourceDataError():
+            log.error("source returned invalid data", dataset=dataset_name, error=str(error))
+            return Denied("source-invalid-data", error.public_detail)
+    return error
+
+
+def _discard_abandoned(done: "asyncio.Future[PreparedResponse]", result: SpooledResult) -> None:
+    """Discard the result of a read that nobody is waiting for."""
+    if not done.cancelled():
+        done.exception()  # mark it as retrieved, or asyncio would log it
+    result.discard()
+
+
+def parse_request_query(request: ExchangeRequest, grant: Grant, dataset: Dataset) -> Query:
+    """Parse and validate the query of a request.
+
+    A query may filter only by granted fields and the subject field, because a filter on any other
+    field would reveal its values. A query without conditions must request all rows explicitly, so
+    that a whole dataset is never fetched by accident. For a dataset without a subject field, an
+    empty `where` is explicit enough. A blank identifier names nobody, and would let a lookup select
+    every row in which a subject field is empty.
+
+    Raises:
+        QueryRefused: The query is invalid, or the request lists a field twice.
+    """
+    if dataset.service is not None:
+        raise QueryRefused("the dataset is a service: call its operations under /v1/services")
+    if len(set(request.fields)) < len(request.fields):
+        raise QueryRefused("the request lists a field twice")
+    filterable_names = {*grant.request.fields, dataset.subject_field}
+    fields = source_fields(dataset)
+    filterable = [field for field in fields if field.name in filterable_names]
+    query = parse_query(request.query, filterable, published=fields)
+    if not all(identifier.strip() for identifier in named_subjects(query)):
+        raise QueryRefused("an identifier is blank: name each person whose rows you need")
+    requests_all = query.select_all or (query.has_where and dataset.subject_field is None)
+    if not query.conditions and not requests_all:
+        raise QueryRefused(
+            'the query has no conditions: select rows with {"where": {field: value}}, or send '
+            '{"all": true} for the whole dataset'
+        )
+    return query

@@ -1,0 +1,1 @@
+"""Automatic decisions on grant requests. A steward's decisions are in `node.handlers`."""

@@ -1,0 +1,112 @@
+"""`node.exchange.consumer.idempotency_store`: evicted entries leave no chunks behind."""
+
+import asyncio
+import os
+import time
+from pathlib import Path
+
+import pytest
+
+from contracts.exchanges import ExchangeRequest
+from node.admin.init import init_node
+from node.credentials.identity import load_identity
+from node.exchange.consumer import idempotency_store
+from node.exchange.consumer.client import DataResponse
+from node.exchange.consumer.release_fetcher import Attempt
+from node.exchange.spool import Spool
+from node.exchange.vault import Vault
+from node.system.alarms import Alarms
+
+CHUNKS = 12
+
+
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+def test_response_evicted_while_being_written_leaves_no_chunks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(idempotency_store, "RETAINED_BYTES_MAX", 8_000_000)
+    addresses = {"rpc_address": "127.0.0.1:1", "http_listen": "127.0.0.1:2"}
+    init_node(tmp_path / "node", department="housing", title="Housing", **addresses)
+    identity = load_identity(tmp_path / "node" / "keys")
+
+    async def scenario() -> None:
+        store = idempotency_store.IdempotencyStore(
+            tmp_path / "retained", identity, Vault(tmp_path / "vault", identity), Alarms(), now_ms
+        )
+        spool = Spool(tmp_path, bytes_max=2**30)
+
+        async def exchange(name: bytes) -> None:
+            result = spool.begin(owner=("app",))
+            for _ in range(CHUNKS):
+                result.add(os.urandom(250_000))
+            result.finish()
+            received = DataResponse(
+                name, result, bytes(32), 1, 1, None, bytes(32), 1, bytes(32), bytes(32)
+            )
+            entry = idempotency_store.IdempotencyEntry(
+                "app", bytes(32), now_ms() + 60_000, attempt(name)
+            )
+            await store.begin(name, entry)
+            await store.finish(name, entry, received)
+            received.close()
+
+        await asyncio.gather(*(exchange(os.urandom(32)) for _ in range(4)))
+        await store._writer.flush()
+        chunks = list(store._store.keys(b"c"))
+        await store.close()
+        assert len(chunks) == sum(store._chunk_counts.values()) == CHUNKS
+
+    asyncio.run(scenario())
+
+
+def test_small_multi_chunk_response_is_stored_completely(tmp_path: Path) -> None:
+    addresses = {"rpc_address": "127.0.0.1:1", "http_listen": "127.0.0.1:2"}
+    init_node(tmp_path / "node", department="housing", title="Housing", **addresses)
+    identity = load_identity(tmp_path / "node" / "keys")
+
+    async def scenario() -> None:
+        store = idempotency_store.IdempotencyStore(
+            tmp_path / "retained", identity, Vault(tmp_path / "vault", identity), Alarms(), now_ms
+        )
+        name, chunks = bytes(32), [b"one", b"two"]
+        result = Spool(tmp_path, bytes_max=2**20).begin(owner=("app",))
+        for chunk in chunks:
+            result.add(chunk)
+        result.finish()
+        entry = idempotency_store.IdempotencyEntry(
+            "app", bytes(32), now_ms() + 60_000, attempt(name)
+        )
+        received = DataResponse(
+            name, result, bytes(32), 1, 1, None, bytes(32), 1, bytes(32), bytes(32)
+        )
+        await store.begin(name, entry)
+        await store.finish(name, entry, received)
+        assert [store.read_chunk(name, number) for number in range(2)] == chunks
+        received.close()
+        await store.close()
+
+    asyncio.run(scenario())
+
+
+def attempt(exchange_id: bytes) -> Attempt:
+    digest = bytes(32)
+    request = ExchangeRequest(
+        version=1,
+        ledger_id=digest,
+        grant_id=digest,
+        exchange_id=exchange_id,
+        consumer="housing",
+        actor=digest,
+        grant_version=1,
+        purpose="dpv:RequestedServiceProvision",
+        fields=("name",),
+        query=b"{}",
+        request_blinding=digest,
+        case=digest,
+        created_ms=now_ms(),
+        repeatable=True,
+    )
+    return Attempt(request, digest, digest, 0, 1)

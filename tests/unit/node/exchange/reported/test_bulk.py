@@ -1,0 +1,114 @@
+"""`node.exchange.reported.bulk`: the journal tracks bulk imports by the department's other nodes."""
+
+import asyncio
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from support.factories import START_MS
+
+from contracts.exchanges import Receipt, Receipts
+from contracts.state import receipts_list
+from ledger import store_keys
+from ledger.codec import encode
+from ledger.types import Height, LeafIndex
+from node.credentials.identity import create_identity
+from node.credentials.record_signer import RecordSigner, UnsignedRecord
+from node.exchange.batcher import ACTOR
+from node.exchange.reported.bulk import AcknowledgementImporter, ReportImporter
+from node.exchange.reported.bulk_journal import BulkJournal
+from node.runtime.notifier import Notifier
+
+ZERO = bytes(32)
+
+
+class FakeLedger(dict[bytes, bytes]):
+    """An in-memory ledger in which each block has one record with one exchange."""
+
+    def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+        return iter([(key, self[key]) for key in sorted(self) if start <= key < stop])
+
+    def add(self, author: RecordSigner, height: int, actor: str) -> None:
+        item = Receipt(exchange(height), ZERO, ZERO, ZERO, 1, 1, 1, ZERO)
+        draft = UnsignedRecord("exchange.receipts", Receipts(()), actor, items=(encode(item),))
+        record, first = author.build(draft), LeafIndex(2 * height - 2)
+        assert record.attached is not None
+        self[store_keys.leaf_key(first)] = record.leaf_bytes
+        self[store_keys.attached_key(first)] = record.attached
+        self[store_keys.leaf_key(LeafIndex(first + 1))] = b"the block's header"
+        self[store_keys.block_key(Height(height))] = (first + 1).to_bytes(8, "big")
+        place = first.to_bytes(8, "big") + height.to_bytes(8, "big")
+        self[store_keys.record_key(record.record_id)] = place
+        receipts = store_keys.hash_key(receipts_list(ZERO))
+        self[store_keys.list_item_key(receipts, number=height - 1)] = record.record_id
+
+
+def exchange(height: int) -> bytes:
+    return bytes([height]) * 32
+
+
+@pytest.fixture
+def author(tmp_path: Path) -> RecordSigner:
+    clock: Any = SimpleNamespace(now_ms=lambda: START_MS)
+    return RecordSigner(
+        ledger_id=bytes(32),
+        department="housing",
+        identity=create_identity(tmp_path / "keys"),
+        clock=clock,
+        store=FakeLedger(),  # type: ignore[arg-type]
+    )
+
+
+def test_exchanges_are_journaled_once_block_is_certified(
+    tmp_path: Path, author: RecordSigner
+) -> None:
+    ledger, journal = FakeLedger(), BulkJournal(tmp_path / "bulk")
+    for height, actor in enumerate(("sidecar", ACTOR, "sidecar", "sidecar"), start=1):
+        ledger.add(author, height, actor)
+    journal.load()
+
+    def journaled() -> set[bytes]:
+        return set(journal.find_recorded("r", [exchange(height) for height in range(1, 5)]))
+
+    async def scenario() -> None:
+        events, asked = Notifier(height=4, certified_height=2), asyncio.Event()
+        committed = 2
+
+        async def read_barrier(*, timeout_s: float) -> int:
+            asked.set()
+            return committed
+
+        node: Any = SimpleNamespace(store=ledger, events=events, read_barrier=read_barrier)
+        bulk = ReportImporter(node=node, author=author, journal=journal, vault=node, preparer=node)
+        await bulk._sync_journal()
+        assert journaled() == {exchange(1)}
+        assert journal.next_leaf("r") == 4
+        committed = 3
+        asked.clear()
+        catching_up = asyncio.create_task(bulk._sync_journal())
+        await asked.wait()
+        events.notify_certified(3)
+        await catching_up
+        assert journaled() == {exchange(1), exchange(3)}
+
+    asyncio.run(scenario())
+    journal.close()
+
+
+def test_receipts_are_found_immediately_and_indexed_once_certified(
+    tmp_path: Path, author: RecordSigner
+) -> None:
+    ledger, journal = FakeLedger(), BulkJournal(tmp_path / "bulk")
+    for height in range(1, 4):
+        ledger.add(author, height, "sidecar")
+    events = Notifier(height=3, certified_height=1)
+    node: Any = SimpleNamespace(store=ledger, events=events)
+    bulk = AcknowledgementImporter(node=node, author=author, journal=journal)
+    for certified in (1, 3):
+        events.notify_certified(certified)
+        assert all(bulk.build_acknowledgement(ZERO, exchange(height)) for height in range(1, 4))
+        assert bulk.build_acknowledgement(ZERO, exchange(4)) is None
+        assert journal.indexed_line_count(ZERO) == certified
+    journal.close()
