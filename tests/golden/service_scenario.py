@@ -10,11 +10,16 @@ from typing import Any
 from unittest.mock import AsyncMock, patch
 
 from demo.cluster import free_ports
-from integration.test_access_log import ADA, enable_portal, exchange_for_case
-from integration.test_gateway import Pair, run
-from integration.test_notices import catch_up, correct_name, fetch_proof, record_root
-from integration.test_subject_requests import Caller
-from integration.test_usage_index import EVERY_SECOND
+from integration.access_logs.test_access_log import ADA, enable_portal, exchange_for_case
+from integration.access_logs.test_usage_index import EVERY_SECOND
+from integration.exchanges.test_gateway import Pair, run
+from integration.subject_requests.test_notices import (
+    catch_up,
+    correct_name,
+    fetch_proof,
+    record_root,
+)
+from integration.subject_requests.test_subject_requests import Caller
 from support import id_tokens, services
 
 from node.config import load_config

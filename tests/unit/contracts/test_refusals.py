@@ -35,7 +35,7 @@ from unit.contracts.refused_by_state_machine import Case
 PROVIDER_SIDE = ("consent-required", "delivered-externally", "subjects-exhausted", "query-refused")
 """Codes that no contract returns, because contracts never see the query or whom it names.
 
-The last two come from the gateway (see `tests/integration/test_refused_exchanges.py`).
+The last two come from the gateway (see `tests/integration/exchanges/test_refused_exchanges.py`).
 """
 
 SMALL_BLOCKS = Consortium(settings=(("records-per-block", 2),))

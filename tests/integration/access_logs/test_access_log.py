@@ -1,0 +1,465 @@
+"""Data subjects read their access log through a portal, with real nodes."""
+
+import asyncio
+import time
+from pathlib import Path
+from typing import Any
+
+import httpx2
+import msgspec
+import pytest
+from support import id_tokens
+
+from audit.proofs.verify import check_proof
+from audit.usage_index import VerifiableAccessLog
+from contracts.catalogue import ACCESS_LOG_DATASET
+from contracts.governance import Ballot, Propose, get_proposal
+from contracts.grants import Grant, GrantApprove, GrantDecision, GrantRequest, get_grant
+from contracts.membership import Action, AddIssuer, RetireDepartment
+from contracts.state import View, consumer_grants_list
+from integration.access_logs.test_usage_index import EVERY_SECOND, publish_index
+from integration.exchanges.test_gateway import PURPOSE, Pair, run
+from node.admin.dev import YEAR_MS, _submit
+from node.credentials.tokens import Token
+from node.exchange.consumer.client import DataRequest, DataResponse
+from node.http.problems import Problem
+from node.http.routes import my_data
+from node.http.schemas.my_data import AccessLogRequest, AccessLogView, MissingView, ProviderView
+from node.privacy import lookup_rate_limiter, portal_grants, usage_index
+from node.server.app import make_app
+
+ADA, BEN, CLEO = "SYN-0001", "SYN-0104", "SYN-0003"
+TOKEN = Token("my-data", "portal", "", 2**62)
+
+
+@pytest.fixture(autouse=True)
+def disable_polling(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let each node poll only at startup. Tests trigger further polls explicitly."""
+    monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 3_600.0)
+    monkeypatch.setattr(portal_grants, "POLL_INTERVAL_S", 3_600.0)
+
+
+async def pass_proposal(pair: Pair, action: Action) -> None:
+    """Propose an action, and cast approving ballots until it passes."""
+    proposal_id = await _submit(
+        pair.provider, "consortium.propose", Propose(action, "as agreed"), None
+    )
+    for each in (pair.consumer, *pair.others):
+        async for _ in each.node.events.heights(-1, certified=True):
+            if get_proposal(each.node.view(), proposal_id) is not None:
+                break
+        await _submit(each, "consortium.ballot", Ballot(proposal_id, True), None)
+        known = get_proposal(each.node.view(), proposal_id)
+        if known is not None and known.status == "decided":
+            return
+
+
+async def enable_portal(pair: Pair, *providers: str) -> None:
+    """Add the issuer, and wait until the providers have approved the portal's grants."""
+    await pass_proposal(pair, AddIssuer(id_tokens.issuer()))
+    for provider in providers or ("registry",):
+        while True:
+            for each in (pair.provider, pair.consumer, *pair.others):
+                await each.portals.reconcile()
+            known = portal_grants.latest_portal_grant(pair.consumer.node, "service-desk", provider)
+            if known is not None and known.status == "approved":
+                break
+            # yield to the nodes, because `reconcile` may return without awaiting
+            await asyncio.sleep(0)
+
+
+async def create_grant(pair: Pair, **changes: Any) -> bytes:
+    """Create another grant for the service desk to read residents, and return its id."""
+    now_ms = pair.consumer.node.ledger_clock.now_ms()
+    known = get_grant(pair.consumer.node.view(), pair.grant_id)
+    assert known is not None
+    terms = {"description": "another task", "valid_from_ms": now_ms} | changes
+    asked_for = [getattr(known.request, name) for name in GrantRequest.__struct_fields__]
+    values = dict(zip(GrantRequest.__struct_fields__, asked_for, strict=True)) | terms
+    grant_id = await _submit(pair.consumer, "grant.request", GrantRequest(**values), None)
+    await _submit(pair.provider, "grant.approve", GrantApprove(grant_id, 1), None)
+    return grant_id
+
+
+async def exchange_for_case(
+    pair: Pair, person: str, *, case: str, official: str = "", by: bytes = b""
+) -> None:
+    """Run an exchange about a person, under the grant `by` or else the pair's grant."""
+    query = {"where": {"id_number": person}}
+    request = DataRequest(by or pair.grant_id, PURPOSE, case, query, ("name",), "tester", official)
+    (await pair.consumer.consumer.exchange(request, timeout_s=10.0)).close()
+
+
+async def fetch_access_log(pair: Pair, id_token: str, **period: int) -> AccessLogView:
+    """Return the access log that the portal shows for an ID token."""
+    return await my_data.get_access_log(
+        pair.consumer, TOKEN, AccessLogRequest(id_token=id_token, **period)
+    )
+
+
+async def rejection_code(pair: Pair, id_token: str) -> str | None:
+    """Return the error code with which the portal rejects an ID token."""
+    with pytest.raises(Problem) as problem:
+        await fetch_access_log(pair, id_token)
+    return problem.value.code
+
+
+def test_access_log_shows_exchanges_and_subjects_own_lookups(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        await exchange_for_case(pair, ADA, case="A-17", official="official-7")
+        await publish_index(pair)
+        shown = await fetch_access_log(pair, id_tokens.token(ADA))
+        [seen] = shown.entries
+        assert (seen.consumer_title, seen.dataset_title) == ("Service Desk", "Residents")
+        assert (seen.fields, seen.description) == (["id_number", "name"], "trying out Concordat")
+        assert (seen.case, seen.by, seen.outcome) == ("A-17", "official", "received")
+        [receipt] = seen.receipts
+        assert receipt.exchange_id == pair.receipts()[0].exchange_id.hex()
+        assert (
+            await fetch_access_log(pair, id_tokens.token(ADA), until_ms=seen.time_ms)
+        ).entries == []
+        await publish_index(pair)
+        again = await fetch_access_log(pair, id_tokens.token(ADA))
+        assert [(each.kind, each.count) for each in again.entries] == [
+            ("lookup", 2),
+            ("exchange", 1),
+        ]
+        assert again.entries[0].purpose == "dpv:RightsFulfilment"
+        await pair.consumer.portals.reconcile()
+        held = consumer_grants_list("service-desk", "registry", ACCESS_LOG_DATASET)
+        assert len(list(portal_grants.iter_grants(pair.consumer.node, held))) == 1
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+def test_reconcile_ignores_grants_requested_by_other_members(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    read = []
+
+    def reading(view: View, grant_id: bytes) -> Grant | None:
+        read.append(grant_id)
+        return get_grant(view, grant_id)
+
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        access = portal_grants.latest_portal_grant(pair.provider.node, "service-desk", "registry")
+        assert access is not None
+        await _submit(pair.provider, "grant.request", access.request, None)
+        monkeypatch.setattr(portal_grants, "get_grant", reading)
+        await pair.provider.portals.reconcile()
+        assert read == [access.grant_id]
+
+    run(tmp_path, scenario)
+
+
+@pytest.mark.slow
+def test_portal_department_also_shows_accesses_to_its_own_data(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        portal = [{"department": "registry", "client_id": id_tokens.CLIENT_ID}]
+        await pass_proposal(pair, AddIssuer(id_tokens.issuer(portals=portal)))
+        for _ in ("publish and request", "approve"):
+            await pair.provider.portals.reconcile()
+        await exchange_for_case(pair, ADA, case="A-17")
+        await publish_index(pair)
+        request = AccessLogRequest(id_token=id_tokens.token(ADA))
+        shown = await my_data.get_access_log(pair.provider, TOKEN, request)
+        assert [each.case for each in shown.entries] == ["A-17"]
+        await publish_index(pair)
+        again = await my_data.get_access_log(pair.provider, TOKEN, request)
+        assert [each.kind for each in again.entries] == ["lookup", "exchange"]
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+def test_id_token_claims_determine_whose_access_log_is_shown(tmp_path: Path) -> None:
+    """Covers a changed ID number, a namesake, a case of mistaken identity, and representation."""
+
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        await exchange_for_case(pair, ADA, case="under the old number")
+        await exchange_for_case(pair, BEN, case="under the new one")
+        await exchange_for_case(pair, CLEO, case="meant for Ada")
+        await publish_index(pair)
+
+        async def cases(number: Any, **claims: Any) -> list[str | None]:
+            shown = await fetch_access_log(
+                pair, id_tokens.token(number, name="Ada Example", **claims)
+            )
+            return [each.case for each in shown.entries if each.kind == "exchange"]
+
+        assert await cases([BEN, ADA]) == ["under the new one", "under the old number"]
+        assert await cases(ADA) == ["under the old number"]
+        assert await cases(CLEO) == ["meant for Ada"], "it is his data that was read"
+        now = time.time()
+        child = {"number": CLEO, "until": now + 86_400}
+        assert await cases(ADA, represents=child) == ["meant for Ada"]
+        ended = id_tokens.token(ADA, represents={"number": CLEO, "until": now - 86_400})
+        assert await rejection_code(pair, ended) == "representation-expired"
+        endless = id_tokens.token(ADA, represents={"number": CLEO})
+        assert await rejection_code(pair, endless) == "sign-in-refused"
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+@pytest.mark.slow
+def test_folded_accesses_are_aggregated_and_deferred_ones_hidden(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        folded = await create_grant(pair, disclosure="folded")
+        later_ms = pair.provider.node.ledger_clock.now_ms() + YEAR_MS // 2
+        deferred = await create_grant(pair, disclosure="deferred", deferred_until_ms=later_ms)
+        for number in range(3):
+            await exchange_for_case(pair, ADA, case=f"night {number}", by=folded)
+        await publish_index(pair)
+        before = await fetch_access_log(pair, id_tokens.token(ADA))
+        [nightly] = before.entries
+        assert (nightly.count, len(nightly.receipts), nightly.case) == (3, 3, None)
+        await exchange_for_case(pair, ADA, case="an investigation", by=deferred)
+        await publish_index(pair)
+        after = await fetch_access_log(pair, id_tokens.token(ADA))
+        assert [each.kind for each in after.entries] == ["lookup", "exchange"]
+        assert deferred.hex() not in after.model_dump_json()
+        secret = pair.receipts()[-2].exchange_id
+        ids = [each.exchange_id for each in pair.receipts()]
+        details = await my_data._fetch_consumer_details(
+            pair.consumer, id_tokens.token(ADA), "service-desk", ids
+        )
+        assert secret not in details and {each.case for each in details.values()} >= {"night 0"}
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+@pytest.mark.slow
+def test_unavailable_refusing_or_retired_provider_is_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        await exchange_for_case(pair, ADA, case="A-17")
+        await publish_index(pair)
+        network = pair.provider.node.network
+        assert network is not None
+
+        async def missing() -> str:
+            [provider] = (await fetch_access_log(pair, id_tokens.token(ADA))).providers
+            assert provider.department == "registry" and provider.index is None
+            assert provider.missing is not None and provider.missing.remedy
+            return provider.missing.code
+
+        with monkeypatch.context() as broken:
+            broken.setattr(my_data, "PROVIDER_TIMEOUT_S", 0.5)
+            broken.setitem(network._handlers, "exchange", _never_respond)  # type: ignore[index]
+            assert await missing() == "provider-unavailable"
+        access = portal_grants.latest_portal_grant(pair.consumer.node, "service-desk", "registry")
+        assert access is not None
+        revoked = GrantDecision(access.grant_id, "no time for people")
+        await _submit(pair.provider, "grant.revoke", revoked, None)
+        assert await missing() == "grant-revoked"
+        await pair.consumer.portals.reconcile()
+        assert await missing() == "grant-revoked", "no node asks again against a decision"
+        await pass_proposal(pair, RetireDepartment("registry"))
+        assert await missing() == "department-retired"
+
+    run(tmp_path, scenario, settings=EVERY_SECOND, others=("tax-office", "trade"))
+
+
+def test_oversized_response_is_rejected_before_reading(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        await exchange_for_case(pair, ADA, case="A-17")
+        await publish_index(pair)
+        monkeypatch.setattr(my_data, "RESPONSE_BYTES_MAX", 1_000)
+        monkeypatch.setattr(DataResponse, "read_chunk", None)
+        [provider] = (await fetch_access_log(pair, id_tokens.token(ADA))).providers
+        assert provider.missing is not None and provider.missing.code == "malformed-response"
+        assert "the limit is 1000" in provider.missing.detail
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+def test_provider_that_omits_grant_is_reported_and_its_entries_withheld(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        await exchange_for_case(pair, ADA, case="A-17")
+        await exchange_for_case(pair, ADA, case="hushed up", by=await create_grant(pair))
+        await publish_index(pair)
+        access_log = pair.provider.access_log
+        honest = access_log.build_access_log
+
+        def lying(*asked: Any) -> VerifiableAccessLog:
+            shown = honest(*asked)
+            kept = tuple(each for each in shown.accesses[0] if each.grant_id == pair.grant_id)
+            return msgspec.structs.replace(shown, accesses=(kept,))
+
+        monkeypatch.setattr(access_log, "build_access_log", lying)
+        found = await fetch_access_log(pair, id_tokens.token(ADA))
+        [provider] = found.providers
+        assert provider.missing is not None and provider.missing.code == "malformed-response"
+        assert found.entries == []
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+@pytest.mark.slow
+def test_provider_with_stale_or_invalid_access_log_is_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        await publish_index(pair)
+        access_log = pair.provider.access_log
+        old = access_log.build_access_log((ADA,), asyncio.get_running_loop())
+        monkeypatch.setattr(my_data, "INDEX_GRACE_MS", 0)
+        await exchange_for_case(pair, ADA, case="hushed up")
+        while (await publish_index(pair)).index.until_ms <= old.until_ms + 1_000:
+            pass
+
+        async def missing() -> MissingView | None:
+            [provider] = (await fetch_access_log(pair, id_tokens.token(ADA))).providers
+            return provider.missing
+
+        assert await missing() is None
+        with monkeypatch.context() as lying:
+            lying.setattr(access_log, "build_access_log", lambda *_: old)
+            error = await missing()
+            assert error is not None and "out of date" in error.detail
+        now = access_log.build_access_log((ADA,), asyncio.get_running_loop())
+        items = tuple(each[:40] + bytes(32) for each in now.covered.accesses)
+        covered = msgspec.structs.replace(now.covered, accesses=items)
+        false_keys = msgspec.structs.replace(now, covered=covered)
+        monkeypatch.setattr(access_log, "build_access_log", lambda *_: false_keys)
+        # As if its index stated these keys.
+        monkeypatch.setattr(VerifiableAccessLog, "check", lambda *_: True)
+        error = await missing()
+        assert error is not None and error.code == "malformed-response"
+        assert "tag key" in error.detail
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+@pytest.mark.slow
+def test_provider_that_publishes_no_index_is_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(my_data, "INDEX_GRACE_MS", 0)
+
+    async def scenario(pair: Pair) -> None:
+        async def three_seconds_later() -> ProviderView:
+            since_ms = pair.consumer.node.ledger_clock.now_ms()
+            while pair.consumer.usage_indexer.settled_ms() < since_ms + 3_000:
+                await exchange_for_case(pair, CLEO, case="")
+            [provider] = (await fetch_access_log(pair, id_tokens.token(ADA))).providers
+            assert provider.missing is not None and provider.missing.code == "index-late"
+            return provider
+
+        await enable_portal(pair)
+        await exchange_for_case(pair, ADA, case="A-17")
+        assert (await three_seconds_later()).index is None
+        await publish_index(pair)
+        assert (await fetch_access_log(pair, id_tokens.token(ADA))).providers[0].missing is None
+        assert (await three_seconds_later()).index is not None
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+@pytest.mark.slow
+def test_earlier_accesses_are_reached_by_narrowing_period(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(my_data, "ACCESSES_READ_MAX", 2)
+
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        for number in range(4):
+            await exchange_for_case(pair, ADA, case=str(number))
+        await publish_index(pair)
+        newest = await fetch_access_log(pair, id_tokens.token(ADA))
+        assert newest.has_more and [each.case for each in newest.entries] == ["3", "2"]
+        earlier = await fetch_access_log(
+            pair, id_tokens.token(ADA), until_ms=newest.entries[-1].time_ms
+        )
+        assert not earlier.has_more and [each.case for each in earlier.entries] == ["1", "0"]
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+async def _never_respond(*_: object) -> Any:
+    await asyncio.sleep(3_600)
+    yield b""
+
+
+def test_lookups_are_rate_limited_per_person(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        for _ in range(lookup_rate_limiter.LOOKUPS_MAX):
+            await fetch_access_log(pair, id_tokens.token(ADA))
+        with pytest.raises(Problem, match="again in 60 min") as problem:
+            await fetch_access_log(
+                pair, id_tokens.token(ADA, represents={"number": CLEO, "until": 2**33})
+            )
+        assert problem.value.retry_after_ms is not None
+        assert (await fetch_access_log(pair, id_tokens.token(CLEO))).entries == [], (
+            "a guardian uses up her own"
+        )
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+def test_data_tracker_api_returns_same_entries_and_logs_no_identifiers(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        await exchange_for_case(pair, ADA, case="A-17")
+        await publish_index(pair)
+        tokens = pair.consumer.tokens
+        secret = tokens.add(name="my-data", role="portal", expires_at_ms=2**50)
+        headers = {"Authorization": f"Bearer {secret}", "X-Road-UserId": f"EE{ADA}"}
+        transport = httpx2.ASGITransport(app=make_app(pair.consumer))
+        async with httpx2.AsyncClient(
+            transport=transport, base_url="http://node", headers=headers
+        ) as client:
+            signed = {"Concordat-ID-Token": id_tokens.token(ADA)}
+            asked_for = {"userCode": ADA, "periodStart": "2021-01-31T10:20:30Z", "limit": 5}
+            answer = await client.get("/v2/findUsage", params=asked_for, headers=signed)
+            assert answer.status_code == 200, answer.text
+            [usage] = answer.json()["usages"]
+            assert answer.json()["missing"] == []
+            assert (usage["action"], usage["receiverName"]) == (
+                "trying out Concordat",
+                "Service Desk",
+            )
+            looks = pair.consumer.access_log.portal_rate_limiter
+            with monkeypatch.context() as counted:
+                counted.setattr(looks, "acquire", lambda *_: pytest.fail("nobody has looked"))
+                other = await client.get("/v2/findUsage", params={"userCode": CLEO}, headers=signed)
+            assert (other.status_code, other.json()["code"]) == (403, "sign-in-refused")
+            network = pair.provider.node.network
+            assert network is not None
+            with monkeypatch.context() as broken:
+                broken.setattr(my_data, "PROVIDER_TIMEOUT_S", 0.5)
+                broken.setitem(network._handlers, "exchange", _never_respond)  # type: ignore[index]
+                answer = await client.get("/v2/findUsage", params=asked_for, headers=signed)
+            assert answer.json() == {"totalUsages": 0, "usages": [], "missing": ["registry"]}
+            period = (await client.get("/v2/usagePeriod")).json()
+            assert period["periodStart"] < usage["logtime"]
+            assert (await client.get("/v2/heartbeat")).json()["status"] == "OK"
+            body = {"id_token": id_tokens.token(ADA)}
+            shown = (await client.post("/v1/my-data/access-log", json=body)).json()
+            [receipt] = shown["entries"][-1]["receipts"]
+            path = f"/v1/records/{receipt['record_id']}/proof"
+            proof = await client.get(path, params={"exchange_id": receipt["exchange_id"]})
+            assert check_proof(proof.content, pair.consumer.node.genesis).kind == "receipt"
+            proved = check_proof(shown["proof"].encode(), pair.consumer.node.genesis)
+            assert [each["provider"] for each in proved.facts["providers"]] == ["registry"]
+            assert (await client.get("/v1/grants")).status_code == 403
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+    error = "".join(capfd.readouterr())
+    assert "node" in error and ADA not in error

@@ -1,0 +1,275 @@
+"""The `/my-data` page on a real node: whose access log it shows, and for how long."""
+
+import asyncio
+import re
+import threading
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import httpx2
+import pytest
+from joserfc.jwk import ECKey
+from support import id_tokens
+from support.console_client import confirm, is_confirmation
+
+from contracts.catalogue import get_dataset
+from contracts.row_filters import RowCondition
+from integration.access_logs.test_access_log import (
+    ADA,
+    CLEO,
+    TOKEN,
+    create_grant,
+    disable_polling,
+    enable_portal,
+)
+from integration.access_logs.test_usage_index import EVERY_SECOND, publish_index
+from integration.exchanges.test_gateway import PURPOSE, Pair, run
+from node.console import subject_sessions
+from node.console.app import ANONYMOUS_THREADS_MAX, Console
+from node.console.oidc import TokenResponse
+from node.console.views import my_data, my_data_sign_in
+from node.exchange.consumer.client import DataRequest
+from node.http.routes import data_tracker
+from node.privacy.id_token import SIGN_IN_AGE_MS_MAX
+
+pytestmark = pytest.mark.slow
+
+__all__ = ["disable_polling"]
+
+
+class Browsers:
+    """Browser sessions at the portal, with an issuer that authenticates anyone without a prompt."""
+
+    def __init__(self, pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.console = Console(pair.consumer)
+        self.token = ""
+        client = SimpleNamespace(
+            handle_callback=self._callback,
+            state_cookie_header=lambda _: ("X-State", ""),
+            sign_out_url=lambda _: None,
+        )
+        monkeypatch.setattr(my_data_sign_in, "get_client", lambda *_: client)
+
+    async def _callback(self, _: Any) -> TokenResponse:
+        return TokenResponse(
+            {"iss": id_tokens.URL, "name": "Ada Example"}, self.token, subject_sessions.HOME
+        )
+
+    @asynccontextmanager
+    async def sign_in(self, number: str, **claims: Any) -> AsyncIterator[httpx2.AsyncClient]:
+        """Provide a browser in which this person has just signed in."""
+        self.token = id_tokens.token(number, **claims)
+        transport = httpx2.ASGITransport(self.console)
+        async with httpx2.AsyncClient(transport=transport, base_url="http://node") as browser:
+            answer = await browser.get("/my-data/sign-in/callback")
+            assert answer.status_code == 200, answer.text
+            yield browser
+
+
+async def is_signed_in(browser: httpx2.AsyncClient) -> bool:
+    """Return whether the browser is still shown an access log."""
+    answer = await browser.get("/my-data")
+    assert answer.status_code == 200, answer.text
+    return "/my-data/sign-out" in answer.text
+
+
+def test_sign_in_survives_key_rotation_and_sign_out_warns_of_the_provider_session(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, published_keys: list[Any]
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        await publish_index(pair)
+        for department in (pair.provider, pair.consumer):
+            await department.shared.issuer_keys.refresh(id_tokens.URL)
+        published_keys.append(ECKey.generate_key("P-256", {"kid": "new"}))
+        browsers = Browsers(pair, monkeypatch)
+        async with browsers.sign_in(ADA, key=published_keys[-1]) as browser:
+            assert await is_signed_in(browser)
+            [session] = browsers.console.subject_sessions._sessions.values()
+            assert [provider.missing for provider in session.access_log.providers] == [None]
+            page = await browser.post(
+                "/my-data/sign-out",
+                data={"csrf_token": session.csrf_token},
+                headers={"Sec-Fetch-Site": "same-origin"},
+            )
+            assert "may still be signed in at your identity provider" in page.text
+            assert not await is_signed_in(browser)
+        assert [c.state for c in pair.provider.health.checks if c.name == "issuers"] == ["ok"]
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+def test_guardian_loses_access_when_representation_ends(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        browsers, clock = Browsers(pair, monkeypatch), pair.consumer.node.clock
+        ends_ms = clock.now_ms() + 120_000
+        represented = {"number": CLEO, "until": ends_ms / 1_000}
+        async with browsers.sign_in(ADA, represents=represented) as browser:
+            assert await is_signed_in(browser)
+            with monkeypatch.context() as later:
+                later.setattr(type(clock), "now_ms", lambda _: ends_ms)
+                assert not await is_signed_in(browser)
+
+    run(tmp_path, scenario)
+
+
+def test_access_log_is_dropped_when_session_ends(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        browsers = Browsers(pair, monkeypatch)
+        began = pair.consumer.node.clock.now_ms() / 1_000 - SIGN_IN_AGE_MS_MAX / 1_000
+        async with browsers.sign_in(ADA, auth_time=began + 2):
+            while browsers.console.subject_sessions._sessions:
+                await asyncio.sleep(0.01)
+
+    run(tmp_path, scenario)
+
+
+def test_repeated_sign_ins_do_not_evict_other_sessions(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(subject_sessions, "SESSIONS_MAX", 4)
+
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        browsers = Browsers(pair, monkeypatch)
+        for _ in range(6):
+            async with browsers.sign_in(ADA):
+                pass
+        async with browsers.sign_in(CLEO) as other:
+            assert await is_signed_in(other)
+
+    run(tmp_path, scenario)
+
+
+def test_pages_list_every_field_and_report_searches_and_exports(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        dataset = get_dataset(pair.provider.node.view(), "registry", "residents")
+        assert dataset is not None
+        fields = tuple(sorted(dict(dataset.fields)))
+        grant_id = await create_grant(
+            pair,
+            fields=fields,
+            modes=("export", "lookup", "search"),
+            row_filter=(RowCondition("name", ">=", ("A",)),),
+        )
+        for query in ({"where": {"id_number": ADA}}, {"where": {"name": "nobody"}}, {"all": True}):
+            request = DataRequest(grant_id, PURPOSE, "", query, fields, "tester")
+            (await pair.consumer.consumer.exchange(request, timeout_s=10.0)).close()
+        await publish_index(pair)
+        # The sample dataset has too few fields for a page to be tempted to abbreviate them.
+        monkeypatch.setattr(my_data, "list_meanings", lambda _, names: 2 * names)
+        browsers = Browsers(pair, monkeypatch)
+        async with browsers.sign_in(ADA) as browser:
+            page = (await browser.get("/my-data")).text
+            [address] = re.findall('href="(/my-data/access-log/[^"]+)"', page)
+            for text in (page, (await browser.get(address)).text):
+                [listed] = re.findall("(?:Accessed: <em>|your data: <b>)([^<]+)", text)
+                assert listed == ", ".join(2 * fields)
+        async with browsers.sign_in(CLEO) as browser:
+            page = re.sub("<[^>]+>", "", (await browser.get("/my-data")).text)
+            assert "No department looked you up" in page and "all were reported" in page
+            assert re.search("searched the register Residents of .* once", page)
+            assert "copied the register Residents" in page
+            assert "Only records where name is at least “A”." in page
+        tracked = await data_tracker.find_usage(
+            pair.consumer, TOKEN, id_tokens.token(CLEO), CLEO, ""
+        )
+        assert [each.action for each in tracked.usages] == [
+            "Copied Residents (rows where name >= A): another task"
+        ]
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+async def send_request(browser: httpx2.AsyncClient, url: str, **form: str) -> httpx2.Response:
+    """Submit the form for a request, confirm it if necessary, and follow the redirect."""
+    [token] = set(re.findall('name="csrf_token" value="([^"]+)"', (await browser.get(url)).text))
+    headers = {"Origin": "http://node"}
+    data = {"csrf_token": token} | form
+    page = await browser.post(url, data=data, headers=headers, follow_redirects=True)
+    return await confirm(browser, page) if is_confirmation(page) else page
+
+
+def test_requests_about_an_unread_dataset(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        browsers = Browsers(pair, monkeypatch)
+        async with browsers.sign_in(ADA) as ada, browsers.sign_in("X-1") as other:
+            registers = (await ada.get("/my-data/requests/new")).text
+            [url] = re.findall(r'href="(/my-data/requests/new\?dataset=[^"]+)"', registers)
+            for form, said in (
+                ({"kind": "explanation"}, "Your request was not sent."),
+                ({"kind": "erasure", "csrf_token": "stale"}, "Your session has expired."),
+            ):
+                refused = await send_request(ada, url, text="I have a flat.", **form)
+                assert said in refused.text and "I have a flat." in refused.text
+            assert "no requests" in (await ada.get("/my-data/requests")).text
+            assert (await ada.get(f"{url}&return_to=https://evil.example/")).status_code == 422
+            assert (await ada.get(f"{url}-x")).status_code == 404
+
+            sent = await send_request(ada, url, kind="erasure", text="Cafe\u0301?")
+            assert "Caf\xe9?" in sent.text and 'data-status="open"' in sent.text
+            assert (await send_request(ada, url, kind="erasure", text="Caf\xe9?")).url == sent.url
+            assert (await ada.get("/my-data/requests")).text.count(sent.url.path) == 1
+            assert (await other.get(sent.url)).status_code == 404
+            service = pair.consumer.subject_requests
+            for status, said in (("overdue", "No reply."), ("abandoned", "has left")):
+                with monkeypatch.context() as patch:
+                    patch.setattr(service, "get_status", lambda _, s=status: s)
+                    assert said in (await ada.get(sent.url)).text
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+def test_failed_sign_in_is_explained_in_terms_for_citizens(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        browsers = Browsers(pair, monkeypatch)
+        browsers.token = id_tokens.token(ADA, aud="shop")
+        transport = httpx2.ASGITransport(browsers.console)
+        async with httpx2.AsyncClient(transport=transport, base_url="http://node") as browser:
+            answer = await browser.get("/my-data/sign-in/callback")
+        assert answer.status_code == 401
+        assert "Your sign-in failed." in answer.text and "ID token" not in answer.text
+
+    run(tmp_path, scenario)
+
+
+def test_concurrent_requests_of_one_person_leave_threads_for_others(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        busy, most, lock, listed = 0, 0, threading.Lock(), my_data._render_access_log
+
+        def counting(*asked: Any) -> Any:
+            nonlocal busy, most
+            with lock:
+                busy += 1
+                most = max(most, busy)
+            time.sleep(0.01)
+            with lock:
+                busy -= 1
+            return listed(*asked)
+
+        monkeypatch.setattr(my_data, "_render_access_log", counting)
+        async with Browsers(pair, monkeypatch).sign_in(ADA) as browser:
+            await asyncio.gather(*(is_signed_in(browser) for _ in range(20)))
+        assert most == ANONYMOUS_THREADS_MAX
+
+    run(tmp_path, scenario)

@@ -1,0 +1,265 @@
+"""Subject tags between real nodes: dishonest providers, and key sharing within a department."""
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+from demo.cluster import Cluster
+from support import event_loop
+from support.in_process_cluster import bootstrap_cluster
+
+from contracts.catalogue import DatasetOffer, Description, Field
+from contracts.exchanges import group_tags, list_tags, subjects_root
+from contracts.grants import Grant, GrantRequest, get_grant, get_subject_tag_key
+from contracts.limits import Limits
+from contracts.subjects import subject_tag, verify_tag_proof
+from integration.exchanges.test_gateway import Pair, run
+from integration.exchanges.test_refused_exchanges import Harness, Row
+from integration.exchanges.test_refused_exchanges import run as run_with_harness
+from ledger.codec import encode
+from node.admin.dev import _submit
+from node.config import load_config
+from node.exchange import subject_tags
+from node.exchange.provider.subject_collector import SubjectCollector
+from node.exchange.vault import ConsumerEntry, ProviderEntry, Vault, _term
+from node.handlers.context import DepartmentContext
+from node.peers.rpc import RpcError
+from node.server.wiring import run_node
+from node.usage.reader import Selection
+
+pytestmark = pytest.mark.slow
+
+ADA, EVE = "SYN-0001", "SYN-0002"
+
+
+async def lose_tag_key(vault: Vault, public_key: bytes) -> None:
+    """Remove a tag key from a vault, as if it had been restored from an older backup."""
+    (scope,) = vault._scoped.locate(_term("tag-key", public_key))
+    await vault._writer.write({vault._scoped.store_key(scope, "tag-key", public_key): None})
+    assert vault.get_tag_key(public_key) is None
+
+
+def grant_seen_by(department: DepartmentContext, grant_id: bytes) -> Grant:
+    """Return the grant as this node sees it."""
+    known = get_grant(department.node.view(), grant_id)
+    assert known is not None
+    return known
+
+
+@pytest.mark.parametrize("people", [[EVE], [], [ADA, EVE]])
+def test_consumer_rejects_response_whose_receipt_tags_other_subjects(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, people: list[str]
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        def lying(collector: SubjectCollector, rows: Iterable[Any]) -> Iterable[Any]:
+            collector.subjects.update(dict.fromkeys(people, collector.subjects.pop(ADA)))
+            return rows
+
+        monkeypatch.setattr(SubjectCollector, "collect", lying)
+        assert await pair.refused({"id_number": ADA}) == "receipt-mismatch"
+        monkeypatch.undo()
+        (await pair.exchange({"id_number": ADA})).close()
+
+    run(tmp_path, scenario)
+
+
+def test_consumer_rejects_search_whose_receipt_states_a_lookup(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        search = {"name": "Nobody"}
+        (await pair.exchange(search)).close()
+        assert grant_seen_by(pair.provider, pair.grant_id).searches == 1
+        monkeypatch.setattr(
+            "node.exchange.provider.query_adapter.classify_query", lambda _: "lookup"
+        )
+        assert await pair.refused(search) == "receipt-mismatch"
+
+    run(tmp_path, scenario)
+
+
+def test_data_dependent_refusal_is_tagged_with_queried_subjects(tmp_path: Path) -> None:
+    """Two rows exceed the limit, so the refusal reveals that both people are registered."""
+
+    def one_row_at_most(folder: Path) -> None:
+        with (folder / "registry" / "node.toml").open("a") as file:
+            file.write("\n[limits]\nresult_rows_max = 1\n")
+
+    async def scenario(pair: Pair) -> None:
+        assert await pair.refused({"id_number": {"in": [ADA, EVE]}}) == "query-refused"
+        await pair.wait_for_void()
+        [receipt] = pair.receipts()
+        opened = pair.provider.vault.get(receipt.exchange_id)
+        assert isinstance(opened, ProviderEntry)
+        key = await pair.provider.provider.tag_keys.get_or_create(
+            grant_seen_by(pair.provider, pair.grant_id)
+        )
+        tags = {subject_tag(key.prover, pair.grant_id, each) for each in (ADA, EVE)}
+        assert set(list_tags(opened.subjects)) == tags
+
+    run(tmp_path, scenario, prepare=one_row_at_most)
+
+
+def test_provider_publishes_its_rounded_count_of_subjects(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        for first in (0, 10, 20, 5, 25):  # 35 people, and no more than 10 in a response
+            people = [f"SYN-{number:04}" for number in range(first, first + 10)]
+            (await pair.exchange({"id_number": {"in": people}})).close()
+        stats = pair.consumer.usage_stats
+        assert stats is not None
+
+        def count_people() -> int:
+            totals = stats.totals(Selection(), (), 0, 2**60)
+            return totals[()].people_min if totals else 0
+
+        async with asyncio.timeout(60):
+            while await asyncio.to_thread(count_people) != 30 - 9:
+                await asyncio.sleep(0.1)
+
+    monkeypatch.setattr("node.server.wiring.COUNT_INTERVAL_S", 0.1)
+    run(tmp_path, scenario)
+
+
+def test_consumer_can_prove_subjects_of_receipt_if_provider_cannot(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        received = await pair.exchange({"id_number": ADA})
+        received.close()
+        kept = pair.consumer.vault.get(received.exchange_id)
+        key = get_subject_tag_key(pair.consumer.node.view(), pair.grant_id, 1)
+        assert isinstance(kept, ConsumerEntry) and key is not None
+        assert kept.tag_proofs is not None and kept.subjects_blinding is not None
+        tag = verify_tag_proof(key, pair.grant_id, ADA, kept.tag_proofs)
+        assert tag is not None
+        [receipt] = pair.receipts()
+        of = (pair.consumer.node.ledger_id, kept.subjects_blinding, group_tags({tag: kept.fields}))
+        root = subjects_root(*of, count=receipt.subjects)
+        assert root == receipt.subjects_root
+
+    run(tmp_path, scenario)
+
+
+def test_provider_cannot_bypass_tags_for_data_it_delivers(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(harness: Harness) -> None:
+        row = Row("", dataset="archive")
+        grant_id = await harness.create_grant(row)
+        sources = harness.provider.provider._builder._sources
+        source = sources.for_dataset("residents")
+        monkeypatch.setattr(sources, "for_dataset", lambda _: source)
+        monkeypatch.setattr(
+            "node.exchange.provider.authorizer.check_exchange_request", lambda *_, **__: None
+        )
+        assert await harness.ask(row, grant_id) == "receipt-mismatch"
+
+    run_with_harness(tmp_path, scenario)
+
+
+def test_lost_key_publicly_starts_new_epoch(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        provider = pair.provider
+        (await pair.exchange({"id_number": ADA})).close()
+        first = await provider.provider.tag_keys.get_or_create(
+            grant_seen_by(provider, pair.grant_id)
+        )
+        await lose_tag_key(provider.vault, first.prover.public_key)
+        (await pair.exchange({"id_number": ADA})).close()
+        assert grant_seen_by(provider, pair.grant_id).subjects_epoch == 1, "memory still had it"
+        provider.provider.tag_keys.clear_cache()
+        (await pair.exchange({"id_number": ADA})).close()
+        second = await provider.provider.tag_keys.get_or_create(
+            grant_seen_by(provider, pair.grant_id)
+        )
+        assert (first.epoch, second.epoch) == (1, 2)
+        assert first.prover.public_key != second.prover.public_key
+
+    run(tmp_path, scenario)
+
+
+async def request_grant(services: Sequence[DepartmentContext]) -> bytes:
+    """Request a dataset of the first department as the second, and return the grant id."""
+    registry, desk = services
+    described = Description("Residents", "", (Field("id_number", "text", "who"),), "id_number")
+    offer = DatasetOffer("residents", "personal", "conditional", True)
+    await _submit(registry, "dataset.publish", offer, "offer", document=encode(described))
+    now_ms = desk.node.clock.now_ms()
+    wanted = GrantRequest(
+        provider="registry",
+        dataset="residents",
+        fields=("id_number",),
+        purpose="dpv:ServiceProvision",
+        description="",
+        legal_basis="dpv:LegalObligation",
+        legal_reference="",
+        valid_from_ms=now_ms,
+        valid_until_ms=now_ms + 86_400_000,
+        limits=Limits(),
+        onward=False,
+    )
+    return await _submit(desk, "grant.request", wanted, "request")
+
+
+def test_all_nodes_of_department_share_tag_key(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The nodes start concurrently; then one is sent the key, one fetches it, and one is down."""
+    titles = {"desk": "Desk", "registry": "Registry", "registry-2": "its second node"}
+    cluster = Cluster(tmp_path, titles)
+    bootstrap_cluster(cluster, second_nodes={"registry-2": "registry"})
+
+    async def scenario(stack: AsyncExitStack) -> None:
+        folders = [cluster[name].folder for name in titles]
+        desk, one = [
+            await stack.enter_async_context(run_node(load_config(folder / "node.toml")))
+            for folder in folders[:2]
+        ]
+        async with run_node(load_config(folders[2] / "node.toml")) as other:
+            grant_id = await request_grant((one, desk))
+            async for _ in other.node.events.heights(-1, certified=True):
+                if get_grant(other.node.view(), grant_id) is not None:
+                    break
+            keys = [each.provider.tag_keys for each in (one, other)]
+            known = grant_seen_by(one, grant_id)
+            both = await asyncio.gather(*(each.get_or_create(known) for each in keys))
+            public_key = both[0].prover.public_key
+            assert {(each.epoch, each.prover.public_key) for each in both} == {(1, public_key)}
+            await lose_tag_key(one.vault, public_key)
+            keys[0].clear_cache()
+            known = grant_seen_by(one, grant_id)
+            again = await keys[0].get_or_create(known)
+            assert again.prover.public_key == public_key and one.vault.get_tag_key(public_key)
+            await lose_tag_key(one.vault, public_key)
+            keys[0].clear_cache()
+            # a node that does not serve this hosted department
+            with monkeypatch.context() as hosted:
+                hosted.setattr(subject_tags, "method_name_at", lambda *_: "tag-key/registry")
+                second = await keys[0].get_or_create(known)
+            assert second.epoch == 2
+            await lose_tag_key(one.vault, second.prover.public_key)
+            keys[0].clear_cache()
+        with pytest.raises(RpcError, match="tag-key-unavailable"):
+            await keys[0].get_or_create(known)
+        assert grant_seen_by(one, grant_id).subjects_epoch == 2
+
+    async def play() -> None:
+        async with asyncio.timeout(100), AsyncExitStack() as stack:
+            await scenario(stack)
+
+    event_loop.run(play())
+
+
+def test_tag_keys_are_not_shared_with_other_departments(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        (await pair.exchange({"id_number": ADA})).close()
+        network = pair.consumer.node.network
+        assert network is not None
+        provider = pair.provider.node.identity.node_id
+        with pytest.raises(RpcError, match="only nodes of the same department"):
+            await anext(network.call(provider, "tag-key", b"", timeout_s=10.0))
+
+    run(tmp_path, scenario)

@@ -1,0 +1,302 @@
+"""The usage index between real nodes: a provider publishes it and another member recounts it."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+from demo.cluster import Cluster
+from support import event_loop
+from support.in_process_cluster import bootstrap_cluster
+
+from audit.proofs.verify import check_proof
+from audit.usage_index import (
+    OpenedTags,
+    get_index_entry,
+    get_index_summary,
+    index_batch,
+    iter_pending_batches,
+)
+from contracts.exchanges import Receipt, group_tags, subjects_root
+from contracts.grants import Grant, get_grant
+from contracts.retention import period_of
+from contracts.subjects import subject_tag
+from contracts.usage_index import IndexState, get_latest_index
+from integration.access_logs.test_subject_tags import grant_seen_by, request_grant
+from integration.exchanges.test_gateway import Pair, run
+from ledger.genesis import Setting
+from node.config import load_config
+from node.exchange.vault import ProviderEntry
+from node.handlers.context import DepartmentContext
+from node.peers.rpc import PeerUnavailable, ResponsePart, RpcError
+from node.privacy import usage_index
+from node.privacy.usage_index import UsageIndexer
+from node.server.wiring import run_node
+
+ADA, EVE = "SYN-0001", "SYN-0002"
+EVERY_SECOND = (Setting("index-interval-ms", 1_000),)
+
+
+@pytest.fixture(autouse=True)
+def disable_polling(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let each node poll only at startup. Tests trigger further polls explicitly."""
+    monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 3_600.0)
+
+
+def get_index(department: DepartmentContext) -> IndexState | None:
+    """Return the provider's latest index as this node sees it."""
+    return get_latest_index(department.node.view(), "registry")
+
+
+async def exchange_about(pair: Pair, person: str) -> None:
+    """Run an exchange about a person, which also creates new blocks."""
+    (await pair.exchange({"id_number": person})).close()
+
+
+async def publish_index(pair: Pair) -> IndexState:
+    """Wait for the provider's first index that covers all exchanges so far."""
+    since_ms = pair.provider.node.ledger_clock.now_ms()
+    while (known := get_index(pair.provider)) is None or known.index.until_ms <= since_ms:
+        await exchange_about(pair, EVE)
+        await pair.provider.usage_indexer.poll()
+    return known
+
+
+async def wait_for_recount(pair: Pair) -> IndexState:
+    """Wait until the other department has recounted the provider's latest index."""
+    while (known := get_index(pair.consumer)) is None or not known.confirmed + known.differing:
+        await exchange_about(pair, EVE)
+        await pair.consumer.usage_indexer.poll()
+    return known
+
+
+def omit_exchange(
+    provider: UsageIndexer, hidden: Callable[[], bytes]
+) -> Callable[[str, int], tuple[bytes, int]]:
+    """Make a dishonest provider's index builder that omits one exchange."""
+
+    def made(name: str, until_ms: int) -> tuple[bytes, int]:
+        store, node = provider._open_store(name), provider._node
+        for line in iter_pending_batches(
+            node.store.get, node.view(), store.get, provider=name, until_ms=until_ms
+        ):
+            kept = [each for each in line.receipts if each[1].exchange_id != hidden()]
+            shown = provider._collect_openings(
+                name, line.ledger_id, [receipt for _, receipt in kept]
+            )
+            store.write(index_batch(store.get, replace(line, receipts=kept), shown))
+        return get_index_summary(store.get)
+
+    return made
+
+
+def test_recount_confirms_correct_index(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        await exchange_about(pair, ADA)
+        await publish_index(pair)
+        known = await wait_for_recount(pair)
+        assert (known.confirmed, known.differing) == (("service-desk",), ())
+        assert known.index.unopened == 0
+        own = pair.provider.usage_indexer._open_store("registry")
+        key = await pair.provider.provider.tag_keys.get_or_create(
+            grant_seen_by(pair.provider, pair.grant_id)
+        )
+        tag = subject_tag(key.prover, pair.grant_id, ADA)
+        assert get_index_entry(own.get, pair.grant_id + tag).accesses.count == 1
+        assert not pair.consumer.node.alarms.get_details("usage-index-mismatch")
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+@pytest.mark.slow
+def test_recount_leaves_threads_for_serving_requests(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))  # of both nodes
+        await exchange_about(pair, ADA)
+        await publish_index(pair)
+        assert (await wait_for_recount(pair)).confirmed == ("service-desk",)
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(60)
+def test_shutdown_does_not_wait_for_throttled_indexer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        loop, begun = asyncio.get_running_loop(), asyncio.Event()
+
+        def noted(*found: Any) -> dict[bytes, bytes]:
+            loop.call_soon_threadsafe(begun.set)
+            return index_batch(*found)
+
+        monkeypatch.setattr(usage_index, "index_batch", noted)
+        monkeypatch.setattr(usage_index, "THROTTLE_FACTOR", 1_000_000)
+        publishing = asyncio.create_task(publish_index(pair))
+        await begun.wait()
+        publishing.cancel()
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+def test_recount_exposes_provider_that_omits_access(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(pair: Pair) -> None:
+        provider = pair.provider.usage_indexer
+        monkeypatch.setattr(
+            provider,
+            "_extend_index",
+            omit_exchange(provider, lambda: pair.receipts()[0].exchange_id),
+        )
+        await exchange_about(pair, ADA)
+        await exchange_about(pair, ADA)
+        await publish_index(pair)
+        known = await wait_for_recount(pair)
+        assert (known.confirmed, known.differing) == ((), ("service-desk",))
+        [alarm] = pair.consumer.node.alarms.get_details("usage-index-mismatch")
+        assert "registry's usage index" in alarm and "omits an access" in alarm
+        proof = Path(alarm.rpartition("The proof is ")[2]).read_bytes()
+        proved = check_proof(proof, pair.consumer.node.genesis)
+        assert proved.facts["provider"] == "registry"
+        assert proved.facts["exchange_id"] == pair.receipts()[0].exchange_id.hex()
+
+        consumer = pair.consumer
+        consumer.node.alarms.clear("usage-index-mismatch", about="registry")
+        folder = consumer.usage_indexer._directory
+        begun_again = UsageIndexer(
+            node=consumer.node, author=consumer.signer, vault=consumer.vault, directory=folder
+        )
+        await begun_again.poll()
+        assert consumer.node.alarms.get_details("usage-index-mismatch") == [alarm], (
+            "a new start forgets nothing"
+        )
+
+        await begun_again.remove_expired_stores()
+        assert [*folder.glob("registry-*.json")]
+        monkeypatch.setattr(Grant, "expired_until_ms", known.index.until_ms)
+        await begun_again.remove_expired_stores()
+        assert not [*folder.glob("registry-*")], "the proof expires with its receipt"
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+@pytest.mark.slow
+def test_endless_provider_response_is_cut_off_by_recount_budget(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    honest, asked_for = UsageIndexer.serve_tags, asyncio.Event()
+
+    async def endless(
+        self: UsageIndexer, sender: bytes, body: bytes
+    ) -> AsyncIterator[ResponsePart]:
+        del self, sender, body
+        asked_for.set()
+        while True:
+            yield b"\x91"
+            await asyncio.sleep(0.01)
+
+    async def served(self: UsageIndexer, sender: bytes, body: bytes) -> AsyncIterator[ResponsePart]:
+        async for part in (honest if asked_for.is_set() else endless)(self, sender, body):
+            yield part
+
+    monkeypatch.setattr(usage_index, "RECOUNT_BUDGET_S", 0.2)
+    monkeypatch.setattr(UsageIndexer, "serve_tags", served)
+
+    async def scenario(pair: Pair) -> None:
+        await exchange_about(pair, ADA)
+        await publish_index(pair)
+        while not asked_for.is_set():
+            await exchange_about(pair, EVE)
+            await pair.consumer.usage_indexer.poll()
+        known = await wait_for_recount(pair)
+        assert (known.confirmed, known.differing) == (("service-desk",), ())
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+def test_node_stops_during_endless_provider_response(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asked_for = asyncio.Event()
+
+    async def endless(
+        self: UsageIndexer, sender: bytes, body: bytes
+    ) -> AsyncIterator[ResponsePart]:
+        del self, sender, body
+        while True:
+            asked_for.set()
+            yield b"\x91"
+            await asyncio.sleep(0.01)
+
+    monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 0.1)
+    monkeypatch.setattr(usage_index, "RECOUNT_BUDGET_S", 3_600.0)
+    monkeypatch.setattr(UsageIndexer, "serve_tags", endless)
+
+    async def scenario(pair: Pair) -> None:
+        await exchange_about(pair, ADA)
+        while not asked_for.is_set():
+            await exchange_about(pair, EVE)
+
+    run(tmp_path, scenario, settings=EVERY_SECOND)
+
+
+def receipt_about(ledger_id: bytes, exchange_id: bytes, opened: OpenedTags) -> Receipt:
+    """Build a receipt for the subjects with these tags."""
+    root = subjects_root(ledger_id, opened.blinding, opened.groups, count=10)
+    return Receipt(exchange_id, *3 * [bytes(32)], 10, 10_000, 10, root)
+
+
+def test_only_nodes_of_same_department_can_open_each_others_receipts(
+    tmp_path: Path,
+) -> None:
+    """A consumer may reuse one id for exchanges at two nodes; only one matches a given receipt.
+
+    While one node is down, indexing waits, because a receipt would otherwise appear to be lost.
+    """
+    titles = {"desk": "Desk", "registry": "Registry", "registry-2": "its second node"}
+    cluster = Cluster(tmp_path, titles)
+    bootstrap_cluster(cluster, second_nodes={"registry-2": "registry"})
+    configs = [load_config(cluster[name].folder / "node.toml") for name in titles]
+    exchange_id, unknown = bytes([1] * 32), bytes([2] * 32)
+    first, second = (
+        OpenedTags(bytes([each] * 32), group_tags({bytes([each] * 32): ()})) for each in (3, 4)
+    )
+
+    async def play() -> None:
+        async with asyncio.timeout(100), run_node(configs[0]) as desk, run_node(configs[1]) as one:
+            async with run_node(configs[2]) as other:
+                grant_id = await request_grant((one, desk))
+                async for _ in other.node.events.heights(-1, certified=True):
+                    if get_grant(other.node.view(), grant_id) is not None:
+                        break
+                period = period_of(one.node.view(), one.node.clock.now_ms())
+                for department, opened in ((one, first), (other, second)):
+                    about_tags = (opened.groups, opened.blinding, 1)
+                    kept = ProviderEntry(grant_id, bytes(32), bytes(32), b"{}", (), *about_tags)
+                    await department.vault.put_entry(exchange_id, kept, period=period)
+                for each in (one, desk):
+                    await each.usage_indexer.poll()
+                ledger_id = one.node.genesis.ledger_id
+                receipts = [
+                    receipt_about(ledger_id, *each)
+                    for each in ((exchange_id, first), (exchange_id, second), (unknown, first))
+                ]
+                asked_for_all = ("registry", ledger_id, receipts)
+                found = await asyncio.to_thread(one.usage_indexer._collect_openings, *asked_for_all)
+                assert found == [first, second, None]
+                with pytest.raises(RpcError, match="not-the-recounter"):
+                    await asyncio.to_thread(desk.usage_indexer._collect_openings, *asked_for_all)
+            with pytest.raises(PeerUnavailable):
+                await asyncio.to_thread(one.usage_indexer._collect_openings, *asked_for_all)
+            in_bulk = [Receipt(*4 * [unknown], 10, 10_000, 0, bytes(32))]
+            found = await asyncio.to_thread(
+                one.usage_indexer._collect_openings, "registry", ledger_id, in_bulk
+            )
+            assert found == [None], "no node could open it, so none is asked"
+
+    event_loop.run(play())

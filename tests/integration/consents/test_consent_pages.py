@@ -1,0 +1,171 @@
+"""A person gives and withdraws a consent through the pages, with real nodes and a fake issuer."""
+
+import html
+import re
+from pathlib import Path
+from typing import Any
+from urllib.parse import parse_qsl
+
+import httpx2
+import pytest
+from concordat_client import AsyncClient
+from support import id_tokens
+from support.console_client import confirm
+from support.runbook_commands import code_blocks
+
+from audit.proofs.verify import check_proof
+from contracts.consents import NO_CONSENTS
+from integration.access_logs.test_access_log import (
+    ADA,
+    CLEO,
+    create_grant,
+    disable_polling,
+    enable_portal,
+)
+from integration.access_logs.test_usage_index import EVERY_SECOND, publish_index
+from integration.exchanges.test_gateway import Pair, run
+from integration.services.test_service_routes import add_token, serve
+from node.console import oidc
+from node.console.app import Console
+
+__all__ = ["disable_polling"]
+
+PORTAL, APP = "https://portal.example", "https://apps.example"
+SAME_ORIGIN = {"Sec-Fetch-Site": "same-origin"}
+
+
+@pytest.fixture(autouse=True)
+def fake_issuer(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Replace the issuer with one whose authorization codes are a person's number and the nonce."""
+
+    async def discover(*_: Any) -> dict[str, str]:
+        return dict.fromkeys(("authorization_endpoint", "token_endpoint"), id_tokens.URL)
+
+    async def issue_token(*_: Any, form: str, **__: Any) -> dict[str, str]:
+        number, nonce = dict(parse_qsl(form))["code"].split()
+        return {"id_token": id_tokens.token(number, nonce=nonce)}
+
+    monkeypatch.setattr(oidc, "discover", discover)
+    monkeypatch.setattr(oidc, "request_token", issue_token)
+
+
+def configure_portal(folder: Path) -> None:
+    with (folder / "service-desk" / "node.toml").open("a", encoding="utf-8") as file:
+        file.write(f'\n[console]\npublic_url = "{PORTAL}"\nreturn_origins = "{APP}"\n')
+
+
+def find(pattern: str, page: httpx2.Response) -> str:
+    return html.unescape(re.findall(pattern, page.text)[0])
+
+
+def next_url(page: httpx2.Response) -> str:
+    return page.headers.get("Location") or find('url=([^"]+)"', page)
+
+
+def callback_url(page: httpx2.Response, number: str) -> str:
+    """Return the URL to which the issuer redirects once this person has signed in."""
+    request = httpx2.URL(next_url(page)).params
+    params = {"state": request["state"], "code": f"{number} {request['nonce']}"}
+    return str(httpx2.URL(request["redirect_uri"], params=params))
+
+
+async def open_my_data(browser: httpx2.AsyncClient, number: str) -> httpx2.Response:
+    await browser.get(callback_url(await browser.get("/my-data/sign-in"), number))
+    return await browser.get("/my-data")
+
+
+async def decline_then_agree(browser: httpx2.AsyncClient, url: str) -> None:
+    page = await browser.get(url)
+    assert all(text in page.text for text in ("Service Desk", "full name", "another task"))
+    for other in ("https://evil.example", f"{APP}.evil.example", f"{APP}@evil.example", "//evil"):
+        forged = httpx2.URL(url).copy_set_param("return_to", other)
+        response = await browser.post(forged, data={"decision": "decline"}, headers=SAME_ORIGIN)
+        assert response.is_client_error and "url=" not in response.text, other
+    declined = await browser.post(url, data={"decision": "decline"}, headers=SAME_ORIGIN)
+    assert next_url(declined) == f"{APP}/pass?consent=declined"
+
+    form = {"decision": "agree", "version": find(r'name="version" value="(\d+)"', page)}
+    forged_form = await browser.post(url, data=form, headers={"Sec-Fetch-Site": "cross-site"})
+    stale_form = await browser.post(url, data=form | {"version": "0"}, headers=SAME_ORIGIN)
+    assert forged_form.is_client_error and "request changed" in stale_form.text
+    assert not browser.cookies, "no sign-in has started"
+    callback = callback_url(await browser.post(url, data=form, headers=SAME_ORIGIN), ADA)
+    assert next_url(await browser.get(callback)) == f"{APP}/pass?consent=given"
+    assert not browser.cookies, "she is not left signed in"
+    assert (await browser.get(callback)).is_client_error, "the callback cannot be replayed"
+
+
+async def withdraw_and_prove(browser: httpx2.AsyncClient, pair: Pair) -> None:
+    async def check_download(page: httpx2.Response) -> dict[str, Any]:
+        file = await browser.get(find(r'href="([^"]+/proof\.json[^"]+)"', page))
+        return check_proof(file.content, pair.consumer.node.genesis).facts
+
+    page = await open_my_data(browser, ADA)
+    action = find(r'action="([^"]+/withdraw[^"]+)"', page)
+    await browser.post(action, data={"csrf_token": "wrong"}, headers=SAME_ORIGIN)
+
+    other = await open_my_data(browser, CLEO)
+    assert "My consents" not in other.text
+    foreign = f"{action.partition('?')[0]}?session={find('session=([0-9a-f]+)', other)}"
+    form = {"csrf_token": find('name="csrf_token" value="([^"]+)"', other)}
+    assert (await browser.post(foreign, data=form, headers=SAME_ORIGIN)).status_code == 404
+    assert (await browser.get(foreign.replace("withdraw", "proof.json"))).status_code == 404
+
+    page = await open_my_data(browser, ADA)
+    assert "In force until" in page.text and (await check_download(page))["withdrawn_ms"] is None
+    action = find(r'action="([^"]+/withdraw[^"]+)"', page)
+    form = {"csrf_token": find('name="csrf_token" value="([^"]+)"', page)}
+    page = await browser.post(action, data=form, headers=SAME_ORIGIN)
+    assert "can no longer use this consent to look up" in page.text
+    page = await confirm(browser, page)
+    assert "Withdrawal confirmed" in page.text and "Withdraw consent" not in page.text
+    facts = await check_download(page)
+    assert facts["consent_id"] in action and facts["given_ms"] <= facts["withdrawn_ms"]
+    assert (facts["consumer"], facts["description"]) == ("service-desk", "another task")
+
+
+def test_consent_is_given_used_withdrawn_and_proven(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    guide: dict[str, Any] = {}
+    [example] = code_blocks("Ask for consent", "python", guide="building-an-application.md")
+    exec(example, guide)
+
+    async def scenario(pair: Pair) -> None:
+        node = pair.consumer.node
+        await enable_portal(pair)
+        grant_id = await create_grant(pair, legal_basis="dpv:Consent", modes=("lookup",))
+        token, pages = (
+            add_token(pair, "developer-app"),
+            httpx2.ASGITransport(Console(pair.consumer)),
+        )
+        async with (
+            serve(pair, token) as api,
+            AsyncClient(str(api.base_url), token) as client,
+            httpx2.AsyncClient(transport=pages, base_url=PORTAL) as browser,
+        ):
+            await node.read_barrier(timeout_s=10.0)
+            grant = await client.get_grant(grant_id.hex())
+
+            async def apply() -> Any:
+                return await guide["fill_in_form"](client, grant, ADA)
+
+            await decline_then_agree(browser, (await apply())["redirect"])
+            assert await apply() == {"name": "Ada Example"}
+            await withdraw_and_prove(browser, pair)
+            assert "redirect" in await apply()
+            await publish_index(pair)
+            page = (await open_my_data(browser, ADA)).text
+            assert page.count("Asked; nothing was released") == 2 and "violation" not in page
+            assert 'accessed your data <b class="nowrap">once</b>' in page
+
+            async def ignore_withdrawal(*_: Any) -> Any:
+                return NO_CONSENTS
+
+            monkeypatch.setattr(pair.provider.consents, "find_active", ignore_withdrawal)
+            assert await apply() == {"name": "Ada Example"}
+            await publish_index(pair)
+            page = (await open_my_data(browser, ADA)).text
+            assert page.count("after your withdrawal") == 1 and "violation" in page
+
+    run(tmp_path, scenario, prepare=configure_portal, settings=EVERY_SECOND)

@@ -1,0 +1,279 @@
+"""People give and withdraw consent at a portal, and providers enforce it, with real nodes."""
+
+import asyncio
+import time
+from contextlib import AsyncExitStack
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+from demo.cluster import Cluster
+from support import event_loop, id_tokens, services
+from support.in_process_cluster import bootstrap_cluster
+
+from contracts.consents import ConsentGive, ConsentTerms, ConsentWithdraw
+from contracts.grants import GrantAmend, GrantApprove, get_grant
+from contracts.membership import AddIssuer
+from integration.access_logs.test_access_log import ADA, BEN, CLEO, create_grant, pass_proposal
+from integration.exchanges.test_gateway import PURPOSE, Pair, run
+from ledger.codec import encode
+from node.admin.dev import _submit
+from node.config import load_config
+from node.exchange.consumer.client import DataRequest
+from node.exchange.errors import ExchangeRefused
+from node.exchange.provider.query_adapter import QueryAdapter
+from node.exchange.vault import ProviderEntry, Scope
+from node.handlers.context import DepartmentContext
+from node.http.consent_url import exchange_problem
+from node.http.routes import consents as routes
+from node.http.routes.my_data import authenticate_person
+from node.http.schemas.consents import ConsentBody, ConsentTermsRequest
+from node.http.schemas.subject_requests import IdTokenBody
+from node.peers.rpc import RpcError
+from node.privacy.consents import CONSENT_STORE_METHOD, SignedConsent, find_consent_end_ms
+from node.privacy.department_rpc import call_department
+from node.privacy.request_store import UNRECORDED_MS
+from node.privacy.retention import _has_lapsed
+from node.server.wiring import run_node
+
+BY_CONSENT: dict[str, Any] = {"legal_basis": "dpv:Consent", "modes": ("lookup",)}
+TOKEN: Any = None
+
+
+async def give(portal: DepartmentContext, grant_id: bytes, number: Any, **claims: Any) -> bytes:
+    """Give a consent through the portal's routes, twice, and return its id."""
+    await portal.node.read_barrier(timeout_s=10)
+    asked = ConsentTermsRequest(grant_id=grant_id.hex())
+    offer = await routes.create_consent_terms(portal, TOKEN, asked)
+    id_token = id_tokens.token(number, nonce=offer.nonce, **claims)
+    body = ConsentBody(terms=offer.terms, id_token=id_token)
+    given = await routes.give_consent(portal, TOKEN, body)
+    assert given.status == "active" and await routes.give_consent(portal, TOKEN, body) == given
+    return bytes.fromhex(offer.terms.consent_id)
+
+
+async def withdraw(portal: DepartmentContext, consent_id: bytes, number: Any) -> None:
+    body = IdTokenBody(id_token=id_tokens.token(number))
+    withdrawn = await routes.withdraw_consent(portal, TOKEN, consent_id.hex(), body)
+    assert withdrawn.status == "withdrawn" and withdrawn.withdrawal_record
+    assert await routes.withdraw_consent(portal, TOKEN, consent_id.hex(), body) == withdrawn
+
+
+async def list_statuses(portal: DepartmentContext, number: Any) -> list[str]:
+    body = IdTokenBody(id_token=id_tokens.token(number))
+    return [each.status for each in (await routes.list_consents(portal, TOKEN, body)).consents]
+
+
+def build_lookup(grant_id: bytes, *numbers: str) -> DataRequest:
+    query = {"where": {"id_number": {"in": list(numbers)}}}
+    return DataRequest(grant_id, PURPOSE, "case", query, ("name",), "tester")
+
+
+async def is_released(pair: Pair, grant_id: bytes, *numbers: str, key: str = "") -> bool:
+    """Look persons up, and return False if that is refused for lack of consent."""
+    request, desk = build_lookup(grant_id, *numbers), pair.consumer
+    try:
+        if key:
+            (await desk.idempotent_exchanges.exchange(request, key, timeout_s=10.0)).close()
+        else:
+            (await desk.consumer.exchange(request, timeout_s=10.0)).close()
+    except ExchangeRefused as error:
+        if error.code != "consent-required":
+            raise
+        return False
+    return True
+
+
+async def check_nobody_is_released_without_consent(pair: Pair, grant_id: bytes) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(QueryAdapter, "fetch", lambda *_: pytest.fail("the source was queried"))
+        assert not await is_released(pair, grant_id, ADA, BEN)
+    void = await pair.wait_for_void()
+    entry = pair.provider.vault.get(void.exchange_id)
+    assert isinstance(entry, ProviderEntry) and void.reason == "consent-required"
+    assert [(group.fields, len(group.tags)) for group in entry.subjects] == [((), 2)]
+    with pytest.raises(ExchangeRefused, match="mode-not-granted"):
+        everybody = replace(build_lookup(grant_id), query={"all": True})
+        await pair.consumer.consumer.exchange(everybody, timeout_s=10.0)
+    problem = exchange_problem(pair.consumer, grant_id, ExchangeRefused("consent-required", ""))
+    assert problem.content()["consent_url"] == (
+        f"https://desk.example/my-data/consents/new?grant={grant_id.hex()}"
+    )
+
+
+async def check_portal_cannot_forge_consent(pair: Pair, grant_id: bytes) -> None:
+    portal = pair.consumer
+
+    async def store(terms: ConsentTerms, number: str, nonce: str) -> None:
+        signed = SignedConsent(portal.name, id_tokens.token(number, nonce=nonce), terms)
+        await call_department(portal.node, "registry", CONSENT_STORE_METHOD, encode(signed))
+
+    seen = portal.consents.build_terms(grant_id, valid_until_ms=int(time.time() + 600) * 1_000)
+    nonce = portal.consents.compute_nonce(seen)
+    longer = msgspec.structs.replace(seen, valid_until_ms=seen.valid_until_ms + 1)
+    fewer = msgspec.structs.replace(seen, fields=("name",))
+    for terms, signed_nonce, code in (
+        (seen, "of an ordinary sign-in", "sign-in-refused"),
+        (longer, nonce, "sign-in-refused"),
+        (msgspec.structs.replace(seen, consent_id=bytes(32)), nonce, "sign-in-refused"),
+        (fewer, portal.consents.compute_nonce(fewer), "version-mismatch"),
+    ):
+        with pytest.raises(RpcError, match=code):
+            await store(terms, CLEO, signed_nonce)
+    await store(seen, CLEO, nonce)
+    with pytest.raises(RpcError, match="consent-exists"):
+        await store(seen, BEN, nonce)
+    assert not await is_released(pair, grant_id, CLEO), "it is not on the ledger"
+    view, vault = pair.provider.node.view(), pair.provider.vault
+    lapses = partial(_has_lapsed, view, vault, Scope(seen.consent_id, 0))
+    now_ms = pair.provider.node.clock.now_ms()
+    assert lapses(now_ms + UNRECORDED_MS) and not lapses(now_ms)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(vault._scoped, "is_locked", True)
+        vault._scoped._ciphers.pop(Scope(seen.consent_id, 0))
+        assert not lapses(now_ms), "the sweep that unlocks a restored vault must not fail on it"
+    swapped = ConsentGive(seen.consent_id, grant_id, longer.commit(portal.node.genesis.ledger_id))
+    await _submit(portal, "consent.give", swapped, None)
+    assert not await is_released(pair, grant_id, CLEO), "the ledger has other terms"
+
+
+async def check_withdrawal(pair: Pair, grant_id: bytes) -> None:
+    portal = pair.consumer
+    first = await give(portal, grant_id, ["SYN-NEW", ADA])
+    terms = portal.consents.build_terms(grant_id)
+    id_token = id_tokens.token(ADA, nonce=portal.consents.compute_nonce(terms))
+    await portal.consents.give(terms, id_token)
+    assert await list_statuses(portal, ADA) == ["active", "replaced"]
+    assert await is_released(pair, grant_id, ADA, key="once")
+    assert await is_released(pair, grant_id, ADA, key="once")
+    assert not await is_released(pair, grant_id, ADA, BEN)
+    with pytest.raises(ExchangeRefused, match="unknown-consent"):
+        other_person = await authenticate_person(portal, id_tokens.token(BEN))
+        await portal.consents.withdraw(other_person, first)
+    await withdraw(portal, first, ADA)
+    assert await list_statuses(portal, ADA) == ["withdrawn", "withdrawn"]
+    with pytest.raises(ExchangeRefused, match="consent-exists"):
+        await portal.consents.give(terms, id_token)
+    assert not await is_released(pair, grant_id, ADA)
+    assert not await is_released(pair, grant_id, ADA, key="once")
+
+
+async def check_withdrawal_outlasts_earlier_consent(pair: Pair, grant_id: bytes) -> None:
+    """Only the later consent is withdrawn, as if she had given the earlier at another portal."""
+    earlier, later = [await give(pair.consumer, grant_id, CLEO) for _ in range(2)]
+    await _submit(pair.provider, "consent.withdraw", ConsentWithdraw(later), None)
+    assert not await is_released(pair, grant_id, CLEO)
+    view, vault = pair.provider.node.view(), pair.provider.vault
+    assert find_consent_end_ms(view, vault, later) == find_consent_end_ms(view, vault, earlier)
+
+
+async def check_withdrawal_during_exchange(pair: Pair, grant_id: bytes) -> None:
+    consent_id = await give(pair.consumer, grant_id, ADA)
+    loop, fetch, reads = asyncio.get_running_loop(), QueryAdapter.fetch, []
+
+    def withdraw_and_fetch(adapter: QueryAdapter, result: Any) -> int:
+        withdrawal = withdraw(pair.consumer, consent_id, ADA)
+        reads.append(asyncio.run_coroutine_threadsafe(withdrawal, loop).result())
+        return fetch(adapter, result)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(QueryAdapter, "fetch", withdraw_and_fetch)
+        assert not await is_released(pair, grant_id, ADA) and len(reads) == 1
+
+
+async def check_guardian_and_amendment(pair: Pair, grant_id: bytes) -> None:
+    until_s = int(time.time()) + 3_600
+    await give(pair.consumer, grant_id, ADA, represents={"number": BEN, "until": until_s})
+    assert await is_released(pair, grant_id, BEN) and not await is_released(pair, grant_id, ADA)
+    grant = get_grant(pair.provider.node.view(), grant_id)
+    assert grant is not None
+    found = await pair.provider.consents.find_active(grant, [BEN])
+    assert found is not None and found.valid_until_ms == until_s * 1_000
+    repurposed = msgspec.structs.replace(grant.request, description="find debtors")
+    await _submit(pair.consumer, "grant.amend", GrantAmend(grant_id, repurposed), None)
+    await _submit(pair.provider, "grant.approve", GrantApprove(grant_id, 2), None)
+    await pair.consumer.node.read_barrier(timeout_s=10)
+    assert await list_statuses(pair.consumer, BEN) == ["outdated"]
+    assert not await is_released(pair, grant_id, BEN)
+
+
+def test_table_is_released_only_under_standing_consent(tmp_path: Path) -> None:
+    def name_portal(folder: Path) -> None:
+        with (folder / "service-desk" / "node.toml").open("a", encoding="utf-8") as file:
+            file.write('\n[consoles]\nservice-desk = "https://desk.example"\n')
+
+    async def scenario(pair: Pair) -> None:
+        await pass_proposal(pair, AddIssuer(id_tokens.issuer()))
+        grant_id = await create_grant(pair, **BY_CONSENT)
+        await pair.consumer.node.read_barrier(timeout_s=10)
+        await check_nobody_is_released_without_consent(pair, grant_id)
+        await check_portal_cannot_forge_consent(pair, grant_id)
+        await check_withdrawal(pair, grant_id)
+        await check_withdrawal_outlasts_earlier_consent(pair, grant_id)
+        await check_withdrawal_during_exchange(pair, grant_id)
+        await check_guardian_and_amendment(pair, grant_id)
+
+    run(tmp_path, scenario, prepare=name_portal)
+
+
+async def check_calls(
+    desk: DepartmentContext, grant_id: bytes, service: services.RegistryService, *, key: str
+) -> list[str]:
+    """Read, write, and read a response about a child too. Return the codes of the refusals."""
+    read = services.build_call(desk, grant_id, "/persons/SYN-0007/certificate")
+    write = services.build_call(desk, grant_id, "/persons/SYN-0007/notices", b"{}")
+    family = services.build_call(desk, grant_id, "/persons/SYN-0007")
+    service.received.clear()
+    codes = []
+    for call in (read, write, family):
+        try:
+            sent = desk.writes.send(call, key) if call is write else desk.consumer.call(call)
+            (await sent).close()
+        except ExchangeRefused as error:
+            codes.append(error.code)
+    return codes
+
+
+def test_every_node_enforces_consent_for_service_calls(tmp_path: Path) -> None:
+    """The second node misses the consent, and both are down during the withdrawal."""
+    names = ("service-desk", "registry", "registry-2")
+    cluster = Cluster(tmp_path, {name: name for name in names})
+    bootstrap_cluster(cluster, voters={"service-desk"}, second_nodes={"registry-2": "registry"})
+    refused = ["consent-required"] * 3
+
+    def start(name: str) -> Any:
+        return run_node(load_config(cluster[name].folder / "node.toml"))
+
+    async def scenario(desk: DepartmentContext, service: services.RegistryService) -> None:
+        async with start("registry") as one:
+            await pass_proposal(Pair(one, desk, b""), AddIssuer(id_tokens.issuer()))
+            await services.publish_service(one)
+            operations = ("file_notice", "get_certificate", "get_person")
+            grant_id = await services.grant_service(one, desk, operations, **BY_CONSENT)
+            assert await check_calls(desk, grant_id, service, key="first") == refused
+            assert not service.received
+            consent_id = await give(desk, grant_id, "SYN-0007")
+            codes = await check_calls(desk, grant_id, service, key="first")
+            assert codes == ["consent-not-applicable"] and len(service.received) == 3
+            grant = get_grant(one.node.view(), grant_id)
+            async with start("registry-2") as other:
+                while (found := await other.consents.find_active(grant, ["SYN-0007"])) is None:
+                    await asyncio.sleep(0.05)  # until it has connected and caught up
+                assert found.ids == (consent_id,)
+        await withdraw(desk, consent_id, "SYN-0007")
+        async with start("registry-2") as other:
+            while await other.node.read_barrier(timeout_s=1) is None:
+                pass
+            assert await other.consents.find_active(grant, ["SYN-0007"]) is None
+
+    async def play(service: services.RegistryService) -> None:
+        async with asyncio.timeout(80), AsyncExitStack() as stack:
+            await scenario(await stack.enter_async_context(start("service-desk")), service)
+
+    with services.registry_service() as service:
+        for name in names[1:]:
+            service.configure(cluster[name].folder)
+        event_loop.run(play(service))

@@ -1,0 +1,186 @@
+"""After retention has ended, no file of any node links a receipt to a person."""
+
+import asyncio
+import shutil
+from functools import partial
+from pathlib import Path
+
+import pytest
+from faults.load import verify
+from support import event_loop, id_tokens
+from support.forensics import recover
+
+from contracts.catalogue import DatasetOffer
+from contracts.grants import GrantDecision
+from contracts.retention import list_unconfirmed_custodians
+from integration.access_logs.test_access_log import (
+    ADA,
+    BEN,
+    create_grant,
+    enable_portal,
+    exchange_for_case,
+    fetch_access_log,
+)
+from integration.access_logs.test_subject_tags import grant_seen_by
+from integration.access_logs.test_usage_index import EVE, publish_index
+from integration.consents.test_consents import BY_CONSENT, give, withdraw
+from integration.data_protection.test_retention_indexes import SETTINGS
+from integration.exchanges.test_gateway import PURPOSE, Pair, run
+from integration.subject_requests.test_subject_requests import (
+    REQUESTS,
+    Caller,
+    list_replies,
+    submit,
+)
+from ledger.genesis import Setting
+from node.admin import backup, dev
+from node.admin.backup_key import BackupKey
+from node.admin.recovery_key import RecoveryKey
+from node.config import load_config
+from node.credentials.tokens import Token
+from node.errors import Unavailable, describe_unavailable
+from node.exchange.consumer.client import DataRequest
+from node.exchange.vault import ConsumerEntry, ProviderEntry
+from node.handlers.context import DepartmentContext
+from node.http.problems import Problem
+from node.http.routes.exchanges import get_exchange
+from node.privacy import portal_grants, usage_index
+from node.server.wiring import run_node
+
+CASE, HELD_CASE = "CASE-EXPIRES-17", "CASE-HELD-18"
+
+
+def search(department: DepartmentContext, secrets: set[bytes]) -> set[bytes]:
+    """Return the secrets that a node's files reveal. The registry's own database is exempt."""
+    base, identity = department.config.base, department.node.identity
+    guesses = (CASE.encode(), HELD_CASE.encode())
+    content = recover(base, identity, guesses=guesses)
+    for source in base.glob("residents.db"):
+        content = content.replace(source.read_bytes(), b"")
+    return {secret for secret in secrets if secret in content}
+
+
+async def exchange_secrets(pair: Pair, grant_id: bytes, person: str, case: str) -> set[bytes]:
+    """Run an idempotent exchange, and return what links its receipt to the person."""
+    request = DataRequest(grant_id, PURPOSE, case, {"where": {"id_number": person}}, None, "tester")
+    response = await pair.consumer.idempotent_exchanges.exchange(request, case, timeout_s=10.0)
+    response.close()
+    served, received = (each.vault.get(response.exchange_id) for each in parties(pair))
+    assert isinstance(served, ProviderEntry) and isinstance(received, ConsumerEntry)
+    key = pair.provider.provider.tag_keys._cache[grant_id]
+    seed = pair.provider.vault.get_tag_key(key.prover.public_key)
+    assert seed is not None
+    blindings = served.request_blinding, served.response_blinding, served.subjects_blinding
+    texts = person.encode(), case.encode(), b"guessed " + case.encode()
+    return {*texts, *blindings, received.case_blinding, seed, *key.compute_tag(person, proof=True)}
+
+
+def parties(pair: Pair) -> tuple[DepartmentContext, DepartmentContext]:
+    return pair.provider, pair.consumer
+
+
+async def advance(pair: Pair, held_id: bytes) -> None:
+    """Add blocks, and let both nodes index and recount."""
+    await exchange_for_case(pair, EVE, case="other", by=held_id)
+    for department in parties(pair):
+        await department.usage_indexer.poll()
+    await asyncio.sleep(0.1)
+
+
+@pytest.mark.slow
+def test_no_file_links_an_expired_receipt_to_a_person(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The service desk is consumer, portal and recounter at once."""
+    monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 3_600.0)
+    monkeypatch.setattr(portal_grants, "POLL_INTERVAL_S", 3_600.0)
+    for module in (dev, portal_grants):
+        monkeypatch.setattr(module, "DatasetOffer", partial(DatasetOffer, retention_ms=3_000))
+    recovery_key, archive = RecoveryKey.generate(), tmp_path / "registry.backup"
+    expiring: set[bytes] = set()
+    held: set[bytes] = set()
+    exchange_ids: list[bytes] = []
+
+    async def scenario(pair: Pair) -> None:
+        provider, consumer = parties(pair)
+        await enable_portal(pair)
+        held_id = await create_grant(pair)
+        lookups = portal_grants.latest_portal_grant(consumer.node, "service-desk", "registry")
+        assert lookups is not None
+        released = (pair.grant_id, lookups.grant_id)
+        for grant_id in (held_id, *released):
+            await dev._submit(provider, "retention.hold", GrantDecision(grant_id, "a suit"), None)
+        await consumer.node.certified_barrier(timeout_s=10.0)
+        held.update(await exchange_secrets(pair, held_id, BEN, HELD_CASE))
+        expiring.update(await exchange_secrets(pair, pair.grant_id, ADA, CASE))
+        exchange_ids.extend(each.exchange_id for each in pair.receipts())
+        await publish_index(pair)
+        assert (await fetch_access_log(pair, id_tokens.token(ADA))).entries
+        await advance(pair, held_id)
+        assert search(provider, expiring) | search(consumer, expiring) == expiring
+        BackupKey.derive(recovery_key).save(provider.config.base / "keys")
+        await asyncio.to_thread(backup.create_backup, provider.config.file, archive)
+
+        for grant_id in released:
+            await dev._submit(provider, "retention.release", GrantDecision(grant_id, "over"), None)
+        while not all(
+            grant.expiry is not None
+            and not list_unconfirmed_custodians(provider.node.view(), grant)
+            for grant in (grant_seen_by(provider, each) for each in released)
+        ) or any(
+            scope.owner in released for each in parties(pair) for scope in each.vault.scopes()
+        ):
+            await advance(pair, held_id)
+        assert search(provider, expiring) | search(consumer, expiring) == set()
+        assert search(provider, held) | search(consumer, held) == held
+        with pytest.raises(Problem) as raised:
+            await get_exchange(consumer, Token("a", "auditor", "", 2**62), exchange_ids[1].hex())
+        assert raised.value.kind == "retention-ended"
+
+    async def restart_from_backup() -> None:
+        async with asyncio.timeout(60), run_node(config) as provider:
+            assert search(provider, expiring), "the backup has brought the secrets back"
+            with pytest.raises(Unavailable, match="restored") as locked:  # it cannot catch up
+                provider.vault.get(exchange_ids[1])
+            assert describe_unavailable(locked.value)[0] == "busy"
+            async with run_node(load_config(tmp_path / "service-desk" / "node.toml")):
+                await provider.vault._unlocked.wait()
+                assert [provider.vault.has_expired(each) for each in exchange_ids] == [False, True]
+                assert provider.vault.get(exchange_ids[0]) and not search(provider, expiring)
+
+    run(tmp_path, scenario, settings=SETTINGS, timeout_s=90)
+    config = load_config(tmp_path / "registry" / "node.toml")
+    verify(config.base / "genesis.json", config.path(config.node.data))
+    shutil.rmtree(config.path(config.node.spool) / "vault")
+    with archive.open("rb") as file:
+        backup.restore_vault(file, recovery_key, config)
+    event_loop.run(restart_from_backup())
+
+
+@pytest.mark.slow
+def test_requests_and_consents_are_destroyed_only_after_they_have_ended(tmp_path: Path) -> None:
+    decided, withdrawn = {b"a decided complaint", b"its reply"}, {b"SYN-WITHDRAWN"}
+    standing = {b"an open complaint", b"SYN-STANDING"}
+
+    async def scenario(pair: Pair) -> None:
+        await enable_portal(pair)
+        grant_id = await create_grant(pair, **BY_CONSENT)
+        portal, steward = Caller(pair.consumer, "portal"), Caller(pair.provider, "steward")
+        await submit(portal, kind="erasure", text="an open complaint")
+        await give(pair.consumer, grant_id, "SYN-STANDING")
+        request = await submit(portal, text="a decided complaint")
+        consent_id = await give(pair.consumer, grant_id, "SYN-WITHDRAWN")
+        for department in parties(pair):
+            assert search(department, decided | withdrawn) == {b"a decided complaint", *withdrawn}
+
+        path = f"{REQUESTS}/{request['request_id']}/decision"
+        assert (await steward(path, outcome="rejected", reply="its reply"))["status"] == "rejected"
+        await withdraw(pair.consumer, consent_id, "SYN-WITHDRAWN")
+        ended = {bytes.fromhex(request["request_id"]), consent_id}
+        while any(scope.owner in ended for each in parties(pair) for scope in each.vault.scopes()):
+            await advance(pair, pair.grant_id)
+        for department in parties(pair):
+            assert search(department, decided | withdrawn | standing) == standing
+        assert await list_replies(portal, id_tokens.token(ADA)) == [None]
+
+    run(tmp_path, scenario, settings=(*SETTINGS, Setting("request-retention-ms", 1_000)))

@@ -1,0 +1,86 @@
+"""Retention between real nodes: tag epochs, legal holds, and usage indexes without expired tags."""
+
+import asyncio
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from audit.usage_index import parse_tag_keys, prove_access_list
+from contracts.catalogue import DatasetOffer
+from contracts.grants import Grant, GrantDecision
+from contracts.retention import get_due_ms, list_unconfirmed_custodians
+from contracts.subjects import subject_tag
+from contracts.usage_index import COVERED_GRANTS_KEY
+from integration.access_logs.test_subject_tags import grant_seen_by
+from integration.access_logs.test_usage_index import ADA, EVE, exchange_about, get_index
+from integration.exchanges.test_gateway import Pair, _submit, run
+from ledger.genesis import Setting
+from node.admin import dev
+from node.exchange.vault import Scope
+from node.privacy import usage_index
+
+SETTINGS = (Setting("index-interval-ms", 1_000), Setting("retention-period-ms", 1_000))
+
+
+def has_file_with(directory: Path, content: bytes) -> bool:
+    return any(content in path.read_bytes() for path in directory.rglob("*") if path.is_file())
+
+
+async def advance(pair: Pair) -> Grant:
+    """Run an exchange and let both nodes index and recount. Return the grant."""
+    await exchange_about(pair, EVE)
+    for department in (pair.provider, pair.consumer):
+        await department.usage_indexer.poll()
+    await asyncio.sleep(0.1)
+    return grant_seen_by(pair.provider, pair.grant_id)
+
+
+@pytest.mark.slow
+def test_expired_tags_leave_both_indexes_once_the_hold_is_released(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 3_600.0)
+    monkeypatch.setattr(dev, "DatasetOffer", partial(DatasetOffer, retention_ms=3_000))
+
+    async def scenario(pair: Pair) -> None:
+        provider, both = pair.provider, (pair.provider, pair.consumer)
+        hold = GrantDecision(pair.grant_id, "a lawsuit")
+        await _submit(provider, "retention.hold", hold, None)
+        await exchange_about(pair, ADA)
+        grant = grant_seen_by(provider, pair.grant_id)
+        key = provider.provider.tag_keys._cache[pair.grant_id]
+        tag = subject_tag(key.prover, pair.grant_id, ADA)
+        scope = Scope(pair.grant_id, grant.tag_epochs[-1].period)
+        await provider.vault.put_document("note", b"1", b"about Ada", scope=scope)
+        directories = [each.usage_indexer._directory for each in both]
+
+        view = provider.node.view()
+        while provider.usage_indexer.settled_ms() < get_due_ms(view, grant, scope.period):
+            grant = await advance(pair)
+        await provider.retention.poll()
+        assert (await advance(pair)).expiry is None and grant.subjects_epoch > key.epoch
+        while not all(has_file_with(each, tag) for each in directories):
+            await advance(pair)
+
+        await _submit(provider, "retention.release", hold, None)
+        while grant.expiry is None:
+            grant = await advance(pair)
+        await _submit(provider, "retention.hold", hold, None)  # keeps the expiry as it is
+        grant = await advance(pair)
+        assert grant.expiry is not None
+        while list_unconfirmed_custodians(view, grant):
+            await advance(pair)
+        while (index := get_index(provider)) is None or not index.confirmed + index.differing:
+            await advance(pair)
+
+        assert (index.confirmed, index.index.unopened) == (("service-desk",), 0)
+        assert index.index.until_ms > grant.expiry.event.time_ms
+        assert not any(has_file_with(each, tag) for each in directories)
+        assert provider.vault.get_document("note", b"1") is None
+        _, store = await asyncio.to_thread(provider.usage_indexer.published)
+        epochs = [each for _, each in parse_tag_keys(prove_access_list(store, COVERED_GRANTS_KEY))]
+        assert min(epochs) == grant.expiry.epoch + 1 > key.epoch
+        assert not pair.consumer.node.alarms.get_details("usage-index-mismatch")
+
+    run(tmp_path, scenario, settings=SETTINGS)

@@ -1,0 +1,238 @@
+"""`docker/nginx.conf` with real nginx in front of a real node."""
+
+import http.client
+import socket
+import ssl
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import httpx2
+import pytest
+from demo.cluster import Cluster, Department, free_ports
+from faults.load import offer, wait_for
+from support.in_process_cluster import bootstrap_cluster
+from support.private_ca import issue_certificates
+from support.requirements import needs_address, needs_tool
+
+pytestmark = pytest.mark.slow
+
+CONFIG = Path(__file__).resolve().parents[3] / "docker" / "nginx.conf"
+
+CONNECTIONS_PER_ADDRESS = 256
+SAME_ORIGIN = {"Sec-Fetch-Site": "same-origin"}
+
+TLS = ssl.create_default_context()
+TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE
+
+
+@dataclass
+class Proxy:
+    """A running nginx. Tests that exhaust a limit use a source address of their own."""
+
+    node: Department
+    port: int
+    access_log: Path
+    root_path: str = ""
+
+    @property
+    def url(self) -> str:
+        return f"https://127.0.0.1:{self.port}{self.root_path}"
+
+    @contextmanager
+    def client(self, role: str = "", *, source: str = "127.0.0.1") -> Iterator[httpx2.Client]:
+        needs_address(source)
+        with httpx2.Client(
+            base_url=self.url,
+            headers={"Authorization": f"Bearer {self.node.tokens[role]}"} if role else {},
+            transport=httpx2.HTTPTransport(verify=TLS, local_address=source),
+            trust_env=False,
+            timeout=30,
+        ) as client:
+            yield client
+
+    def send(self, data: str, *, source: str = "127.0.0.1") -> ssl.SSLSocket:
+        """Open a connection and send raw request bytes."""
+        needs_address(source)
+        plain = socket.create_connection(("127.0.0.1", self.port), 30, (source, 0))
+        connection = TLS.wrap_socket(plain)
+        connection.sendall(data.encode())
+        return connection
+
+    def is_listening(self) -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", self.port)) == 0
+
+
+def write_config(folder: Path, proxy: Proxy) -> Path:
+    """Write a main configuration that includes the shipped file, with local ports and paths."""
+    issue_certificates(folder)
+    (folder / "apps.pem").rename(folder / "fullchain.pem")
+    (folder / "apps.key").rename(folder / "key.pem")
+    shipped = CONFIG.read_text()
+    for old, new in (
+        ("server 127.0.0.1:8400;", f"server {proxy.node.host}:{proxy.node.http_port};"),
+        ("listen 443 ", f"listen 127.0.0.1:{proxy.port} "),
+        ("/etc/concordat/tls", str(folder)),
+        ("/var/log/nginx/concordat.log", str(proxy.access_log)),
+    ):
+        assert old in shipped
+        shipped = shipped.replace(old, new)
+    return write_main_config(folder, shipped)
+
+
+def write_main_config(folder: Path, included: str) -> Path:
+    """Write a main configuration that includes this text, and return its path."""
+    (folder / "concordat.conf").write_text(included)
+    modules = ("client_body", "proxy", "fastcgi", "scgi", "uwsgi")
+    temp_paths = " ".join(f"{name}_temp_path {folder / name};" for name in modules)
+    main = folder / "nginx.conf"
+    main.write_text(
+        f"daemon off; master_process off; pid {folder}/nginx.pid;\n"
+        "events { worker_connections 1000; }\n"
+        f"http {{ access_log off; {temp_paths} include {folder}/concordat.conf; }}\n"
+    )
+    return main
+
+
+@contextmanager
+def run_proxy(command: list[str], proxy: Proxy) -> Iterator[None]:
+    """Run a proxy's process, and wait until it listens."""
+    with subprocess.Popen(command) as process:
+        try:
+            wait_for(lambda: process.poll() is not None or proxy.is_listening(), "the proxy")
+            assert process.poll() is None, f"{command[0]} rejected the configuration"
+            yield
+        finally:
+            process.terminate()
+
+
+@pytest.fixture(scope="module")
+def proxy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Proxy]:
+    needs_tool("nginx")
+    folder = tmp_path_factory.mktemp("nginx")
+    cluster = Cluster(tmp_path_factory.mktemp("proxied"), {"housing": "Housing Bureau"})
+    with ExitStack() as stack:
+        stack.callback(cluster.close)
+        bootstrap_cluster(cluster)
+        cluster.start()
+        proxy = Proxy(cluster["housing"], free_ports(1)[0], folder / "access.log")
+        command = ["nginx", "-e", "stderr", "-c", str(write_config(folder, proxy))]
+        stack.enter_context(run_proxy(command, proxy))
+        yield proxy
+
+
+def status_of(connection: socket.socket) -> int:
+    with http.client.HTTPResponse(connection) as response:
+        response.begin()
+        return response.status
+
+
+def test_events_arrive_while_the_stream_is_open(proxy: Proxy) -> None:
+    with proxy.client("steward") as client:
+        height = client.get("/v1/status").json()["certified_height"]
+        path = f"/v1/events?after_height={height}"
+        with client.stream("GET", path) as stream:
+            created = client.post("/v1/datasets", json=offer("streamed")).json()
+            assert any(created["record_id"] in line for line in stream.iter_lines())
+        # nginx consumes this header. Proxies with default settings depend on it.
+        with httpx2.stream(
+            "GET", proxy.node.url + path, headers=client.headers, trust_env=False
+        ) as direct:
+            assert direct.headers["X-Accel-Buffering"] == "no"
+
+
+def test_node_sees_the_public_url_and_clients_cannot_forge_it(proxy: Proxy) -> None:
+    forged = {"X-Forwarded-Proto": "http", "X-Forwarded-Host": "forged.example"}
+    with proxy.client() as client:
+        assert f"{proxy.url}/v1/openapi.json" in client.get("/catalogue", headers=forged).text
+        form = {"secret": proxy.node.tokens["steward"]}
+        response = client.post("/console/inbox?lang=en", data=form, headers=SAME_ORIGIN | forged)
+        assert response.headers["Location"].startswith("/console/inbox")
+        cookies = response.headers.get_list("Set-Cookie")
+        assert len(cookies) == 2 and all("; Secure" in cookie for cookie in cookies)
+        assert client.get("/console/inbox").status_code == 200
+
+
+def test_access_log_omits_query_strings(proxy: Proxy) -> None:
+    with proxy.client("steward") as client:
+        request_id = client.get("/v1/exchanges?case=private-case").headers["X-Request-ID"]
+    wait_for(lambda: request_id in proxy.access_log.read_text(), "the log entry")
+    assert "private-case" not in proxy.access_log.read_text()
+
+
+@pytest.mark.parametrize("prefix", ["/v1/services/a/b", "/r1/a/b/c/d/e"])
+def test_access_log_omits_the_paths_of_service_calls(proxy: Proxy, prefix: str) -> None:
+    with proxy.client("app") as client:
+        request_id = client.get(f"{prefix}/private-person").headers["X-Request-ID"]
+    wait_for(lambda: request_id in proxy.access_log.read_text(), "the log entry")
+    assert "private-person" not in proxy.access_log.read_text()
+
+
+def test_oversized_requests_are_rejected(proxy: Proxy) -> None:
+    for request, status in (
+        ("POST /v1/grants HTTP/1.1\r\nHost: x\r\nContent-Length: 9000000\r\n\r\n", 413),
+        (f"GET /healthz HTTP/1.1\r\nHost: x\r\nX: {'x' * 20_000}\r\n\r\n", 400),
+    ):
+        with proxy.send(request) as connection:
+            assert status_of(connection) == status
+
+
+def test_oversized_body_is_reported_as_problem(proxy: Proxy) -> None:
+    with proxy.client("app") as client:
+        response = client.post("/v1/grants", content=bytes(5_000_000))
+    assert response.status_code == 413
+    assert response.headers["Content-Type"] == "application/problem+json"
+    assert response.json()["type"] == "urn:concordat:problem:body-too-large"
+
+
+def test_bulk_upload_is_authenticated_before_its_body_is_sent(proxy: Proxy) -> None:
+    request = "POST /v1/reports HTTP/1.1\r\nHost: x\r\nContent-Length: 9000000000\r\n\r\n{"
+    with proxy.send(request) as connection:
+        assert status_of(connection) == 401
+
+
+@pytest.mark.parametrize("parent", ["..", "%2e%2e"])
+def test_dot_segments_do_not_select_the_unbuffered_location(proxy: Proxy, parent: str) -> None:
+    request = f"POST /console/{parent}/v1/reports HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n"
+    with proxy.send(request) as connection:
+        assert status_of(connection) == 400
+
+
+def test_request_flood_is_rate_limited_per_address(proxy: Proxy) -> None:
+    with proxy.client(source="127.0.0.2") as flooder, proxy.client() as other:
+        responses = (flooder.get("/healthz") for _ in range(3_000))
+        rejected = next(response for response in responses if response.status_code != 200)
+        assert (rejected.status_code, rejected.headers["Retry-After"]) == (429, "1")
+        assert rejected.headers["Content-Type"] == "application/problem+json"
+        assert rejected.json()["type"] == "urn:concordat:problem:too-many-requests"
+        assert other.get("/healthz").status_code == 200
+
+
+def test_slow_uploads_are_limited_per_address_and_never_reach_the_node(proxy: Proxy) -> None:
+    # The node would answer this request with 401 at once, because it has no token.
+    request = "POST /v1/grants HTTP/1.1\r\nHost: x\r\nContent-Length: 100\r\n\r\n{"
+    with ExitStack() as stack:
+        held = [
+            stack.enter_context(proxy.send(request, source="127.0.0.3"))
+            for _ in range(CONNECTIONS_PER_ADDRESS)
+        ]
+        with proxy.client("app", source="127.0.0.3") as same, proxy.client("app") as other:
+
+            def is_limited() -> bool:
+                # A probe can take the last slot while nginx is still reading the uploads' headers.
+                stack.enter_context(proxy.send(request, source="127.0.0.3"))
+                return same.get("/v1/status").status_code == 429
+
+            wait_for(is_limited, "the connection limit")
+            assert other.get("/v1/status").status_code == 200
+        held[0].setblocking(False)
+        with pytest.raises(ssl.SSLWantReadError):
+            held[0].recv(1)
+
+
+def test_slow_headers_time_out(proxy: Proxy) -> None:
+    with proxy.send("GET /healthz HTTP/1.1\r\nHost") as connection, suppress(ConnectionResetError):
+        assert connection.recv(1) == b""

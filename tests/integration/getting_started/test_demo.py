@@ -1,0 +1,136 @@
+"""Runs the demo as a new user would, and compares its output with the README."""
+
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from demo import sources
+from support.canaries import find_canaries, iter_stored_data
+
+pytestmark = pytest.mark.slow
+
+README = Path(__file__).resolve().parents[3] / "README.md"
+DEMO = ("env", f"PYTHONPATH={README.parent / 'examples'}", sys.executable, "-m", "demo")
+
+FIGURES = re.compile(r"[0-9a-f]{16}…|[0-9]+\.ldb|[0-9]+\.log|[\d.,]+")
+NAMES = re.compile(r"(civil-affairs|health|housing|tourism|transport)(, (?=[a-z]))?")
+
+
+def normalize(line: str) -> str:
+    """Remove what varies between runs from a line: numbers and department names."""
+    line = FIGURES.sub("#", NAMES.sub("", line))
+    return " ".join(re.sub(r"(CURRENT|MANIFEST-#)", "#", line).split())
+
+
+def expected_lines() -> list[str]:
+    text = README.read_text(encoding="utf-8")
+    part = text.partition("<!-- demo output -->")[2].partition("<!-- end -->")[0]
+    return [line.strip() for line in part.strip().splitlines()]
+
+
+def processes_of(folder_prefix: str) -> list[str]:
+    found = []
+    for path in Path("/proc").glob("[0-9]*/cmdline"):
+        try:
+            command = path.read_bytes().replace(b"\0", b" ").decode()
+        except OSError:
+            continue
+        if folder_prefix in command:
+            found.append(command)
+    return found
+
+
+@pytest.fixture
+def folder() -> Iterator[Path]:
+    """Provide a temporary directory that the PostgreSQL user can also access."""
+    directory = Path(tempfile.mkdtemp(prefix="demo-test-"))
+    directory.chmod(0o711)
+    yield directory
+    shutil.rmtree(directory)
+
+
+def assert_matches_readme(done: subprocess.CompletedProcess[str], folder: Path) -> None:
+    """Assert that the demo printed what the README shows and left no process running."""
+    assert done.returncode == 0, done.stdout + done.stderr
+    shown = {normalize(line) for line in done.stdout.splitlines()}
+    for line in expected_lines():
+        assert normalize(line) in shown, line
+    deadline = time.monotonic() + 20
+    while processes_of(str(folder)):
+        assert time.monotonic() < deadline, "processes are left"
+
+
+def run_demo(folder: Path, *options: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [*DEMO, *options],
+        capture_output=True,
+        text=True,
+        env=os.environ | {"TMPDIR": str(folder), "COLUMNS": "200"},
+        check=False,
+    )
+
+
+@pytest.mark.extended
+@pytest.mark.timeout(900)
+def test_demo_without_keep_removes_its_files(folder: Path) -> None:
+    assert_matches_readme(run_demo(folder), folder)
+    assert [path.name for path in folder.glob("concordat-*")] == []
+
+
+@pytest.mark.timeout(900)
+def test_demo_matches_readme_and_stores_no_personal_data(folder: Path) -> None:
+    done = run_demo(folder, "--keep")
+    kept = re.search(r"stop it with: kill ([\d ]+); sleep 5; rm -r (\S+)", done.stdout)
+    assert kept is not None, done.stdout
+    for pid in kept[1].split():
+        os.kill(int(pid), signal.SIGTERM)
+    assert_matches_readme(done, folder)
+    assert_no_personal_data(Path(kept[2]))
+
+
+def assert_no_personal_data(folder: Path) -> None:
+    """Assert that no node's disk contains a data subject's details or a digest of them.
+
+    The departments' source databases are excluded. One of them is checked to contain a canary,
+    which shows that the search is for the right strings.
+    """
+    people = sources.generate_people()[:180]
+    canaries = ["demo case", *(each.id_number for each in people[:100])]
+    canaries += sorted({each.address for each in people if len(each.address) > 16})[:50]
+    canaries += sorted({each.born for each in people})[:49]
+    assert len(set(canaries)) == 200
+    excluded = ("residents.db", "vaccinations.db", "postgres", "tenancies.csv", "tampered")
+    assert canaries[1].encode() in (folder / "civil-affairs" / excluded[0]).read_bytes()
+    searched, found = find_canaries(iter_stored_data(folder, without=excluded), canaries)
+    assert found == [] and searched > 1_000_000
+
+
+@pytest.mark.timeout(600)
+def test_interrupted_demo_cleans_up(folder: Path) -> None:
+    demo = subprocess.Popen(
+        DEMO,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        env=os.environ | {"TMPDIR": str(folder), "PYTHONUNBUFFERED": "1"},
+    )
+    assert demo.stdout is not None
+    for line in demo.stdout:
+        if line.startswith(" 4/13"):
+            break
+    demo.send_signal(signal.SIGINT)
+    rest = demo.stdout.read()
+    demo.stdout.close()
+    assert demo.wait() == 130, rest
+    deadline = time.monotonic() + 20
+    while processes_of(str(folder)):
+        assert time.monotonic() < deadline, "processes are left"
+    assert [path.name for path in folder.glob("concordat-*")] == []

@@ -1,0 +1,177 @@
+"""Console pages for grant requests show what the contracts currently allow."""
+
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import httpx2
+import msgspec
+import pytest
+from support.console_client import console_session
+
+from contracts.calendars import DAY_MS
+from contracts.catalogue import DatasetOffer, DatasetWithdraw
+from contracts.emergencies import EmergencyStart
+from contracts.inquiries import InquiryOpen
+from contracts.limits import Limits
+from integration.exchanges.test_refused_exchanges import Harness, make_query, run
+from node.admin.dev import _PEOPLE
+from node.console import grant_cache
+from node.console.grant_cache import GrantCache
+from node.http.pagination import open_snapshot
+from node.http.schemas.sharing import ExchangeRequestBody
+from node.server.app import make_app
+
+pytestmark = pytest.mark.slow
+
+
+def emergency(harness: Harness) -> EmergencyStart:
+    """Declare an emergency as the consumer, with the narrow scope that the rules require."""
+    narrow = {"limits": Limits(exchanges_max=5), "fields": ("born",), "modes": ("lookup",)}
+    until_ms = harness.provider.node.clock.now_ms() + 2 * DAY_MS
+    return EmergencyStart(
+        msgspec.structs.replace(harness.sample_request, valid_until_ms=until_ms, **narrow),
+        "a flood",
+    )
+
+
+def test_page_shows_current_access_and_effect_of_approval(tmp_path: Path) -> None:
+    async def scenario(harness: Harness) -> None:
+        grant_id = await harness.write(harness.consumer, "emergency.start", emergency(harness))
+        async with console_session(harness.provider, "steward") as visit:
+            page = (await visit(f"/console/requests/{grant_id.hex()}")).text
+            assert "<b>Service Desk</b> requests access to <b>born</b>" in page
+            assert "“a flood”" in page
+            path, form = f"/console/requests/{grant_id.hex()}", {"decision": "confirm", "seen": "1"}
+            asked = (await visit(path, stop_at_confirmation=True, **form)).text
+            assert "Give <b>Service Desk</b> emergency access to <b>Residents</b>?" in asked
+            assert "If approved" in page and "under other grants" not in page
+
+            grant, dataset = (
+                f"requests/{harness.sample_grant_id.hex()}",
+                "catalogue/registry/residents",
+            )
+            assert "<b>Service Desk</b> has access" in (await visit(f"/console/{grant}")).text
+            assert (
+                "No department currently has access."
+                not in (await visit(f"/console/{dataset}")).text
+            )
+            assert "Retention: 1,096 days." in (await visit(f"/console/{dataset}")).text
+            hold = {"decision": "hold", "hold": "a lawsuit"}
+            page = (await visit(f"/console/{grant}", stop_at_confirmation=True, **hold)).text
+            assert "The people concerned will see the hold." in page
+            assert "placed a legal hold" not in (await visit(f"/console/{grant}")).text
+            page = (await visit(f"/console/{grant}", **hold)).text
+            assert "Registry placed a legal hold on" in page and "Release the legal hold" in page
+            ended = DatasetWithdraw("residents", "as agreed")
+            await harness.write(harness.provider, "dataset.withdraw", ended)
+            page = (await visit(f"/console/{grant}")).text
+            assert "has no access" in page and "Revoke the grant" in page
+            assert (
+                "No department currently has access." in (await visit(f"/console/{dataset}")).text
+            )
+
+    run(tmp_path, scenario)
+
+
+def test_request_page_lists_required_approvers(tmp_path: Path) -> None:
+    async def scenario(harness: Harness) -> None:
+        paths = "catalogue/registry/residents", f"requests/{harness.sample_grant_id.hex()}"
+        shared = DatasetOffer("residents", "personal", "conditional", True, ("service-desk",))
+        async with console_session(harness.consumer, "steward") as visit:
+            for path in paths:
+                assert "Requires approval by Registry." in (await visit(f"/console/{path}")).text
+            await harness.publish(shared, "dataset.change")
+            await harness.consumer.node.read_barrier(timeout_s=5.0)
+            for path in paths:
+                page = (await visit(f"/console/{path}")).text
+                assert "Requires approval by all of: Registry, Service Desk." in page
+
+    run(tmp_path, scenario)
+
+
+def test_ended_grants_do_not_hide_pending_request(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(grant_cache, "READ_MAX", 1)
+
+    async def scenario(harness: Harness) -> None:
+        await harness.write(harness.consumer, "emergency.start", emergency(harness))
+        asked = await harness.write(harness.consumer, "grant.request", harness.sample_request)
+        over_ms = harness.sample_request.valid_until_ms
+        with open_snapshot(harness.provider) as view:
+            times = {"now_ms": over_ms, "until_ms": over_ms + 1}
+            [found] = GrantCache().for_department(view, "registry", **times)
+            assert found.grant_id == asked
+
+    run(tmp_path, scenario)
+
+
+def test_second_answer_to_question_is_returned_to_its_author(tmp_path: Path) -> None:
+    async def scenario(harness: Harness) -> None:
+        why = InquiryOpen("registry", "rate", None, 0, "Why so many?")
+        asked = await harness.write(harness.consumer, "inquiry.open", why)
+        async with console_session(harness.provider, "steward") as visit:
+            path = f"/console/inquiries/{asked.hex()}"
+            assert "<textarea" not in (await visit(path, reason="A census.")).text
+            page = (await visit(path, reason="An error.")).text
+            assert "A census." in page and "An error.</textarea>" in page
+
+    run(tmp_path, scenario)
+
+
+def test_row_filter_and_modes_from_request_form_to_exchange(tmp_path: Path) -> None:
+    async def scenario(harness: Harness) -> None:
+        form = {
+            "field": "name",
+            "description": "statistics",
+            "purpose": harness.sample_request.purpose,
+            "basis": harness.sample_request.legal_basis,
+            "until": str(datetime.now(UTC).date() + timedelta(days=30)),
+            "mode": ["export", "search"],
+        }
+        async with console_session(harness.consumer, "steward") as visit:
+            path = "/console/catalogue/registry/residents"
+            page = await visit(path, **form, where="id_number = SYN-1")
+            assert "id_number identifies people" in page.text
+            assert '<a href="#where">Row filter: ' in page.text
+            found = (await visit("/console/catalogue?q=Date+of+Birth")).text
+            assert "Residents" in found and "Matches: <em>born</em>" in found
+            page = await visit(path, **form, where="")
+            assert "to download everybody in this dataset" in page.text
+        path, grant_id = page.url.path, bytes.fromhex(page.url.path.rpartition("/")[2])
+        await harness.provider.node.read_barrier(timeout_s=5.0)
+        async with console_session(harness.provider, "steward") as visit:
+            form = {"decision": "approve", "seen": "1", "version": "1", "field": "name"}
+            page = await visit(path, **form, where="registered = perhaps")
+            assert "registered needs a valid value" in page.text
+            form |= {"where": "registered = false", "withheld_mode": "export"}
+            page = await visit(path, stop_at_confirmation=True, **form)
+            assert "; only rows where registered is “false”</dd>" in page.text
+            page = await visit(path, **form)
+            assert "to search everybody whose row matches: registered is “false”" in page.text
+            assert "The row filter uses withheld fields: <em>registered</em>" in page.text
+            assert "download everybody" not in page.text
+        await harness.consumer.node.read_barrier(timeout_s=5.0)
+        secret = harness.consumer.tokens.add(name="bo", role="steward", expires_at_ms=2**50)
+        headers = {"Authorization": f"Bearer {secret}"}
+        transport = httpx2.ASGITransport(app=make_app(harness.consumer))
+
+        async def read(where: dict[str, Any]) -> Any:
+            body = ExchangeRequestBody(
+                grant_id=grant_id.hex(),
+                purpose=harness.sample_request.purpose,
+                case="case",
+                query=make_query(where),
+            )
+            async with httpx2.AsyncClient(transport=transport, headers=headers) as client:
+                response = await client.post("http://node/v1/exchanges", json=body.model_dump())
+                return response.json()
+
+        unregistered = [[name] for _, name, _, registered in _PEOPLE if not registered]
+        assert 0 < len(unregistered) < len(_PEOPLE)
+        assert sorted((await read({"name": {">=": ""}}))["rows"]) == sorted(unregistered)
+        assert (await read({}))["code"] == "mode-not-granted"
+        assert (await read({"id_number": _PEOPLE[0][0]}))["code"] == "mode-not-granted"
+
+    run(tmp_path, scenario)

@@ -1,0 +1,367 @@
+"""Service calls between two nodes: receipts, tags, failures, dishonest peers and large bodies."""
+
+import gzip
+import json
+import threading
+import tracemalloc
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import closing
+from dataclasses import dataclass, replace
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+from support import services
+from support.services import PDF, PERSON, RegistryService, Reply, read_body
+
+from contracts.exchanges import response_commitment
+from contracts.grants import GrantDecision, get_subject_tag_key
+from contracts.limits import Limits
+from contracts.services import CALL_MEDIA_TYPE, ResponseHead, parse_call
+from contracts.subjects import subject_tag
+from integration.exchanges.test_export_pipeline import (
+    SkippingClock,
+    after_each_chunk,
+    wait_for_voids,
+    wait_until_clean,
+)
+from integration.exchanges.test_gateway import Pair, run
+from ledger.codec import encode
+from ledger.tree import leaf_hashes
+from ledger.vrf import VrfKey
+from node.admin.dev import _submit
+from node.exchange.consumer.client import CallRequest, DataRequest, DataResponse
+from node.exchange.errors import ExchangeRefused
+from node.exchange.provider.call_adapter import CallAdapter
+from node.exchange.spool import FILE_CHUNK_BYTES
+from node.exchange.vault import ConsumerEntry, ProviderEntry
+from node.peers.rpc import RpcError
+from node.sources.service import ServiceSource
+
+PARENT, CHILD, UNKNOWN = "SYN-0007", "SYN-0008", "SYN-0404"
+CERTIFICATE = f"/persons/{PARENT}/certificate"
+TRACE = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
+
+
+@dataclass
+class World:
+    """Two nodes, a service behind the provider, and the current grant."""
+
+    pair: Pair
+    service: RegistryService
+    grant_id: bytes = b""
+
+    async def grant(self, *fields: Any, **terms: Any) -> None:
+        pair = self.pair
+        self.grant_id = await services.grant_service(pair.provider, pair.consumer, *fields, **terms)
+
+    def build(self, target: str, body: bytes = b"", **options: Any) -> CallRequest:
+        return services.build_call(self.pair.consumer, self.grant_id, target, body, **options)
+
+    async def call(self, request: str | CallRequest) -> DataResponse:
+        request = self.build(request) if isinstance(request, str) else request
+        return await self.pair.consumer.consumer.call(request)
+
+    async def refusal_of(self, request: str | CallRequest) -> ExchangeRefused:
+        with pytest.raises(ExchangeRefused) as refused:
+            await self.call(request)
+        return refused.value
+
+    def get_last_tagged(self) -> dict[str, tuple[str, ...]]:
+        """Return the fields about each person in the latest receipt."""
+        provider, exchange_id = self.pair.provider, self.pair.receipts()[-1].exchange_id
+        entry = dict(provider.vault.exchanges())[exchange_id]
+        assert isinstance(entry, ProviderEntry)
+        public_key = get_subject_tag_key(provider.node.view(), self.grant_id, entry.subjects_epoch)
+        key = VrfKey(provider.vault.get_tag_key(public_key or b"") or b"")
+        names = {subject_tag(key, self.grant_id, name): name for name in (PARENT, CHILD, UNKNOWN)}
+        return {names[tag]: group.fields for group in entry.subjects for tag in group.tags}
+
+
+def run_with_service(
+    folder: Path, *steps: Callable[[World], Awaitable[None]], **options: Any
+) -> None:
+    """Run the steps on one pair of nodes, each with a grant for all operations."""
+
+    async def scenario(pair: Pair) -> None:
+        await services.publish_service(pair.provider)
+        world = World(pair, service)
+        await world.grant()
+        for step in steps:
+            service.respond = services.respond_normally
+            service.received.clear()
+            await step(replace(world))
+
+    with services.registry_service() as service:
+        settings = 'headers = { X-Api-Key = "made-up" }'
+        run(
+            folder,
+            scenario,
+            prepare=lambda _: service.configure(folder / "registry", settings=settings),
+            **options,
+        )
+
+
+def test_call_is_forwarded_once_under_a_receipt_with_its_persons(tmp_path: Path) -> None:
+    async def commitments(world: World) -> None:
+        request = world.build(CERTIFICATE, traceparent=TRACE)
+        response = await world.call(request)
+        assert response.head and dict(response.head.headers)["content-type"] == "application/pdf"
+        assert read_body(response) == PDF
+        [received], [receipt] = world.service.received, world.pair.receipts()
+        assert received.target == "/api" + CERTIFICATE
+        assert {name: value for name, value in received.headers.items() if name != "host"} == {
+            "accept-encoding": "identity",
+            "x-api-key": "made-up",
+            "concordat-consumer": "service-desk",
+            "concordat-application": services.APPLICATION,
+            "concordat-purpose": services.PURPOSE,
+            "concordat-exchange": response.exchange_id.hex(),
+            "traceparent": TRACE,
+        }
+        assert receipt.response == response_commitment(
+            world.pair.consumer.node.ledger_id,
+            blinding=response.blinding,
+            media_type=CALL_MEDIA_TYPE,
+            hashes=leaf_hashes([encode(response.head), PDF]),
+        )
+        entry = dict(world.pair.consumer.vault.exchanges())[response.exchange_id]
+        assert isinstance(entry, ConsumerEntry) and parse_call(entry.query) == request.parsed.call
+        assert world.get_last_tagged() == {PARENT: ("get_certificate",)}
+
+    async def usual_shapes(world: World) -> None:
+        """An identifier in the path, the query or the body; an object, a list, nested persons."""
+        posted = world.build("/queries", json.dumps({"id": PARENT}).encode(), traceparent="\n")
+        for request, expected, tagged in [
+            (f"/persons/{PARENT}", PERSON, {PARENT, CHILD}),
+            (f"/persons?id={PARENT}", [PERSON], {PARENT}),
+            ("/persons?name=S%61mple", [PERSON], {PARENT}),
+            (posted, PERSON, {PARENT}),
+        ]:
+            assert read_body(await world.call(request)) == json.dumps(expected).encode()
+            assert set(world.get_last_tagged()) == tagged
+        assert world.service.received[2].target == "/api/persons?name=S%61mple"
+        assert world.service.received[3].body == posted.parsed.body
+
+    async def own_errors(world: World) -> None:
+        response = await world.call(f"/persons/{UNKNOWN}")
+        assert response.head and response.head.status == 404
+        assert b"no such person" in read_body(response) and set(world.get_last_tagged()) == {
+            UNKNOWN
+        }
+        for status in (204, 302, 503):
+            reply = Reply(b"", status, {"Location": "/api/persons", "Retry-After": "0"})
+            world.service.respond = lambda _, reply=reply: reply  # type: ignore[misc]
+            with closing(await world.call(CERTIFICATE)) as response:
+                assert response.head and (response.head.status, response.chunks) == (status, 1)
+        assert len(world.service.received) == 4
+
+    async def narrow_grant(world: World) -> None:
+        await world.grant(
+            ["find_persons", "get_person.other"], modes=("lookup",), limits=Limits(subjects_max=1)
+        )
+        assert set(json.loads(read_body(await world.call(f"/persons/{PARENT}")))) == {"id", "name"}
+        assert world.get_last_tagged() == {PARENT: ("get_person", "get_person.other")}
+        for target, code in [
+            (CERTIFICATE, "field-not-granted"),
+            ("/persons?name=Sample", "mode-not-granted"),
+            (f"/persons/{UNKNOWN}", "subjects-exhausted"),
+        ]:
+            assert (await world.refusal_of(target)).code == code
+        assert len(world.service.received) == 1
+
+    run_with_service(tmp_path, commitments, usual_shapes, own_errors, narrow_grant)
+
+
+def test_failing_service_releases_nothing_but_named_persons_are_tagged(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def failures(world: World) -> None:
+        source, finished = world.pair.provider.sources.for_dataset("persons"), threading.Event()
+        assert isinstance(source, ServiceSource)
+        compressed = {"Content-Type": services.JSON, "Content-Encoding": "gzip"}
+        key = "secret-of-the-provider"
+        monkeypatch.setattr(source._client, "_read_api_key", lambda: key)
+        failing: list[tuple[Callable[[Any], Reply | None], str]] = [
+            (lambda _: Reply(b"", 307, {"Location": f"/?key={key}"}), "source-invalid-data"),
+            (lambda _: Reply({"next": f"/?key={key}"}), "source-invalid-data"),
+            (lambda _: None, "source-unavailable"),
+            (lambda _: Reply(b"{}", headers={"Content-Length": "9"}), "source-unavailable"),
+            (lambda _: Reply(b"{secret"), "source-invalid-data"),
+            (lambda _: Reply(gzip.compress(b"{}")[:-4], 200, compressed), "source-invalid-data"),
+            (lambda _: Reply(b"", 504) if finished.wait(50) else None, "source-unavailable"),
+        ]
+        for count, (world.service.respond, code) in enumerate(failing, 1):
+            source.timeout_s = 0.3 if count == len(failing) else 30
+            refusal = await world.refusal_of(f"/persons/{PARENT}")
+            assert refusal.code == code and "secret" not in refusal.detail
+            assert len(world.pair.receipts()) == count and set(world.get_last_tagged()) == {PARENT}
+        finished.set()
+        await wait_for_voids(world.pair, len(failing))
+        assert {void.delivered_bytes for void in world.pair.voids()} == {0}
+        source.timeout_s = 30
+        monkeypatch.setattr(source._client, "origin", source._client.origin.copy_with(port=1))
+        assert (await world.refusal_of(CERTIFICATE)).code == "source-unavailable"
+        assert len(world.pair.receipts()) == len(failing), "the service was not reached"
+        await wait_until_clean(world.pair)
+
+    run_with_service(tmp_path, failures)
+
+
+def test_neither_node_trusts_the_others_account_of_a_call(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def dishonest_consumer(world: World) -> None:
+        honest = world.build("/queries", json.dumps({"id": PARENT}).encode())
+        parsed = honest.parsed
+        forged = [replace(parsed, body=json.dumps({"id": CHILD}).encode())]
+        changes: list[dict[str, Any]] = [
+            {"subjects": ()},
+            {"subjects": (UNKNOWN,)},
+            {"operation": "get_certificate"},
+            {"path": f"/persons/{PARENT}/notices"},
+            {"headers": (("authorization", "Bearer admin"), *parsed.call.headers)},
+            {"body_bytes": 2**30},
+        ]
+        forged += [replace(parsed, call=msgspec.structs.replace(parsed.call, **c)) for c in changes]
+        codes = [(await world.refusal_of(replace(honest, parsed=each))).code for each in forged]
+        assert codes == [*["invalid-call"] * 6, "body-too-large"]
+        on_table = await world.refusal_of(replace(honest, grant_id=world.pair.grant_id))
+        assert on_table.code == "field-not-granted"
+        query = DataRequest(world.grant_id, services.PURPOSE, "", {"all": True}, None, "tester")
+        with monkeypatch.context() as patch, pytest.raises(ExchangeRefused, match="is a service"):
+            patch.setattr("node.exchange.consumer.client.parse_request_query", lambda *_: None)
+            await world.pair.consumer.consumer.exchange(query, timeout_s=10)
+        assert not world.service.received and not world.pair.receipts()
+
+    async def dishonest_provider(world: World) -> None:
+        fetch = CallAdapter.fetch
+        lies: list[tuple[str, Any, str]] = [
+            ("mode", "search", "access mode"),
+            ("media_type", "text/csv", "media type"),
+            ("subjects", {UNKNOWN: frozenset(["get_certificate"])}, "data subjects"),
+        ]
+        for name, value, complaint in lies:
+
+            def lie(adapter: CallAdapter, result: Any, it: Any = (name, value)) -> int:
+                setattr(adapter, *it)
+                return fetch(adapter, result)
+
+            with monkeypatch.context() as patch:
+                patch.setattr(CallAdapter, "fetch", lie)
+                assert complaint in (await world.refusal_of(CERTIFICATE)).detail
+        cookie = encode(ResponseHead(200, (("set-cookie", "session=1"),)))
+        for target, value, complaint in [
+            ("call_adapter.encode", lambda _: cookie, "undeclared header"),
+            ("spool.FILE_CHUNK_BYTES", 16, "wrong size"),
+        ]:
+            with monkeypatch.context() as patch:
+                patch.setattr(f"node.exchange.{target}", value)
+                assert complaint in (await world.refusal_of(CERTIFICATE)).detail
+
+    run_with_service(tmp_path, dishonest_consumer, dishonest_provider)
+
+
+def serve_document(world: World, chunks: int) -> bytes:
+    """Serve a document of this many chunks and one byte, and return its digest."""
+
+    def generate() -> Iterator[bytes]:
+        for number in range(chunks):
+            yield number.to_bytes(4, "big") * (FILE_CHUNK_BYTES // 4)
+        yield b"\n"
+
+    headers = {"Content-Length": str(chunks * FILE_CHUNK_BYTES + 1)}
+    world.service.respond = lambda _: Reply(generate(), headers=headers)
+    return hash_all(generate())
+
+
+def hash_all(pieces: Iterator[bytes]) -> bytes:
+    digest = sha256()
+    for piece in pieces:
+        digest.update(piece)
+    return digest.digest()
+
+
+@pytest.mark.parametrize("chunks", [64, pytest.param(1_024, marks=pytest.mark.extended)])
+def test_document_passes_in_constant_memory(tmp_path: Path, chunks: int) -> None:
+    async def download(world: World) -> None:
+        digest = serve_document(world, chunks)
+        tracemalloc.start()
+        try:
+            response = await world.call(CERTIFICATE)
+            _, peak_bytes = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+        with closing(response):
+            assert hash_all(map(response.result.chunk, range(1, response.chunks))) == digest
+        assert peak_bytes < 40 * FILE_CHUNK_BYTES, "for both nodes and the service together"
+        await wait_until_clean(world.pair)
+
+    run_with_service(tmp_path, download, timeout_s=max(60, chunks / 4))
+
+
+def test_only_large_bodies_need_further_requests(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("node.exchange.provider.server.KEEP_ALIVE_S", 0.01)
+
+    async def transfers(world: World) -> None:
+        pair, methods, keep_alive = world.pair, [], threading.Event()
+        for network in (pair.consumer.node.network, pair.provider.node.network):
+            assert network is not None
+
+            async def recording(*given: Any, call: Any = network.call, **how: Any) -> Any:
+                methods.append(given[1])
+                async for chunk in call(*given, **how):
+                    if not chunk:
+                        keep_alive.set()
+                    yield chunk
+
+            monkeypatch.setattr(network, "call", recording)
+        (await world.call(CERTIFICATE)).close()  # creates the tag key
+        keep_alive.clear()
+        methods.clear()
+        world.service.respond = lambda _: Reply(PDF) if keep_alive.wait(50) else None
+        assert read_body(await world.call(CERTIFICATE)) == PDF and methods == ["call"]
+
+        upload = world.build(
+            "/queries", json.dumps({"id": PARENT, "scan": "x" * 3_000_000}).encode()
+        )
+        (await world.call(upload)).close()
+        assert world.service.received[-1].body == upload.parsed.body
+        assert methods[1:] == ["call", "call-body"]
+        with monkeypatch.context() as patch:
+            patch.setattr("node.exchange.provider.call_receiver.BODIES_MAX", 0)
+            assert (await world.refusal_of(upload)).code == "busy"
+        assert not pair.provider.provider._calls._body_quota.used
+
+        async def steal(_: Any = None) -> None:
+            [exchange_id] = pair.consumer.consumer._fetcher._calls
+            with pytest.raises(RpcError, match="unknown-exchange"):
+                await anext(pair.consumer.consumer.serve_body(bytes(32), exchange_id))
+
+        async def disturb(sent: int) -> None:
+            await clock.expire_window()
+            if sent == 2:
+                await steal()
+                network = pair.consumer.node.network
+                assert network is not None
+                peer = pair.provider.node.identity.node_id
+                (await network.get_rpc_client(peer, timeout_s=10))._writer.transport.abort()
+
+        clock, digest = SkippingClock(pair, monkeypatch), serve_document(world, 3)
+        methods.clear()
+        with after_each_chunk(pair, disturb):
+            assert sha256(read_body(await world.call(CERTIFICATE))).digest() == digest
+        assert methods == ["call", "resume", "close"] and len(world.service.received) == 4
+
+        async def revoke(_sent: int) -> None:
+            await _submit(pair.provider, "grant.revoke", GrantDecision(world.grant_id, "end"), None)
+
+        with after_each_chunk(pair, revoke):
+            assert (await world.refusal_of(CERTIFICATE)).code == "grant-revoked"
+        await wait_until_clean(pair)
+
+    run_with_service(tmp_path, transfers)
