@@ -1,7 +1,6 @@
 """Charts for the console and the auditor's report, as SVG without scripts or external resources.
 
-All text is escaped, and the same input gives the same bytes. The sharing graph is a heatmap
-because, unlike a diagram with hundreds of crossing arrows, that still fits on one page.
+All text is escaped, and the same input gives the same bytes.
 """
 
 import itertools
@@ -16,23 +15,14 @@ from xml.sax.saxutils import escape
 import pygal
 from pygal.style import Style
 
-from audit.reports.lineage import Lineage
-
 # pygal installs an import hook for its map plugins that lacks `find_spec`. On Python 3.11, it makes
 # every later import of a missing optional module emit an ImportWarning.
 sys.meta_path[:] = [finder for finder in sys.meta_path if hasattr(finder, "find_spec")]
-
-DATASETS_MAX = 60
-"""Maximum number of dataset rows. With more datasets, there is one row per provider instead."""
 
 _CELL_PX = 34
 _CHAR_PX = 7
 """Side length of a cell and typical width of a Latin character, in pixels."""
 
-_LEGEND = (
-    "Numbers are exchange counts. Darker cells have more exchanges.",
-    "White: granted, but never used. Grey: no grant is currently active.",
-)
 _OPACITY_MIN = 0.18
 """Opacity of a cell with one exchange. The busiest cell has 1."""
 
@@ -144,26 +134,6 @@ def _render(
     chart.add_xml_filter(make_static)
     options = {"js": (), "css": (), "show_legend": False, "no_data_text": ""}
     return str(chart.render(disable_xml_declaration=True, **options))
-
-
-def render_sharing_graph(lineage: Lineage, *, title: str, note: str) -> bytes:
-    """Render all grants as an SVG file. `note` is a subtitle, such as the ledger and height."""
-    datasets = {grant["dataset"] for grant in lineage.grants.values()}
-    row_key = "dataset" if len(datasets) <= DATASETS_MAX else "provider"
-    pairs: dict[tuple[str, str], list[str]] = {}
-    for grant_id, grant in lineage.grants.items():
-        pairs.setdefault((grant[row_key], grant["consumer"]), []).append(grant_id)
-    cells = {}
-    for (row, consumer), ids in pairs.items():
-        active = sum(map(lineage.is_active, ids))
-        exchanges = sum(lineage.grants[grant_id]["exchanges"] for grant_id in ids)
-        purposes = ", ".join(sorted({lineage.grants[grant_id]["purpose"] for grant_id in ids}))
-        counts = f"{len(ids)} grants, {active} in force, {exchanges} exchanges"
-        tooltip = f"{row} to {consumer}: {counts}, for {purposes}"
-        cells[row, consumer] = Cell(exchanges, tooltip, is_active=active > 0)
-    corner = f"{row_key} ↓ consumer →"
-    svg = render_heatmap(cells, corner=corner, total="total", heading=(title, note, *_LEGEND))
-    return svg.encode()
 
 
 def render_heatmap(

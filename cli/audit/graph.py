@@ -12,13 +12,13 @@ import networkx as nx
 from audit.mirror import Mirror
 from audit.reports import graph as graphs
 from audit.reports.database import QueryResult
+from audit.reports.heatmap import render_sharing_graph
 from audit.reports.lineage import AffectedGrant, ExposedData, Exposure, Lineage, OnwardSharingIssue
 from audit.reports.tables import Tables
 from cli.audit.mirror_options import describe_status, mirror_option, status_json
 from cli.audit.query import print_result, resolve_names
 from cli.output import CommandError, Output, console, output_options
 from cli.proof_files import write_new_file
-from common.charts import render_sharing_graph
 
 _LINEAGE_TABLES = {
     "departments": "department",

@@ -20,8 +20,8 @@ from node.http.problems import PROBLEMS
 from node.replica.alarms import ALARMS
 from node.roles import ROLES
 
-SOURCE_DIRS = (Path(__file__).parent.parent, LOCALE_DIR.parent)
-"""The directories from which messages are extracted: `node` and `audit`."""
+SOURCE_DIRS = tuple(Path(__file__).parents[2] / name for name in ("node", "audit", "common"))
+"""The directories from which messages are extracted."""
 
 EXTRACTORS = {".py": "python", ".html": "jinja2.ext:babel_extract"}
 EXTRACTOR_OPTIONS = {"newstyle_gettext": "true", "trimmed": "true"}

@@ -28,7 +28,7 @@ from node.drafting.interfaces import (
 )
 from node.drafting.openapi import read_openapi
 from node.drafting.wsdl import read_wsdl
-from node.handlers.service_files import FILE_BYTES_MAX
+from node.sources.service import DESCRIPTION_BYTES_MAX
 
 FILE_OPERATIONS_MAX = 2_000
 """Maximum number of operations in an OpenAPI or WSDL file."""
@@ -125,9 +125,9 @@ def describe_service(base: Description, service: Service, identifier: str | None
 
 
 def _read_interface(data: bytes, matcher: IdentifierMatcher) -> Interface:
-    if len(data) > FILE_BYTES_MAX:
+    if len(data) > DESCRIPTION_BYTES_MAX:
         raise InvalidDescription(
-            f"the description is larger than {FILE_BYTES_MAX // 2**20} MiB",
+            f"the description is larger than {DESCRIPTION_BYTES_MAX // 2**20} MiB",
             "Publish a file with fewer operations.",
         )
     is_xml = data.lstrip(b"\xef\xbb\xbf\xff\xfe\0 \t\r\n").startswith(b"<")

@@ -16,12 +16,10 @@ from contracts.consortium import get_member, get_serving_department
 from node.handlers.context import DepartmentContext
 from node.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
 from node.runtime.node import Node
-from node.sources.service import ServiceSource
+from node.sources.service import DESCRIPTION_BYTES_MAX, ServiceSource
 
 SERVICE_FILE_METHOD = "service-file"
 
-FILE_BYTES_MAX = 8 * 1024 * 1024
-"""Maximum size of an OpenAPI or WSDL file."""
 
 CHUNK_BYTES = 256 * 1024
 
@@ -45,7 +43,7 @@ async def read_configured_file(department: DepartmentContext, name: str) -> byte
 
 def _read_file(path: Path) -> bytes:
     with path.open("rb") as file:
-        return file.read(FILE_BYTES_MAX + 1)
+        return file.read(DESCRIPTION_BYTES_MAX + 1)
 
 
 async def _is_published(data: bytes, dataset: Dataset) -> bool:
@@ -96,7 +94,7 @@ async def fetch_service_file(node: Node, dataset: Dataset) -> bytes:
         )
         try:
             async with asyncio.timeout(FETCH_TIMEOUT_S):
-                data = await read_response(chunks, FILE_BYTES_MAX)
+                data = await read_response(chunks, DESCRIPTION_BYTES_MAX)
             if await _is_published(data, dataset):
                 return data
             errors.append(RpcError("source-failed", _MISMATCH))

@@ -25,6 +25,10 @@ from node.sources.base import (
     SourceUnavailable,
 )
 
+DESCRIPTION_BYTES_MAX = 8 * 1024 * 1024
+"""Maximum size of an OpenAPI or WSDL file."""
+
+
 CONNECTION_TIMEOUT_S = 10.0
 """Timeout of `ServiceSource.check_connection`."""
 

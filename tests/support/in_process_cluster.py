@@ -1,7 +1,8 @@
 """Bootstraps a cluster in this process, writing the same files as `Cluster.bootstrap`.
 
 Founding a cluster through the CLI runs about thirty processes in sequence. The demo and
-`tests/integration/consortium/test_governance.py` cover that path; other tests use this much faster one.
+`tests/integration/consortium/test_governance.py` cover that path; other tests use this much faster
+one.
 """
 
 import time

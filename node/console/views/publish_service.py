@@ -21,13 +21,14 @@ from node.drafting.config_editor import format_source
 from node.drafting.interfaces import InvalidDescription
 from node.drafting.review import OperationReview, apply_review, correct_operation, start_review
 from node.drafting.services import ServiceProposal, propose_service
-from node.handlers.service_files import FILE_BYTES_MAX, read_configured_file
+from node.handlers.service_files import read_configured_file
 from node.http.problems import Problem
 from node.http.routes.catalogue import get_description_file, get_file_name
 from node.http.schemas.sharing import DatasetBody
 from node.http.scope import check_scope
 from node.http.serializers import to_jsonable
 from node.roles import READER_ROLES
+from node.sources.service import DESCRIPTION_BYTES_MAX
 
 
 async def _handle_publish(ctx: PageContext) -> PageResponse:
@@ -78,7 +79,9 @@ async def _load_file(ctx: PageContext, name: str) -> bytes | None:
     try:
         if "file" in ctx.form:
             packed = base64.b64decode(str(ctx.form["file"]))
-            return await asyncio.to_thread(zlib.decompressobj().decompress, packed, FILE_BYTES_MAX)
+            return await asyncio.to_thread(
+                zlib.decompressobj().decompress, packed, DESCRIPTION_BYTES_MAX
+            )
         uploaded = base64.b64decode(str(ctx.form.get("upload", "")))
         data = uploaded or await read_configured_file(ctx.department, name)
     except (ValueError, zlib.error, OSError):

@@ -292,7 +292,8 @@ class Consumer:
 
         Args:
             blinding: The request blinding, which identifies a write across retries
-                (`node.exchange.consumer.write_sender`). By default it is random, so the write is a new one.
+                (`node.exchange.consumer.write_sender`). By default it is random, so the write is a
+                new one.
             persist: Receives the attempt before it is sent.
 
         Raises:

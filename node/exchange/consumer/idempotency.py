@@ -4,9 +4,9 @@
 
 A retry joins the exchange if it is still running at this node. If only the attempt is stored,
 because the node stopped or the connection was lost, the retry sends the same request to the same
-provider node, which retains the exchange equally long (`node.exchange.provider.server`). If that node has
-lost it, the retry becomes a new exchange with its own receipt, and the provider voids the first
-receipt unless all data was sent.
+provider node, which retains the exchange equally long (`node.exchange.provider.server`). If that
+node has lost it, the retry becomes a new exchange with its own receipt, and the provider voids the
+first receipt unless all data was sent.
 """
 
 import asyncio

@@ -15,10 +15,11 @@ from support.sample_ledger import SampleLedger, make_sample_ledger
 
 from audit.evidence.forks import iter_contiguous_leaves
 from audit.reports.graph import Cycle, build_sharing_graph, find_cycles, rank_providers, to_graphml
+from audit.reports.heatmap import render_sharing_graph
 from audit.reports.lineage import Lineage
 from audit.reports.tables import Tables
 from cli.main import main
-from common.charts import _format_count, render_sharing_graph
+from common.charts import _format_count
 from contracts.registry import CONTRACTS
 from ledger.blocks import BlockHeader, parse_any_leaf
 from ledger.records import Record, parse_leaf
@@ -262,7 +263,7 @@ def test_graph_contains_each_grant_once_in_every_format(sharing: Lineage, tmp_pa
 def test_heatmap_counts_exchanges_between_departments(
     sharing: Lineage, rows_max: int, row: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("common.charts.DATASETS_MAX", rows_max)
+    monkeypatch.setattr("audit.reports.heatmap.DATASETS_MAX", rows_max)
     picture = render_sharing_graph(sharing, title="<Sharing> & more", note="of a test")
     assert picture == render_sharing_graph(sharing, title="<Sharing> & more", note="of a test")
     root = ElementTree.fromstring(picture)

@@ -1,4 +1,4 @@
-"""`node.outbound.http`: proxy selection, proxy authentication and private certificate authorities."""
+"""`node.outbound.http`: proxy selection, proxy authentication and private CAs."""
 
 import asyncio
 import base64

@@ -4,11 +4,11 @@ from collections.abc import Iterator
 
 import pytest
 from msgspec.structs import replace
-from tests.unit.node.services.test_rest import JSON, build_dataset
 
 from contracts.services import Operation, ResponseField, ResponseHead, SubjectLocator
 from node.protocols.calls import Subjects, build_head, named_subjects, parse_request, read_response
 from node.protocols.messages import HttpRequest, InvalidResponse
+from tests.unit.node.protocols.test_rest import JSON, build_dataset
 
 GET = Operation(
     "get",

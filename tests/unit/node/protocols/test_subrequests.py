@@ -1,12 +1,12 @@
 """Calls that a reverse proxy asks about without showing their body."""
 
 import pytest
-from tests.unit.node.services.test_rest import JSON, build_dataset
 
 from contracts.services import Discriminator, Operation, Parameter, SubjectLocator
 from node.protocols.calls import parse_request
 from node.protocols.messages import CallRefused, HttpRequest
 from node.protocols.subrequests import parse_subrequest
+from tests.unit.node.protocols.test_rest import JSON, build_dataset
 
 HEADERS = (("content-type", JSON),)
 PURGE = Discriminator("type", ("Purge",))

@@ -18,7 +18,7 @@ import node.server.main
 from node.config import Config, load_config
 from node.credentials.identity import mark_keys_disabled
 from node.errors import ConfigInvalid, Unavailable
-from node.health import runtime_checks as health
+from node.health import runtime_checks
 from node.peers.tls import create_certificate
 from node.runtime.node import Node
 from node.server.app import make_app
@@ -111,9 +111,9 @@ def test_version_check_warns_if_node_was_not_restarted_after_upgrade(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = load_config(bootstrap_single_node(tmp_path) / "node.toml")
-    monkeypatch.setattr(health, "version", lambda _: "99.0")
+    monkeypatch.setattr(runtime_checks, "version", lambda _: "99.0")
 
-    async def checked() -> health.HealthCheck:
+    async def checked() -> runtime_checks.HealthCheck:
         async with run_node(config) as department, asyncio.timeout(60):
             while True:
                 [found] = [
@@ -125,4 +125,4 @@ def test_version_check_warns_if_node_was_not_restarted_after_upgrade(
 
     found = event_loop.run(checked())
     assert found.state == "warning" and found.remedy == "`systemctl restart concordat`"
-    assert found.text == f"version {health.VERSION} is running, but 99.0 is installed"
+    assert found.text == f"version {runtime_checks.VERSION} is running, but 99.0 is installed"

@@ -1,4 +1,4 @@
-"""`node.exchange.consumer.export_jobs`: limits, retention and ownership, with a scripted consumer."""
+"""Export jobs: limits, retention and ownership, with a scripted consumer."""
 
 import asyncio
 from dataclasses import replace

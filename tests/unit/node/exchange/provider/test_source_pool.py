@@ -1,4 +1,4 @@
-"""`node.exchange.provider.source_pool`: every read runs, and a slow one delays others only briefly."""
+"""The source pool: every read runs, and a slow one delays others only briefly."""
 
 import asyncio
 import threading

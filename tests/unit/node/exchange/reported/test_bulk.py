@@ -1,4 +1,4 @@
-"""`node.exchange.reported.bulk`: the journal tracks bulk imports by the department's other nodes."""
+"""The journal tracks bulk imports by the department's other nodes."""
 
 import asyncio
 from collections.abc import Iterator

@@ -11,7 +11,7 @@ from node.config import load_config
 from node.credentials.tokens import TokenStore
 from node.server.app import make_app
 from node.server.wiring import run_node
-from node.usage import updater as usage_stats
+from node.usage import updater
 from node.usage.reader import UsageStatsReader
 from node.usage.updater import DATABASE_FILE
 
@@ -46,7 +46,7 @@ def test_api_and_console_report_statistics_not_ready(tmp_path: Path, counts: boo
 
 
 def test_first_query_starts_counting(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(usage_stats, "FIRST_QUERY_WAIT_S", 100.0)
+    monkeypatch.setattr(updater, "FIRST_QUERY_WAIT_S", 100.0)
     folder = bootstrap_single_node(tmp_path)
     secret = TokenStore(folder / "tokens.json").add(name="ann", role="steward", expires_at_ms=2**62)
 

@@ -1,0 +1,36 @@
+"""The sharing graph as an SVG picture.
+
+It is a heatmap because, unlike a diagram with hundreds of crossing arrows, that still fits on one
+page.
+"""
+
+from audit.reports.lineage import Lineage
+from common.charts import Cell, render_heatmap
+
+DATASETS_MAX = 60
+"""Maximum number of dataset rows. With more datasets, there is one row per provider instead."""
+
+_LEGEND = (
+    "Numbers are exchange counts. Darker cells have more exchanges.",
+    "White: granted, but never used. Grey: no grant is currently active.",
+)
+
+
+def render_sharing_graph(lineage: Lineage, *, title: str, note: str) -> bytes:
+    """Render all grants as an SVG file. `note` is a subtitle, such as the ledger and height."""
+    datasets = {grant["dataset"] for grant in lineage.grants.values()}
+    row_key = "dataset" if len(datasets) <= DATASETS_MAX else "provider"
+    pairs: dict[tuple[str, str], list[str]] = {}
+    for grant_id, grant in lineage.grants.items():
+        pairs.setdefault((grant[row_key], grant["consumer"]), []).append(grant_id)
+    cells = {}
+    for (row, consumer), ids in pairs.items():
+        active = sum(map(lineage.is_active, ids))
+        exchanges = sum(lineage.grants[grant_id]["exchanges"] for grant_id in ids)
+        purposes = ", ".join(sorted({lineage.grants[grant_id]["purpose"] for grant_id in ids}))
+        counts = f"{len(ids)} grants, {active} in force, {exchanges} exchanges"
+        tooltip = f"{row} to {consumer}: {counts}, for {purposes}"
+        cells[row, consumer] = Cell(exchanges, tooltip, is_active=active > 0)
+    corner = f"{row_key} ↓ consumer →"
+    svg = render_heatmap(cells, corner=corner, total="total", heading=(title, note, *_LEGEND))
+    return svg.encode()
