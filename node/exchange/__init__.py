@@ -14,25 +14,19 @@ nothing to the application before it has verified that receipt in its own copy o
 Promise P2: once a provider's node has executed or is submitting a revocation, it sends no further
 chunk.
 
-Start with `provider` and `consumer`, which lead an exchange through these steps:
+The three subpackages do not import each other. The docstring of each lists its steps:
 
-| step                   | modules                                                  |
-|------------------------|----------------------------------------------------------|
-| send the request       | `release_fetcher`; `idempotency`, `idempotency_store`    |
-| authorize              | `authorizer`, `reservations`, `denials`                  |
-|                        | for service calls, also `call_receiver`                  |
-| fetch                  | `response_builder`, `source_pool`, `node.sources`;       |
-|                        | `adapter`: `query_adapter`, `export_adapter` or          |
-|                        | `call_adapter`                                           |
-| identify data subjects | `subject_collector`, `subject_tags`                      |
-| spool                  | `spool`                                                  |
-| certify the receipt    | `receipt_certifier`, `batcher`, `vault`                  |
-| release                | `release_gate`, `exchange_table`, `revocations`, `voids` |
-| verify and acknowledge | `receipt_verifier`, `receipt_lookup`, `acknowledger`     |
+- `provider`: what the provider does with a request.
+- `consumer`: how the consumer sends a request and verifies the response.
+- `reported`: the import of exchanges that took place outside the nodes.
 
-A write has further steps before and after the fetch: see `write_sender` and `write_executor`.
+They share the modules of this package, which import none of the three:
 
-`reports`, `bulk` and `bulk_journal` record exchanges that take place outside the nodes.
-`export_jobs` runs a consumer's exports in the background, `openings` exports openings for audits,
-and `auto_approval` decides grant requests by policy.
+| purpose                          | modules                                                |
+|----------------------------------|--------------------------------------------------------|
+| the protocol between the nodes   | `messages`, `request_query`                            |
+| buffering content                | `spool`                                                |
+| secrets and their use in audits  | `vault`, `subject_tags`, `openings`                    |
+| receipts and acknowledgements    | `batcher`, `receipt_lookup`, `report_receipts`         |
+| errors, tracing, background work | `errors`, `error_codes`, `span_attributes`, `task_set` |
 """

@@ -1,5 +1,6 @@
 """Errors that a caller receives instead of data."""
 
+from contracts.refusals import Refusal
 from contracts.writes import WriteState
 
 
@@ -42,3 +43,9 @@ class SignInRefused(Exception):
         super().__init__(f"{code}: {detail}")
         self.code = code
         self.detail = detail
+
+
+def raise_if_refused(refusal: Refusal | None) -> None:
+    """Raise a contract's refusal as `ExchangeRefused`. Do nothing if there is none."""
+    if refusal is not None:
+        raise ExchangeRefused(refusal.code, refusal.detail)

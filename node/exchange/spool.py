@@ -1,10 +1,4 @@
-"""Chunked exchange results: their wire formats, and the spool that buffers them.
-
-A result is a media type and a sequence of chunks, so neither side needs more than a few chunks in
-memory. Rows travel as self-contained `Chunk` values, and files in pieces of `FILE_CHUNK_BYTES`. The
-receipt commits to the media type and the RFC 6962 Merkle root of the chunks, and the release header
-lists their leaf hashes. So the consumer can verify each chunk on arrival, and an interrupted
-release can resume at the next chunk.
+"""The spool, which buffers the chunks of exchange results (`node.exchange.messages`).
 
 Both sides write results to their spool chunk by chunk, within a byte quota. A result of up to
 `MEMORY_BYTES` stays in memory as plaintext. Any other is encrypted with ChaCha20-Poly1305
@@ -18,126 +12,25 @@ import tempfile
 import threading
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Annotated, TypeAlias
+from typing import TypeAlias
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
-from msgspec import Meta
 
-from contracts.catalogue import VALUES_MAX
-from contracts.consents import NO_CONSENTS, ConsentSet
 from contracts.exchanges import ROWS_MEDIA_TYPE
-from contracts.services import ResponseHead
-from ledger.codec import Decoder, Format, encode
+from ledger.codec import encode
 from ledger.quotas import FairQuota
 from ledger.tree import leaf_hash
-from ledger.types import Hash, Natural
-from ledger.vrf import PROOF_BYTES
 from node.errors import Unavailable
+from node.exchange.messages import (
+    CHUNK_BYTES,
+    CHUNKS_MAX,
+    FILE_CHUNK_BYTES,
+    VALUE_BYTES_MIN,
+    Chunk,
+    Row,
+)
 from node.system.files import unavailable
-
-CHUNK_BYTES = 256 * 1024
-"""A chunk ends with the first row that brings it to this many content bytes."""
-
-CHUNK_BYTES_MAX = 4 * 1024 * 1024
-"""Maximum size of one chunk, and therefore of one row."""
-
-VALUE_BYTES_MIN = 3
-"""Minimum size that a value counts for when rows are split into chunks."""
-
-CHUNK_ROWS_MAX = CHUNK_BYTES // VALUE_BYTES_MIN + 1
-"""Maximum number of rows per chunk. Each row has at least one value."""
-
-FILE_CHUNK_BYTES = 1024 * 1024
-"""Size of each chunk of a file. Only the last may be shorter, so a saved file can be verified."""
-
-CHUNKS_MAX = 16_384
-"""Maximum number of chunks per result, which limits a file to 16 GiB."""
-
-KEEP_ALIVE = b""
-"""The only message that may precede the header of a release."""
-
-RELEASE_HEADER_BYTES_MAX = 8_192 + 34 * CHUNKS_MAX + (PROOF_BYTES + 34) * VALUES_MAX
-
-Value = str | int | bool | None
-Row = tuple[Value, ...]
-
-
-class Chunk(Format, frozen=True):
-    """A chunk of an exchange's content.
-
-    Attributes:
-        fields: The requested fields, in the requested order.
-        rows: One value per field in each row. Decimals, dates and times are strings.
-    """
-
-    fields: tuple[str, ...]
-    rows: Annotated[tuple[Row, ...], Meta(max_length=CHUNK_ROWS_MAX)]
-
-
-class SubjectProofs(Format, frozen=True):
-    """Lets a consumer verify that a receipt has the tags of the data subjects in its query.
-
-    Attributes:
-        blinding: Blinding of the receipt's subject tags.
-        proofs: Concatenated tag proofs (`contracts.subjects`) of 80 bytes each, sorted by the
-            subjects' UTF-8 identifiers.
-    """
-
-    blinding: Hash
-    proofs: Annotated[bytes, Meta(max_length=PROOF_BYTES * (VALUES_MAX + 1))]
-
-
-class ReleaseHeader(Format, frozen=True):
-    """The first message of a release.
-
-    Attributes:
-        receipt_record: Id of the record that contains the receipt.
-        item: The encoded receipt, as in that record's attachment.
-        response_blinding: Opens the commitment to the response.
-        media_type: Media type of the content.
-        size_bytes: Total size of the chunks.
-        hashes: Leaf hashes of all chunks, in order.
-        subjects: None unless the query alone determines the data subjects.
-        rows: The exact number of rows, which the receipt has only rounded up.
-        outcome_record: For a write, the id of the `write.outcome` record. It commits to the
-            response in place of the receipt.
-        second_record: For a write, the id of the record with the receipt for further persons.
-        consents: The consumer's node stops delivering the content once one of them ends.
-    """
-
-    receipt_record: Hash
-    item: Annotated[bytes, Meta(max_length=4096)]
-    response_blinding: Hash
-    media_type: Annotated[str, Meta(max_length=255)]
-    size_bytes: Natural
-    hashes: Annotated[tuple[Hash, ...], Meta(min_length=1, max_length=CHUNKS_MAX)]
-    subjects: SubjectProofs | None = None
-    rows: Natural = 0
-    outcome_record: Hash | None = None
-    second_record: Hash | None = None
-    consents: ConsentSet = NO_CONSENTS
-
-
-class Resume(Format, frozen=True):
-    """Body of the `resume` RPC, which continues an interrupted release.
-
-    Attributes:
-        number: Number of the next chunk, starting at 0.
-    """
-
-    exchange_id: Hash
-    number: Natural
-
-
-CHUNK: Decoder[Chunk] = Decoder(Chunk, what="chunk", bytes_max=CHUNK_BYTES_MAX)
-RELEASE_HEADER: Decoder[ReleaseHeader] = Decoder(
-    ReleaseHeader, what="release", bytes_max=RELEASE_HEADER_BYTES_MAX
-)
-RESPONSE_HEAD: Decoder[ResponseHead] = Decoder(
-    ResponseHead, what="response head", bytes_max=FILE_CHUNK_BYTES
-)
-RESUME: Decoder[Resume] = Decoder(Resume, what="resumption", bytes_max=256)
 
 
 def is_long_transfer(media_type: str, size_bytes: int) -> bool:

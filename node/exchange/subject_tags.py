@@ -37,6 +37,9 @@ from node.peers.rpc import PeerUnavailable, ResponsePart, RpcError, first_chunk,
 from node.replica import ports
 from node.runtime.node import Node, OutcomeUnknown
 
+NO_SUBJECTS = bytes(32)
+"""The `subjects_root` of a receipt without subject tags."""
+
 TAG_KEY_METHOD = "tag-key"
 """Name of the RPC with which the nodes of one department share keys."""
 

@@ -18,7 +18,7 @@ from node.exchange.consumer.export_jobs import ExportJobs
 from node.exchange.consumer.idempotency import IdempotentExchanges
 from node.exchange.consumer.idempotency_store import IdempotencyStore
 from node.exchange.consumer.write_sender import WriteSender
-from node.exchange.provider.call_receiver import BODY_METHOD, CALL_METHOD
+from node.exchange.messages import BODY_METHOD, CALL_METHOD
 from node.exchange.provider.server import Provider
 from node.exchange.reported.bulk import VALID_MS as BULK_VALID_MS
 from node.exchange.reported.bulk import AcknowledgementImporter, ReportImporter

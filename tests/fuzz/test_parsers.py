@@ -29,14 +29,7 @@ from ledger.checkpoints import SIGNED_CHECKPOINT
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.state_tree import StateProof
-from node.exchange.spool import (
-    CHUNK,
-    RELEASE_HEADER,
-    RESUME,
-    Chunk,
-    ReleaseHeader,
-    Resume,
-)
+from node.exchange.messages import CHUNK, RELEASE_HEADER, RESUME, Chunk, ReleaseHeader, Resume
 from node.peers import frames
 from node.privacy.access_log import (
     ACCESS_LOG_RESPONSE,

@@ -24,8 +24,9 @@ from contracts.subjects import subject_tag
 from ledger.codec import encode
 from ledger.vrf import VrfKey
 from node.credentials.identity import create_identity
+from node.exchange.messages import CHUNK
 from node.exchange.provider.response_builder import Denied, PreparedResponse, ResponseBuilder
-from node.exchange.spool import CHUNK, Spool
+from node.exchange.spool import Spool
 from node.exchange.vault import TagKey, Vault
 from node.peers.rpc import RpcError
 from node.sources.base import Source, SourceRegistry

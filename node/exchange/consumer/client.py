@@ -20,12 +20,7 @@ from msgspec.structs import replace
 from contracts.catalogue import QueryRefused, get_dataset
 from contracts.consents import NO_CONSENTS, ConsentSet, check_consents
 from contracts.consortium import may_act_for
-from contracts.exchanges import (
-    QUERY_BYTES_MAX,
-    ROWS_MEDIA_TYPE,
-    ExchangeRequest,
-    commitment,
-)
+from contracts.exchanges import QUERY_BYTES_MAX, ROWS_MEDIA_TYPE, ExchangeRequest, commitment
 from contracts.grants import Grant, check_grant_valid, get_grant
 from contracts.refusals import Refusal
 from contracts.retention import period_of
@@ -51,17 +46,11 @@ from node.exchange.consumer.release_fetcher import (
     ReleaseFetcher,
 )
 from node.exchange.errors import ExchangeRefused
-from node.exchange.provider.authorizer import describe_grant
-from node.exchange.provider.response_builder import parse_request_query
+from node.exchange.messages import CHUNK, Chunk, ReleaseHeader
 from node.exchange.receipt_lookup import wait_until_certified
-from node.exchange.spool import (
-    CHUNK,
-    Chunk,
-    ReleaseHeader,
-    Spool,
-    SpooledResult,
-    SpoolFull,
-)
+from node.exchange.request_query import parse_request_query
+from node.exchange.span_attributes import describe_grant
+from node.exchange.spool import Spool, SpooledResult, SpoolFull
 from node.exchange.vault import ConsumerEntry, StoredFailure, Vault
 from node.protocols.messages import ParsedRequest
 from node.runtime.node import Node

@@ -20,7 +20,8 @@ from ledger.quotas import FairQuota
 from node.exchange.consumer.client import Consumer, DataRequest, DataResponse
 from node.exchange.consumer.idempotency import IdempotencyConflict, derive_owner
 from node.exchange.errors import ExchangeRefused
-from node.exchange.spool import FILE_CHUNK_BYTES, ResultDiscarded
+from node.exchange.messages import FILE_CHUNK_BYTES
+from node.exchange.spool import ResultDiscarded
 from node.runtime.node import Node
 
 JOBS_MAX = 64

@@ -29,17 +29,10 @@ from ledger.errors import Malformed
 from ledger.records import parse_leaf
 from ledger.store_keys import read_leaf
 from node.exchange.errors import ExchangeRefused
-from node.exchange.provider.response_builder import parse_request_query
+from node.exchange.messages import CHUNK, FILE_CHUNK_BYTES, RESPONSE_HEAD, Chunk, ReleaseHeader
 from node.exchange.receipt_lookup import ReceiptLineCache, wait_until_certified
-from node.exchange.spool import (
-    CHUNK,
-    FILE_CHUNK_BYTES,
-    RESPONSE_HEAD,
-    Chunk,
-    ReleaseHeader,
-    SpooledResult,
-    find_chunk_error,
-)
+from node.exchange.request_query import parse_request_query
+from node.exchange.spool import SpooledResult, find_chunk_error
 from node.exchange.subject_tags import TagVerifier
 from node.protocols import calls
 from node.protocols.messages import InvalidResponse, ParsedRequest

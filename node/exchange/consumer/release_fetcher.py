@@ -8,26 +8,24 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from contracts.consortium import get_member, get_serving_department, get_setting
-from contracts.exchanges import (
-    ExchangeRequest,
-    SignedRequest,
-)
+from contracts.exchanges import ExchangeRequest, SignedRequest
 from contracts.grants import Grant
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.statements import exchange_request_statement
 from node.credentials.record_signer import RecordSigner
 from node.exchange.errors import ExchangeRefused
-from node.exchange.provider.call_receiver import CALL_METHOD, INLINE_BODY_BYTES_MAX, CallEnvelope
-from node.exchange.spool import (
+from node.exchange.messages import (
+    CALL_METHOD,
     FILE_CHUNK_BYTES,
+    INLINE_BODY_BYTES_MAX,
     KEEP_ALIVE,
     RELEASE_HEADER,
+    CallEnvelope,
     ReleaseHeader,
     Resume,
-    SpooledResult,
-    is_long_transfer,
 )
+from node.exchange.spool import SpooledResult, is_long_transfer
 from node.peers.rpc import PeerUnavailable, RpcError, first_chunk, method_name_at
 from node.runtime.node import Node
 from node.system import tracing

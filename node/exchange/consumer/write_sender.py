@@ -26,8 +26,8 @@ from node.exchange.consumer.idempotency import IdempotentExchanges, derive_owner
 from node.exchange.consumer.idempotency_store import RETAINED_MS, IdempotencyEntry
 from node.exchange.consumer.release_fetcher import Attempt
 from node.exchange.errors import ExchangeRefused, WriteNotRepeated
+from node.exchange.messages import RESPONSE_HEAD
 from node.exchange.receipt_lookup import wait_until_certified
-from node.exchange.spool import RESPONSE_HEAD
 from node.exchange.vault import Scope, Vault
 from node.runtime.node import Node
 

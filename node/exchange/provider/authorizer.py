@@ -150,12 +150,3 @@ class RequestAuthorizer:
             if refusal is not None:
                 return refusal
         return grant
-
-
-def describe_grant(grant: Grant) -> tracing.Attributes:
-    """Return the span attributes of an exchange under a grant. All of them are on the ledger."""
-    return {
-        "concordat.consumer": grant.consumer,
-        "concordat.provider": grant.request.provider,
-        "concordat.dataset": grant.request.dataset,
-    }

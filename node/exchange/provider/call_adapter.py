@@ -10,8 +10,9 @@ from contracts.exchanges import ExchangeRequest
 from contracts.services import CALL_MEDIA_TYPE, ResponseHead
 from ledger.codec import encode
 from node.config import LimitsSection
+from node.exchange.messages import FILE_CHUNK_BYTES
 from node.exchange.provider.adapter import Adapter
-from node.exchange.spool import FILE_CHUNK_BYTES, FileWriter, SpooledResult
+from node.exchange.spool import FileWriter, SpooledResult
 from node.protocols import calls
 from node.protocols.messages import InvalidResponse, ParsedRequest
 from node.sources.base import SourceDataError, SourceQueryFailed, SourceUnavailable

@@ -9,58 +9,29 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Annotated
-
-from msgspec import Meta
 
 from contracts.access_modes import check_mode, classify_call
 from contracts.catalogue import Dataset, get_dataset
 from contracts.exchanges import ExchangeRequest
 from contracts.grants import Grant
 from contracts.services import Call, parse_call
-from ledger.codec import Decoder, Format
 from ledger.errors import Malformed
 from ledger.quotas import FairQuota
+from node.exchange.messages import BODY_METHOD, INLINE_BODY_BYTES_MAX, CallEnvelope
 from node.exchange.provider.call_adapter import CallAdapter
 from node.exchange.provider.response_builder import Denied
-from node.peers.frames import REQUEST_BYTES_MAX
 from node.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
 from node.protocols.calls import parse_request
 from node.protocols.messages import CallRefused, HttpRequest, ParsedRequest
 from node.runtime.node import Node
 from node.sources.base import SourceRegistry
 from node.sources.service import ServiceSource
-from node.system.tracing import TRACEPARENT_PATTERN
-
-CALL_METHOD, BODY_METHOD = "call", "call-body"
-
-INLINE_BODY_BYTES_MAX = 32 * 1024
-"""Maximum size of a request body that is sent with the signed request."""
 
 BODIES_MAX = 16
 """Quota for fetched bodies, in units of `limits.call_body_bytes_max`. A consumer gets half."""
 
 BODY_TIMEOUT_S = 60.0
 """Time allowed for fetching a request body."""
-
-
-class CallEnvelope(Format, frozen=True):
-    """Body of the `call` RPC.
-
-    Attributes:
-        signed: An encoded SignedRequest. Its query has the digest and size of the request body.
-        body: The request body, or empty if the provider must fetch it with the `call-body` RPC.
-        traceparent: The application's trace context, or empty.
-    """
-
-    signed: bytes
-    body: Annotated[bytes, Meta(max_length=INLINE_BODY_BYTES_MAX)]
-    traceparent: Annotated[str, Meta(pattern=TRACEPARENT_PATTERN)]
-
-
-CALL_ENVELOPE: Decoder[CallEnvelope] = Decoder(
-    CallEnvelope, what="service call", bytes_max=REQUEST_BYTES_MAX
-)
 
 
 class CallReceiver:

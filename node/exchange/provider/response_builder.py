@@ -30,16 +30,7 @@ from typing import Protocol
 import structlog
 
 from contracts.access_modes import accessed_fields, check_query, named_subjects
-from contracts.catalogue import (
-    ACCESS_LOG_DATASET,
-    AccessMode,
-    Dataset,
-    Query,
-    QueryRefused,
-    get_dataset,
-    parse_query,
-    source_fields,
-)
+from contracts.catalogue import ACCESS_LOG_DATASET, AccessMode, Dataset, QueryRefused, get_dataset
 from contracts.consents import NO_CONSENTS, ConsentSet
 from contracts.exchanges import (
     ROWS_MEDIA_TYPE,
@@ -60,18 +51,14 @@ from contracts.services import CALL_MEDIA_TYPE
 from node.errors import Unavailable, describe_unavailable
 from node.exchange.batcher import CertifiedItem, ReceiptTerms
 from node.exchange.errors import SignInRefused
+from node.exchange.messages import SubjectProofs
 from node.exchange.provider.adapter import Adapter
 from node.exchange.provider.export_adapter import ExportAdapter
 from node.exchange.provider.query_adapter import QueryAdapter
 from node.exchange.provider.source_pool import SourcePool
-from node.exchange.spool import (
-    Spool,
-    SpooledResult,
-    SpoolFull,
-    SubjectProofs,
-    encode_chunks,
-)
-from node.exchange.subject_tags import TagKeys
+from node.exchange.request_query import parse_request_query
+from node.exchange.spool import Spool, SpooledResult, SpoolFull, encode_chunks
+from node.exchange.subject_tags import NO_SUBJECTS, TagKeys
 from node.exchange.vault import (
     PendingEntry,
     ProviderEntry,
@@ -102,7 +89,6 @@ EXPORT_THREADS_MAX = 4
 CALL_THREADS_MAX = 32
 """Maximum number of concurrent calls to services. One consumer or service may have half."""
 
-NO_SUBJECTS = bytes(32)
 
 log = structlog.get_logger("concordat.exchange")
 
@@ -681,34 +667,3 @@ def _discard_abandoned(done: "asyncio.Future[PreparedResponse]", result: Spooled
     if not done.cancelled():
         done.exception()  # mark it as retrieved, or asyncio would log it
     result.discard()
-
-
-def parse_request_query(request: ExchangeRequest, grant: Grant, dataset: Dataset) -> Query:
-    """Parse and validate the query of a request.
-
-    A query may filter only by granted fields and the subject field, because a filter on any other
-    field would reveal its values. A query without conditions must request all rows explicitly, so
-    that a whole dataset is never fetched by accident. For a dataset without a subject field, an
-    empty `where` is explicit enough. A blank identifier names nobody, and would let a lookup select
-    every row in which a subject field is empty.
-
-    Raises:
-        QueryRefused: The query is invalid, or the request lists a field twice.
-    """
-    if dataset.service is not None:
-        raise QueryRefused("the dataset is a service: call its operations under /v1/services")
-    if len(set(request.fields)) < len(request.fields):
-        raise QueryRefused("the request lists a field twice")
-    filterable_names = {*grant.request.fields, dataset.subject_field}
-    fields = source_fields(dataset)
-    filterable = [field for field in fields if field.name in filterable_names]
-    query = parse_query(request.query, filterable, published=fields)
-    if not all(identifier.strip() for identifier in named_subjects(query)):
-        raise QueryRefused("an identifier is blank: name each person whose rows you need")
-    requests_all = query.select_all or (query.has_where and dataset.subject_field is None)
-    if not query.conditions and not requests_all:
-        raise QueryRefused(
-            'the query has no conditions: select rows with {"where": {field: value}}, or send '
-            '{"all": true} for the whole dataset'
-        )
-    return query

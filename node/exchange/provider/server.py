@@ -25,22 +25,22 @@ import msgspec
 import structlog
 
 from contracts.catalogue import is_export_query
-from contracts.exchanges import (
-    ExchangeRequest,
-)
+from contracts.exchanges import ExchangeRequest
 from contracts.grants import Grant, get_grant
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.quotas import FairQuota
 from node.credentials.record_signer import RecordSigner
 from node.errors import Unavailable, describe_unavailable
-from node.exchange.provider.authorizer import CATCH_UP_S, RequestAuthorizer, describe_grant
-from node.exchange.provider.call_receiver import CALL_ENVELOPE, CallEnvelope, CallReceiver
+from node.exchange.messages import CALL_ENVELOPE, KEEP_ALIVE, RESUME, CallEnvelope, ReleaseHeader
+from node.exchange.provider.authorizer import CATCH_UP_S, RequestAuthorizer
+from node.exchange.provider.call_receiver import CallReceiver
 from node.exchange.provider.denials import DenialRecorder
 from node.exchange.provider.exchange_table import ExchangeState, ExchangeTable, ProviderExchange
 from node.exchange.provider.receipt_certifier import ReceiptCertifier, wait_for_receipt
 from node.exchange.provider.release_clock import ReleaseClock
 from node.exchange.provider.release_gate import StopReason
+from node.exchange.provider.report_checker import ReportChecker
 from node.exchange.provider.reservations import Reservations
 from node.exchange.provider.response_builder import (
     AccessLogSource,
@@ -52,8 +52,9 @@ from node.exchange.provider.response_builder import (
 from node.exchange.provider.revocations import RevocationSubmitter
 from node.exchange.provider.voids import VoidRecorder
 from node.exchange.provider.write_executor import WriteExecutor
-from node.exchange.reported.reports import ReceiptPreparer, ReportChecker
-from node.exchange.spool import KEEP_ALIVE, RESUME, ReleaseHeader, ResultDiscarded, Spool
+from node.exchange.report_receipts import ReceiptPreparer
+from node.exchange.span_attributes import describe_grant
+from node.exchange.spool import ResultDiscarded, Spool
 from node.exchange.subject_tags import TagKeys
 from node.exchange.task_set import TaskSet
 from node.exchange.vault import Vault

@@ -62,8 +62,8 @@ from node.exchange.batcher import (
     predict_rejections,
 )
 from node.exchange.errors import ExchangeRefused
+from node.exchange.report_receipts import ReceiptPreparer, ReportedAccess, resolve_report
 from node.exchange.reported.bulk_journal import BulkJournal
-from node.exchange.reported.reports import ReceiptPreparer, ReportedAccess, resolve_report
 from node.exchange.vault import Vault
 from node.replica import ports
 from node.runtime.node import Node, OutcomeUnknown

@@ -20,7 +20,7 @@ from node.exchange.consumer.client import DataRequest, DataResponse, encode_quer
 from node.exchange.consumer.idempotency import IdempotencyConflict
 from node.exchange.errors import ExchangeRefused
 from node.exchange.openings import build_bundle_openings
-from node.exchange.provider.response_builder import parse_request_query
+from node.exchange.request_query import parse_request_query
 from node.exchange.spool import ResultDiscarded
 from node.exchange.vault import ConsumerEntry
 from node.handlers.context import DepartmentContext

@@ -26,8 +26,8 @@ from ledger.tree import leaf_hashes
 from node.admin.dev import _submit
 from node.exchange.consumer.client import DataRequest, DataResponse
 from node.exchange.errors import ExchangeRefused
+from node.exchange.messages import FILE_CHUNK_BYTES, KEEP_ALIVE, RESUME
 from node.exchange.provider.server import Provider
-from node.exchange.spool import FILE_CHUNK_BYTES, KEEP_ALIVE, RESUME
 from node.peers.rpc import ResponsePart
 from node.sources.base import SourceDataError, SourceUnavailable
 
@@ -361,7 +361,7 @@ def test_file_that_is_not_what_was_requested_is_rejected_despite_matching_receip
                 "node.exchange.provider.export_adapter.FILE_MEDIA_TYPES", {"csv": "text/html"}
             )
             assert "media type" in (await refusal_of(pair)).detail
-        monkeypatch.setattr("node.exchange.spool.FILE_CHUNK_BYTES", 16)
+        monkeypatch.setattr("node.exchange.messages.FILE_CHUNK_BYTES", 16)
         assert "wrong size" in (await refusal_of(pair)).detail
         query = {"all": True, "format": "csv"}
         request = DataRequest(pair.grant_id, PURPOSE, "case", query, None, "tester")

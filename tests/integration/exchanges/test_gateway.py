@@ -16,14 +16,7 @@ from support import event_loop
 
 from contracts.access_modes import ALL_MODES
 from contracts.emergencies import EmergencyReview
-from contracts.exchanges import (
-    ExchangeRequest,
-    Item,
-    Receipt,
-    SignedRequest,
-    Void,
-    parse_item,
-)
+from contracts.exchanges import ExchangeRequest, Item, Receipt, SignedRequest, Void, parse_item
 from contracts.grants import GrantDecision, get_grant
 from ledger import store_keys
 from ledger.attachments import parse_items
@@ -41,10 +34,9 @@ from node.errors import Unavailable
 from node.exchange.batcher import ReceiptTerms
 from node.exchange.consumer.client import DataRequest, DataResponse
 from node.exchange.errors import ExchangeRefused
-from node.exchange.provider.response_builder import NO_SUBJECTS
+from node.exchange.messages import ReleaseHeader, Resume
 from node.exchange.provider.server import Provider
-from node.exchange.spool import ReleaseHeader, Resume
-from node.exchange.subject_tags import TagKeys
+from node.exchange.subject_tags import NO_SUBJECTS, TagKeys
 from node.exchange.vault import UnfinishedExchange
 from node.handlers.context import DepartmentContext
 from node.http.problems import Problem

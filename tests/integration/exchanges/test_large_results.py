@@ -20,7 +20,7 @@ from integration.exchanges.test_gateway import PURPOSE, Pair, run
 from ledger.codec import encode
 from node.exchange.consumer.client import DataResponse
 from node.exchange.errors import ExchangeRefused
-from node.exchange.spool import RESUME, Chunk, Row
+from node.exchange.messages import RESUME, Chunk, Row
 from node.peers.rpc import ResponsePart
 from node.server.app import make_app
 

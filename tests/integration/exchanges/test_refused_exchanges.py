@@ -41,7 +41,7 @@ from node.credentials.tokens import Token
 from node.exchange.batcher import CertifiedItem, ReceiptTerms
 from node.exchange.consumer.client import DataRequest
 from node.exchange.errors import ExchangeRefused
-from node.exchange.provider.response_builder import NO_SUBJECTS
+from node.exchange.subject_tags import NO_SUBJECTS
 from node.handlers.context import DepartmentContext
 from node.http.routes.exchanges import create_exchange, search_exchanges
 from node.http.schemas.sharing import DryRunResult, ExchangeRequestBody

@@ -34,8 +34,8 @@ from ledger.vrf import VrfKey
 from node.admin.dev import _submit
 from node.exchange.consumer.client import CallRequest, DataRequest, DataResponse
 from node.exchange.errors import ExchangeRefused
+from node.exchange.messages import FILE_CHUNK_BYTES
 from node.exchange.provider.call_adapter import CallAdapter
-from node.exchange.spool import FILE_CHUNK_BYTES
 from node.exchange.vault import ConsumerEntry, ProviderEntry
 from node.peers.rpc import RpcError
 from node.sources.service import ServiceSource

@@ -6,13 +6,10 @@ import pytest
 
 from ledger.codec import encode
 from ledger.errors import Malformed
+from node.exchange.messages import CHUNK, CHUNK_ROWS_MAX, Chunk, Row
 from node.exchange.spool import (
-    CHUNK,
-    CHUNK_ROWS_MAX,
-    Chunk,
     Owner,
     ResultDiscarded,
-    Row,
     Spool,
     SpoolFull,
     encode_chunks,

@@ -20,7 +20,8 @@ from node.exchange.consumer.export_jobs import (
 )
 from node.exchange.consumer.idempotency import IdempotencyConflict
 from node.exchange.errors import ExchangeRefused
-from node.exchange.spool import FILE_CHUNK_BYTES, Spool
+from node.exchange.messages import FILE_CHUNK_BYTES
+from node.exchange.spool import Spool
 
 ZERO = bytes(32)
 REQUEST = DataRequest(ZERO, "dpv:Research", "A-1", {}, None, "token-1", application="nightly")

@@ -10,7 +10,8 @@ from support import event_loop
 from ledger.codec import encode
 from ledger.tree import leaf_hash
 from node.exchange.consumer.release_fetcher import IncomingTransfer
-from node.exchange.spool import MEMORY_BYTES, ReleaseHeader, Spool, SpoolFull
+from node.exchange.messages import ReleaseHeader
+from node.exchange.spool import MEMORY_BYTES, Spool, SpoolFull
 
 CHUNKS = (bytes(MEMORY_BYTES + 1), b"second", b"third")
 

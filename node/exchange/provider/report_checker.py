@@ -1,0 +1,132 @@
+"""Authorizes an exchange that a department's own gateway is about to serve."""
+
+import asyncio
+import secrets
+
+from contracts.grants import Grant, check_grant_valid
+from contracts.limits import Counts
+from contracts.reports import Report, reported_exchange_id
+from ledger.codec import encode
+from node.credentials.record_signer import RecordSigner
+from node.exchange.batcher import TIMEOUT_S, Batcher, CertifiedItem, Outcome
+from node.exchange.errors import ExchangeRefused, raise_if_refused
+from node.exchange.provider.denials import DenialRecorder
+from node.exchange.provider.receipt_certifier import NODE_FAILURES, TIMED_OUT
+from node.exchange.provider.release_gate import REVOCATION_PENDING, PendingRevocations
+from node.exchange.provider.reservations import Reservations
+from node.exchange.report_receipts import ReceiptPreparer, resolve_report
+from node.exchange.vault import Vault
+from node.replica import ports
+from node.runtime.node import Node
+
+
+class ReportChecker:
+    """Enforces grants for a gateway that asks before each exchange.
+
+    An exchange is allowed only once its receipt is certified. The contract refuses a receipt that
+    is ordered after a revocation, so a revocation takes effect with the next request.
+    """
+
+    def __init__(
+        self,
+        *,
+        node: Node,
+        author: RecordSigner,
+        vault: Vault,
+        preparer: ReceiptPreparer,
+        revocations: PendingRevocations,
+        denials: DenialRecorder,
+    ) -> None:
+        self._node = node
+        self._department = author.department
+        self._vault = vault
+        self._preparer = preparer
+        self._revocations = revocations
+        self._denials = denials
+        self._reservations = Reservations(vault)
+        self._batcher = Batcher("exchange.receipts", node=node, author=author, persist=vault.begin)
+
+    async def check(self, grant: Grant, report: Report) -> tuple[bytes, bytes]:
+        """Authorize an exchange under a grant with external delivery, and certify its receipt.
+
+        Each call is a new exchange whatever the report's id, so a permission cannot be replayed.
+
+        Returns:
+            The exchange id, and the id of the record that contains the receipt.
+
+        Raises:
+            ExchangeRefused: The exchange must not take place. A refusal is recorded as a denial.
+            Unavailable: The vault cannot be accessed.
+        """
+        exchange_id = reported_exchange_id(grant.grant_id, secrets.token_hex(32))
+        await self._vault.ready()
+        try:
+            submitted = await self._submit(grant.grant_id, report, exchange_id)
+            await asyncio.wait([submitted], timeout=TIMEOUT_S)
+            outcome = submitted.result() if submitted.done() else TIMED_OUT
+            if isinstance(outcome, CertifiedItem):
+                return exchange_id, outcome.record.record_id
+            rejection = outcome if isinstance(outcome, ports.Rejected) else TIMED_OUT
+            raise ExchangeRefused(rejection.code, rejection.detail)
+        except ExchangeRefused as error:
+            if error.code not in NODE_FAILURES and grant.request.provider == self._department:
+                request = self._preparer.build_request(grant, report, exchange_id, report.fields)
+                self._denials.record_denial(request, error.code)
+            raise
+
+    async def stop(self) -> None:
+        """Submit the queued receipts and wait for the outcome."""
+        await self._batcher.stop()
+
+    async def _submit(
+        self, grant_id: bytes, report: Report, exchange_id: bytes
+    ) -> asyncio.Future[Outcome]:
+        """Authorize an exchange, reserve it against the grant's limits, and queue its receipt."""
+        grant, dataset = self._preparer.get_usable_grant(grant_id)
+        limits, now_ms = grant.request.limits, self._node.ledger_clock.now_ms()
+        self._check_terms(grant, report, time_ms=now_ms)
+        access = resolve_report(grant, dataset, report, exchange_id)
+        amount, charged = Counts(0, report.rows, report.size_bytes), Counts()
+        raise_if_refused(self._reservations.begin(grant, time_ms=now_ms))
+        try:
+            raise_if_refused(self._reservations.charge(grant, amount))
+            charged = amount
+            [prepared] = await self._preparer.prepare(
+                grant, dataset, [access], subjects_max=limits.subjects_max
+            )
+        except BaseException:
+            self._end_reservation(grant, charged, has_receipt=False)
+            raise
+        submitted = self._batcher.add(
+            grant_id,
+            encode(prepared.receipt),
+            rows=prepared.receipt.rows,
+            size_bytes=prepared.receipt.size_bytes,
+            terms=prepared.terms,
+            vault_entry=prepared.vault_entry,
+        )
+        submitted.add_done_callback(
+            lambda done: self._end_reservation(
+                grant, amount, has_receipt=not isinstance(done.result(), ports.Rejected)
+            )
+        )
+        return submitted
+
+    def _check_terms(self, grant: Grant, report: Report, *, time_ms: int) -> None:
+        """Apply the rules that only an exchange which has yet to take place must pass."""
+        limits = grant.request.limits
+        if self._revocations.is_pending(grant.grant_id):
+            raise ExchangeRefused(REVOCATION_PENDING.code, REVOCATION_PENDING.detail)
+        if report.application is None and grant.request.applications:
+            raise ExchangeRefused("application-not-granted", "state the consumer's application")
+        if (limits.rows_max and not report.rows) or (
+            limits.size_bytes_max and not report.size_bytes
+        ):
+            raise ExchangeRefused(
+                "not-enforceable", "the grant limits an amount that is not stated"
+            )
+        raise_if_refused(check_grant_valid(self._node.executed_view(), grant, time_ms=time_ms))
+
+    def _end_reservation(self, grant: Grant, amount: Counts, *, has_receipt: bool) -> None:
+        self._reservations.settle(grant, amount, refund=not has_receipt)
+        self._reservations.end(grant.grant_id, has_receipt=has_receipt)
