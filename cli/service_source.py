@@ -23,7 +23,7 @@ from node.drafting import config_editor, review
 from node.drafting.interfaces import InvalidDescription
 from node.drafting.review import OperationReview
 from node.drafting.services import ServiceProposal, propose_service
-from node.http.serializers import to_jsonable
+from node.handlers.serializers import to_jsonable
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,7 @@ from ledger.evidence import Evidence
 from node.config import SECTIONS
 from node.errors import Unavailable, describe_unavailable
 from node.exchange.error_codes import FAILURES, REPORT_REFUSALS
-from node.http.problems import PROBLEMS
+from node.handlers.problems import PROBLEMS
 from node.peers.frames import PEER_ERRORS
 from node.replica.alarms import ALARMS
 from node.replica.rollback_guard import ReplicaStatus

@@ -30,8 +30,8 @@ from contracts.refusals import REFUSALS, Explanation
 from docs.generate import formats, python_client, settings
 from docs.generate.markdown import code, table
 from node.exchange.error_codes import FAILURES, REPORT_REFUSALS
+from node.handlers.problems import PROBLEMS
 from node.http.authorization import require_role
-from node.http.problems import PROBLEMS
 from node.peers.frames import PEER_ERRORS
 from node.replica.alarms import ALARMS
 from node.roles import READER_ROLES

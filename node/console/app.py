@@ -55,8 +55,8 @@ from node.console.views.grant_history import dataset_title
 from node.console.widgets import Widgets
 from node.errors import StatsNotReady, Unavailable, describe_unavailable
 from node.handlers.context import DepartmentContext
-from node.http.pagination import open_snapshot
-from node.http.problems import PROBLEMS, Problem
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.problems import PROBLEMS, Problem
 from node.privacy.grant_descriptions import get_department_title, load_field_titles
 from node.storage.leveldb import StateView
 
@@ -71,7 +71,7 @@ PAGE_HEADERS = {
     "Referrer-Policy": "same-origin",
     "Vary": "Cookie, Accept-Language, Sec-Fetch-Site",
 }
-"""Headers that every page gets in addition to those that `node.http.problems` sets."""
+"""Headers that every page gets in addition to those that `node.http.middleware` sets."""
 
 LANGUAGE_COOKIE = "concordat-language"
 LANGUAGE_COOKIE_AGE_S = 365 * 24 * 3_600

@@ -13,8 +13,8 @@ from node.console.oidc import ConsoleOpenIdClient
 from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, redirect_page
 from node.console.sessions import SESSION_COOKIE, Session, Sessions
 from node.errors import LocalizedText
-from node.http.admission import client_address
-from node.http.problems import Problem
+from node.handlers.client_address import client_address
+from node.handlers.problems import Problem
 
 RESERVED_FIELDS = (csrf.FIELD, "secret")
 """Form fields that the console handles itself and never passes to a view."""

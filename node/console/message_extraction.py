@@ -16,7 +16,7 @@ from contracts.row_filters import ROW_FILTER_ERRORS
 from contracts.vocabularies import DEFAULT_TERMS, term_title
 from node.console.i18n import LANGUAGES
 from node.exchange.error_codes import FAILURES
-from node.http.problems import PROBLEMS
+from node.handlers.problems import PROBLEMS
 from node.replica.alarms import ALARMS
 from node.roles import ROLES
 

@@ -30,7 +30,7 @@ from node.console.pseudonyms import Pseudonyms
 from node.console.sessions import SESSION_LIFETIME_MS, CookieSigner
 from node.errors import ConfigInvalid
 from node.exchange.errors import SignInRefused
-from node.http.problems import Problem
+from node.handlers.problems import Problem
 from node.outbound.http import Outgoing
 from node.privacy.id_token import get_claim, validate_id_token
 from node.privacy.issuer_client import IssuerUnavailable, discover, request_json, request_token

@@ -24,7 +24,7 @@ from node.console.sessions import Session
 from node.credentials.tokens import Token
 from node.errors import LocalizedText
 from node.handlers.context import DepartmentContext
-from node.http.problems import Problem
+from node.handlers.problems import Problem
 from node.roles import ROLES
 
 PUBLIC: tuple[str, ...] = ()

@@ -10,8 +10,8 @@ from contracts.calendars import DAY_MS, MINUTE_MS, get_working_days
 from node.console.dashboard import Period
 from node.console.page_context import PageContext
 from node.errors import LocalizedText
-from node.http.pagination import open_snapshot
-from node.http.problems import Problem
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.problems import Problem
 
 DAYS_MAX = 3_660
 """How many days ago a period may start. This bounds the number of points in a chart."""

@@ -26,8 +26,8 @@ from node.console.sessions import CookieSigner
 from node.credentials.tokens import Token
 from node.errors import LocalizedText
 from node.handlers.context import DepartmentContext, SharedComponents
-from node.http.problems import Problem
-from node.http.schemas.my_data import AccessLogView
+from node.handlers.problems import Problem
+from node.handlers.schemas.my_data import AccessLogView
 from node.privacy.id_token import SIGN_IN_AGE_MS_MAX
 
 HOME = "/my-data"

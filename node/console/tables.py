@@ -13,7 +13,7 @@ from common.i18n import LATEST_MS, N_
 from common.workbook import Sheet, render_csv
 from node.console.page_context import PageContext, PageResponse, file_response
 from node.errors import LocalizedText
-from node.http.problems import Problem
+from node.handlers.problems import Problem
 
 QUERY_PARAMETER = "download"
 

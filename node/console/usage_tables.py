@@ -9,7 +9,7 @@ from node.console.dashboard import BreakdownRow, Period, get_breakdown, get_usag
 from node.console.page_context import PageContext
 from node.console.periods import PeriodChoice
 from node.console.tables import Cell, Table, Value
-from node.http.pagination import open_snapshot
+from node.handlers.ledger_reads import open_snapshot
 from node.usage.reader import ROWS_MAX, Selection
 
 

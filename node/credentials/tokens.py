@@ -12,7 +12,8 @@
 | `reporter` | report exchanges of datasets that are delivered outside the nodes        |
 
 All staff (`node.roles.READER_ROLES`) may read the ledger. `node.http.admission` authenticates
-each request, `node.http.authorization` checks its role, and `node.http.scope` what it refers to.
+each request, `node.http.authorization` checks its role, and `node.handlers.scope` what it
+refers to.
 
 A token is 32 random bytes. The token file contains its SHA-256 hash, so reading the file grants no
 access. If the file becomes unreadable, a running node keeps using the tokens that it last loaded.

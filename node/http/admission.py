@@ -23,11 +23,12 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from ledger.quotas import FairQuota
 from node.config import HttpSection
 from node.credentials.tokens import Token, principal_key
+from node.handlers.client_address import client_address
 from node.handlers.context import DepartmentContext
+from node.handlers.problems import Problem
 from node.http.availability import check_backfilled, check_in_service
 from node.http.json_limits import check_json
-from node.http.problems import Problem
-from node.system.listener import ConnectionSlot, client_network
+from node.system.listener import ConnectionSlot
 from node.system.rlimits import descriptors_max
 
 RETRY_AFTER_MS = 1_000
@@ -76,12 +77,6 @@ def connection_limit(http: HttpSection) -> int:
     `limit_concurrency` would not do: it responds with 503, but keeps accepting sockets.
     """
     return min(http.connections_max, descriptors_max() // 2)
-
-
-def client_address(scope: Scope) -> str:
-    """Return the client's IPv4 address or IPv6 /64 network, or "" if it is unknown."""
-    client = scope.get("client")
-    return client_network(client[0]) if client else ""
 
 
 class ConcurrencyLimiter:

@@ -9,9 +9,8 @@ from starlette.types import Scope
 
 from node.errors import StatsNotReady, Unavailable
 from node.handlers.context import DepartmentContext
-from node.http.openapi import ERROR_RESPONSES
-from node.http.problems import (
-    Problem,
+from node.handlers.problems import Problem
+from node.http.exception_handlers import (
     handle_http_exception,
     handle_problem,
     handle_stats_not_ready,
@@ -19,6 +18,7 @@ from node.http.problems import (
     handle_unexpected_error,
     handle_validation_error,
 )
+from node.http.openapi import ERROR_RESPONSES
 from node.http.routes import (
     api_docs,
     catalogue,

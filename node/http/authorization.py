@@ -3,17 +3,16 @@
 Also provides the FastAPI dependencies that expand abbreviated IDs in URL paths.
 """
 
-import re
 from collections.abc import Awaitable, Callable
 from typing import Annotated
 
 from fastapi import Depends, Path, Request
 
-from audit.id_prefix import find_ids
 from node.credentials.tokens import Token
 from node.handlers.context import DepartmentContext
-from node.http.problems import Problem
-from node.http.schemas.sharing import ShortId
+from node.handlers.identifiers import resolve_id
+from node.handlers.problems import Problem
+from node.handlers.schemas.sharing import ShortId
 from node.roles import READER_ROLES, ROLES
 
 
@@ -76,39 +75,6 @@ Operator = Annotated[Token, Depends(require_role("operator"))]
 
 # IDs in URLs and bodies may be abbreviated to an unambiguous prefix, because the CLI shows only the
 # first 16 characters and users copy them.
-
-
-RESTRICTED_PREFIX_LENGTH_MIN = 16
-"""Shortest prefix for a restricted token, which could otherwise enumerate hidden IDs."""
-
-
-def resolve_id(
-    department: DepartmentContext, prefix: str, *, what: str, token: Token | None = None
-) -> str:
-    """Expand an ID prefix using this node's store. A full ID is returned without a lookup.
-
-    Args:
-        what: "grant", "proposal", "request", "record key" or "record".
-        token: The caller, if it may be restricted.
-
-    Raises:
-        Problem: The prefix is malformed, or does not match exactly one ID.
-    """
-    if re.fullmatch("[0-9a-f]{1,64}", prefix) is None:
-        raise Problem("invalid-request", f"a {what} ID has up to 64 hexadecimal digits")
-    if len(prefix) == 64:
-        return prefix
-    if token is not None and token.is_restricted and len(prefix) < RESTRICTED_PREFIX_LENGTH_MIN:
-        detail = f"give at least {RESTRICTED_PREFIX_LENGTH_MIN} digits of the {what} ID"
-        raise Problem("invalid-request", detail)
-    ids = find_ids(department.node.store, prefix, kind=what)
-    if not ids:
-        raise Problem("not-found", f"there is no {what} {prefix}…")
-    if len(ids) > 1:
-        raise Problem(
-            "invalid-request", f"{prefix} matches more than one {what}; use a longer prefix"
-        )
-    return ids[0]
 
 
 async def _resolve_grant_id(request: Request, grant_id: Annotated[ShortId, Path()]) -> str:

@@ -2,7 +2,7 @@
 
 import re
 
-from node.http.problems import Problem, blocks_missing
+from node.handlers.problems import Problem, blocks_missing
 from node.runtime.node import Node
 
 ALWAYS_SERVED = ("/healthz", "/readyz", "/v1/status", "/v1/metrics", "/v1/openapi.json")

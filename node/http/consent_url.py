@@ -3,7 +3,7 @@
 from contracts.issuers import get_portal_departments
 from node.exchange.errors import ExchangeRefused
 from node.handlers.context import DepartmentContext
-from node.http.problems import Problem, refusal_problem
+from node.handlers.problems import Problem, refusal_problem
 
 
 def exchange_problem(

@@ -6,8 +6,8 @@ from typing import Any
 from starlette.datastructures import Headers, MutableHeaders
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from node.handlers.problems import ERROR_HEADER
 from node.http.admission import CALL_PATHS, XROAD_SOAP_PATH
-from node.http.problems import ERROR_HEADER
 from node.protocols import soap
 
 _XROAD_TYPES = {

@@ -14,9 +14,18 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
 
 from node.config import parse_trusted_networks
+from node.handlers.problems import Problem
 from node.http.admission import CALL_PATHS, CONSOLE_PATHS, HEALTH_PATHS, STREAM_PATHS
-from node.http.problems import SECURITY_HEADERS, Problem
 from node.runtime.node import Node
+
+SECURITY_HEADERS = (
+    (b"x-content-type-options", b"nosniff"),
+    (b"referrer-policy", b"no-referrer"),
+    (b"content-security-policy", b"default-src 'none'; frame-ancestors 'none'"),
+    (b"cross-origin-resource-policy", b"same-origin"),
+)
+"""Security headers for every response: no script execution, MIME sniffing, framing or embedding."""
+
 
 log = structlog.get_logger("concordat")
 

@@ -12,8 +12,8 @@ from typing import Any
 
 from fastapi import FastAPI
 
+from node.handlers.problems import MEDIA_TYPE
 from node.http.admission import HEALTH_PATHS
-from node.http.problems import MEDIA_TYPE
 
 Schema = dict[str, Any]
 

@@ -1,13 +1,45 @@
-"""Rejects query filters that can never match: unknown record kinds and departments."""
+"""The query parameters and headers that several routes share."""
 
-from typing import Annotated
+from typing import Annotated, Literal
 
-from fastapi import Depends, Query
+from fastapi import Depends, Header, Query, Request
 
-from contracts.consortium import get_member
 from contracts.registry import CONTRACTS
-from contracts.state import View
-from node.http.problems import Problem
+from node.handlers.problems import Problem
+from node.handlers.submit import (
+    WriteOptions,
+)
+from node.http.authorization import AnyRole, get_department
+
+CursorQuery = Annotated[
+    str | None, Query(max_length=600, description="`next` from the previous page")
+]
+LimitQuery = Annotated[int, Query(ge=1, le=10_000, description="maximum items per page")]
+ConsistentQuery = Annotated[
+    bool, Query(description="linearizable read: include everything committed before this request")
+]
+
+
+WaitQuery = Annotated[
+    Literal["certified", "committed"],
+    Query(
+        description=(
+            "certified: respond once enough voters have signed the block; committed: respond "
+            "once this node has executed it"
+        )
+    ),
+]
+DryRunQuery = Annotated[
+    bool, Query(description="only report whether the record would be accepted now, and if not, why")
+]
+IdempotencyKeyHeader = Annotated[
+    str | None,
+    Header(
+        alias="Idempotency-Key",
+        max_length=200,
+        description="a retry with the same key returns the response of the first attempt",
+    ),
+]
 
 
 async def validate_kind(kind: Annotated[str | None, Query(max_length=64)] = None) -> str | None:
@@ -21,9 +53,42 @@ async def validate_kind(kind: Annotated[str | None, Query(max_length=64)] = None
 KindQuery = Annotated[str | None, Depends(validate_kind)]
 
 
-def check_departments(view: View, *names: str | None) -> None:
-    """Raise Problem if any of these names has never been a department on this node's ledger."""
-    for name in names:
-        if name is not None and get_member(view, name) is None:
-            detail = f"{name} is not a department; GET /v1/consortium lists them"
-            raise Problem("invalid-request", detail)
+async def write_options(
+    wait: WaitQuery = "certified",
+    dry_run: DryRunQuery = False,
+    idempotency_key: IdempotencyKeyHeader = None,
+) -> WriteOptions:
+    """Collect the query parameters and the header that every write route accepts."""
+    return WriteOptions(wait=wait, dry_run=dry_run, key=idempotency_key)
+
+
+Options = Annotated[WriteOptions, Depends(write_options)]
+
+ReasonQuery = Annotated[
+    str,
+    Query(
+        max_length=500,
+        description=(
+            "reason for this access; every member can read it on the ledger, so do not identify "
+            "anyone"
+        ),
+    ),
+]
+
+
+async def consistent_read(
+    request: Request, _: AnyRole, consistent: ConsistentQuery = False
+) -> None:
+    """Wait for a read barrier if the request has `consistent=true`.
+
+    Raises:
+        Problem: No leader confirmed the read in time.
+    """
+    if consistent:
+        department = get_department(request)
+        timeout_s = department.node.config.http.wait_timeout_ms / 1000
+        if await department.node.read_barrier(timeout_s=timeout_s) is None:
+            raise Problem("no-leader", "no leader confirmed the read", retry_after_ms=1_000)
+
+
+Consistent = Depends(consistent_read)

@@ -9,10 +9,10 @@ from contracts.state import consumer_grants_list
 from ledger import store_keys
 from node.credentials.tokens import Token
 from node.handlers.context import DepartmentContext
-from node.http.authorization import resolve_id
-from node.http.pagination import iter_latest_items
-from node.http.problems import Problem
-from node.http.scope import check_may_use, check_scope, may_see_grant
+from node.handlers.identifiers import resolve_id
+from node.handlers.ledger_reads import iter_latest_items
+from node.handlers.problems import Problem
+from node.handlers.scope import check_may_use, check_scope, may_see_grant
 from node.runtime.node import Node
 
 RECENT_GRANTS_MAX = 128

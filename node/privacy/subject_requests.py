@@ -63,7 +63,7 @@ class RequestRefused(Exception):
     """A request was not submitted or decided.
 
     Attributes:
-        code: A code from `contracts.refusals`, or a problem type from `node.http.problems`.
+        code: A code from `contracts.refusals`, or a problem type from `node.handlers.problems`.
     """
 
     def __init__(self, code: str, detail: str) -> None:

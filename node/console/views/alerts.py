@@ -37,13 +37,13 @@ from node.console.views.grant_history import dataset_title, grant_title
 from node.console.views.grant_request import COMMENT_MAX
 from node.console.views.grants import STATUSES, is_lagging
 from node.errors import LocalizedText, StatsNotReady
-from node.http.authorization import resolve_id
-from node.http.pagination import open_snapshot
-from node.http.problems import Problem
+from node.handlers.identifiers import resolve_id
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.problems import Problem
+from node.handlers.schemas.sharing import Decision
+from node.handlers.scope import may_see_grant_id
+from node.handlers.submit import WriteOptions
 from node.http.routes.oversight import InquiryBody, find_alerts, open_inquiry, reply_to_inquiry
-from node.http.schemas.sharing import Decision
-from node.http.scope import may_see_grant_id
-from node.http.submit import WriteOptions
 from node.roles import READER_ROLES
 from node.storage.leveldb import StateView
 

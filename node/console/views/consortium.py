@@ -19,12 +19,12 @@ from node.console.i18n import Translator
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.tables import Cell, Table
 from node.errors import LocalizedText
-from node.http.authorization import resolve_id
-from node.http.pagination import open_snapshot
-from node.http.problems import Problem
+from node.handlers.identifiers import resolve_id
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.problems import Problem
+from node.handlers.schemas.consortium import MemberView, ProposalView, VoteBody
+from node.handlers.submit import WriteOptions
 from node.http.routes.consortium import cast_ballot, get_consortium, proposal_view
-from node.http.schemas.consortium import MemberView, ProposalView, VoteBody
-from node.http.submit import WriteOptions
 from node.storage.leveldb import StateView
 
 CLOSED_MAX = 10

@@ -17,8 +17,8 @@ from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.periods import PeriodChoice, get_period_choice
 from node.console.usage_tables import build_dependents_table, build_usage_table, get_used_versions
 from node.errors import LocalizedText
-from node.http.pagination import open_snapshot
-from node.http.problems import Problem
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.problems import Problem
 from node.privacy.grant_descriptions import get_grant_dataset
 from node.roles import READER_ROLES
 from node.usage.reader import Selection

@@ -21,10 +21,10 @@ from ledger.store_keys import (
 from ledger.types import LeafIndex
 from node.console.page_context import PageContext, PageResponse, WebPage, invalid_form
 from node.handlers.context import DepartmentContext
-from node.http.pagination import height_of_leaf, open_snapshot
-from node.http.problems import Problem
+from node.handlers.ledger_reads import height_of_leaf, open_snapshot
+from node.handlers.problems import Problem
+from node.handlers.schemas.sharing import ExchangeSummary
 from node.http.routes.exchanges import get_exchange, list_exchanges
-from node.http.schemas.sharing import ExchangeSummary
 from node.replica.ports import StoreReader
 
 SHOWN_MAX = 20

@@ -7,9 +7,9 @@ from common.i18n import N_
 from contracts.catalogue import Dataset, Field, parse_description
 from ledger.store_keys import read_document
 from node.console.page_context import PageContext, PageResponse, WebPage
+from node.handlers.catalogue_search import field_text, is_internal, parse_terms
 from node.handlers.context import DepartmentContext
-from node.http.catalogue_search import field_text, is_internal, parse_terms
-from node.http.pagination import iter_offered_datasets, open_snapshot
+from node.handlers.ledger_reads import iter_offered_datasets, open_snapshot
 
 FIELDS_MAX = 100
 """Maximum number of form fields checked per request."""

@@ -13,8 +13,9 @@ from node.console.cells import CellBuilder, grant_url
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.tables import Cell, Table, is_download, time_cell
 from node.errors import LocalizedText
-from node.http.pagination import PAGE_ROWS_MAX, open_snapshot
-from node.http.problems import Problem
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.pagination import PAGE_ROWS_MAX
+from node.handlers.problems import Problem
 from node.roles import READER_ROLES
 from node.storage.leveldb import StateView
 from node.usage.reader import Selection

@@ -12,7 +12,7 @@ from node.console.views.grant_history import HistoryEntry, grant_title, recent_h
 from node.console.views.grants import STATUSES, get_grant_status
 from node.console.views.notices import list_unconfirmed
 from node.console.views.subject_requests import KIND_LABELS
-from node.http.pagination import open_snapshot
+from node.handlers.ledger_reads import open_snapshot
 from node.storage.leveldb import StateView
 
 SHOWN_MAX = 50

@@ -18,9 +18,9 @@ from node.console.subject_sessions import (
 )
 from node.console.views.my_data_consents import ConsentsSection, build_consents_section
 from node.errors import LocalizedText
-from node.http.pagination import open_snapshot
-from node.http.problems import Problem
-from node.http.schemas.my_data import AccessLogEntry, GrantNotice
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.problems import Problem
+from node.handlers.schemas.my_data import AccessLogEntry, GrantNotice
 
 YEAR_DAYS = 365
 

@@ -45,11 +45,11 @@ from node.console.subject_sessions import (
 from node.errors import LocalizedText
 from node.exchange.errors import ExchangeRefused
 from node.handlers.context import DepartmentContext
-from node.http.pagination import open_snapshot
-from node.http.problems import Problem
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.problems import Problem
+from node.handlers.schemas.my_data import AccessLogEntry
 from node.http.routes.my_data import authenticate_person
 from node.http.routes.proofs import wait_until_certified
-from node.http.schemas.my_data import AccessLogEntry
 from node.privacy.consents import ConsentEntry
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 

@@ -5,9 +5,9 @@ import re
 from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, file_response
 from node.console.subject_sessions import HOME, get_tagged_session, portal_token
 from node.errors import LocalizedText
-from node.http.problems import Problem
+from node.handlers.problems import Problem
+from node.handlers.schemas.subject_requests import IdTokenBody
 from node.http.routes.notices import prove_my_notices
-from node.http.schemas.subject_requests import IdTokenBody
 
 
 async def _download(ctx: PageContext) -> PageResponse:

@@ -8,8 +8,8 @@ from common.i18n import N_
 from node.console.cells import CellBuilder
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.tables import Table
+from node.handlers.ledger_reads import open_snapshot
 from node.health.checks import PeerState
-from node.http.pagination import open_snapshot
 from node.http.routes.health import get_status
 from node.replica.alarms import ALARMS
 from node.roles import READER_ROLES

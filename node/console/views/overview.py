@@ -14,7 +14,7 @@ from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.periods import get_period_choice
 from node.console.tables import Cell, Table
 from node.console.widgets import SHOWN_MAX, Widgets
-from node.http.pagination import open_snapshot
+from node.handlers.ledger_reads import open_snapshot
 from node.roles import READER_ROLES
 from node.usage.reader import ROWS_MAX, Selection
 

@@ -20,7 +20,7 @@ from contracts.services import get_operation_name
 from node.console.i18n import Translator
 from node.console.page_context import invalid_form, validation_problem
 from node.console.views.row_filter_field import parse_row_filter_field
-from node.http.schemas.sharing import PartialApprovalBody
+from node.handlers.schemas.sharing import PartialApprovalBody
 
 MB = 1_000_000
 

@@ -21,12 +21,12 @@ from node.drafting.config_editor import format_source
 from node.drafting.interfaces import InvalidDescription
 from node.drafting.review import OperationReview, apply_review, correct_operation, start_review
 from node.drafting.services import ServiceProposal, propose_service
+from node.handlers.problems import Problem
+from node.handlers.schemas.sharing import DatasetBody
+from node.handlers.scope import check_scope
+from node.handlers.serializers import to_jsonable
 from node.handlers.service_files import read_configured_file
-from node.http.problems import Problem
 from node.http.routes.catalogue import get_description_file, get_file_name
-from node.http.schemas.sharing import DatasetBody
-from node.http.scope import check_scope
-from node.http.serializers import to_jsonable
 from node.roles import READER_ROLES
 from node.sources.service import DESCRIPTION_BYTES_MAX
 

@@ -2,7 +2,7 @@
 
 from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage
 from node.errors import LocalizedText
-from node.http.problems import Problem
+from node.handlers.problems import Problem
 
 LANDING_PAGES = {
     "operator": "/console/node",

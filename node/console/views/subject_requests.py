@@ -29,8 +29,8 @@ from node.console.page_context import (
 )
 from node.console.views.grant_history import dataset_title, grant_title
 from node.console.views.notices import list_unconfirmed
-from node.http.pagination import iter_offered_datasets, open_snapshot
-from node.http.problems import Problem
+from node.handlers.ledger_reads import iter_offered_datasets, open_snapshot
+from node.handlers.problems import Problem
 from node.http.routes.notices import get_sent_notices
 from node.http.routes.processing_activities import download_sheet
 from node.http.routes.subject_accesses import find_subject_accesses

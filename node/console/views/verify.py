@@ -19,8 +19,8 @@ from contracts.vocabularies import get_current_terms
 from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage
 from node.console.static_files import STATIC_FILES
 from node.handlers.context import DepartmentContext
-from node.http.pagination import open_snapshot
-from node.http.problems import Problem
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.problems import Problem
 from node.http.routes.tlog import require_certificate
 from node.runtime.prover import create_prover
 

@@ -12,8 +12,8 @@ import anyio
 from fastapi import APIRouter, Request
 from starlette.responses import Response, StreamingResponse
 
+from node.handlers.problems import Problem
 from node.http.openapi import build_openapi
-from node.http.problems import Problem
 from node.http.routing import StrictRoute
 
 CONTENT_SECURITY_POLICY = (

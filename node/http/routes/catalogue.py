@@ -22,16 +22,13 @@ from node.credentials.tokens import Token
 from node.drafting.datasets import find_spelling_problems, infer_draft
 from node.drafting.interfaces import InvalidDescription
 from node.drafting.review import check_expressions
+from node.handlers.catalogue_search import QUERY_LENGTH_MAX, is_internal, match_dataset
 from node.handlers.context import DepartmentContext
-from node.handlers.service_files import fetch_service_file, read_configured_file
-from node.http.authorization import DepartmentDep, Reader, ReaderOrApp, Steward
-from node.http.catalogue_search import QUERY_LENGTH_MAX, is_internal, match_dataset
-from node.http.openapi_bodies import BYTES_TYPE, produces
-from node.http.pagination import Consistent, CursorQuery, LimitQuery, open_snapshot, paginate
-from node.http.parameters import check_departments
-from node.http.problems import Problem
-from node.http.routing import StrictRoute
-from node.http.schemas.sharing import (
+from node.handlers.identifiers import check_departments
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.pagination import paginate
+from node.handlers.problems import Problem
+from node.handlers.schemas.sharing import (
     CalendarBody,
     ConfiguredSources,
     DatasetBody,
@@ -47,9 +44,14 @@ from node.http.schemas.sharing import (
     VocabularyBody,
     WriteResult,
 )
-from node.http.scope import check_scope
-from node.http.serializers import dataset_view, to_jsonable
-from node.http.submit import Options, WriteOptions, write
+from node.handlers.scope import check_scope
+from node.handlers.serializers import dataset_view, to_jsonable
+from node.handlers.service_files import fetch_service_file, read_configured_file
+from node.handlers.submit import WriteOptions, write
+from node.http.authorization import DepartmentDep, Reader, ReaderOrApp, Steward
+from node.http.openapi_bodies import BYTES_TYPE, produces
+from node.http.parameters import Consistent, CursorQuery, LimitQuery, Options
+from node.http.routing import StrictRoute
 from node.peers.rpc import PeerUnavailable, RpcError
 from node.replica.errors import NodeError
 from node.sources.base import SourceDataError, SourceUnavailable

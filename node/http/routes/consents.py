@@ -13,11 +13,8 @@ from ledger.codec import encode
 from ledger.errors import Malformed
 from node.exchange.errors import ExchangeRefused
 from node.handlers.context import DepartmentContext
-from node.http.authorization import DepartmentDep, Portal
-from node.http.problems import PROBLEMS, Problem
-from node.http.routes.my_data import authenticate_person
-from node.http.routing import StrictRoute
-from node.http.schemas.consents import (
+from node.handlers.problems import PROBLEMS, Problem
+from node.handlers.schemas.consents import (
     ConsentBody,
     ConsentList,
     ConsentOffer,
@@ -25,8 +22,11 @@ from node.http.schemas.consents import (
     ConsentTermsRequest,
     ConsentView,
 )
-from node.http.schemas.sharing import Hex32
-from node.http.schemas.subject_requests import IdTokenBody
+from node.handlers.schemas.sharing import Hex32
+from node.handlers.schemas.subject_requests import IdTokenBody
+from node.http.authorization import DepartmentDep, Portal
+from node.http.routes.my_data import authenticate_person
+from node.http.routing import StrictRoute
 from node.privacy.consents import TERMS, ConsentEntry
 
 router = APIRouter(prefix="/my-data/consents", tags=["people"], route_class=StrictRoute)

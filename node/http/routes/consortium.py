@@ -24,6 +24,12 @@ from ledger import store_keys
 from ledger.blocks import VoterSets
 from ledger.errors import LedgerError
 from ledger.genesis import RecordKey, SignedEnrolment, open_enrolment
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.pagination import paginate
+from node.handlers.problems import Problem
+from node.handlers.schemas import consortium as models
+from node.handlers.schemas.sharing import Decision, DryRunResult, WriteResult
+from node.handlers.submit import write
 from node.http.authorization import (
     Delegate,
     DepartmentDep,
@@ -32,12 +38,8 @@ from node.http.authorization import (
     Reader,
     ReaderOrReporter,
 )
-from node.http.pagination import Consistent, CursorQuery, LimitQuery, open_snapshot, paginate
-from node.http.problems import Problem
+from node.http.parameters import Consistent, CursorQuery, LimitQuery, Options
 from node.http.routing import StrictRoute
-from node.http.schemas import consortium as models
-from node.http.schemas.sharing import Decision, DryRunResult, WriteResult
-from node.http.submit import Options, write
 from node.storage.leveldb import StateView
 
 router = APIRouter(tags=["consortium"], route_class=StrictRoute)

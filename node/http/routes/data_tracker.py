@@ -12,11 +12,11 @@ from pydantic import AwareDatetime, BaseModel
 
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
 from contracts.row_filters import format_row_filter
+from node.handlers.problems import Problem
+from node.handlers.schemas.my_data import ENTRIES_MAX, AccessLogEntry, AccessLogRequest, GrantNotice
 from node.http.authorization import DepartmentDep, Portal
-from node.http.problems import Problem
 from node.http.routes import my_data
 from node.http.routing import StrictRoute
-from node.http.schemas.my_data import ENTRIES_MAX, AccessLogEntry, AccessLogRequest, GrantNotice
 
 router = APIRouter(prefix="/v2", tags=["people"], route_class=StrictRoute)
 

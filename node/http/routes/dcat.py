@@ -18,10 +18,10 @@ from contracts.consortium import get_member
 from ledger.blocks import parse_block_header
 from ledger.store_keys import find_header, read_document, read_leaf
 from node.handlers.context import DepartmentContext
+from node.handlers.ledger_reads import iter_offered_datasets, open_snapshot
+from node.handlers.problems import Problem
 from node.http.authorization import DepartmentDep
 from node.http.openapi_bodies import produces
-from node.http.pagination import iter_offered_datasets, open_snapshot
-from node.http.problems import Problem
 from node.roles import READER_ROLES
 
 router = APIRouter(tags=["catalogue"])

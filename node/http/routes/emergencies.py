@@ -9,19 +9,21 @@ from contracts.grants import get_grant
 from contracts.state import emergencies_list
 from ledger import store_keys
 from ledger.store_keys import hash_key
-from node.http.authorization import DepartmentDep, GrantPath, Reader, Steward
-from node.http.pagination import Consistent, CursorQuery, LimitQuery, open_snapshot, paginate
-from node.http.routes.grants import build_grant_request
-from node.http.routing import StrictRoute
-from node.http.schemas.sharing import (
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.pagination import paginate
+from node.handlers.schemas.sharing import (
     DryRunResult,
     EmergencyBody,
     EmergencyVerdict,
     GrantPage,
     WriteResult,
 )
-from node.http.serializers import grant_view
-from node.http.submit import Options, write
+from node.handlers.serializers import grant_view
+from node.handlers.submit import write
+from node.http.authorization import DepartmentDep, GrantPath, Reader, Steward
+from node.http.parameters import Consistent, CursorQuery, LimitQuery, Options
+from node.http.routes.grants import build_grant_request
+from node.http.routing import StrictRoute
 
 router = APIRouter(prefix="/emergencies", tags=["emergencies"], route_class=StrictRoute)
 

@@ -25,14 +25,14 @@ from ledger.records import RecordLeaf, parse_leaf
 from ledger.types import LeafIndex
 from node.credentials.tokens import Token
 from node.handlers.context import DepartmentContext
+from node.handlers.problems import Problem, blocks_missing
+from node.handlers.schemas.sharing import RecordView
+from node.handlers.scope import list_visible_notices, may_see_grant_id, may_see_record
+from node.handlers.serializers import record_view
 from node.http.authorization import DepartmentDep, ReaderOrApp
 from node.http.openapi_bodies import UNBUFFERED, produces
 from node.http.parameters import KindQuery
-from node.http.problems import Problem, blocks_missing
 from node.http.routing import StrictRoute
-from node.http.schemas.sharing import RecordView
-from node.http.scope import list_visible_notices, may_see_grant_id, may_see_record
-from node.http.serializers import record_view
 from node.privacy.notices import ReceivedNotice
 from node.replica.ports import StoreReader
 from node.runtime.node import Node

@@ -24,14 +24,12 @@ from node.exchange.request_query import parse_request_query
 from node.exchange.spool import ResultDiscarded
 from node.exchange.vault import ConsumerEntry
 from node.handlers.context import DepartmentContext
-from node.http.authorization import App, AppOrAuditor, Auditor, DepartmentDep, resolve_id
-from node.http.consent_url import exchange_problem
-from node.http.openapi_bodies import BYTES_TYPE, produces
-from node.http.pagination import PAGE_ROWS_MAX, LimitQuery, open_snapshot
-from node.http.problems import Problem, explain_failure
-from node.http.routes.proofs import build_bundle_response
-from node.http.routing import StrictRoute
-from node.http.schemas.sharing import (
+from node.handlers.data_access import log_data_access
+from node.handlers.identifiers import resolve_id
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.pagination import PAGE_ROWS_MAX
+from node.handlers.problems import Problem, explain_failure
+from node.handlers.schemas.sharing import (
     DryRunResult,
     ExchangePage,
     ExchangeRequestBody,
@@ -39,8 +37,13 @@ from node.http.schemas.sharing import (
     ExchangeSummary,
     Hex32,
 )
-from node.http.scope import check_is_table, check_may_use, check_scope
-from node.http.submit import DryRunQuery, ReasonQuery, log_data_access
+from node.handlers.scope import check_is_table, check_may_use, check_scope
+from node.http.authorization import App, AppOrAuditor, Auditor, DepartmentDep
+from node.http.consent_url import exchange_problem
+from node.http.openapi_bodies import BYTES_TYPE, produces
+from node.http.parameters import DryRunQuery, LimitQuery, ReasonQuery
+from node.http.routes.proofs import build_bundle_response
+from node.http.routing import StrictRoute
 from node.storage.leveldb import StateView
 
 router = APIRouter(prefix="/exchanges", tags=["exchanges"], route_class=StrictRoute)

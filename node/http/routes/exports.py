@@ -14,15 +14,16 @@ from node.exchange.consumer.idempotency import IdempotencyConflict, derive_owner
 from node.exchange.errors import ExchangeRefused
 from node.exchange.spool import ResultDiscarded
 from node.handlers.context import DepartmentContext
-from node.http.authorization import App, DepartmentDep, resolve_id
+from node.handlers.identifiers import resolve_id
+from node.handlers.problems import Problem, explain_failure, refusal_problem
+from node.handlers.schemas.exports import ExportFile, ExportRequestBody, ExportView
+from node.handlers.schemas.sharing import Hex32
+from node.handlers.scope import check_is_table, check_may_use
+from node.http.authorization import App, DepartmentDep
 from node.http.downloads import stream_download
 from node.http.openapi_bodies import BYTES, BYTES_TYPE, UNBUFFERED
-from node.http.problems import Problem, explain_failure, refusal_problem
 from node.http.ranges import parse_range
 from node.http.routing import StrictRoute
-from node.http.schemas.exports import ExportFile, ExportRequestBody, ExportView
-from node.http.schemas.sharing import Hex32
-from node.http.scope import check_is_table, check_may_use
 
 router = APIRouter(prefix="/exports", tags=["exports"], route_class=StrictRoute)
 

@@ -20,12 +20,11 @@ from contracts.vocabularies import get_current_terms
 from ledger import store_keys
 from ledger.store_keys import find_record, hash_key, read_leaf
 from node.handlers.context import DepartmentContext
-from node.http.authorization import DepartmentDep, GrantPath, Reader, ReaderOrApp, Steward
-from node.http.pagination import Consistent, CursorQuery, LimitQuery, open_snapshot, paginate
-from node.http.parameters import check_departments
-from node.http.problems import Problem
-from node.http.routing import StrictRoute
-from node.http.schemas.sharing import (
+from node.handlers.identifiers import check_departments
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.pagination import paginate
+from node.handlers.problems import Problem
+from node.handlers.schemas.sharing import (
     Decision,
     DeferralBody,
     DryRunResult,
@@ -39,9 +38,12 @@ from node.http.schemas.sharing import (
     RowFilterCondition,
     WriteResult,
 )
-from node.http.scope import get_visible_grant, may_see_grant
-from node.http.serializers import grant_view, record_view
-from node.http.submit import Options, write
+from node.handlers.scope import get_visible_grant, may_see_grant
+from node.handlers.serializers import grant_view, record_view
+from node.handlers.submit import write
+from node.http.authorization import DepartmentDep, GrantPath, Reader, ReaderOrApp, Steward
+from node.http.parameters import Consistent, CursorQuery, LimitQuery, Options
+from node.http.routing import StrictRoute
 
 router = APIRouter(prefix="/grants", tags=["grants"], route_class=StrictRoute)
 

@@ -11,14 +11,14 @@ from starlette.responses import JSONResponse
 
 from consensus.leader import PeerProgress
 from node.handlers.context import DepartmentContext
+from node.handlers.problems import Problem
+from node.handlers.schemas.sharing import NodeStatus, Readiness
 from node.health.checks import is_healthy
 from node.health.runtime_checks import NODE_HEADER
 from node.http.authorization import DepartmentDep, Operator, ReaderOrApp
 from node.http.metrics import render_metrics
 from node.http.openapi_bodies import produces
-from node.http.problems import Problem
 from node.http.routing import StrictRoute
-from node.http.schemas.sharing import NodeStatus, Readiness
 
 router = APIRouter(tags=["operations"], route_class=StrictRoute)
 public_router = APIRouter(tags=["operations"])

@@ -39,12 +39,9 @@ from node.exchange.consumer.client import DataRequest, DataResponse
 from node.exchange.error_codes import FAILURES
 from node.exchange.errors import ExchangeRefused, SignInRefused
 from node.handlers.context import DepartmentContext
-from node.http.authorization import DepartmentDep, Portal
-from node.http.pagination import open_snapshot
-from node.http.problems import Problem
-from node.http.routes.proofs import wait_until_certified
-from node.http.routing import StrictRoute
-from node.http.schemas.my_data import (
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.problems import Problem
+from node.handlers.schemas.my_data import (
     ENTRIES_MAX,
     AccessLogEntry,
     AccessLogRequest,
@@ -57,7 +54,10 @@ from node.http.schemas.my_data import (
     ProviderView,
     ReceiptView,
 )
-from node.http.schemas.sharing import RowFilterCondition
+from node.handlers.schemas.sharing import RowFilterCondition
+from node.http.authorization import DepartmentDep, Portal
+from node.http.routes.proofs import wait_until_certified
+from node.http.routing import StrictRoute
 from node.peers.rpc import RpcError
 from node.privacy.access_log import (
     ACCESS_LOG_RESPONSE,

@@ -10,17 +10,18 @@ from audit.proofs.build import Unprovable
 from contracts.subject_requests import SubjectRequestState, get_subject_request
 from node.credentials.tokens import Token
 from node.handlers.context import DepartmentContext
+from node.handlers.data_access import log_data_access
+from node.handlers.pagination import decode_cursor, encode_cursor
+from node.handlers.problems import Problem
+from node.handlers.schemas.sharing import Hex32
+from node.handlers.schemas.subject_requests import IdTokenBody
+from node.handlers.scope import check_unscoped, list_visible_notices, may_see_grant_id
 from node.http.authorization import AuditorOrDpo, DepartmentDep, Portal, require_role
 from node.http.openapi_bodies import produces
-from node.http.pagination import CursorQuery, LimitQuery, decode_cursor, encode_cursor
-from node.http.problems import Problem
+from node.http.parameters import CursorQuery, LimitQuery
 from node.http.routes.my_data import authenticate_person, fetch_provider_log
 from node.http.routes.proofs import wait_until_certified
 from node.http.routing import StrictRoute
-from node.http.schemas.sharing import Hex32
-from node.http.schemas.subject_requests import IdTokenBody
-from node.http.scope import check_unscoped, list_visible_notices, may_see_grant_id
-from node.http.submit import log_data_access
 from node.privacy.notices import NoticeStatus, ReceivedNotice
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 

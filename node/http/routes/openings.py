@@ -11,14 +11,16 @@ from starlette.responses import StreamingResponse
 from node.credentials.tokens import Token
 from node.exchange.openings import export_openings
 from node.handlers.context import DepartmentContext
-from node.http.authorization import Auditor, DepartmentDep, resolve_id
+from node.handlers.data_access import log_data_access
+from node.handlers.identifiers import resolve_id
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.problems import Problem
+from node.handlers.schemas.sharing import ShortId
+from node.handlers.scope import get_visible_grant
+from node.http.authorization import Auditor, DepartmentDep
 from node.http.openapi_bodies import UNBUFFERED, produces
-from node.http.pagination import open_snapshot
-from node.http.problems import Problem
+from node.http.parameters import ReasonQuery
 from node.http.routing import StrictRoute
-from node.http.schemas.sharing import ShortId
-from node.http.scope import get_visible_grant
-from node.http.submit import ReasonQuery, log_data_access
 
 router = APIRouter(tags=["audit"], route_class=StrictRoute)
 

@@ -22,17 +22,10 @@ from ledger import store_keys
 from ledger.store_keys import hash_key
 from node.errors import StatsNotReady
 from node.handlers.context import DepartmentContext
-from node.http.authorization import Auditor, DepartmentDep, Reader, Steward, resolve_id
-from node.http.pagination import (
-    Consistent,
-    CursorQuery,
-    LimitQuery,
-    iter_latest_items,
-    open_snapshot,
-    paginate,
-)
-from node.http.routing import StrictRoute
-from node.http.schemas.sharing import (
+from node.handlers.identifiers import resolve_id
+from node.handlers.ledger_reads import iter_latest_items, open_snapshot
+from node.handlers.pagination import paginate
+from node.handlers.schemas.sharing import (
     Decision,
     DryRunResult,
     Hex32,
@@ -42,8 +35,11 @@ from node.http.schemas.sharing import (
     ShortId,
     WriteResult,
 )
-from node.http.scope import may_see_grant_id
-from node.http.submit import Options, write
+from node.handlers.scope import may_see_grant_id
+from node.handlers.submit import write
+from node.http.authorization import Auditor, DepartmentDep, Reader, Steward
+from node.http.parameters import Consistent, CursorQuery, LimitQuery, Options
+from node.http.routing import StrictRoute
 from node.storage.leveldb import StateView
 
 router = APIRouter(tags=["audit"], route_class=StrictRoute)

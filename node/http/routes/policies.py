@@ -12,13 +12,21 @@ from contracts.catalogue import get_dataset
 from contracts.grants import get_grant
 from contracts.policies import POLICY_BYTES_MAX
 from contracts.state import grants_list
+from node.handlers.ledger_reads import iter_latest_items, open_snapshot
+from node.handlers.problems import Problem
+from node.handlers.schemas.sharing import (
+    Decision,
+    DryRunResult,
+    Hex32,
+    Name,
+    RequestModel,
+    WriteResult,
+)
+from node.handlers.scope import check_scope
+from node.handlers.submit import write
 from node.http.authorization import DepartmentDep, Reader, Steward
-from node.http.pagination import Consistent, iter_latest_items, open_snapshot
-from node.http.problems import Problem
+from node.http.parameters import Consistent, Options
 from node.http.routing import StrictRoute
-from node.http.schemas.sharing import Decision, DryRunResult, Hex32, Name, RequestModel, WriteResult
-from node.http.scope import check_scope
-from node.http.submit import Options, write
 
 router = APIRouter(prefix="/policies", tags=["policies"], route_class=StrictRoute)
 

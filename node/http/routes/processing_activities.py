@@ -8,11 +8,11 @@ from starlette.responses import Response
 
 from common.i18n import Language
 from common.workbook import XLSX, Sheet, render_csv, render_workbook
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.scope import check_unscoped
 from node.http.authorization import AuditorOrDpo, DepartmentDep
 from node.http.openapi_bodies import produces
-from node.http.pagination import open_snapshot
 from node.http.routing import StrictRoute
-from node.http.scope import check_unscoped
 from node.privacy.grant_descriptions import iter_grants
 from node.privacy.processing_record import build_processing_record
 

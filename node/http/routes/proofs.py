@@ -15,6 +15,10 @@ from fastapi import APIRouter, Query, Request, Response
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.format import BundleOpenings
 from node.handlers.context import DepartmentContext
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.problems import Problem
+from node.handlers.schemas.sharing import Hex32
+from node.handlers.scope import check_record_visible, get_visible_grant
 from node.http.authorization import (
     DepartmentDep,
     GrantPath,
@@ -25,12 +29,8 @@ from node.http.authorization import (
     Verifier,
 )
 from node.http.openapi_bodies import BYTES_TYPE, produces
-from node.http.pagination import open_snapshot
-from node.http.problems import Problem
 from node.http.routes.tlog import require_certificate
 from node.http.routing import StrictRoute
-from node.http.schemas.sharing import Hex32
-from node.http.scope import check_record_visible, get_visible_grant
 from node.runtime.node import Node
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 

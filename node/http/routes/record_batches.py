@@ -10,13 +10,14 @@ from ledger.errors import Malformed
 from ledger.records import Record, parse_record
 from node.credentials.tokens import principal_key
 from node.handlers.context import DepartmentContext
+from node.handlers.problems import Problem
+from node.handlers.schemas.sharing import Hex32
+from node.handlers.scope import check_write_scope
+from node.handlers.submit import GRANT_STOPPING_KINDS
 from node.http.authorization import DepartmentDep, Steward
 from node.http.openapi_bodies import BYTES_TYPE, consumes
-from node.http.problems import Problem
+from node.http.parameters import WaitQuery
 from node.http.routing import StrictRoute
-from node.http.schemas.sharing import Hex32
-from node.http.scope import check_write_scope
-from node.http.submit import GRANT_STOPPING_KINDS, WaitQuery
 from node.replica import ports
 from node.runtime.node import OutcomeUnknown
 

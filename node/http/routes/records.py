@@ -10,6 +10,21 @@ from ledger.codec import encode
 from ledger.records import RecordLeaf, parse_leaf
 from ledger.store_keys import find_header, find_record, read_leaf
 from ledger.types import Height, LeafIndex
+from node.handlers.identifiers import check_departments
+from node.handlers.ledger_reads import check_leaf_backfilled, height_of_leaf, open_snapshot
+from node.handlers.pagination import paginate
+from node.handlers.problems import Problem
+from node.handlers.schemas.sharing import (
+    BlockView,
+    DryRunResult,
+    Name,
+    RecordPage,
+    RecordView,
+    WriteResult,
+)
+from node.handlers.scope import check_record_visible, check_unscoped, may_see_record
+from node.handlers.serializers import record_view
+from node.handlers.submit import submit_signed
 from node.http.authorization import (
     Auditor,
     DepartmentDep,
@@ -19,30 +34,16 @@ from node.http.authorization import (
     Submitter,
 )
 from node.http.openapi_bodies import BYTES_TYPE, consumes, produces
-from node.http.pagination import (
+from node.http.parameters import (
     Consistent,
     CursorQuery,
+    DryRunQuery,
+    KindQuery,
     LimitQuery,
-    check_leaf_backfilled,
-    height_of_leaf,
-    open_snapshot,
-    paginate,
+    WaitQuery,
 )
-from node.http.parameters import KindQuery, check_departments
-from node.http.problems import Problem
 from node.http.routes.tlog import require_certificate
 from node.http.routing import StrictRoute
-from node.http.schemas.sharing import (
-    BlockView,
-    DryRunResult,
-    Name,
-    RecordPage,
-    RecordView,
-    WriteResult,
-)
-from node.http.scope import check_record_visible, check_unscoped, may_see_record
-from node.http.serializers import record_view
-from node.http.submit import DryRunQuery, WaitQuery, submit_signed
 
 router = APIRouter(tags=["ledger"], route_class=StrictRoute)
 

@@ -27,9 +27,9 @@ from node.exchange.reported.bulk import (
     StreamEntry,
 )
 from node.handlers.context import DepartmentContext
+from node.handlers.problems import Problem, refusal_problem
 from node.http.authorization import DepartmentDep, Reporter
 from node.http.openapi_bodies import BYTES_TYPE, consumes
-from node.http.problems import Problem, refusal_problem
 from node.http.routing import StrictRoute
 from node.protocols.bodies import get_media_type
 from node.protocols.messages import CallRefused, HttpRequest

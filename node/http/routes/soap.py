@@ -5,9 +5,9 @@ import asyncio
 from fastapi import APIRouter, Request, Response
 
 from contracts.catalogue import Dataset
+from node.handlers.problems import Problem
 from node.http.admission import XROAD_SOAP_PATH
 from node.http.authorization import App, DepartmentDep
-from node.http.problems import Problem
 from node.http.routes.catalogue import get_description_file
 from node.http.service_calls import call_service, get_header, parse_call, read_request
 from node.http.service_grants import XRoadIndex, ambiguous_xroad_id

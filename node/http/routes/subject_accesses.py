@@ -10,12 +10,12 @@ from pydantic import BaseModel, Field
 from audit.usage_index import SubjectAccesses, UnindexedAccess
 from node.credentials.tokens import Token
 from node.handlers.context import DepartmentContext
+from node.handlers.data_access import contains_identifier, log_data_access
+from node.handlers.problems import Problem
+from node.handlers.schemas.sharing import RequestModel
+from node.handlers.scope import check_unscoped
 from node.http.authorization import AuditorOrDpo, DepartmentDep
-from node.http.problems import Problem
 from node.http.routing import StrictRoute
-from node.http.schemas.sharing import RequestModel
-from node.http.scope import check_unscoped
-from node.http.submit import contains_identifier, log_data_access
 from node.privacy.id_token import IDENTIFIER_LENGTH_MAX
 from node.sources.base import SourceUnavailable
 from node.system.threads import in_thread

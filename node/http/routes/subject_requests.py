@@ -12,21 +12,10 @@ from contracts.subject_requests import Outcome, RequestDraft, SubjectRequestStat
 from ledger.errors import Malformed
 from node.credentials.tokens import Token
 from node.handlers.context import DepartmentContext
-from node.http.authorization import (
-    App,
-    DepartmentDep,
-    Dpo,
-    Portal,
-    Reader,
-    RequestPath,
-    StewardOrDpo,
-)
-from node.http.problems import PROBLEMS, Problem
-from node.http.routes.exchanges import load_exchange
-from node.http.routes.my_data import authenticate_person
-from node.http.routing import StrictRoute
-from node.http.schemas.sharing import Hex32
-from node.http.schemas.subject_requests import (
+from node.handlers.data_access import log_data_access
+from node.handlers.problems import PROBLEMS, Problem
+from node.handlers.schemas.sharing import Hex32
+from node.handlers.schemas.subject_requests import (
     AccessReference,
     IdTokenBody,
     LetterBody,
@@ -40,8 +29,19 @@ from node.http.schemas.subject_requests import (
     SubjectRequestSummary,
     SubjectRequestView,
 )
-from node.http.scope import check_scope, check_unscoped
-from node.http.submit import log_data_access
+from node.handlers.scope import check_scope, check_unscoped
+from node.http.authorization import (
+    App,
+    DepartmentDep,
+    Dpo,
+    Portal,
+    Reader,
+    RequestPath,
+    StewardOrDpo,
+)
+from node.http.routes.exchanges import load_exchange
+from node.http.routes.my_data import authenticate_person
+from node.http.routing import StrictRoute
 from node.privacy.request_documents import Access, SubjectRequest
 from node.privacy.subject_requests import RequestRefused
 

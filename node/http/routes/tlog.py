@@ -27,13 +27,13 @@ from ledger.tree import (
 )
 from ledger.types import TreeSize
 from node.handlers.context import DepartmentContext
+from node.handlers.ledger_reads import check_leaf_backfilled, open_snapshot
+from node.handlers.problems import Problem
+from node.handlers.schemas.sharing import ConsistencyView, InclusionView
+from node.handlers.scope import check_record_visible, check_unscoped
 from node.http.authorization import Auditor, DepartmentDep, Reader, ReaderOrApp, RecordPath
 from node.http.openapi_bodies import BYTES_TYPE, produces
-from node.http.pagination import check_leaf_backfilled, open_snapshot
-from node.http.problems import Problem
 from node.http.routing import StrictRoute
-from node.http.schemas.sharing import ConsistencyView, InclusionView
-from node.http.scope import check_record_visible, check_unscoped
 from node.storage.leveldb import tree_node_reader
 
 router = APIRouter(tags=["transparency"], route_class=StrictRoute)

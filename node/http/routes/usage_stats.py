@@ -9,12 +9,12 @@ from audit.reports.queries import ALL_TIME
 from audit.reports.usage_stats import GrantUsage, Usage, UsageBucket
 from node.errors import StatsNotReady
 from node.handlers.context import DepartmentContext
+from node.handlers.identifiers import check_departments
+from node.handlers.problems import Problem
+from node.handlers.schemas.sharing import Name
+from node.handlers.scope import check_unscoped
 from node.http.authorization import DepartmentDep, Reader
-from node.http.parameters import check_departments
-from node.http.problems import Problem
 from node.http.routing import StrictRoute
-from node.http.schemas.sharing import Name
-from node.http.scope import check_unscoped
 from node.usage.updater import UsageStats
 
 router = APIRouter(prefix="/usage", tags=["audit"], route_class=StrictRoute)

@@ -15,14 +15,14 @@ from node.credentials.tokens import Token
 from node.exchange.consumer.idempotency import derive_owner
 from node.exchange.errors import ExchangeRefused
 from node.handlers.context import DepartmentContext
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.problems import Problem, refusal_problem
+from node.handlers.schemas.sharing import Hex32
+from node.handlers.scope import get_visible_grant
 from node.http.authorization import App, DepartmentDep
 from node.http.openapi_bodies import BYTES_TYPE, produces
-from node.http.pagination import open_snapshot
-from node.http.problems import Problem, refusal_problem
 from node.http.routes.proofs import BUNDLE_LEAVES_MAX, build_bundle_response
 from node.http.routing import StrictRoute
-from node.http.schemas.sharing import Hex32
-from node.http.scope import get_visible_grant
 
 router = APIRouter(tags=["exchanges"], route_class=StrictRoute)
 

@@ -18,7 +18,7 @@ from faults.load import offer, wait_for
 from support.in_process_cluster import bootstrap_cluster
 from support.requirements import needs_device, needs_tool
 
-from node.http.problems import SECURITY_HEADERS
+from node.http.middleware import SECURITY_HEADERS
 from node.peers.tls import create_certificate
 
 pytestmark = pytest.mark.slow

@@ -20,8 +20,8 @@ from node.credentials.identity import load_identity
 from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.credentials.tokens import Token
 from node.handlers.context import DepartmentContext
-from node.http.schemas.sharing import WriteResult
-from node.http.submit import WriteOptions, write
+from node.handlers.schemas.sharing import WriteResult
+from node.handlers.submit import WriteOptions, write
 from node.replica import ports
 from node.runtime.node import OutcomeUnknown
 from node.server.wiring import run_node

@@ -21,8 +21,8 @@ from integration.reported_exchanges.test_existing_gateway import serve_node
 from node.admin.dev import YEAR_MS
 from node.exchange.consumer.client import DataRequest
 from node.exchange.vault import ProviderEntry
-from node.http import submit
-from node.http.problems import Problem
+from node.handlers import data_access
+from node.handlers.problems import Problem
 from node.privacy import usage_index
 
 ADA, BEN = "SYN-0001", "SYN-0104"
@@ -63,7 +63,7 @@ async def check_route(pair: Pair, url: str, auditor: str, hers: list[str]) -> No
         assert (await ask(scoped, identifier=ADA, reason="why")).status_code == 403
         for reason in ({}, {"reason": " "}, {"reason": f"about {ADA}"}):
             assert (await ask(auditor, identifier=ADA, **reason)).status_code == 422
-        with patch.object(submit, "write", side_effect=Problem("no-leader", "halted")):
+        with patch.object(data_access, "write", side_effect=Problem("no-leader", "halted")):
             assert "access-not-logged" in (await ask(auditor, identifier=ADA, reason="why")).text
         response = await ask(auditor, identifier=ADA, reason="complaint 6")
     shown = response.content + base64.b64decode(response.json()["log"])

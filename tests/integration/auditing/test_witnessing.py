@@ -18,8 +18,8 @@ from node.config import load_config
 from node.credentials.identity import load_identity
 from node.errors import ConfigInvalid
 from node.handlers.context import DepartmentContext
+from node.handlers.submit import WriteOptions, write
 from node.http.routes.tlog import get_log_checkpoint
-from node.http.submit import WriteOptions, write
 from node.server.wiring import run_node
 
 pytestmark = pytest.mark.slow

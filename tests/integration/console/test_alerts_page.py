@@ -29,7 +29,7 @@ from node.console.notifications import Notifier
 from node.console.views import grants
 from node.console.views.access_changes import list_access_changes
 from node.handlers.context import DepartmentContext
-from node.http.pagination import open_snapshot
+from node.handlers.ledger_reads import open_snapshot
 from node.server.app import make_app
 
 pytestmark = pytest.mark.slow

@@ -35,7 +35,7 @@ from node.console.notifications import ANNOUNCED_FILE, TAKEOVER_POLLS, Notifier
 from node.credentials.record_signer import UnsignedRecord
 from node.errors import Unavailable
 from node.handlers.context import DepartmentContext
-from node.http.pagination import open_snapshot
+from node.handlers.ledger_reads import open_snapshot
 from node.outbound import mail as mailing
 from node.replica.ports import Accepted
 from node.server.wiring import run_node

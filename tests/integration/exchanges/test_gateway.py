@@ -39,8 +39,8 @@ from node.exchange.provider.server import Provider
 from node.exchange.subject_tags import NO_SUBJECTS, TagKeys
 from node.exchange.vault import UnfinishedExchange
 from node.handlers.context import DepartmentContext
-from node.http.problems import Problem
-from node.http.submit import block_releases, stopped_grant_id, submit_signed
+from node.handlers.problems import Problem
+from node.handlers.submit import block_releases, stopped_grant_id, submit_signed
 from node.peers.frames import Request
 from node.peers.rpc import ResponsePart, RpcError, RpcServer
 from node.replica.ports import Rejected

@@ -18,8 +18,8 @@ from integration.exchanges.test_refused_exchanges import Harness, make_query, ru
 from node.admin.dev import _PEOPLE
 from node.console import grant_cache
 from node.console.grant_cache import GrantCache
-from node.http.pagination import open_snapshot
-from node.http.schemas.sharing import ExchangeRequestBody
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.schemas.sharing import ExchangeRequestBody
 from node.server.app import make_app
 
 pytestmark = pytest.mark.slow

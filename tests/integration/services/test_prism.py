@@ -26,7 +26,7 @@ from integration.access_logs.test_usage_index import EVERY_SECOND, publish_index
 from integration.exchanges.test_gateway import PURPOSE, Pair, run
 from node.admin.dev import write_tokens
 from node.drafting.services import ServiceProposal, propose_service
-from node.http.serializers import to_jsonable
+from node.handlers.serializers import to_jsonable
 from node.server.app import make_app
 
 __all__ = ["disable_polling"]

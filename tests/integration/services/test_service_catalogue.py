@@ -12,7 +12,7 @@ from contracts.catalogue import Description
 from contracts.services import ResponseField, SubjectLocator
 from integration.api.test_least_privilege import Caller
 from integration.exchanges.test_refused_exchanges import Harness, run
-from node.http.serializers import to_jsonable
+from node.handlers.serializers import to_jsonable
 
 TERMS = {"purpose": "dpv:ServiceProvision", "legal_basis": "dpv:LegalObligation"}
 REQUEST = {"provider": "registry", "dataset": "persons", **TERMS}

@@ -38,10 +38,10 @@ from node.admin.dev import YEAR_MS, _submit
 from node.credentials.identity import load_genesis
 from node.credentials.tokens import Token
 from node.exchange.consumer.client import DataRequest
-from node.http.problems import Problem
+from node.handlers.problems import Problem
+from node.handlers.schemas.subject_requests import IdTokenBody
 from node.http.routes import events, notices
 from node.http.routes.subject_requests import submit_for_person
-from node.http.schemas.subject_requests import IdTokenBody
 from node.peers.rpc import RpcError
 from node.privacy import notice_sender, portal_grants, usage_index
 from node.privacy.notices import NoticeStatus

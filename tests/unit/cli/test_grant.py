@@ -10,7 +10,7 @@ import pytest
 from cli.client import connect
 from cli.grant import _confirm_version
 from cli.output import CommandError
-from node.http.serializers import grant_view
+from node.handlers.serializers import grant_view
 from unit.contracts.builders import amendment
 from unit.contracts.harness import Scenario
 

@@ -14,7 +14,7 @@ from support import id_tokens
 from node.console import oidc
 from node.console.oidc import STATE_COOKIE, ClientRegistration, OpenIdClient, TokenResponse
 from node.console.sessions import CookieSigner
-from node.http.problems import Problem
+from node.handlers.problems import Problem
 from node.outbound.http import Outgoing
 from node.privacy.issuer_keys import IssuerKeys
 from node.system.files import read_secret

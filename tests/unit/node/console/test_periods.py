@@ -5,7 +5,7 @@ from datetime import datetime
 import pytest
 
 from node.console.periods import PeriodChoice, parse_period
-from node.http.problems import Problem
+from node.handlers.problems import Problem
 
 
 def to_ms(local_time: str) -> int:

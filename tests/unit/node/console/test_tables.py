@@ -8,7 +8,7 @@ import pytest
 from node.console.i18n import Translator
 from node.console.page_context import PageContext, PageResponse
 from node.console.tables import INCOMPLETE, Cell, Table, apply_download, last_day_cell, time_cell
-from node.http.problems import Problem
+from node.handlers.problems import Problem
 
 
 def create_context(method: str = "GET", **query: str) -> PageContext:

@@ -18,7 +18,7 @@ from support.requirements import needs_root
 from node.admin.commands import main
 from node.credentials.tokens import TokenStore
 from node.errors import ConfigInvalid
-from node.http.problems import Problem
+from node.handlers.problems import Problem
 from node.http.routes import openings
 from node.roles import Role
 from node.system.files import copy_owner

@@ -15,7 +15,7 @@ from support.openapi import APP
 
 from contracts.services import Method
 from node.credentials.tokens import Token
-from node.http.problems import ERROR_HEADER
+from node.handlers.problems import ERROR_HEADER
 from node.roles import ROLES, Role
 
 STAFF = "steward delegate auditor dpo operator"

@@ -9,8 +9,8 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from node.handlers.client_address import client_address
 from node.http import middleware
-from node.http.admission import client_address
 from node.http.middleware import ConventionsMiddleware, RequestMiddleware, TrustedProxyMiddleware
 
 FORWARDED = {

@@ -10,7 +10,7 @@ from starlette.types import Receive, Scope, Send
 from support.openapi import APP
 
 from node.credentials.tokens import Token
-from node.http.problems import MEDIA_TYPE, TYPE_PREFIX
+from node.handlers.problems import MEDIA_TYPE, TYPE_PREFIX
 
 ROUTES = [
     (verb, path)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from node.http.problems import Problem
+from node.handlers.problems import Problem
 from node.http.ranges import parse_range
 
 

@@ -11,8 +11,8 @@ from contracts.grants import GrantRequest
 from contracts.limits import Hours, Limits, Rate
 from node.console.i18n import Translator
 from node.console.views.partial_approval import parse_partial_approval
-from node.http.problems import Problem
-from node.http.schemas.sharing import PartialApprovalBody
+from node.handlers.problems import Problem
+from node.handlers.schemas.sharing import PartialApprovalBody
 
 DAY_MS = 86_400_000
 JANUARY_MS = 1_893_456_000_000

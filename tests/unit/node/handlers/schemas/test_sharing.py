@@ -1,4 +1,4 @@
-"""`node.http.schemas.sharing`: input limits and validation messages."""
+"""`node.handlers.schemas.sharing`: input limits and validation messages."""
 
 import asyncio
 import json
@@ -12,9 +12,10 @@ from fastapi.exceptions import RequestValidationError
 from pydantic import ValidationError
 from support.openapi import APP
 
-from node.http.problems import ERRORS_MAX, Problem, handle_validation_error
+from node.handlers.problems import Problem
+from node.handlers.schemas.sharing import PATTERN_DESCRIPTIONS, CalendarBody, ExchangeRequestBody
+from node.http.exception_handlers import ERRORS_MAX, handle_validation_error
 from node.http.routes.grants import check_term
-from node.http.schemas.sharing import PATTERN_DESCRIPTIONS, CalendarBody, ExchangeRequestBody
 
 LIMITS = {
     "string": {"maxLength", "pattern", "enum", "const", "format"},

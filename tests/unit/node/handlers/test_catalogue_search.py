@@ -1,4 +1,4 @@
-"""`node.http.catalogue_search`: matching datasets and fields in several languages."""
+"""`node.handlers.catalogue_search`: matching datasets and fields in several languages."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -8,8 +8,14 @@ from msgspec.structs import replace
 
 from contracts.catalogue import ACCESS_LOG_DATASET, DatasetOffer, Description, Field
 from ledger.codec import encode
-from node.http import catalogue_search
-from node.http.catalogue_search import Match, field_text, is_internal, match_dataset, parse_terms
+from node.handlers import catalogue_search
+from node.handlers.catalogue_search import (
+    Match,
+    field_text,
+    is_internal,
+    match_dataset,
+    parse_terms,
+)
 
 BORN = Field("born_on", "date", "date of birth", meaning_translations=(("zh-Hans", "出生日期"),))
 HOME = Field("home", "text", "", title="Address", translations=(("zh-Hans", "住址"),))

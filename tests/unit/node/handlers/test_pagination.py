@@ -17,12 +17,12 @@ from ledger import store_keys
 from ledger.blocks import BlockHeader, VoterSets
 from ledger.types import Height, LeafIndex
 from node.credentials.tokens import Token, TokenStore
-from node.http.pagination import PAGE_ROWS_MAX, paginate
+from node.handlers.pagination import PAGE_ROWS_MAX, paginate
+from node.handlers.schemas.sharing import ExchangeSummary, RecordView
+from node.handlers.serializers import record_view
 from node.http.routes import events as streams
 from node.http.routes import exchanges
 from node.http.routes.events import BATCH_LEAVES, HEARTBEAT, EventBatch, Position, read_batch
-from node.http.schemas.sharing import ExchangeSummary, RecordView
-from node.http.serializers import record_view
 from node.runtime.notifier import Notifier
 from node.storage.leveldb import StateView
 

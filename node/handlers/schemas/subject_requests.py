@@ -12,7 +12,7 @@ from contracts.subject_requests import (
     Outcome,
     RequestKind,
 )
-from node.http.schemas.sharing import FieldName, Hex32, Name, RequestModel
+from node.handlers.schemas.sharing import FieldName, Hex32, Name, RequestModel
 from node.privacy.id_token import IDENTIFIER_LENGTH_MAX
 from node.privacy.request_documents import Status
 

@@ -21,7 +21,7 @@ from ledger.records import Record, parse_leaf
 from ledger.store_keys import find_record, read_leaf
 from node.credentials.tokens import Token
 from node.handlers.context import DepartmentContext
-from node.http.problems import Problem
+from node.handlers.problems import Problem
 from node.privacy.notices import ReceivedNotice
 
 

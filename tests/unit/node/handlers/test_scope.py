@@ -1,4 +1,4 @@
-"""`node.http.scope`: which grants a token may use."""
+"""`node.handlers.scope`: which grants a token may use."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from node.credentials.tokens import Token
-from node.http.problems import Problem
-from node.http.scope import check_may_use
+from node.handlers.problems import Problem
+from node.handlers.scope import check_may_use
 from unit.contracts.harness import grant_request
 
 

@@ -1,4 +1,4 @@
-"""`node.http.submit`: a write whose record expired is retried with a new record."""
+"""`node.handlers.submit`: a write whose record expired is retried with a new record."""
 
 import asyncio
 from pathlib import Path
@@ -12,8 +12,8 @@ from ledger.records import Record
 from node.credentials.identity import create_identity
 from node.credentials.record_signer import VALID_MS, RecordSigner
 from node.credentials.tokens import Token
-from node.http.schemas.sharing import WriteResult
-from node.http.submit import WriteOptions, write
+from node.handlers.schemas.sharing import WriteResult
+from node.handlers.submit import WriteOptions, write
 from node.replica.ports import Accepted, Rejected
 
 STEWARD = Token("desk", "steward", "", 2**62)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from node.http.submit import _contains_secret, contains_identifier
+from node.handlers.data_access import _contains_secret, contains_identifier
 
 ACCESSED_DATA = (
     "A-17",

@@ -1,4 +1,4 @@
-"""`node.http.schemas.consortium`: converting governance actions from and to JSON, and displaying
+"""Consortium schemas: converting governance actions from and to JSON, and displaying
 them.
 """
 
@@ -20,9 +20,9 @@ from contracts.membership import ACTIONS, Action
 from node.admin.dev import _submit
 from node.config import load_config
 from node.console.views import consortium
-from node.http.problems import Problem
+from node.handlers.problems import Problem
+from node.handlers.schemas.consortium import ActionJson
 from node.http.routes.consortium import action_to_json, parse_action
-from node.http.schemas.consortium import ActionJson
 from node.server.wiring import run_node
 
 CITY = Consortium()

@@ -22,7 +22,7 @@ from contracts.registry import CONTRACTS
 from contracts.retention import get_holds, list_unconfirmed_custodians
 from contracts.services import Service
 from ledger.records import parse_leaf
-from node.http.schemas.sharing import (
+from node.handlers.schemas.sharing import (
     CustodianView,
     DatasetView,
     EmergencyView,

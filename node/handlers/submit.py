@@ -1,54 +1,28 @@
 """The write path: build or parse a signed record, submit it and wait for the outcome."""
 
-import re
-import unicodedata
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
-from typing import Annotated, Any, Literal, TypeAlias
+from typing import Any, TypeAlias
 
-from anyio.to_thread import run_sync
-from fastapi import Depends, Header, Query
 from pydantic import BaseModel
 
-from contracts.admin_events import AdminEvent
 from contracts.emergencies import EmergencyReview
 from contracts.grants import GrantDecision
 from contracts.refusals import REFUSALS
 from contracts.registry import CONTRACTS
-from ledger.codec import Format, text_error
+from ledger.codec import Format
 from ledger.errors import Malformed
 from ledger.records import RECORD_BYTES_MAX, Record, parse_record
 from node.credentials.record_signer import IdempotencyKeyReused, UnsignedRecord
 from node.credentials.tokens import Token, principal_key
 from node.errors import Unavailable
 from node.handlers.context import DepartmentContext
-from node.http.problems import Problem
-from node.http.schemas.sharing import DryRunResult, WriteResult
-from node.http.scope import check_write_scope
+from node.handlers.problems import Problem
+from node.handlers.schemas.sharing import DryRunResult, WriteResult
+from node.handlers.scope import check_write_scope
 from node.replica import ports
 from node.runtime.node import OutcomeUnknown, Wait
 from node.system import tracing
-
-WaitQuery = Annotated[
-    Literal["certified", "committed"],
-    Query(
-        description=(
-            "certified: respond once enough voters have signed the block; committed: respond "
-            "once this node has executed it"
-        )
-    ),
-]
-DryRunQuery = Annotated[
-    bool, Query(description="only report whether the record would be accepted now, and if not, why")
-]
-IdempotencyKeyHeader = Annotated[
-    str | None,
-    Header(
-        alias="Idempotency-Key",
-        max_length=200,
-        description="a retry with the same key returns the response of the first attempt",
-    ),
-]
 
 
 class WriteOptions(BaseModel):
@@ -57,18 +31,6 @@ class WriteOptions(BaseModel):
     wait: Wait
     dry_run: bool
     key: str | None
-
-
-async def write_options(
-    wait: WaitQuery = "certified",
-    dry_run: DryRunQuery = False,
-    idempotency_key: IdempotencyKeyHeader = None,
-) -> WriteOptions:
-    """Collect the query parameters and the header that every write route accepts."""
-    return WriteOptions(wait=wait, dry_run=dry_run, key=idempotency_key)
-
-
-Options = Annotated[WriteOptions, Depends(write_options)]
 
 
 BodyFactory: TypeAlias = Callable[[Any], Format]
@@ -124,100 +86,6 @@ def _first_attempt_body(
         return None
     body: Format = CONTRACTS[kind].body.decode(bytes(header.body))
     return body
-
-
-SECRET_LENGTH_MIN = 4
-"""Minimum length of a value that counts as leaked if the reason for an access contains it."""
-
-ReasonQuery = Annotated[
-    str,
-    Query(
-        max_length=500,
-        description=(
-            "reason for this access; every member can read it on the ledger, so do not identify "
-            "anyone"
-        ),
-    ),
-]
-
-
-async def log_data_access(
-    department: DepartmentContext,
-    token: Token,
-    reason: str,
-    *,
-    act: str,
-    about: bytes | None = None,
-    secret: Any = None,
-) -> None:
-    """Write an audit record for an access to personal data, and wait until it is certified.
-
-    Call this before returning the data.
-
-    Args:
-        act: The event type, as in `contracts.admin_events.AdminEvent`.
-        about: ID of the grant or exchange, or None for several.
-        secret: Sensitive values, nested in lists and dicts. If the reason contains one, the record
-            is written without a reason. Returning an error instead would let callers probe for
-            values without leaving a record.
-
-    Raises:
-        Problem: The reason is invalid, or the record was not certified in time.
-    """
-    error = text_error(reason)
-    if error is not None:
-        raise Problem("invalid-request", f"reason: {error}")
-    if await run_sync(_contains_secret, reason, secret):
-        reason = ""
-    body = AdminEvent(act, () if about is None else (about.hex(),), reason)
-    options = WriteOptions(wait="certified", dry_run=False, key=None)
-    try:
-        await write(department, token, options, kind="node.admin-event", body=body)
-    except Problem as problem:
-        if problem.kind in ("invalid-request", "refused"):
-            raise  # a retry would fail too
-        raise Problem("access-not-logged", problem.detail, retry_after_ms=1_000) from None
-
-
-def _flatten(value: Any) -> Iterator[str]:
-    """Yield the strings and numbers in nested lists and dicts, ignoring dict keys."""
-    if isinstance(value, dict | list | tuple):
-        for child in value.values() if isinstance(value, dict) else value:
-            yield from _flatten(child)
-    elif value is not None and not isinstance(value, bool):
-        yield str(value)
-
-
-def _contains_secret(text: str, secret: Any) -> bool:
-    """Return whether `text` contains a secret value as whole words, ignoring spaces and
-    punctuation.
-
-    Values shorter than `SECRET_LENGTH_MIN` identify nobody, except in scripts such as Chinese,
-    which have two-character names and no spaces. Blocks if there are many values.
-    """
-    text = _normalize(text)
-    letters = "".join(filter(str.isalnum, text))
-    for value in _flatten(secret):
-        characters = "".join(filter(str.isalnum, _normalize(value)))
-        if not characters or characters not in letters:
-            continue
-        if not characters.isascii() and len(characters) > 1:
-            return True
-        pattern = r"[\W_]*".join(characters)
-        match = re.search(rf"(?<![^\W_]){pattern}(?![^\W_])", text)
-        if match is not None and len(value) >= SECRET_LENGTH_MIN:
-            return True
-    return False
-
-
-def contains_identifier(text: str, identifier: str) -> bool:
-    """Return whether `text` contains an identifier, even within a word or spelled differently."""
-    letters, needle = ("".join(filter(str.isalnum, _normalize(s))) for s in (text, identifier))
-    return bool(needle) and (needle.lstrip("0") or needle) in letters
-
-
-def _normalize(text: str) -> str:
-    return unicodedata.normalize("NFKC", text).casefold()
 
 
 async def _build_and_submit(

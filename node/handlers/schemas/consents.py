@@ -5,8 +5,8 @@ from typing import Annotated
 from pydantic import BaseModel, Field
 
 from contracts.catalogue import FIELDS_MAX
-from node.http.schemas.sharing import Hex32, RequestModel
-from node.http.schemas.subject_requests import IdTokenBody
+from node.handlers.schemas.sharing import Hex32, RequestModel
+from node.handlers.schemas.subject_requests import IdTokenBody
 from node.privacy.consents import Status
 
 Timestamp = Annotated[int, Field(ge=0, lt=2**53)]

@@ -6,7 +6,7 @@ from pydantic import BaseModel, Field
 
 from contracts.issuers import PORTALS_MAX
 from ledger.genesis import GENESIS_FILE_BYTES_MAX
-from node.http.schemas.sharing import Hex32, Hex64, Name, Reason, RequestModel
+from node.handlers.schemas.sharing import Hex32, Hex64, Name, Reason, RequestModel
 
 FileText = Annotated[str, Field(max_length=GENESIS_FILE_BYTES_MAX)]
 

@@ -1,0 +1,100 @@
+"""Logs an official's access to personal data on the ledger, before the data is returned."""
+
+import re
+import unicodedata
+from collections.abc import Iterator
+from typing import Any
+
+from anyio.to_thread import run_sync
+
+from contracts.admin_events import AdminEvent
+from ledger.codec import text_error
+from node.credentials.tokens import Token
+from node.handlers.context import DepartmentContext
+from node.handlers.problems import Problem
+from node.handlers.submit import (
+    WriteOptions,
+    write,
+)
+
+SECRET_LENGTH_MIN = 4
+"""Minimum length of a value that counts as leaked if the reason for an access contains it."""
+
+
+async def log_data_access(
+    department: DepartmentContext,
+    token: Token,
+    reason: str,
+    *,
+    act: str,
+    about: bytes | None = None,
+    secret: Any = None,
+) -> None:
+    """Write an audit record for an access to personal data, and wait until it is certified.
+
+    Call this before returning the data.
+
+    Args:
+        act: The event type, as in `contracts.admin_events.AdminEvent`.
+        about: ID of the grant or exchange, or None for several.
+        secret: Sensitive values, nested in lists and dicts. If the reason contains one, the record
+            is written without a reason. Returning an error instead would let callers probe for
+            values without leaving a record.
+
+    Raises:
+        Problem: The reason is invalid, or the record was not certified in time.
+    """
+    error = text_error(reason)
+    if error is not None:
+        raise Problem("invalid-request", f"reason: {error}")
+    if await run_sync(_contains_secret, reason, secret):
+        reason = ""
+    body = AdminEvent(act, () if about is None else (about.hex(),), reason)
+    options = WriteOptions(wait="certified", dry_run=False, key=None)
+    try:
+        await write(department, token, options, kind="node.admin-event", body=body)
+    except Problem as problem:
+        if problem.kind in ("invalid-request", "refused"):
+            raise  # a retry would fail too
+        raise Problem("access-not-logged", problem.detail, retry_after_ms=1_000) from None
+
+
+def _flatten(value: Any) -> Iterator[str]:
+    """Yield the strings and numbers in nested lists and dicts, ignoring dict keys."""
+    if isinstance(value, dict | list | tuple):
+        for child in value.values() if isinstance(value, dict) else value:
+            yield from _flatten(child)
+    elif value is not None and not isinstance(value, bool):
+        yield str(value)
+
+
+def _contains_secret(text: str, secret: Any) -> bool:
+    """Return whether `text` contains a secret value as whole words, ignoring spaces and
+    punctuation.
+
+    Values shorter than `SECRET_LENGTH_MIN` identify nobody, except in scripts such as Chinese,
+    which have two-character names and no spaces. Blocks if there are many values.
+    """
+    text = _normalize(text)
+    letters = "".join(filter(str.isalnum, text))
+    for value in _flatten(secret):
+        characters = "".join(filter(str.isalnum, _normalize(value)))
+        if not characters or characters not in letters:
+            continue
+        if not characters.isascii() and len(characters) > 1:
+            return True
+        pattern = r"[\W_]*".join(characters)
+        match = re.search(rf"(?<![^\W_]){pattern}(?![^\W_])", text)
+        if match is not None and len(value) >= SECRET_LENGTH_MIN:
+            return True
+    return False
+
+
+def contains_identifier(text: str, identifier: str) -> bool:
+    """Return whether `text` contains an identifier, even within a word or spelled differently."""
+    letters, needle = ("".join(filter(str.isalnum, _normalize(s))) for s in (text, identifier))
+    return bool(needle) and (needle.lstrip("0") or needle) in letters
+
+
+def _normalize(text: str) -> str:
+    return unicodedata.normalize("NFKC", text).casefold()

@@ -1,0 +1,50 @@
+"""Resolves the identifiers that users enter: abbreviated IDs and department names."""
+
+import re
+
+from audit.id_prefix import find_ids
+from contracts.consortium import get_member
+from contracts.state import View
+from node.credentials.tokens import Token
+from node.handlers.context import DepartmentContext
+from node.handlers.problems import Problem
+
+RESTRICTED_PREFIX_LENGTH_MIN = 16
+"""Shortest prefix for a restricted token, which could otherwise enumerate hidden IDs."""
+
+
+def check_departments(view: View, *names: str | None) -> None:
+    """Raise Problem if any of these names has never been a department on this node's ledger."""
+    for name in names:
+        if name is not None and get_member(view, name) is None:
+            detail = f"{name} is not a department; GET /v1/consortium lists them"
+            raise Problem("invalid-request", detail)
+
+
+def resolve_id(
+    department: DepartmentContext, prefix: str, *, what: str, token: Token | None = None
+) -> str:
+    """Expand an ID prefix using this node's store. A full ID is returned without a lookup.
+
+    Args:
+        what: "grant", "proposal", "request", "record key" or "record".
+        token: The caller, if it may be restricted.
+
+    Raises:
+        Problem: The prefix is malformed, or does not match exactly one ID.
+    """
+    if re.fullmatch("[0-9a-f]{1,64}", prefix) is None:
+        raise Problem("invalid-request", f"a {what} ID has up to 64 hexadecimal digits")
+    if len(prefix) == 64:
+        return prefix
+    if token is not None and token.is_restricted and len(prefix) < RESTRICTED_PREFIX_LENGTH_MIN:
+        detail = f"give at least {RESTRICTED_PREFIX_LENGTH_MIN} digits of the {what} ID"
+        raise Problem("invalid-request", detail)
+    ids = find_ids(department.node.store, prefix, kind=what)
+    if not ids:
+        raise Problem("not-found", f"there is no {what} {prefix}…")
+    if len(ids) > 1:
+        raise Problem(
+            "invalid-request", f"{prefix} matches more than one {what}; use a longer prefix"
+        )
+    return ids[0]
