@@ -36,9 +36,9 @@ from node.console.views.grant_history import dataset_title, grant_title
 from node.console.views.inbox import EXPIRING_MS, SHOWN_MAX
 from node.console.views.notices import NOTICES_PATH
 from node.console.views.subject_requests import KIND_LABELS, PATH, ROLES
+from node.handlers.consortium import action_to_json, list_members
 from node.handlers.context import DepartmentContext
 from node.handlers.ledger_reads import open_snapshot
-from node.http.routes.consortium import action_to_json, list_members
 from node.outbound.mail import deliver
 from node.privacy.grant_descriptions import get_department_title
 from node.replica.errors import NodeError

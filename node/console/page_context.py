@@ -10,7 +10,6 @@ from typing import Any
 from pydantic import ValidationError
 from starlette.datastructures import FormData
 from starlette.requests import Request
-from starlette.responses import Response
 
 from common.i18n import N_
 from contracts.calendars import DAY_MS
@@ -24,6 +23,7 @@ from node.console.sessions import Session
 from node.credentials.tokens import Token
 from node.errors import LocalizedText
 from node.handlers.context import DepartmentContext
+from node.handlers.downloads import Download
 from node.handlers.problems import Problem
 from node.roles import ROLES
 
@@ -189,13 +189,9 @@ class PageContext:
         """Respond with a template from `templates/`."""
         return PageResponse(template, context, status)
 
-    def attach(self, response: Response) -> PageResponse:
-        """Respond with the file that an API route has returned as an attachment."""
-        return PageResponse(
-            content=bytes(response.body),
-            media_type=str(response.media_type),
-            headers=(("Content-Disposition", response.headers["Content-Disposition"]),),
-        )
+    def attach(self, download: Download) -> PageResponse:
+        """Respond with a file to download."""
+        return file_response(download.content, download.media_type, download.file_name)
 
     def redirect(self, url: str) -> PageResponse:
         """Redirect to another page of this node, typically after a successful submission."""

@@ -12,10 +12,7 @@ from ledger.codec import text_error
 from node.credentials.tokens import Token
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem
-from node.handlers.submit import (
-    WriteOptions,
-    write,
-)
+from node.handlers.submit import WriteOptions, write
 
 SECRET_LENGTH_MIN = 4
 """Minimum length of a value that counts as leaked if the reason for an access contains it."""

@@ -6,7 +6,7 @@
 - An application's token is limited to the grants of its department that name its application.
 """
 
-from contracts.catalogue import DatasetOffer, DatasetWithdraw, get_dataset
+from contracts.catalogue import Dataset, DatasetOffer, DatasetWithdraw, get_dataset
 from contracts.emergencies import EmergencyStart
 from contracts.grants import Grant, GrantRequest, get_grant
 from contracts.inquiries import InquiryReply, get_inquiry
@@ -20,6 +20,7 @@ from ledger.errors import Malformed
 from ledger.records import Record, parse_leaf
 from ledger.store_keys import find_record, read_leaf
 from node.credentials.tokens import Token
+from node.exchange.errors import ExchangeRefused
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem
 from node.privacy.notices import ReceivedNotice
@@ -181,3 +182,20 @@ def _list_grant_ids(view: View, body: Format) -> list[bytes]:
         return [] if inquiry is None else _list_grant_ids(view, inquiry.body)
     grant_ids = (getattr(part, "grant_id", None) for part in getattr(body, "lines", (body,)))
     return [grant_id for grant_id in grant_ids if grant_id is not None]
+
+
+def get_reportable_grant(
+    department: DepartmentContext, token: Token, grant_id: bytes
+) -> tuple[Grant, Dataset]:
+    """Return a grant under which a token may report and its dataset, or raise ExchangeRefused."""
+    view = department.node.view()
+    grant = get_grant(view, grant_id)
+    if grant is None:
+        raise ExchangeRefused("unknown-grant", grant_id.hex())
+    request = grant.request
+    if not token.covers(request.dataset_name):
+        raise ExchangeRefused("outside-scope", f"the token is for {', '.join(token.datasets)}")
+    dataset = get_dataset(view, request.provider, request.dataset)
+    if dataset is None or dataset.offer.delivery != "external":
+        raise ExchangeRefused("delivered-by-nodes", f"the nodes deliver {request.dataset_name}")
+    return grant, dataset

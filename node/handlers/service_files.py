@@ -13,7 +13,12 @@ from pathlib import Path
 
 from contracts.catalogue import Dataset, get_dataset
 from contracts.consortium import get_member, get_serving_department
+from contracts.services import Service
+from node.credentials.tokens import Token
 from node.handlers.context import DepartmentContext
+from node.handlers.downloads import Download
+from node.handlers.problems import Problem
+from node.handlers.scope import check_scope
 from node.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
 from node.runtime.node import Node
 from node.sources.service import DESCRIPTION_BYTES_MAX, ServiceSource
@@ -103,3 +108,26 @@ async def fetch_service_file(node: Node, dataset: Dataset) -> bytes:
         except (PeerUnavailable, TimeoutError):
             continue
     raise errors[0] if errors else PeerUnavailable(f"no node of {dataset.publisher} can be reached")
+
+
+async def get_description_file(
+    department: DepartmentContext, token: Token, publisher: str, name: str
+) -> Download:
+    """Download a service's OpenAPI or WSDL file from its provider, verified against the ledger."""
+    check_scope(token, f"{publisher}/{name}")
+    entry = get_dataset(department.node.view(), publisher, name)
+    if entry is None or entry.service is None:
+        raise Problem("not-found", f"there is no service {publisher}/{name}")
+    try:
+        data = await fetch_service_file(department.node, entry)
+    except RpcError as error:
+        raise Problem("source-failed", f"{publisher}: {error.detail}") from None
+    except PeerUnavailable as error:
+        raise Problem("department-unavailable", str(error)) from None
+    return Download(data, "application/octet-stream", get_file_name(name, entry.service, data))
+
+
+def get_file_name(name: str, service: Service, data: bytes) -> str:
+    """Return a name for a service's OpenAPI or WSDL file."""
+    suffix = "json" if data[:100].lstrip().startswith(b"{") else "yaml"
+    return f"{name}.{'wsdl' if service.protocol == 'soap' else suffix}"

@@ -10,6 +10,7 @@ from starlette.types import Scope
 from node.errors import StatsNotReady, Unavailable
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem
+from node.handlers.service_grants import XRoadIndex
 from node.http.exception_handlers import (
     handle_http_exception,
     handle_problem,
@@ -50,7 +51,6 @@ from node.http.routes import (
     usage_stats,
     writes,
 )
-from node.http.service_grants import XRoadIndex
 from node.system import tracing
 
 

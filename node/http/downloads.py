@@ -1,15 +1,22 @@
-"""Streams spooled content to an application while its token and grant are valid."""
+"""Sends files to an application: whole, or streamed while its token and grant are valid."""
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, suppress
 
-from fastapi import Request
+from fastapi import Request, Response
 
 from node.credentials.tokens import Token
 from node.errors import Unavailable
 from node.exchange.errors import ExchangeRefused
 from node.exchange.spool import ResultDiscarded
 from node.handlers.context import DepartmentContext
+from node.handlers.downloads import Download
+
+
+def attachment_response(download: Download) -> Response:
+    """Respond with a whole file, as an attachment."""
+    headers = {"Content-Disposition": f'attachment; filename="{download.file_name}"'}
+    return Response(download.content, media_type=download.media_type, headers=headers)
 
 
 async def stream_download(

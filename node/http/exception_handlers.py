@@ -15,9 +15,7 @@ from starlette.exceptions import HTTPException
 from starlette.routing import compile_path
 
 from node.errors import describe_unavailable
-from node.handlers.problems import (
-    Problem,
-)
+from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import PATTERN_DESCRIPTIONS
 
 

@@ -6,9 +6,7 @@ from fastapi import Depends, Header, Query, Request
 
 from contracts.registry import CONTRACTS
 from node.handlers.problems import Problem
-from node.handlers.submit import (
-    WriteOptions,
-)
+from node.handlers.submit import WriteOptions
 from node.http.authorization import AnyRole, get_department
 
 CursorQuery = Annotated[

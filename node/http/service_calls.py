@@ -15,12 +15,12 @@ from node.credentials.tokens import Token
 from node.exchange.consumer.client import CallRequest, DataResponse
 from node.exchange.consumer.export_jobs import BARRIER_INTERVAL_S
 from node.exchange.errors import ExchangeRefused
+from node.handlers.consent_url import exchange_problem
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem, refusal_problem
+from node.handlers.service_grants import list_grants, select_grant
 from node.http.authorization import get_department
-from node.http.consent_url import exchange_problem
 from node.http.downloads import stream_download
-from node.http.service_grants import list_grants, select_grant
 from node.protocols.calls import parse_request
 from node.protocols.messages import CallRefused, HttpRequest, ParsedRequest
 

@@ -37,13 +37,15 @@ from node.console.views.grant_history import dataset_title, grant_title
 from node.console.views.grant_request import COMMENT_MAX
 from node.console.views.grants import STATUSES, is_lagging
 from node.errors import LocalizedText, StatsNotReady
+from node.handlers.alerts import find_alerts
 from node.handlers.identifiers import resolve_id
+from node.handlers.inquiries import open_inquiry, reply_to_inquiry
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
+from node.handlers.schemas.oversight import InquiryBody
 from node.handlers.schemas.sharing import Decision
 from node.handlers.scope import may_see_grant_id
 from node.handlers.submit import WriteOptions
-from node.http.routes.oversight import InquiryBody, find_alerts, open_inquiry, reply_to_inquiry
 from node.roles import READER_ROLES
 from node.storage.leveldb import StateView
 

@@ -30,11 +30,11 @@ from node.console.tables import Table, is_download, last_day_cell
 from node.console.views.row_filter_field import parse_row_filter_field
 from node.errors import LocalizedText
 from node.handlers.catalogue_search import QUERY_LENGTH_MAX, Match, is_internal, match_dataset
+from node.handlers.grants import request_grant
 from node.handlers.ledger_reads import iter_offered_datasets, open_snapshot
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import GrantRequestBody, WriteResult
 from node.handlers.submit import WriteOptions
-from node.http.routes.grants import request_grant
 from node.roles import READER_ROLES
 
 TEXT_MAX = 300

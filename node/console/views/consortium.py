@@ -19,12 +19,12 @@ from node.console.i18n import Translator
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.tables import Cell, Table
 from node.errors import LocalizedText
+from node.handlers.consortium import cast_ballot, get_consortium, proposal_view
 from node.handlers.identifiers import resolve_id
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
 from node.handlers.schemas.consortium import MemberView, ProposalView, VoteBody
 from node.handlers.submit import WriteOptions
-from node.http.routes.consortium import cast_ballot, get_consortium, proposal_view
 from node.storage.leveldb import StateView
 
 CLOSED_MAX = 10
@@ -143,7 +143,7 @@ class DepartmentTitles:
 
 
 def _show_consortium(ctx: PageContext, problem: Problem | None = None) -> PageResponse:
-    overview = get_consortium(ctx.department, ctx.token)
+    overview = get_consortium(ctx.department)
     titles = DepartmentTitles(overview.departments, ctx.translator)
     now_ms = ctx.department.node.ledger_clock.now_ms()
     with open_snapshot(ctx.department) as view:
@@ -210,7 +210,7 @@ def _closed_proposals(view: StateView, now_ms: int) -> Iterator[Proposal]:
 
 def _confirm_vote(ctx: PageContext, proposal_id: bytes, approves: bool) -> None:
     """Require confirmation of a vote. Blocks. Raises Problem if there is no such proposal."""
-    titles = DepartmentTitles(get_consortium(ctx.department, ctx.token).departments, ctx.translator)
+    titles = DepartmentTitles(get_consortium(ctx.department).departments, ctx.translator)
     with open_snapshot(ctx.department) as view:
         entry = get_proposal(view, proposal_id)
         if entry is None:

@@ -9,7 +9,7 @@ from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.tables import Cell, Table, last_day_cell
 from node.console.views.subject_requests import ROLES
 from node.handlers.ledger_reads import open_snapshot
-from node.http.routes.processing_activities import get_processing_record
+from node.handlers.processing_activities import get_processing_record
 from node.privacy.grant_descriptions import get_grant_dataset
 from node.privacy.processing_record import build_processing_record
 from node.storage.leveldb import StateView

@@ -11,20 +11,14 @@ from contracts.exchanges import EXCHANGE_ID, Acknowledgement, Void, parse_item
 from ledger.attachments import parse_items
 from ledger.blocks import find_block_time
 from ledger.records import parse_leaf
-from ledger.store_keys import (
-    attached_key,
-    find_record,
-    leaf_key,
-    read_leaf,
-    read_number,
-)
+from ledger.store_keys import attached_key, find_record, leaf_key, read_leaf, read_number
 from ledger.types import LeafIndex
 from node.console.page_context import PageContext, PageResponse, WebPage, invalid_form
 from node.handlers.context import DepartmentContext
+from node.handlers.exchange_history import get_exchange, list_exchanges
 from node.handlers.ledger_reads import height_of_leaf, open_snapshot
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import ExchangeSummary
-from node.http.routes.exchanges import get_exchange, list_exchanges
 from node.replica.ports import StoreReader
 
 SHOWN_MAX = 20

@@ -52,12 +52,12 @@ from node.console.views.partial_approval import (
 )
 from node.exchange.batcher import ACTOR as GATEWAY
 from node.handlers.context import DepartmentContext
+from node.handlers.grants import approve_grant, build_partial_approval
 from node.handlers.identifiers import resolve_id
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
 from node.handlers.serializers import retention_view
 from node.handlers.submit import WriteOptions, write
-from node.http.routes.grants import approve_grant, build_partial_approval
 from node.policies.auto_approval import ACTOR as POLICY_ENGINE
 from node.storage.leveldb import StateView
 

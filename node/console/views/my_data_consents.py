@@ -46,10 +46,10 @@ from node.errors import LocalizedText
 from node.exchange.errors import ExchangeRefused
 from node.handlers.context import DepartmentContext
 from node.handlers.ledger_reads import open_snapshot
+from node.handlers.my_data import authenticate_person
 from node.handlers.problems import Problem
+from node.handlers.proofs import wait_until_certified
 from node.handlers.schemas.my_data import AccessLogEntry
-from node.http.routes.my_data import authenticate_person
-from node.http.routes.proofs import wait_until_certified
 from node.privacy.consents import ConsentEntry
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 

@@ -34,10 +34,10 @@ from node.console.subject_sessions import (
 from node.console.views.my_data import get_access
 from node.errors import LocalizedText
 from node.handlers.ledger_reads import iter_offered_datasets, open_snapshot
+from node.handlers.my_data import authenticate_person
 from node.handlers.problems import Problem
 from node.handlers.schemas.my_data import AccessLogEntry
-from node.http.routes.my_data import authenticate_person
-from node.http.routes.subject_requests import submit_for_person
+from node.handlers.subject_requests import submit_for_person
 from node.privacy.request_documents import Access, SubjectRequest
 
 REQUESTS = f"{HOME}/requests"

@@ -25,10 +25,10 @@ from node.console.subject_sessions import (
     portal_token,
 )
 from node.console.views.my_data_consents import finish_consent
+from node.handlers import my_data
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem
 from node.handlers.schemas.my_data import AccessLogRequest
-from node.http.routes import my_data
 from node.privacy.id_token import SIGN_IN_AGE_MS_MAX
 
 

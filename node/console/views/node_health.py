@@ -9,8 +9,8 @@ from node.console.cells import CellBuilder
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.tables import Table
 from node.handlers.ledger_reads import open_snapshot
+from node.handlers.node_status import get_status
 from node.health.checks import PeerState
-from node.http.routes.health import get_status
 from node.replica.alarms import ALARMS
 from node.roles import READER_ROLES
 
@@ -18,7 +18,7 @@ from node.roles import READER_ROLES
 async def _show_node_health(ctx: PageContext) -> PageResponse:
     """Show what `concordat-node doctor` reports. Async, because the checks need the event loop."""
     department = ctx.department
-    node_status = await get_status(department, ctx.token)
+    node_status = get_status(department)
     obstacle = department.health.not_ready_reason()
     checks = [] if department.is_hosted else department.health.checks
     headline_check = "" if obstacle is None else "ledger"  # already shown as the headline

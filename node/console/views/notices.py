@@ -5,9 +5,9 @@ from anyio.to_thread import run_sync
 from node.console.confirmation import require_confirmation
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.views.grant_history import dataset_title
+from node.handlers.notices import confirm_notice, log_notice_access
 from node.handlers.problems import Problem
 from node.handlers.scope import list_visible_notices
-from node.http.routes.notices import confirm_notice, log_notice_access
 from node.privacy.notices import ReceivedNotice
 
 NOTICES_PATH = "/console/data-protection/notices"

@@ -36,10 +36,10 @@ from node.console.page_context import (
     validation_problem,
 )
 from node.console.views.translation_inputs import TranslationInputs
+from node.handlers.datasets import change_dataset, draft_dataset, publish_dataset
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import DatasetBody, DatasetDraft
 from node.handlers.submit import WriteOptions
-from node.http.routes.catalogue import change_dataset, draft_dataset, publish_dataset
 from node.sources.service import ServiceSource
 
 CLASSIFICATIONS = ("public", "internal", "personal", "sensitive")

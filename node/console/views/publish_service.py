@@ -25,8 +25,7 @@ from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import DatasetBody
 from node.handlers.scope import check_scope
 from node.handlers.serializers import to_jsonable
-from node.handlers.service_files import read_configured_file
-from node.http.routes.catalogue import get_description_file, get_file_name
+from node.handlers.service_files import get_description_file, get_file_name, read_configured_file
 from node.roles import READER_ROLES
 from node.sources.service import DESCRIPTION_BYTES_MAX
 

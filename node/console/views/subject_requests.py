@@ -21,20 +21,15 @@ from contracts.subject_requests import (
     SubjectRequestState,
 )
 from node.console.confirmation import require_confirmation
-from node.console.page_context import (
-    PageContext,
-    PageResponse,
-    WebPage,
-    invalid_form,
-)
+from node.console.page_context import PageContext, PageResponse, WebPage, invalid_form
 from node.console.views.grant_history import dataset_title, grant_title
 from node.console.views.notices import list_unconfirmed
+from node.handlers.downloads import render_sheet
 from node.handlers.ledger_reads import iter_offered_datasets, open_snapshot
+from node.handlers.notices import get_sent_notices
 from node.handlers.problems import Problem
-from node.http.routes.notices import get_sent_notices
-from node.http.routes.processing_activities import download_sheet
-from node.http.routes.subject_accesses import find_subject_accesses
-from node.http.routes.subject_requests import (
+from node.handlers.subject_accesses import find_subject_accesses
+from node.handlers.subject_requests import (
     decide_request,
     get_request_state,
     read_request,
@@ -230,7 +225,7 @@ async def _handle_access_report(ctx: PageContext) -> PageResponse:
     report = await run_sync(build_report)
     if "download" in ctx.form:
         file_name = "access-log.csv" if ctx.form["download"] == "csv" else "access-log.xlsx"
-        file = await run_sync(lambda: download_sheet(report, file_name, now_ms=now_ms))
+        file = await run_sync(lambda: render_sheet(report, file_name, now_ms=now_ms))
         return ctx.attach(file)
     return ctx.render("access_report.html", state=state, report=report, content=content)
 

@@ -21,7 +21,7 @@ from node.console.static_files import STATIC_FILES
 from node.handlers.context import DepartmentContext
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
-from node.http.routes.tlog import require_certificate
+from node.handlers.proofs import require_certificate
 from node.runtime.prover import create_prover
 
 MODULES = (

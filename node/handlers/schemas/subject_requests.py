@@ -14,6 +14,7 @@ from contracts.subject_requests import (
 )
 from node.handlers.schemas.sharing import FieldName, Hex32, Name, RequestModel
 from node.privacy.id_token import IDENTIFIER_LENGTH_MAX
+from node.privacy.notices import ReceivedNotice
 from node.privacy.request_documents import Status
 
 Text = Annotated[str, Field(pattern=r"\S", max_length=TEXT_LENGTH_MAX)]
@@ -158,3 +159,17 @@ class OwnRequestList(BaseModel):
     """A person's requests: open ones first, then newest first."""
 
     items: list[SubjectRequestView]
+
+
+class NoticePage(BaseModel):
+    """A page of notices. `next` is the cursor of the next page, or null on the last."""
+
+    items: list[ReceivedNotice]
+    next: str | None
+
+
+class ConfirmedNotice(BaseModel):
+    """A notice that the department has confirmed, and the Unix time at which it first did."""
+
+    notice_id: Hex32
+    confirmed_ms: int

@@ -13,6 +13,7 @@ from ledger.codec import encode
 from ledger.errors import Malformed
 from node.exchange.errors import ExchangeRefused
 from node.handlers.context import DepartmentContext
+from node.handlers.my_data import authenticate_person
 from node.handlers.problems import PROBLEMS, Problem
 from node.handlers.schemas.consents import (
     ConsentBody,
@@ -25,7 +26,6 @@ from node.handlers.schemas.consents import (
 from node.handlers.schemas.sharing import Hex32
 from node.handlers.schemas.subject_requests import IdTokenBody
 from node.http.authorization import DepartmentDep, Portal
-from node.http.routes.my_data import authenticate_person
 from node.http.routing import StrictRoute
 from node.privacy.consents import TERMS, ConsentEntry
 

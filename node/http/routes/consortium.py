@@ -1,29 +1,15 @@
 """Consortium routes: members, proposals, and this department's ballots and keys."""
 
-from typing import Annotated, Any, Literal
+from typing import Annotated, Literal
 
-import msgspec
 from fastapi import APIRouter, Query
 
 from contracts import governance, keys
-from contracts.consortium import (
-    Host,
-    get_active_departments,
-    get_next_rules,
-    get_node,
-    get_setting,
-    get_supported_rules,
-    get_target_voters,
-    parse_member,
-    settings_for_rules,
-)
-from contracts.governance import parse_proposal, tally
-from contracts.issuers import Issuer, get_issuers, issuer_to_json
-from contracts.membership import ACTIONS, Action, action_from_json
+from contracts.governance import parse_proposal
 from ledger import store_keys
-from ledger.blocks import VoterSets
-from ledger.errors import LedgerError
-from ledger.genesis import RecordKey, SignedEnrolment, open_enrolment
+from ledger.genesis import RecordKey
+from node.handlers import consortium
+from node.handlers.consortium import parse_action, proposal_view
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.pagination import paginate
 from node.handlers.problems import Problem
@@ -40,68 +26,16 @@ from node.http.authorization import (
 )
 from node.http.parameters import Consistent, CursorQuery, LimitQuery, Options
 from node.http.routing import StrictRoute
-from node.storage.leveldb import StateView
 
 router = APIRouter(tags=["consortium"], route_class=StrictRoute)
 
 _PROPOSALS = store_keys.STATE_VALUE + b"proposal/"
-_DEPARTMENTS = store_keys.STATE_VALUE + b"department/"
 
 
 @router.get("/consortium", dependencies=[Consistent])
 def get_consortium(department: DepartmentDep, _: ReaderOrReporter) -> models.Consortium:
     """Get the consortium: departments, nodes, keys, voters and settings."""
-    local_node = department.node
-    with open_snapshot(department) as view:
-        voters = local_node.tip().voters
-        target = get_target_voters(view)
-        return models.Consortium(
-            ledger_id=local_node.ledger_id.hex(),
-            title=local_node.genesis.genesis.title,
-            translations=dict(local_node.genesis.genesis.translations),
-            fingerprint=local_node.genesis.fingerprint,
-            departments=list_members(view, voters),
-            voters=[node_id.hex() for node_id in voters.voters],
-            incoming=[node_id.hex() for node_id in voters.incoming],
-            target_voters=[node_id.hex() for node_id in target],
-            settings={
-                name: get_setting(view, name)
-                for name in settings_for_rules(get_setting(view, "rules"))
-            },
-            next_rules=_next_rules(view),
-            issuers=[models.IssuerJson(**issuer_to_json(issuer)) for issuer in get_issuers(view)],
-        )
-
-
-def list_members(view: StateView, voters: VoterSets) -> list[models.MemberView]:
-    """Describe every department that is or was a member. Blocks."""
-    target = get_target_voters(view)
-
-    def role(node_id: bytes) -> str:
-        votes = node_id in voters.voters
-        if votes and node_id in target:
-            return "voter"
-        if votes:
-            return "leaving"
-        return "joining" if node_id in target or node_id in voters.incoming else "learner"
-
-    def member(key: bytes, value: bytes) -> models.MemberView:
-        parsed = parse_member(value)
-        return models.MemberView(
-            department=key.removeprefix(_DEPARTMENTS).decode("ascii"),
-            title=parsed.title,
-            translations=dict(parsed.translations),
-            status=parsed.status,
-            nodes=[_node_view(view, node_id, role(node_id)) for node_id in parsed.nodes],
-            record_keys=[record_key.hex() for record_key in parsed.record_keys],
-            recovery_key=_hex(parsed.recovery_key),
-            host=_host_view(parsed.host),
-        )
-
-    return [
-        member(key, value)
-        for key, value in view.reader.scan(_DEPARTMENTS, store_keys.prefix_end(_DEPARTMENTS))
-    ]
+    return consortium.get_consortium(department)
 
 
 @router.get("/proposals", dependencies=[Consistent])
@@ -159,8 +93,7 @@ async def cast_ballot(
     options: Options,
 ) -> WriteResult | DryRunResult:
     """Cast or change this department's ballot. The ballot that decides a proposal executes it."""
-    body = governance.Ballot(bytes.fromhex(proposal_id), payload.approves)
-    return await write(department, token, options, kind="consortium.ballot", body=body)
+    return await consortium.cast_ballot(department, token, proposal_id, payload, options)
 
 
 @router.post("/proposals/{proposal_id}/withdraw")
@@ -222,105 +155,3 @@ async def revoke_key(
         raise Problem("key-in-use", f"{key[:16]}…")
     body = keys.KeyRevoke(bytes.fromhex(key), decision.reason)
     return await write(department, token, options, kind="key.revoke", body=body)
-
-
-def parse_action(payload: models.ActionJson) -> Action:
-    """Convert a request's action to the contract's type. Raises Problem if it is invalid."""
-    try:
-        return action_from_json(payload.model_dump())
-    except LedgerError as error:
-        raise Problem("invalid-request", str(error)) from None
-
-
-def _node_view(view: StateView, node_id: bytes, role: str) -> models.NodeView:
-    state = get_node(view, node_id)
-    assert state is not None, "a member's nodes are in the state"
-    return models.NodeView(
-        node_id=node_id.hex(),
-        rpc_address=state.description.rpc_address,
-        role=role,
-        since_height=state.since_height,
-        rules=get_supported_rules(view, node_id),
-    )
-
-
-def _host_view(host: Host | None) -> models.HostView | None:
-    if host is None:
-        return None
-    return models.HostView(department=host.department, key=host.key.hex())
-
-
-def _next_rules(view: StateView) -> models.NextRulesView | None:
-    upgrade = get_next_rules(view)
-    if upgrade is None:
-        return None
-    earliest_ms = upgrade.decided_ms + get_setting(view, "rules-notice-ms")
-    return models.NextRulesView(number=upgrade.number, earliest_ms=earliest_ms)
-
-
-def proposal_view(
-    view: StateView, value: governance.Proposal, *, time_ms: int
-) -> models.ProposalView:
-    """Convert a proposal to its response schema, with its status at `time_ms`."""
-    votes = tally(view, value)
-    expired = value.status == "open" and time_ms >= value.expires_ms
-    active_departments = get_active_departments(view)
-    return models.ProposalView(
-        proposal_id=value.proposal_id.hex(),
-        proposer=value.proposer,
-        action=action_to_json(value.action),
-        reason=value.reason,
-        status="expired" if expired else value.status,
-        opened_height=value.opened_height,
-        decided_height=value.decided_height,
-        expires_ms=value.expires_ms,
-        ballots=[
-            models.BallotView(
-                department=ballot.department,
-                approves=ballot.approves,
-                counts=ballot.department in active_departments,
-            )
-            for ballot in value.ballots
-        ],
-        approvals=votes.approvals,
-        rejections=votes.rejections,
-        needed=votes.needed,
-        departments=votes.departments,
-    )
-
-
-def action_to_json(action: Action) -> dict[str, Any]:
-    """Convert an action to JSON. An enrolment is reduced to the parts that reviewers compare."""
-    result: dict[str, Any] = {"action": ACTIONS[type(action)].name}
-    for name in action.__struct_fields__:
-        result[name] = _field_to_json(getattr(action, name))
-    return result
-
-
-def _hex(key: bytes | None) -> str | None:
-    return None if key is None else key.hex()
-
-
-def _field_to_json(value: Any) -> Any:
-    if isinstance(value, SignedEnrolment):
-        file = open_enrolment(value)
-        applicant = file.enrolment.department
-        return {
-            "department": applicant.department,
-            "title": applicant.title,
-            "translations": dict(applicant.translations),
-            "fingerprint": file.fingerprint,
-            "nodes": [
-                {"node_id": node.node_id.hex(), "rpc_address": node.rpc_address}
-                for node in applicant.nodes
-            ],
-            "record_keys": [record_key.key.hex() for record_key in applicant.record_keys],
-            "recovery_key": _hex(applicant.recovery_key),
-        }
-    if isinstance(value, Issuer):
-        return issuer_to_json(value)
-    if isinstance(value, bytes):
-        return value.hex()
-    if isinstance(value, tuple):
-        return [_field_to_json(item) for item in value]
-    return msgspec.to_builtins(value)

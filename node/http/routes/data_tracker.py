@@ -12,10 +12,10 @@ from pydantic import AwareDatetime, BaseModel
 
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
 from contracts.row_filters import format_row_filter
+from node.handlers import my_data
 from node.handlers.problems import Problem
 from node.handlers.schemas.my_data import ENTRIES_MAX, AccessLogEntry, AccessLogRequest, GrantNotice
 from node.http.authorization import DepartmentDep, Portal
-from node.http.routes import my_data
 from node.http.routing import StrictRoute
 
 router = APIRouter(prefix="/v2", tags=["people"], route_class=StrictRoute)

@@ -1,14 +1,13 @@
 """Emergency grant routes: declare, list, confirm and review."""
 
-import msgspec
 from fastapi import APIRouter
 
 from contracts import emergencies as contract
-from contracts.catalogue import get_dataset
 from contracts.grants import get_grant
 from contracts.state import emergencies_list
 from ledger import store_keys
 from ledger.store_keys import hash_key
+from node.handlers import emergencies
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.pagination import paginate
 from node.handlers.schemas.sharing import (
@@ -22,7 +21,6 @@ from node.handlers.serializers import grant_view
 from node.handlers.submit import write
 from node.http.authorization import DepartmentDep, GrantPath, Reader, Steward
 from node.http.parameters import Consistent, CursorQuery, LimitQuery, Options
-from node.http.routes.grants import build_grant_request
 from node.http.routing import StrictRoute
 
 router = APIRouter(prefix="/emergencies", tags=["emergencies"], route_class=StrictRoute)
@@ -36,17 +34,7 @@ async def declare_emergency(
     options: Options,
 ) -> WriteResult | DryRunResult:
     """Declare an emergency as the consumer. The record ID in the response is the grant's ID."""
-
-    def body(first_attempt: contract.EmergencyStart | None) -> contract.EmergencyStart:
-        request = build_grant_request(
-            department, payload, None if first_attempt is None else first_attempt.request
-        )
-        dataset = get_dataset(department.node.view(), payload.provider, payload.dataset)
-        if payload.modes is None and dataset is not None and dataset.subject_field is not None:
-            request = msgspec.structs.replace(request, modes=("lookup",))
-        return contract.EmergencyStart(request, payload.situation)
-
-    return await write(department, token, options, kind="emergency.start", body=body)
+    return await emergencies.declare_emergency(department, token, payload, options)
 
 
 @router.get("", dependencies=[Consistent])

@@ -3,17 +3,14 @@
 They are coroutines, so that they respond even when all worker threads are busy.
 """
 
-from dataclasses import asdict
-
 from fastapi import APIRouter, Response
 from prometheus_client import CONTENT_TYPE_LATEST
 from starlette.responses import JSONResponse
 
-from consensus.leader import PeerProgress
-from node.handlers.context import DepartmentContext
+from node.handlers import node_status
+from node.handlers.node_status import get_not_ready_reason
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import NodeStatus, Readiness
-from node.health.checks import is_healthy
 from node.health.runtime_checks import NODE_HEADER
 from node.http.authorization import DepartmentDep, Operator, ReaderOrApp
 from node.http.metrics import render_metrics
@@ -43,7 +40,7 @@ async def check_readiness(department: DepartmentDep) -> JSONResponse:
     `healthy` is the result of `concordat-node doctor`. It can be false on a ready node, for
     example if a source fails.
     """
-    reason = _not_ready_reason(department)
+    reason = get_not_ready_reason(department)
     content = Readiness(
         ready=reason is None,
         healthy=department.health.is_healthy,
@@ -62,41 +59,7 @@ async def get_status(department: DepartmentDep, _: ReaderOrApp) -> NodeStatus:
     `checks` are those of `concordat-node doctor`. `not_ready_reason` says what blocks writes. A
     hosted department sees no checks or alarms, because they belong to its host.
     """
-    node, checks = department.node, department.health.checks
-    raft = node.replica.raft
-    connected = node.network.connected if node.network is not None else frozenset()
-    return NodeStatus(
-        department=department.name,
-        node_id=node.identity.node_id.hex(),
-        ledger_id=node.ledger_id.hex(),
-        fingerprint=node.genesis.fingerprint,
-        healthy=is_healthy(checks),
-        checks=[] if department.is_hosted else [asdict(check) for check in checks],
-        replica_status=node.status.value,
-        role=raft.role.value,
-        term=raft.term,
-        leader=None if raft.leader is None else raft.leader.hex(),
-        height=node.events.height,
-        certified_height=node.events.certified_height,
-        blocks_missing=node.replica.blocks_missing,
-        commit_index=raft.commit_index,
-        last_index=raft.last_index,
-        peers=[
-            {
-                "node_id": peer.hex(),
-                "department": node.get_department(peer),
-                "connected": peer in connected,
-                "match_index": _match_index(raft.progress(peer)),
-            }
-            for peer in node.replica.members
-            if peer != node.identity.node_id
-        ],
-        datasets_with_source=list(department.sources.datasets),
-        exchanges_in_flight=department.in_flight,
-        messages_dropped=node.messages_dropped,
-        alarms=[] if department.is_hosted else node.alarms.messages,
-        not_ready_reason=_not_ready_reason(department),
-    )
+    return node_status.get_status(department)
 
 
 @router.get("/metrics", **produces("text/plain"))
@@ -106,16 +69,3 @@ async def get_metrics(department: DepartmentDep, _: Operator) -> Response:
         detail = f"only {department.node.department}, which runs this node, may read its metrics"
         raise Problem("wrong-role", detail)
     return Response(render_metrics(department), media_type=CONTENT_TYPE_LATEST)
-
-
-def _match_index(progress: PeerProgress | None) -> int | None:
-    """Return the last log index that the leader knows the peer has persisted."""
-    return None if progress is None else progress.match
-
-
-def _not_ready_reason(department: DepartmentContext) -> str | None:
-    """Return why applications should use another node, with the remedy, or None if it is ready."""
-    if department.node.in_maintenance:
-        return "this node is in maintenance mode. End it with `concordat-node maintenance off`"
-    reason = department.health.not_ready_reason()
-    return None if reason is None else f"{reason.text}. {reason.remedy}"

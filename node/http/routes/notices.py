@@ -2,47 +2,22 @@
 
 from typing import Annotated
 
-from anyio.to_thread import run_sync
 from fastapi import APIRouter, Depends, Path, Query, Response
-from pydantic import BaseModel
 
-from audit.proofs.build import Unprovable
-from contracts.subject_requests import SubjectRequestState, get_subject_request
 from node.credentials.tokens import Token
-from node.handlers.context import DepartmentContext
-from node.handlers.data_access import log_data_access
-from node.handlers.pagination import decode_cursor, encode_cursor
-from node.handlers.problems import Problem
+from node.handlers import notices
 from node.handlers.schemas.sharing import Hex32
-from node.handlers.schemas.subject_requests import IdTokenBody
-from node.handlers.scope import check_unscoped, list_visible_notices, may_see_grant_id
+from node.handlers.schemas.subject_requests import ConfirmedNotice, IdTokenBody, NoticePage
 from node.http.authorization import AuditorOrDpo, DepartmentDep, Portal, require_role
 from node.http.openapi_bodies import produces
 from node.http.parameters import CursorQuery, LimitQuery
-from node.http.routes.my_data import authenticate_person, fetch_provider_log
-from node.http.routes.proofs import wait_until_certified
 from node.http.routing import StrictRoute
 from node.privacy.notices import NoticeStatus, ReceivedNotice
-from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 
 router = APIRouter(tags=["people"], route_class=StrictRoute)
 
 Recipient = Annotated[Token, Depends(require_role("app", "steward", "dpo"))]
 IdPath = Annotated[Hex32, Path()]
-
-
-class NoticePage(BaseModel):
-    """A page of notices. `next` is the cursor of the next page, or null on the last."""
-
-    items: list[ReceivedNotice]
-    next: str | None
-
-
-class ConfirmedNotice(BaseModel):
-    """A notice that the department has confirmed, and the Unix time at which it first did."""
-
-    notice_id: Hex32
-    confirmed_ms: int
 
 
 @router.get("/notices")
@@ -58,23 +33,7 @@ async def list_notices(
 
     An application sees only those of its own grants. Access by staff to identifiers is logged.
     """
-    after = decode_cursor(cursor, prefix=b"notice/") or b""
-    notices = await run_sync(list_visible_notices, department, token, unconfirmed)
-    rest = [
-        each
-        for each in notices
-        if _get_sort_key(each) > after and grant_id in (None, each.grant_id)
-    ]
-    items = rest[: min(limit, department.node.config.http.page_max)]
-    await log_notice_access(department, token, items)
-    has_more = len(items) < len(rest)
-    return NoticePage(
-        items=items, next=encode_cursor(_get_sort_key(items[-1])) if has_more else None
-    )
-
-
-def _get_sort_key(notice: ReceivedNotice) -> bytes:
-    return b"notice/" + notice.received_ms.to_bytes(8, "big") + bytes.fromhex(notice.notice_id)
+    return await notices.list_notices(department, token, unconfirmed, grant_id, cursor, limit)
 
 
 @router.get("/notices/{notice_id}")
@@ -82,9 +41,7 @@ async def get_notice(
     department: DepartmentDep, token: Recipient, notice_id: IdPath
 ) -> ReceivedNotice:
     """Get a notice. Access by staff to identifiers is logged."""
-    notice = await _get_visible_notice(department, token, notice_id)
-    await log_notice_access(department, token, [notice])
-    return notice
+    return await notices.get_notice(department, token, notice_id)
 
 
 @router.post("/notices/{notice_id}/confirm")
@@ -96,27 +53,7 @@ async def confirm_notice(
     The node signs with the department's record key. It writes no record, so this also works while
     the department is suspended or the holder is offline.
     """
-    await _get_visible_notice(department, token, notice_id)
-    confirmed_ms = await department.notices.confirm(bytes.fromhex(notice_id))
-    return ConfirmedNotice(notice_id=notice_id, confirmed_ms=confirmed_ms)
-
-
-async def _get_visible_notice(
-    department: DepartmentContext, token: Token, notice_id: str
-) -> ReceivedNotice:
-    notice = await run_sync(department.notices.get_received, bytes.fromhex(notice_id))
-    view = department.node.view()
-    if notice and may_see_grant_id(token, department.name, view, bytes.fromhex(notice.grant_id)):
-        return notice
-    raise Problem("not-found", f"there is no notice {notice_id}")
-
-
-async def log_notice_access(
-    department: DepartmentContext, token: Token, notices: list[ReceivedNotice]
-) -> None:
-    """Log that staff are about to see the identifiers in notices. Raises Problem if that fails."""
-    if token.role != "app" and any(each.identifiers for each in notices):
-        await log_data_access(department, token, "notices of corrections", act="subject-shown")
+    return await notices.confirm_notice(department, token, notice_id)
 
 
 @router.get("/subject-requests/{request_id}/notices")
@@ -127,21 +64,15 @@ async def get_sent_notices(
 
     The holder's node that decided the request also lists the recipients, as the person sees them.
     """
-    check_unscoped(token)
-    request = _get_correction(department, request_id)
-    report = await department.notice_sender.build_report(request)
-    return await department.notices.build_status(request, report)
+    return await notices.get_sent_notices(department, token, request_id)
 
 
 @router.post("/my-data/requests/{request_id}/notices")
 async def get_my_notices(
-    department: DepartmentDep, token: Portal, request_id: IdPath, payload: IdTokenBody
+    department: DepartmentDep, _: Portal, request_id: IdPath, payload: IdTokenBody
 ) -> NoticeStatus:
     """List who was notified of the signed-in person's correction, and who has confirmed."""
-    await authenticate_person(department, payload.id_token)
-    request = _get_correction(department, request_id)
-    report = await department.notices.fetch_report(request, payload.id_token)
-    return await department.notices.build_status(request, report)
+    return await notices.get_my_notices(department, request_id, payload.id_token)
 
 
 @router.post("/my-data/requests/{request_id}/notices/proof", **produces("application/json"))
@@ -153,31 +84,5 @@ async def prove_my_notices(
     It contains the person's request and her access log at the holder, which counts as a lookup. The
     node does not check the holder's part, so that the person sees for herself if it is invalid.
     """
-    request = _get_correction(department, request_id)
-    holder = request.body.addressee
-    if request.notices is None:
-        raise Problem("not-found", f"{holder} has not recorded the notices yet")
-    log = await fetch_provider_log(department, token, payload.id_token, holder)
-    report = await department.notices.fetch_report(request, payload.id_token)
-    if log is None or report is None or log.until_ms < request.notices.until_ms:
-        raise Problem("busy", f"{holder} has not supplied the notices", retry_after_ms=60_000)
-    await wait_until_certified(department.node)
-    certified = CertifiedSnapshot(department.node)
-
-    def prove() -> bytes:
-        with certified as reader:
-            prover = create_prover(department.node, reader, certified.certificate)
-            return prover.notices(request, report, log)
-
-    try:
-        proof = await run_sync(prove, limiter=department.access_log.proofs)
-    except (NotCertified, Unprovable) as error:
-        raise Problem("busy", str(error), retry_after_ms=10_000) from None
+    proof = await notices.prove_my_notices(department, token, request_id, payload.id_token)
     return Response(proof, media_type="application/json")
-
-
-def _get_correction(department: DepartmentContext, request_id: str) -> SubjectRequestState:
-    request = get_subject_request(department.node.view(), bytes.fromhex(request_id))
-    if request is None or not request.requires_notices:
-        raise Problem("not-found", f"there is no fulfilled request {request_id} with notices")
-    return request

@@ -4,9 +4,7 @@ To verify one, an application needs to trust only the genesis file. The node bui
 time, in a worker thread.
 """
 
-import asyncio
 from collections.abc import Callable
-from contextlib import aclosing
 from typing import Annotated
 
 from anyio.to_thread import run_sync
@@ -15,8 +13,13 @@ from fastapi import APIRouter, Query, Request, Response
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.format import BundleOpenings
 from node.handlers.context import DepartmentContext
-from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
+from node.handlers.proofs import (
+    BUNDLE_LEAVES_MAX,
+    prove_from_state,
+    prove_from_tree,
+    wait_until_certified,
+)
 from node.handlers.schemas.sharing import Hex32
 from node.handlers.scope import check_record_visible, get_visible_grant
 from node.http.authorization import (
@@ -29,20 +32,10 @@ from node.http.authorization import (
     Verifier,
 )
 from node.http.openapi_bodies import BYTES_TYPE, produces
-from node.http.routes.tlog import require_certificate
 from node.http.routing import StrictRoute
-from node.runtime.node import Node
-from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
+from node.runtime.prover import NotCertified
 
 router = APIRouter(tags=["proofs"], route_class=StrictRoute)
-
-CERTIFICATE_TIMEOUT_S = 2.0
-"""Timeout for the latest block's certificate, in seconds."""
-
-BUNDLE_LEAVES_MAX = 10_000
-"""How many leaves after a receipt the node searches for the other parts of its bundle."""
-
-ProofBuilder = Callable[[Prover], bytes]
 
 
 @router.get("/records/{record_id}/proof", **produces(BYTES_TYPE))
@@ -64,7 +57,7 @@ async def prove_record(
             return prover.record(record)
         return prover.receipt(bytes.fromhex(exchange_id), record)
 
-    return await _proof_response(request, lambda: _prove_from_tree(department, build))
+    return await _proof_response(request, lambda: prove_from_tree(department, build))
 
 
 @router.get("/grants/{grant_id}/proof", **produces(BYTES_TYPE))
@@ -77,7 +70,7 @@ async def prove_grant(
     grant = bytes.fromhex(grant_id)
     await wait_until_certified(department.node)
     return await _proof_response(
-        request, lambda: _prove_from_state(department, lambda prover: prover.grant(grant))
+        request, lambda: prove_from_state(department, lambda prover: prover.grant(grant))
     )
 
 
@@ -94,7 +87,7 @@ async def prove_subject_request(
         return prover.subject_request(bytes.fromhex(request_id))
 
     await wait_until_certified(department.node)
-    return await _proof_response(request, lambda: _prove_from_state(department, build))
+    return await _proof_response(request, lambda: prove_from_state(department, build))
 
 
 @router.get("/ledger/voters", **produces(BYTES_TYPE))
@@ -110,7 +103,7 @@ async def get_voter_chain(
     chain then includes the consistency proof from that tree to the anchor.
     """
     return await _proof_response(
-        request, lambda: _prove_from_tree(department, lambda prover: prover.voters(tree_size))
+        request, lambda: prove_from_tree(department, lambda prover: prover.voters(tree_size))
     )
 
 
@@ -127,26 +120,7 @@ async def build_bundle_response(
         return prover.bundle(exchange_id, receipt_record, openings, leaves_max=BUNDLE_LEAVES_MAX)
 
     await wait_until_certified(department.node)
-    return await _proof_response(request, lambda: _prove_from_state(department, build))
-
-
-async def wait_until_certified(node: Node) -> None:
-    """Wait until the latest block is certified, without occupying the proof thread.
-
-    Raises:
-        Problem: `CERTIFICATE_TIMEOUT_S` has passed.
-    """
-    events = node.events
-    try:
-        async with asyncio.timeout(CERTIFICATE_TIMEOUT_S):
-            while (certified := events.certified_height) < events.height:
-                async with aclosing(events.heights(certified, certified=True)) as heights:
-                    if await anext(heights, None) is None:
-                        return  # the node is shutting down
-    except TimeoutError:
-        raise Problem(
-            "busy", "the latest block is not certified yet", retry_after_ms=1_000
-        ) from None
+    return await _proof_response(request, lambda: prove_from_state(department, build))
 
 
 async def _proof_response(request: Request, build: Callable[[], bytes]) -> Response:
@@ -158,17 +132,3 @@ async def _proof_response(request: Request, build: Callable[[], bytes]) -> Respo
     except Unprovable as error:
         raise Problem("not-found", f"{error}: {error.remedy}") from None
     return Response(data, media_type=BYTES_TYPE)
-
-
-def _prove_from_tree(department: DepartmentContext, build: ProofBuilder) -> bytes:
-    """Build a proof that needs only leaves, against the latest certificate. Blocks."""
-    certificate = require_certificate(department)
-    with open_snapshot(department) as view:
-        return build(create_prover(department.node, view.reader, certificate))
-
-
-def _prove_from_state(department: DepartmentContext, build: ProofBuilder) -> bytes:
-    """Build a state proof. Blocks. Raises NotCertified unless the latest block is certified."""
-    state = CertifiedSnapshot(department.node)
-    with state as reader:
-        return build(create_prover(department.node, reader, state.certificate))

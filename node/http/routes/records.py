@@ -14,6 +14,7 @@ from node.handlers.identifiers import check_departments
 from node.handlers.ledger_reads import check_leaf_backfilled, height_of_leaf, open_snapshot
 from node.handlers.pagination import paginate
 from node.handlers.problems import Problem
+from node.handlers.proofs import require_certificate
 from node.handlers.schemas.sharing import (
     BlockView,
     DryRunResult,
@@ -42,7 +43,6 @@ from node.http.parameters import (
     LimitQuery,
     WaitQuery,
 )
-from node.http.routes.tlog import require_certificate
 from node.http.routing import StrictRoute
 
 router = APIRouter(tags=["ledger"], route_class=StrictRoute)

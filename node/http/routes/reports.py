@@ -15,8 +15,7 @@ import msgspec
 from fastapi import APIRouter, Header, Request, Response
 from pydantic import BaseModel
 
-from contracts.catalogue import Dataset, get_dataset
-from contracts.grants import Grant, get_grant
+from contracts.catalogue import Dataset
 from contracts.reports import HexDigest, MessageId, Report, reported_exchange_id
 from node.credentials.tokens import Token
 from node.exchange.errors import ExchangeRefused
@@ -28,6 +27,7 @@ from node.exchange.reported.bulk import (
 )
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem, refusal_problem
+from node.handlers.scope import get_reportable_grant
 from node.http.authorization import DepartmentDep, Reporter
 from node.http.openapi_bodies import BYTES_TYPE, consumes
 from node.http.routing import StrictRoute
@@ -201,7 +201,7 @@ async def _check(
     response: Response,
 ) -> CheckResult:
     try:
-        grant, dataset = _get_reportable_grant(department, token, bytes.fromhex(grant_id))
+        grant, dataset = get_reportable_grant(department, token, bytes.fromhex(grant_id))
         ids = await department.provider.report_checker.check(grant, build_report(dataset))
     except CallRefused as error:
         # nginx passes on only 401 and 403.
@@ -213,23 +213,6 @@ async def _check(
     response.headers["Concordat-Receipt"] = record_id
     response.headers["Cache-Control"] = "no-store"
     return CheckResult(exchange_id=exchange_id, receipt_record=record_id)
-
-
-def _get_reportable_grant(
-    department: DepartmentContext, token: Token, grant_id: bytes
-) -> tuple[Grant, Dataset]:
-    """Return a grant under which a token may report and its dataset, or raise ExchangeRefused."""
-    view = department.node.view()
-    grant = get_grant(view, grant_id)
-    if grant is None:
-        raise ExchangeRefused("unknown-grant", grant_id.hex())
-    request = grant.request
-    if not token.covers(request.dataset_name):
-        raise ExchangeRefused("outside-scope", f"the token is for {', '.join(token.datasets)}")
-    dataset = get_dataset(view, request.provider, request.dataset)
-    if dataset is None or dataset.offer.delivery != "external":
-        raise ExchangeRefused("delivered-by-nodes", f"the nodes deliver {request.dataset_name}")
-    return grant, dataset
 
 
 async def _ingest(
@@ -292,7 +275,7 @@ def _enforce_scope(department: DepartmentContext, token: Token, entries: _Entrie
     refusals: dict[bytes, tuple[str, str]] = {}
     for grant_id in {entry.grant_id for entry in entries if isinstance(entry, StreamEntry)}:
         try:
-            _get_reportable_grant(department, token, grant_id)
+            get_reportable_grant(department, token, grant_id)
         except ExchangeRefused as error:
             refusals[grant_id] = error.code, error.detail
     return [

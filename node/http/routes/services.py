@@ -12,10 +12,10 @@ from fastapi import APIRouter, Request, Response
 
 from contracts.services import Method
 from node.handlers.problems import Problem
+from node.handlers.service_grants import XRoadIndex, ambiguous_xroad_id, get_service
 from node.http.authorization import App, DepartmentDep
 from node.http.routes.soap import get_wsdl
 from node.http.service_calls import call_service, get_header, parse_call, read_request
-from node.http.service_grants import XRoadIndex, ambiguous_xroad_id, get_service
 
 router = APIRouter(include_in_schema=False)
 

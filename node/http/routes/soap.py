@@ -6,11 +6,11 @@ from fastapi import APIRouter, Request, Response
 
 from contracts.catalogue import Dataset
 from node.handlers.problems import Problem
+from node.handlers.service_files import get_description_file
+from node.handlers.service_grants import XRoadIndex, ambiguous_xroad_id
 from node.http.admission import XROAD_SOAP_PATH
 from node.http.authorization import App, DepartmentDep
-from node.http.routes.catalogue import get_description_file
 from node.http.service_calls import call_service, get_header, parse_call, read_request
-from node.http.service_grants import XRoadIndex, ambiguous_xroad_id
 from node.protocols import soap
 from node.protocols.messages import CallRefused
 from node.protocols.xml import InvalidXml
@@ -51,7 +51,7 @@ async def get_wsdl(
     file = await get_description_file(department, token, dataset.publisher, name)
     url = str(request.url.replace(path=request.scope["root_path"] + request.url.path, query=""))
     try:
-        wsdl = await asyncio.to_thread(soap.set_wsdl_address, bytes(file.body), url)
+        wsdl = await asyncio.to_thread(soap.set_wsdl_address, file.content, url)
     except InvalidXml as error:
         raise Problem("source-failed", f"the WSDL file of {name}: {error}") from None
     return Response(wsdl, media_type="text/xml", headers={"Content-Disposition": "attachment"})

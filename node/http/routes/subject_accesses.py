@@ -1,24 +1,19 @@
 """The route through which a provider lists all accesses to one person's data for an auditor."""
 
-import asyncio
 import base64
-from collections.abc import Sequence
 
 from fastapi import APIRouter
 from pydantic import BaseModel, Field
 
-from audit.usage_index import SubjectAccesses, UnindexedAccess
-from node.credentials.tokens import Token
-from node.handlers.context import DepartmentContext
-from node.handlers.data_access import contains_identifier, log_data_access
+from audit.usage_index import UnindexedAccess
+from node.handlers.data_access import contains_identifier
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import RequestModel
 from node.handlers.scope import check_unscoped
+from node.handlers.subject_accesses import find_subject_accesses
 from node.http.authorization import AuditorOrDpo, DepartmentDep
 from node.http.routing import StrictRoute
 from node.privacy.id_token import IDENTIFIER_LENGTH_MAX
-from node.sources.base import SourceUnavailable
-from node.system.threads import in_thread
 
 router = APIRouter(tags=["audit"], route_class=StrictRoute)
 
@@ -69,28 +64,3 @@ async def list_subject_accesses(
         unindexed=found.unindexed,
         is_unindexed_whole=found.is_unindexed_whole,
     )
-
-
-async def find_subject_accesses(
-    department: DepartmentContext,
-    token: Token,
-    identifiers: Sequence[str],
-    reason: str,
-    *,
-    about: bytes | None = None,
-) -> list[SubjectAccesses]:
-    """Log the access, and return the accesses under each identifier. Raises Problem.
-
-    Args:
-        about: The id of the data subject's request that is being answered.
-    """
-    await log_data_access(department, token, reason, act="subject-shown", about=about)
-    service, loop = department.access_log, asyncio.get_running_loop()
-    try:
-        async with service.audits:
-            return [
-                await in_thread(service.audit_subject, department.name, identifier, loop)
-                for identifier in identifiers
-            ]
-    except SourceUnavailable as error:
-        raise Problem("busy", str(error), retry_after_ms=10_000) from None

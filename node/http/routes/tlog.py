@@ -12,7 +12,6 @@ from fastapi import APIRouter, Path, Query, Response
 
 from audit.evidence.statements import encode_served_proposal
 from ledger import store_keys
-from ledger.checkpoints import Certificate
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.store_keys import find_record, read_leaf
@@ -29,6 +28,7 @@ from ledger.types import TreeSize
 from node.handlers.context import DepartmentContext
 from node.handlers.ledger_reads import check_leaf_backfilled, open_snapshot
 from node.handlers.problems import Problem
+from node.handlers.proofs import require_certificate
 from node.handlers.schemas.sharing import ConsistencyView, InclusionView
 from node.handlers.scope import check_record_visible, check_unscoped
 from node.http.authorization import Auditor, DepartmentDep, Reader, ReaderOrApp, RecordPath
@@ -186,11 +186,3 @@ def get_inclusion_proof(
         path = inclusion_proof(nodes, leaf_index=location.leaf_index, tree_size=size)
     hashes = [base64.b64encode(digest).decode("ascii") for digest in path]
     return InclusionView(leaf_index=location.leaf_index, tree_size=size, hashes=hashes)
-
-
-def require_certificate(department: DepartmentContext) -> Certificate:
-    """Return the latest certificate. Raises Problem if there is none yet."""
-    certificate = department.node.certificate
-    if certificate is None:
-        raise Problem("not-found", "nothing is certified yet")
-    return certificate

@@ -1,27 +1,15 @@
 """Routes that return the state of an application's write, and its proof of filing."""
 
-from typing import Annotated, Literal
+from typing import Annotated
 
-from anyio.to_thread import run_sync
 from fastapi import APIRouter, Path, Request, Response
-from pydantic import BaseModel, Field
 
-from audit.proofs.format import BundleOpenings, OpenedText
-from contracts.writes import Outcome, WriteState
-from ledger.records import parse_leaf
-from ledger.store_keys import attached_key, find_record, read_leaf
-from ledger.types import LeafIndex
-from node.credentials.tokens import Token
-from node.exchange.consumer.idempotency import derive_owner
-from node.exchange.errors import ExchangeRefused
-from node.handlers.context import DepartmentContext
-from node.handlers.ledger_reads import open_snapshot
-from node.handlers.problems import Problem, refusal_problem
-from node.handlers.schemas.sharing import Hex32
-from node.handlers.scope import get_visible_grant
+from node.handlers import service_writes
+from node.handlers.schemas.service_writes import WriteStatus
+from node.handlers.service_writes import find_filing
 from node.http.authorization import App, DepartmentDep
 from node.http.openapi_bodies import BYTES_TYPE, produces
-from node.http.routes.proofs import BUNDLE_LEAVES_MAX, build_bundle_response
+from node.http.routes.proofs import build_bundle_response
 from node.http.routing import StrictRoute
 
 router = APIRouter(tags=["exchanges"], route_class=StrictRoute)
@@ -29,38 +17,10 @@ router = APIRouter(tags=["exchanges"], route_class=StrictRoute)
 KeyPath = Annotated[str, Path(max_length=255, description="the write's `Idempotency-Key`")]
 
 
-class WriteStatus(BaseModel):
-    """The state of a write, according to the ledger."""
-
-    write_id: Hex32
-    grant_id: Hex32
-    exchange_id: Hex32
-    operation: str
-    state: Literal["in-progress"] | Outcome
-    status: int | None = Field(description="the service's HTTP status code, if it responded")
-    may_repeat: bool = Field(description="whether a retry with the same key calls the service")
-    requested_ms: int
-    request_record: Hex32
-    outcome_record: Hex32 | None
-
-
 @router.get("/writes/{key:path}")
 async def get_write(department: DepartmentDep, token: App, key: KeyPath) -> WriteStatus:
     """Get the state of the application's write with this idempotency key."""
-    _, write = await _find_write(department, token, key)
-    request = write.request
-    return WriteStatus(
-        write_id=request.write_id.hex(),
-        grant_id=request.grant_id.hex(),
-        exchange_id=request.exchange_id.hex(),
-        operation=request.operation,
-        state=department.writes.get_state(write),
-        status=None if write.result is None else write.result.status,
-        may_repeat=write.may_repeat,
-        requested_ms=write.requested.time_ms,
-        request_record=write.request_record.hex(),
-        outcome_record=None if write.outcome_record is None else write.outcome_record.hex(),
-    )
+    return await service_writes.get_write(department, token, key)
 
 
 @router.get("/filings/{key:path}", **produces(BYTES_TYPE))
@@ -71,51 +31,5 @@ async def prove_filing(
 
     It is an evidence bundle that opens the call, but neither the case nor the official.
     """
-    blinding, write = await _find_write(department, token, key)
-    state = department.writes.get_state(write)
-    if state != "completed" or write.outcome_record is None:
-        raise Problem("not-found", f"the write is {state}, so there is no proof of filing")
-    await department.vault.ready()
-    call = department.vault.get_write_call(write.request.call)
-    if call is None and department.vault.has_expired(write.request.exchange_id):
-        raise Problem("retention-ended", "the retention of this write has ended")
-    if call is None:
-        raise Problem(
-            "not-found",
-            "this node has not seen the write's request; send it here with the same key, which "
-            "does not call the service again",
-        )
-    receipt_record = await run_sync(_find_receipt_record, department, write)
-    openings = BundleOpenings(call=OpenedText(call.decode(), blinding))
-    return await build_bundle_response(
-        department, request, write.request.exchange_id, receipt_record, openings
-    )
-
-
-def _find_receipt_record(department: DepartmentContext, write: WriteState) -> bytes:
-    """Return the id of the record with a write's receipt, which precedes its request. Blocks."""
-    with open_snapshot(department) as view:
-        get = view.reader.get
-        location = find_record(get, write.request_record)
-        end = 0 if location is None else location.leaf_index
-        for index in map(LeafIndex, reversed(range(max(0, end - BUNDLE_LEAVES_MAX), end))):
-            if write.request.exchange_id in (get(attached_key(index)) or b""):
-                record = parse_leaf(read_leaf(get, index))
-                if record.header.kind == "exchange.receipts":
-                    return record.record_id
-    raise Problem("not-found", "this node does not have the write's receipt; ask another node")
-
-
-async def _find_write(
-    department: DepartmentContext, token: Token, key: str
-) -> tuple[bytes, WriteState]:
-    """Return the blinding and the state of a write, or raise Problem."""
-    blinding = department.writes.derive_blinding(derive_owner(token.application, token.name), key)
-    try:
-        write = await department.writes.find(blinding)
-    except ExchangeRefused as error:
-        raise refusal_problem(error) from None
-    if write is None:
-        raise Problem("not-found", "no write with this key has been sent to a service so far")
-    get_visible_grant(department, token, write.request.grant_id.hex())
-    return blinding, write
+    exchange_id, receipt_record, openings = await find_filing(department, token, key)
+    return await build_bundle_response(department, request, exchange_id, receipt_record, openings)

@@ -22,9 +22,9 @@ from integration.exchanges.test_gateway import PURPOSE, Pair, run
 from node.admin.dev import YEAR_MS, _submit
 from node.credentials.tokens import Token
 from node.exchange.consumer.client import DataRequest, DataResponse
+from node.handlers import my_data
 from node.handlers.problems import Problem
 from node.handlers.schemas.my_data import AccessLogRequest, AccessLogView, MissingView, ProviderView
-from node.http.routes import my_data
 from node.privacy import lookup_rate_limiter, portal_grants, usage_index
 from node.server.app import make_app
 

@@ -26,12 +26,12 @@ from node.exchange.consumer.client import DataRequest
 from node.exchange.errors import ExchangeRefused
 from node.exchange.provider.query_adapter import QueryAdapter
 from node.exchange.vault import ProviderEntry, Scope
+from node.handlers.consent_url import exchange_problem
 from node.handlers.context import DepartmentContext
+from node.handlers.my_data import authenticate_person
 from node.handlers.schemas.consents import ConsentBody, ConsentTermsRequest
 from node.handlers.schemas.subject_requests import IdTokenBody
-from node.http.consent_url import exchange_problem
 from node.http.routes import consents as routes
-from node.http.routes.my_data import authenticate_person
 from node.peers.rpc import RpcError
 from node.privacy.consents import CONSENT_STORE_METHOD, SignedConsent, find_consent_end_ms
 from node.privacy.department_rpc import call_department

@@ -16,7 +16,7 @@ from node.console.sessions import Sessions
 from node.console.views import exchange
 from node.credentials.tokens import Token
 from node.exchange.consumer.client import DataRequest
-from node.http.routes.exchanges import search_exchanges
+from node.handlers.exchange_history import search_exchanges
 from node.roles import Role
 
 

@@ -47,8 +47,8 @@ from ledger.vrf import PROOF_BYTES, VrfKey
 from node.exchange.consumer.client import DataRequest, encode_query
 from node.exchange.errors import ExchangeRefused
 from node.exchange.vault import ConsumerEntry, ProviderEntry
+from node.handlers import my_data
 from node.handlers.context import DepartmentContext
-from node.http.routes import my_data
 from node.peers.rpc import RpcError
 from node.privacy.usage_index import UsageIndexer
 from node.server.source_monitor import check_source, published_fields

@@ -42,8 +42,8 @@ from node.errors import Unavailable, describe_unavailable
 from node.exchange.consumer.client import DataRequest
 from node.exchange.vault import ConsumerEntry, ProviderEntry
 from node.handlers.context import DepartmentContext
+from node.handlers.exchange_history import get_exchange
 from node.handlers.problems import Problem
-from node.http.routes.exchanges import get_exchange
 from node.privacy import portal_grants, usage_index
 from node.server.wiring import run_node
 

@@ -272,7 +272,7 @@ def test_large_result_uses_only_few_chunks_of_memory(tmp_path: Path) -> None:
 def test_application_verifies_paged_rows_against_receipt(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.http.routes.exchanges.PAGE_CHUNKS", 3)
+    monkeypatch.setattr("node.handlers.exchanges.PAGE_CHUNKS", 3)
 
     async def scenario(pair: Pair) -> None:
         department = pair.consumer
@@ -303,7 +303,7 @@ def test_application_verifies_paged_rows_against_receipt(
 def test_last_page_of_rows_can_be_read_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.http.routes.exchanges.PAGE_CHUNKS", 3)
+    monkeypatch.setattr("node.handlers.exchanges.PAGE_CHUNKS", 3)
 
     async def scenario(pair: Pair) -> None:
         department = pair.consumer

@@ -43,8 +43,9 @@ from node.exchange.consumer.client import DataRequest
 from node.exchange.errors import ExchangeRefused
 from node.exchange.subject_tags import NO_SUBJECTS
 from node.handlers.context import DepartmentContext
+from node.handlers.exchange_history import search_exchanges
+from node.handlers.exchanges import create_exchange
 from node.handlers.schemas.sharing import DryRunResult, ExchangeRequestBody
-from node.http.routes.exchanges import create_exchange, search_exchanges
 from node.server.wiring import run_node
 
 PURPOSE = "dpv:ResearchAndDevelopment"

@@ -40,8 +40,8 @@ from node.credentials.tokens import Token
 from node.exchange.consumer.client import DataRequest
 from node.handlers.problems import Problem
 from node.handlers.schemas.subject_requests import IdTokenBody
+from node.handlers.subject_requests import submit_for_person
 from node.http.routes import events, notices
-from node.http.routes.subject_requests import submit_for_person
 from node.peers.rpc import RpcError
 from node.privacy import notice_sender, portal_grants, usage_index
 from node.privacy.notices import NoticeStatus

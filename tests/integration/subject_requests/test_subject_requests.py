@@ -25,9 +25,9 @@ from ledger.codec import encode
 from ledger.genesis import Setting, parse_genesis_file
 from ledger.records import RecordLeaf, parse_leaf
 from node.credentials.tokens import Token
+from node.handlers import my_data
 from node.handlers.context import DepartmentContext
 from node.handlers.scope import may_see_record
-from node.http.routes import my_data
 from node.peers.rpc import RpcError
 from node.privacy import department_rpc, portal_grants, subject_requests, usage_index
 from node.privacy.access_log import DETAILS_METHOD

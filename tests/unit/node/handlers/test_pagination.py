@@ -17,11 +17,11 @@ from ledger import store_keys
 from ledger.blocks import BlockHeader, VoterSets
 from ledger.types import Height, LeafIndex
 from node.credentials.tokens import Token, TokenStore
+from node.handlers import exchange_history
 from node.handlers.pagination import PAGE_ROWS_MAX, paginate
 from node.handlers.schemas.sharing import ExchangeSummary, RecordView
 from node.handlers.serializers import record_view
 from node.http.routes import events as streams
-from node.http.routes import exchanges
 from node.http.routes.events import BATCH_LEAVES, HEARTBEAT, EventBatch, Position, read_batch
 from node.runtime.notifier import Notifier
 from node.storage.leveldb import StateView
@@ -89,12 +89,12 @@ def test_exchange_search_scans_bounded_entries_per_page(monkeypatch: pytest.Monk
     def shown(_: object, exchange_id: bytes, __: object) -> ExchangeSummary:
         return ExchangeSummary.model_construct(exchange_id=exchange_id.hex(), dataset="a/b")
 
-    monkeypatch.setattr(exchanges, "_summarize", shown)
+    monkeypatch.setattr(exchange_history, "_summarize", shown)
     service: Any = SimpleNamespace(vault=SimpleNamespace(find_requests=entries), node=MagicMock())
     after, pages, found = b"", 0, []
     while pages == 0 or after:
         read.clear()
-        part = exchanges.search_exchanges(
+        part = exchange_history.search_exchanges(
             service, Token("ours", "app", "", 0), "A-17", None, after=after, limit=5
         )
         assert len(read) <= PAGE_ROWS_MAX + 1

@@ -16,10 +16,10 @@ from support.in_process_cluster import bootstrap_single_node
 from node.config import load_config
 from node.credentials.tokens import TokenStore
 from node.exchange.consumer.client import Consumer
+from node.handlers import exchanges
 from node.handlers.problems import Problem
 from node.http import admission
 from node.http.admission import LARGE_BODY_BYTES, ConcurrencyLimiter
-from node.http.routes import exchanges
 from node.server.app import make_app
 from node.server.wiring import run_node
 

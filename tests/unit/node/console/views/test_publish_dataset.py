@@ -17,9 +17,9 @@ from contracts.catalogue import Dataset, DatasetOffer, Description, Field, get_d
 from node.config import load_config
 from node.console.page_context import PageContext
 from node.console.views import publish_dataset as publishing
+from node.handlers.datasets import publish_dataset
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import DatasetBody, PublishResult
-from node.http.routes.catalogue import publish_dataset
 from node.server.wiring import run_node
 
 OFFER = DatasetOffer("spans", "internal", "open", False, (), (b"\x07" * 32,), "external")

@@ -20,9 +20,9 @@ from contracts.membership import ACTIONS, Action
 from node.admin.dev import _submit
 from node.config import load_config
 from node.console.views import consortium
+from node.handlers.consortium import action_to_json, parse_action
 from node.handlers.problems import Problem
 from node.handlers.schemas.consortium import ActionJson
-from node.http.routes.consortium import action_to_json, parse_action
 from node.server.wiring import run_node
 
 CITY = Consortium()

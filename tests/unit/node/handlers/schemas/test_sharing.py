@@ -12,10 +12,10 @@ from fastapi.exceptions import RequestValidationError
 from pydantic import ValidationError
 from support.openapi import APP
 
+from node.handlers.grants import check_term
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import PATTERN_DESCRIPTIONS, CalendarBody, ExchangeRequestBody
 from node.http.exception_handlers import ERRORS_MAX, handle_validation_error
-from node.http.routes.grants import check_term
 
 LIMITS = {
     "string": {"maxLength", "pattern", "enum", "const", "format"},

@@ -1,9 +1,9 @@
-"""`node.http.routes.my_data`: departments that an access log does not cover."""
+"""`node.handlers.my_data`: departments that an access log does not cover."""
 
 from types import SimpleNamespace
 from typing import Any
 
-from node.http.routes.my_data import _ProviderResult, _report_unindexed_providers
+from node.handlers.my_data import _ProviderResult, _report_unindexed_providers
 
 
 def test_provider_without_first_index_is_reported_if_used_before_the_cutoff() -> None:

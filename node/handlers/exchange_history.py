@@ -1,0 +1,153 @@
+"""Finds the past exchanges that this node requested, and logs who was shown them."""
+
+import json
+from functools import partial
+
+from anyio.to_thread import run_sync
+
+from contracts.grants import get_grant
+from ledger.records import parse_leaf
+from ledger.store_keys import find_record, read_leaf
+from node.credentials.tokens import Token
+from node.exchange.vault import ConsumerEntry
+from node.handlers.context import DepartmentContext
+from node.handlers.data_access import log_data_access
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.pagination import PAGE_ROWS_MAX
+from node.handlers.problems import Problem, explain_failure
+from node.handlers.schemas.sharing import ExchangePage, ExchangeSummary
+from node.handlers.scope import check_scope
+from node.storage.leveldb import StateView
+
+
+async def list_exchanges(
+    department: DepartmentContext,
+    token: Token,
+    case: str | None = None,
+    actor: str | None = None,
+    cursor: str | None = None,
+    limit: int = 100,
+    reason: str = "",
+) -> ExchangePage:
+    """List this node's exchanges for a case number or an actor, ordered by ID."""
+    if case is None and actor is None:
+        raise Problem("invalid-request", "specify a case, an actor or both")
+    limit = min(limit, department.node.config.http.page_max)
+    after = bytes.fromhex(cursor or "")
+    await department.vault.ready()
+    page = await run_sync(
+        partial(search_exchanges, department, token, case, actor, after=after, limit=limit)
+    )
+    secret = (case, actor, [_sensitive_values(item) for item in page.items])
+    await log_data_access(department, token, reason, act="exchanges-shown", secret=secret)
+    return page
+
+
+def search_exchanges(
+    department: DepartmentContext,
+    token: Token,
+    case: str | None,
+    actor: str | None,
+    *,
+    after: bytes,
+    limit: int,
+) -> ExchangePage:
+    """Return a page of this node's exchanges for a case number, an actor, or both. Blocks.
+
+    The scan is bounded, so a page may be short or even empty and still have a cursor.
+
+    Args:
+        token: Only exchanges that this token may see are returned.
+        after: The exchange ID after which the page starts.
+    """
+    if case is not None:
+        requests = department.vault.find_requests("case", case, after=after)
+    else:
+        assert actor is not None, "the route requires a case or an actor"
+        requests = department.vault.find_requests("actor", actor, after=after)
+    items: list[ExchangeSummary] = []
+    last = after
+    with open_snapshot(department) as view:
+        for scanned, (exchange_id, entry) in enumerate(requests):
+            if scanned >= PAGE_ROWS_MAX:
+                return ExchangePage(items=items, next=last.hex())
+            if actor in (None, entry.actor) and _may_see(token, entry):
+                summary = _summarize(view, exchange_id, entry)
+                if token.covers(summary.dataset):
+                    if len(items) >= limit:
+                        return ExchangePage(items=items, next=last.hex())
+                    items.append(summary)
+            last = exchange_id
+    return ExchangePage(items=items, next=None)
+
+
+def _may_see(token: Token, entry: ConsumerEntry) -> bool:
+    """Return whether the token's role may see an exchange. An application sees only its own."""
+    return token.application in (None, entry.application)
+
+
+def _summarize(view: StateView, exchange_id: bytes, entry: ConsumerEntry) -> ExchangeSummary:
+    receipt, failed = entry.receipt_record, entry.failed
+    location = None if receipt is None else find_record(view.reader.get, receipt)
+    grant_state = get_grant(view, entry.grant_id)
+    assert grant_state is not None, "every requested exchange has a grant"
+    leaf = None if location is None else read_leaf(view.reader.get, location.leaf_index)
+    return ExchangeSummary(
+        exchange_id=exchange_id.hex(),
+        grant_id=entry.grant_id.hex(),
+        dataset=grant_state.request.dataset_name,
+        receipt_record=None if receipt is None else receipt.hex(),
+        height=0 if location is None else location.height,
+        time_ms=parse_leaf(leaf).header.created_ms if leaf else failed.time_ms if failed else 0,
+        case=entry.case,
+        actor=entry.actor,
+        application=entry.application,
+        fields=list(entry.fields),
+        query=json.loads(entry.query),
+        blindings={
+            role: blinding.hex()
+            for role, blinding in (
+                ("request", entry.request_blinding),
+                ("response", entry.response_blinding),
+                ("case", entry.case_blinding),
+                ("actor", entry.actor_blinding),
+            )
+            if blinding is not None
+        },
+        failure=None if failed is None else explain_failure(failed.code, failed.detail),
+    )
+
+
+async def get_exchange(
+    department: DepartmentContext, token: Token, exchange_id: str, reason: str = ""
+) -> ExchangeSummary:
+    """Get one exchange that this node requested, with the blindings that open its receipt."""
+    await department.vault.ready()
+    summary, is_own = await run_sync(load_exchange, department, token, exchange_id)
+    if not is_own:
+        about, secret = bytes.fromhex(exchange_id), _sensitive_values(summary)
+        await log_data_access(
+            department, token, reason, act="exchanges-shown", about=about, secret=secret
+        )
+    return summary
+
+
+def _sensitive_values(summary: ExchangeSummary) -> tuple[object, ...]:
+    """Return the values of an exchange that must not appear in the audit record's reason."""
+    return summary.case, summary.actor, summary.query.get("where"), summary.query.get("subjects")
+
+
+def load_exchange(
+    department: DepartmentContext, token: Token, exchange_id: str
+) -> tuple[ExchangeSummary, bool]:
+    """Return an exchange, and whether it is the caller's own. Raises Problem if not visible."""
+    entry = department.vault.get(bytes.fromhex(exchange_id))
+    if entry is None and department.vault.has_expired(bytes.fromhex(exchange_id)):
+        raise Problem("retention-ended", f"the retention of exchange {exchange_id} has ended")
+    if not isinstance(entry, ConsumerEntry) or not _may_see(token, entry):
+        raise Problem("not-found", f"there is no exchange {exchange_id} that {token.name} may see")
+    with open_snapshot(department) as view:
+        summary = _summarize(view, bytes.fromhex(exchange_id), entry)
+    check_scope(token, summary.dataset)
+    is_own_token = entry.application is None and entry.app == token.name
+    return summary, token.application is not None or is_own_token

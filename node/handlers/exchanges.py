@@ -1,0 +1,203 @@
+"""Fetches another department's rows for an application, and returns them in pages."""
+
+import asyncio
+
+from contracts.access_modes import check_query
+from contracts.catalogue import QueryRefused, get_dataset
+from contracts.exchanges import ExchangeRequest, check_exchange_request
+from contracts.grants import get_grant
+from contracts.refusals import REFUSALS
+from node.credentials.tokens import Token
+from node.exchange.consumer.client import DataRequest, DataResponse, encode_query
+from node.exchange.consumer.idempotency import IdempotencyConflict
+from node.exchange.errors import ExchangeRefused
+from node.exchange.request_query import parse_request_query
+from node.exchange.spool import ResultDiscarded
+from node.handlers.consent_url import exchange_problem
+from node.handlers.context import DepartmentContext
+from node.handlers.identifiers import resolve_id
+from node.handlers.problems import Problem
+from node.handlers.schemas.sharing import DryRunResult, ExchangeRequestBody, ExchangeResult
+from node.handlers.scope import check_is_table, check_may_use
+
+PAGE_CHUNKS = 16
+"""Maximum chunks in one response, about 4 MiB."""
+
+
+async def create_exchange(
+    department: DepartmentContext,
+    token: Token,
+    payload: ExchangeRequestBody,
+    dry_run: bool = False,
+    timeout_ms: int | None = None,
+    idempotency_key: str | None = None,
+) -> ExchangeResult | DryRunResult:
+    """Fetch data under a grant. This node verifies the data against its certified receipt."""
+    if len(payload.grant_id) < 64:
+        payload.grant_id = resolve_id(department, payload.grant_id, what="grant", token=token)
+    grant_state = get_grant(department.node.executed_view(), bytes.fromhex(payload.grant_id))
+    if grant_state is None:
+        raise Problem("not-found", f"there is no grant {payload.grant_id}")
+    check_may_use(department.name, token, grant_state)
+    check_is_table(department.node.executed_view(), grant_state)
+    if dry_run:
+        try:
+            return _dry_run(department, token, payload)
+        except QueryRefused as error:
+            return DryRunResult(
+                allowed=False, code="query-refused", detail=str(error), remedy=error.remedy
+            )
+    request = DataRequest(
+        grant_id=grant_state.grant_id,
+        purpose=payload.purpose,
+        case=payload.case,
+        query=payload.query,
+        fields=None if payload.fields is None else tuple(payload.fields),
+        actor=token.name,
+        official=payload.actor or "",
+        application=token.application,
+    )
+    timeout_s = (timeout_ms or department.node.config.http.wait_timeout_ms) / 1000
+    try:
+        if idempotency_key is None:
+            received = await department.consumer.exchange(request, timeout_s=timeout_s)
+        else:
+            received = await department.idempotent_exchanges.exchange(
+                request, idempotency_key, timeout_s=timeout_s
+            )
+    except IdempotencyConflict:
+        raise Problem(
+            "idempotency-key-reused", f"{idempotency_key} was used for another exchange"
+        ) from None
+    except ExchangeRefused as error:
+        raise exchange_problem(department, request.grant_id, error) from None
+    page = await _first_page(department, received, token.name)
+    _check_token(department, token, received)
+    return page
+
+
+def _check_token(department: DepartmentContext, token: Token, received: DataResponse) -> None:
+    """Discard the rows and raise Problem if the token became invalid during the request."""
+    if not department.tokens.is_still_valid(token, department.node.clock.now_ms()):
+        department.consumer.drop(received.exchange_id)
+        detail = f"token {token.name} became invalid during exchange {received.exchange_id.hex()}"
+        raise Problem("unknown-token", detail)
+
+
+async def get_exchange_rows(
+    department: DepartmentContext, token: Token, exchange_id: str, start: int
+) -> ExchangeResult:
+    """Get the next rows of a large result, under the same receipt."""
+    received = department.consumer.get_retained(bytes.fromhex(exchange_id), token.name)
+    if received is None:
+        raise Problem("not-found", f"no rows of {exchange_id} are stored for this application")
+    if start >= received.chunks:
+        detail = (
+            f"no page starts at {start}; `start` is `next` from the previous page, not a row number"
+        )
+        raise Problem("not-found", detail)
+    grant_state = get_grant(department.node.executed_view(), received.grant_id)
+    assert grant_state is not None, "every received result has a grant"
+    check_may_use(department.name, token, grant_state)
+    timeout_s = department.node.config.http.wait_timeout_ms / 1000
+    try:
+        await department.consumer.check_grant_valid(
+            received.grant_id, received.version, received.consents, timeout_s=timeout_s
+        )
+    except ExchangeRefused as error:
+        raise exchange_problem(department, received.grant_id, error) from None
+    try:
+        page = await _get_page(received, start)
+    except ResultDiscarded:
+        raise Problem("not-found", f"the rows of {exchange_id} are no longer stored") from None
+    _check_token(department, token, received)
+    if page.next is None:  # the application may retry if this page is lost
+        received.result.mark_evictable()
+    return page
+
+
+async def _first_page(
+    department: DepartmentContext, received: DataResponse, app: str
+) -> ExchangeResult:
+    """Return the first page of a result, and retain the result if it has more pages.
+
+    Single-page results are not retained, so that they cannot evict another application's rows.
+    """
+    page = None
+    try:
+        page = await _get_page(received, 0)
+    finally:
+        if page is None or page.next is None:
+            received.close()
+    if page.next is not None:
+        department.consumer.retain(received, app)
+    return page
+
+
+async def _get_page(received: DataResponse, start: int) -> ExchangeResult:
+    """Return the page that begins at chunk `start`.
+
+    Raises ResultDiscarded if the result was evicted.
+    """
+    if received.result.is_small:
+        return _read_page(received, start)
+    return await asyncio.to_thread(_read_page, received, start)
+
+
+def _read_page(received: DataResponse, start: int) -> ExchangeResult:
+    """Read one page of a result. Blocks unless the result is small."""
+    stop = min(start + PAGE_CHUNKS, received.chunks)
+    chunks = [received.read_chunk(number) for number in range(start, stop)]
+    return ExchangeResult(
+        exchange_id=received.exchange_id.hex(),
+        fields=list(chunks[0].fields),
+        rows=[list(row) for chunk in chunks for row in chunk.rows],
+        receipt_record=received.receipt_record.hex(),
+        height=received.height,
+        leaf_index=received.leaf_index,
+        next=stop if stop < received.chunks else None,
+        response_blinding=received.blinding.hex(),
+        request_blinding=received.request_blinding.hex(),
+    )
+
+
+def _dry_run(
+    department: DepartmentContext, token: Token, payload: ExchangeRequestBody
+) -> DryRunResult:
+    """Predict the provider's decision from the query and this node's copy of the ledger.
+
+    Raises:
+        QueryRefused: The query is not valid for this grant.
+    """
+    view = department.node.executed_view()
+    grant_state = get_grant(view, bytes.fromhex(payload.grant_id))
+    assert grant_state is not None
+    now_ms = department.node.ledger_clock.now_ms()
+    request = ExchangeRequest(
+        version=1,
+        ledger_id=department.node.ledger_id,
+        grant_id=grant_state.grant_id,
+        exchange_id=bytes(32),
+        consumer=department.name,
+        actor=bytes(32),
+        grant_version=grant_state.version,
+        purpose=payload.purpose,
+        fields=tuple(payload.fields or grant_state.request.fields),
+        query=encode_query(payload.query),
+        request_blinding=bytes(32),
+        case=bytes(32),
+        created_ms=now_ms,
+        application=token.application,
+    )
+    refusal = check_exchange_request(
+        view, grant_state, request, provider=grant_state.request.provider, time_ms=now_ms
+    )
+    offered = get_dataset(view, grant_state.request.provider, grant_state.request.dataset)
+    if refusal is None and offered is not None:
+        refusal = check_query(
+            grant_state.request, parse_request_query(request, grant_state, offered)
+        )
+    if refusal is None:
+        return DryRunResult(allowed=True)
+    remedy = REFUSALS[refusal.code].remedy
+    return DryRunResult(allowed=False, code=refusal.code, detail=refusal.detail, remedy=remedy)

@@ -1,0 +1,95 @@
+"""Starts and finds the jobs that copy a dataset (`node.exchange.consumer.export_jobs`)."""
+
+from contracts.grants import get_grant
+from ledger.tree import root_of
+from node.credentials.tokens import Token
+from node.exchange.consumer.client import DataRequest, DataResponse
+from node.exchange.consumer.export_jobs import ExportJob, UnknownExport
+from node.exchange.consumer.idempotency import IdempotencyConflict, derive_owner
+from node.exchange.errors import ExchangeRefused
+from node.handlers.context import DepartmentContext
+from node.handlers.identifiers import resolve_id
+from node.handlers.problems import Problem, explain_failure, refusal_problem
+from node.handlers.schemas.exports import ExportFile, ExportRequestBody, ExportView
+from node.handlers.scope import check_is_table, check_may_use
+
+
+def start_export(
+    department: DepartmentContext,
+    token: Token,
+    payload: ExportRequestBody,
+    idempotency_key: str | None,
+) -> ExportJob:
+    """Start a job, or return the one with the same idempotency key. Raises Problem."""
+    grant_id = resolve_id(department, payload.grant_id, what="grant", token=token)
+    grant = get_grant(department.node.executed_view(), bytes.fromhex(grant_id))
+    if grant is None:
+        raise Problem("not-found", f"there is no grant {grant_id}")
+    check_may_use(department.name, token, grant)
+    check_is_table(department.node.executed_view(), grant)
+    since = {} if payload.since is None else {"since": payload.since}
+    request = DataRequest(
+        grant_id=grant.grant_id,
+        purpose=payload.purpose,
+        case=payload.case,
+        query={"all": True, "format": payload.format, **since},
+        fields=tuple(payload.fields or grant.request.fields),
+        actor=token.name,
+        official=payload.actor or "",
+        application=token.application,
+    )
+    try:
+        return department.export_jobs.start(request, idempotency_key)
+    except IdempotencyConflict:
+        raise Problem(
+            "idempotency-key-reused", f"{idempotency_key} was used for another export"
+        ) from None
+    except ExchangeRefused as error:
+        raise refusal_problem(error) from None
+
+
+def get_job(department: DepartmentContext, token: Token, export_id: str) -> ExportJob:
+    """Return the caller's job. Raises Problem if there is none, or its grant may not be used."""
+    try:
+        job = department.export_jobs.get(export_id, derive_owner(token.application, token.name))
+    except UnknownExport as error:
+        raise Problem("unknown-export", str(error)) from None
+    grant = get_grant(department.node.executed_view(), job.request.grant_id)
+    assert grant is not None, "every job has a grant"
+    check_may_use(department.name, token, grant)
+    return job
+
+
+def export_view(job: ExportJob) -> ExportView:
+    """Convert a job to its response schema."""
+    view = ExportView(
+        export_id=job.export_id,
+        grant_id=job.request.grant_id.hex(),
+        state="preparing" if job.total_bytes is None else "transferring",
+        received_bytes=job.received_bytes,
+        total_bytes=job.total_bytes,
+        expires_at_ms=job.expires_at_ms,
+        file=None,
+        error=None,
+    )
+    if job.failure is not None:
+        view.state, view.error = "failed", explain_failure(job.failure.code, job.failure.detail)
+    elif job.response is not None:
+        view.state, view.file = "ready", _describe_file(job.request, job.response)
+    return view
+
+
+def _describe_file(request: DataRequest, response: DataResponse) -> ExportFile:
+    return ExportFile(
+        exchange_id=response.exchange_id.hex(),
+        media_type=response.media_type,
+        fields=list(request.fields or ()),
+        rows=response.rows,
+        size_bytes=response.size_bytes,
+        content_root=root_of(response.result.hashes).hex(),
+        receipt_record=response.receipt_record.hex(),
+        height=response.height,
+        leaf_index=response.leaf_index,
+        response_blinding=response.blinding.hex(),
+        request_blinding=response.request_blinding.hex(),
+    )

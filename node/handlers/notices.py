@@ -1,0 +1,133 @@
+"""Lists, confirms and proves the notices that follow a correction (`node.privacy.notices`)."""
+
+from anyio.to_thread import run_sync
+
+from audit.proofs.build import Unprovable
+from contracts.subject_requests import SubjectRequestState, get_subject_request
+from node.credentials.tokens import Token
+from node.handlers.context import DepartmentContext
+from node.handlers.data_access import log_data_access
+from node.handlers.my_data import authenticate_person, fetch_provider_log
+from node.handlers.pagination import decode_cursor, encode_cursor
+from node.handlers.problems import Problem
+from node.handlers.proofs import wait_until_certified
+from node.handlers.schemas.subject_requests import ConfirmedNotice, NoticePage
+from node.handlers.scope import check_unscoped, list_visible_notices, may_see_grant_id
+from node.privacy.notices import NoticeStatus, ReceivedNotice
+from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
+
+
+async def list_notices(
+    department: DepartmentContext,
+    token: Token,
+    unconfirmed: bool = False,
+    grant_id: str | None = None,
+    cursor: str | None = None,
+    limit: int = 100,
+) -> NoticePage:
+    """List the notices that data which this department received was corrected, oldest first."""
+    after = decode_cursor(cursor, prefix=b"notice/") or b""
+    notices = await run_sync(list_visible_notices, department, token, unconfirmed)
+    rest = [
+        each
+        for each in notices
+        if _get_sort_key(each) > after and grant_id in (None, each.grant_id)
+    ]
+    items = rest[: min(limit, department.node.config.http.page_max)]
+    await log_notice_access(department, token, items)
+    has_more = len(items) < len(rest)
+    return NoticePage(
+        items=items, next=encode_cursor(_get_sort_key(items[-1])) if has_more else None
+    )
+
+
+def _get_sort_key(notice: ReceivedNotice) -> bytes:
+    return b"notice/" + notice.received_ms.to_bytes(8, "big") + bytes.fromhex(notice.notice_id)
+
+
+async def get_notice(department: DepartmentContext, token: Token, notice_id: str) -> ReceivedNotice:
+    """Get a notice. Access by staff to identifiers is logged."""
+    notice = await _get_visible_notice(department, token, notice_id)
+    await log_notice_access(department, token, [notice])
+    return notice
+
+
+async def confirm_notice(
+    department: DepartmentContext, token: Token, notice_id: str
+) -> ConfirmedNotice:
+    """Confirm that the department has acted on a notice. Repeating it has no effect."""
+    await _get_visible_notice(department, token, notice_id)
+    confirmed_ms = await department.notices.confirm(bytes.fromhex(notice_id))
+    return ConfirmedNotice(notice_id=notice_id, confirmed_ms=confirmed_ms)
+
+
+async def _get_visible_notice(
+    department: DepartmentContext, token: Token, notice_id: str
+) -> ReceivedNotice:
+    notice = await run_sync(department.notices.get_received, bytes.fromhex(notice_id))
+    view = department.node.view()
+    if notice and may_see_grant_id(token, department.name, view, bytes.fromhex(notice.grant_id)):
+        return notice
+    raise Problem("not-found", f"there is no notice {notice_id}")
+
+
+async def log_notice_access(
+    department: DepartmentContext, token: Token, notices: list[ReceivedNotice]
+) -> None:
+    """Log that staff are about to see the identifiers in notices. Raises Problem if that fails."""
+    if token.role != "app" and any(each.identifiers for each in notices):
+        await log_data_access(department, token, "notices of corrections", act="subject-shown")
+
+
+async def get_sent_notices(
+    department: DepartmentContext, token: Token, request_id: str
+) -> NoticeStatus:
+    """Get whether a fulfilled request's notices were recorded in time."""
+    check_unscoped(token)
+    request = _get_correction(department, request_id)
+    report = await department.notice_sender.build_report(request)
+    return await department.notices.build_status(request, report)
+
+
+async def get_my_notices(
+    department: DepartmentContext, request_id: str, id_token: str
+) -> NoticeStatus:
+    """List who was notified of the signed-in person's correction, and who has confirmed."""
+    await authenticate_person(department, id_token)
+    request = _get_correction(department, request_id)
+    report = await department.notices.fetch_report(request, id_token)
+    return await department.notices.build_status(request, report)
+
+
+async def prove_my_notices(
+    department: DepartmentContext, token: Token, request_id: str, id_token: str
+) -> bytes:
+    """Get the proof that no recipient was left out, for `concordat audit check` or `/verify`."""
+    request = _get_correction(department, request_id)
+    holder = request.body.addressee
+    if request.notices is None:
+        raise Problem("not-found", f"{holder} has not recorded the notices yet")
+    log = await fetch_provider_log(department, token, id_token, holder)
+    report = await department.notices.fetch_report(request, id_token)
+    if log is None or report is None or log.until_ms < request.notices.until_ms:
+        raise Problem("busy", f"{holder} has not supplied the notices", retry_after_ms=60_000)
+    await wait_until_certified(department.node)
+    certified = CertifiedSnapshot(department.node)
+
+    def prove() -> bytes:
+        with certified as reader:
+            prover = create_prover(department.node, reader, certified.certificate)
+            return prover.notices(request, report, log)
+
+    try:
+        proof = await run_sync(prove, limiter=department.access_log.proofs)
+    except (NotCertified, Unprovable) as error:
+        raise Problem("busy", str(error), retry_after_ms=10_000) from None
+    return proof
+
+
+def _get_correction(department: DepartmentContext, request_id: str) -> SubjectRequestState:
+    request = get_subject_request(department.node.view(), bytes.fromhex(request_id))
+    if request is None or not request.requires_notices:
+        raise Problem("not-found", f"there is no fulfilled request {request_id} with notices")
+    return request

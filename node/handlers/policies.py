@@ -1,0 +1,71 @@
+"""Publishes and simulates policies. `node.policies` applies them to new grant requests."""
+
+from audit.cedar import evaluate_policy, validate_policy
+from contracts import policies as contract
+from contracts.catalogue import get_dataset
+from contracts.grants import get_grant
+from contracts.state import grants_list
+from node.credentials.tokens import Token
+from node.handlers.context import DepartmentContext
+from node.handlers.ledger_reads import iter_latest_items, open_snapshot
+from node.handlers.problems import Problem
+from node.handlers.schemas.policies import PolicyBody, PolicySimulationResult
+from node.handlers.schemas.sharing import DryRunResult, WriteResult
+from node.handlers.scope import check_scope
+from node.handlers.submit import WriteOptions, write
+
+SIMULATED_MAX = 1_000
+"""How many of the latest grant requests a simulation covers."""
+
+
+async def publish_policy(
+    department: DepartmentContext,
+    token: Token,
+    name: str,
+    payload: PolicyBody,
+    options: WriteOptions,
+) -> WriteResult | DryRunResult:
+    """Publish the policy that decides requests for this department's dataset from now on."""
+    _validate(payload)
+    body, document = contract.PolicyPublish(name), payload.policy.encode()
+    return await write(
+        department, token, options, kind="policy.publish", body=body, document=document
+    )
+
+
+def simulate_policy(
+    department: DepartmentContext, token: Token, name: str, payload: PolicyBody
+) -> list[PolicySimulationResult]:
+    """Simulate a policy on the latest 1,000 requests for the dataset, without writing anything."""
+    _validate(payload)
+    publisher = department.name
+    check_scope(token, f"{publisher}/{name}")
+    with open_snapshot(department) as view:
+        offered = get_dataset(view, publisher, name)
+        if offered is None:
+            raise Problem("not-found", f"there is no dataset {publisher}/{name}")
+        results: list[PolicySimulationResult] = []
+        for grant_id in iter_latest_items(view.reader, grants_list(publisher, name), SIMULATED_MAX):
+            grant_state = get_grant(view, grant_id)
+            assert grant_state is not None, "a listed grant is in the state"
+            request = grant_state.latest_request
+            decision = evaluate_policy(
+                payload.policy, consumer=grant_state.consumer, request=request, dataset=offered
+            )
+            results.append(
+                PolicySimulationResult(
+                    grant_id=grant_id.hex(),
+                    consumer=grant_state.consumer,
+                    purpose=request.purpose,
+                    status=grant_state.status,
+                    verdict=decision.verdict,
+                    policies=list(decision.policies),
+                )
+            )
+    return results
+
+
+def _validate(payload: PolicyBody) -> None:
+    errors = validate_policy(payload.policy)
+    if errors:
+        raise Problem("invalid-request", "; ".join(errors)[:2_000])

@@ -1,0 +1,28 @@
+"""Exports a department's record of processing activities (`node.privacy.processing_record`)."""
+
+from typing import Literal
+
+from common.i18n import Language
+from node.credentials.tokens import Token
+from node.handlers.context import DepartmentContext
+from node.handlers.downloads import Download, render_sheet
+from node.handlers.ledger_reads import open_snapshot
+from node.handlers.scope import check_unscoped
+from node.privacy.grant_descriptions import iter_grants
+from node.privacy.processing_record import build_processing_record
+
+
+def get_processing_record(
+    department: DepartmentContext,
+    token: Token,
+    file_format: Literal["xlsx", "csv"] = "xlsx",
+    language: Literal["en", "zh-Hans"] = "en",
+) -> Download:
+    """Download this department's record of processing activities (GDPR Art. 30)."""
+    check_unscoped(token)
+    name, now_ms = department.name, department.node.ledger_clock.now_ms()
+    with open_snapshot(department) as view:
+        sheet = build_processing_record(
+            view, name, iter_grants(view, name), Language(language), now_ms=now_ms
+        )
+    return render_sheet(sheet, f"processing-activities-{name}.{file_format}", now_ms=now_ms)
