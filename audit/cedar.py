@@ -75,11 +75,12 @@ class PolicyResult:
     policies: tuple[str, ...] = ()
 
 
-def validate_policy(text: str) -> list[str]:
+def find_policy_errors(text: str) -> list[str]:
     """Return a policy document's errors with line numbers, or an empty list if it is valid."""
     if len(text.encode()) > POLICY_BYTES_MAX:
         return [f"a policy must not exceed {POLICY_BYTES_MAX} bytes"]
-    if limit_error := _check_complexity(text):
+    limit_error = _find_complexity_error(text)
+    if limit_error is not None:
         return [limit_error]
     result = cedarpy.validate_policies(text, SCHEMA)
     if result.validation_passed:
@@ -105,8 +106,8 @@ _OPERAND_SEPARATORS = ("&&", "||", ",", ";", "if", "then", "else")
 _LONG_PATH = re.compile(rf"(?:\.\s*\w+\s*){{{PATH_MAX}}}")
 
 
-def _check_complexity(text: str) -> str:
-    """Return an error message if a document exceeds a complexity limit, otherwise "".
+def _find_complexity_error(text: str) -> str | None:
+    """Return an error message if a document exceeds a complexity limit, otherwise None.
 
     The engine copies the left operand of `is` and `has`. If that operand could contain these
     operators too, the cost would double with each level of nesting.
@@ -140,7 +141,7 @@ def _check_complexity(text: str) -> str:
         return f"more than {PATH_MAX} names in an attribute path: {''.join(path[0].split())[:40]}…"
     if len(tokens) > TOKENS_MAX:
         return f"a policy must not exceed {TOKENS_MAX} tokens"
-    return ""
+    return None
 
 
 @lru_cache(maxsize=16)
@@ -149,7 +150,8 @@ def _parse(text: str) -> cedarpy.PolicySet:
 
     The result is cached because parsing takes five times as long as evaluation.
     """
-    if limit_error := _check_complexity(text):
+    limit_error = _find_complexity_error(text)
+    if limit_error is not None:
         raise ValueError(limit_error)
     return cedarpy.PolicySet.from_str(text)
 

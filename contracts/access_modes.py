@@ -85,20 +85,20 @@ def accessed_fields(
     return {subject_field: frozenset(group) for subject_field, group in grouped.items()}
 
 
-def check_mode(terms: GrantRequest, mode: AccessMode) -> Refusal | None:
+def find_mode_refusal(terms: GrantRequest, mode: AccessMode) -> Refusal | None:
     """Return a refusal unless a grant version allows the access mode."""
     if mode in terms.modes:
         return None
     return Refusal("mode-not-granted", f"the grant allows {' and '.join(terms.modes)}, not {mode}")
 
 
-def check_query(terms: GrantRequest, query: Query) -> Refusal | None:
+def find_query_refusal(terms: GrantRequest, query: Query) -> Refusal | None:
     """Return a refusal unless a grant version allows a query's mode and its use of identifiers.
 
     A range of identifiers can pin one person without naming her. It therefore needs both `lookup`
     and `search`, and a grant that does not limit the number of persons.
     """
-    refusal = check_mode(terms, classify_query(query))
+    refusal = find_mode_refusal(terms, classify_query(query))
     if refusal is not None:
         return refusal
     for field, operator, _ in query.conditions:

@@ -5,7 +5,7 @@
 
 The ledger orders consents and withdrawals, and makes each id single-use. It does not know whose
 consent it is, so contracts cannot match receipts to consents. The provider's nodes do that
-(`node.privacy.consents`), and their release gates call `check_consents` before each chunk.
+(`node.privacy.consents`), and their release gates call `find_consent_refusal` before each chunk.
 `contracts.grants.check_legal_basis` restricts the grants that can rely on consent.
 """
 
@@ -19,7 +19,7 @@ from contracts.grants import (
     FieldNames,
     Grant,
     GrantEvent,
-    check_grant_active,
+    find_grant_status_refusal,
     get_grant,
     needs_consent,
 )
@@ -128,7 +128,7 @@ def get_consent(view: View, consent_id: bytes) -> Consent | None:
     return read(view, consent_key(consent_id), _CONSENT)
 
 
-def check_consents(view: View, consents: ConsentSet, *, time_ms: int) -> Refusal | None:
+def find_consent_refusal(view: View, consents: ConsentSet, *, time_ms: int) -> Refusal | None:
     """Return a refusal if one of an exchange's consents is withdrawn or expired at `time_ms`."""
     if consents.ids and time_ms >= consents.valid_until_ms:
         return Refusal("consent-required", "a consent has expired")
@@ -148,7 +148,7 @@ def get_consent_grant(view: View, grant_id: bytes, *, time_ms: int) -> Grant | R
     assert dataset is not None, "datasets are never deleted"
     if not needs_consent(view, grant.request, dataset):
         return Refusal("consent-not-applicable", "the grant does not rely on people's consent")
-    return check_grant_active(grant, time_ms=time_ms) or grant
+    return find_grant_status_refusal(grant, time_ms=time_ms) or grant
 
 
 def give(context: Context, body: ConsentGive) -> Refusal | None:

@@ -32,7 +32,7 @@ from contracts.catalogue import (
     parse_description,
 )
 from contracts.consortium import check_department_active, is_retired
-from contracts.grants import check_grant_valid, get_grant
+from contracts.grants import find_grant_refusal, get_grant
 from contracts.refusals import Refusal
 from contracts.retention import list_earlier_retentions, retention_min_ms
 from contracts.service_rules import find_incompatible_service, find_invalid_service
@@ -283,7 +283,7 @@ def _validate_origins(context: Context, body: DatasetOffer) -> int | Refusal:
             return Refusal("unknown-grant", grant_id.hex())
         if origin.consumer != context.department:
             return Refusal("not-the-consumer", f"{origin.consumer} holds this grant")
-        refusal = check_grant_valid(context.state, origin, time_ms=context.time_ms)
+        refusal = find_grant_refusal(context.state, origin, time_ms=context.time_ms)
         if refusal is not None:
             return refusal
         if not origin.request.onward:

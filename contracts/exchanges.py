@@ -27,9 +27,16 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from contracts.access_modes import check_mode
+from contracts.access_modes import find_mode_refusal
 from contracts.catalogue import FIELDS_MAX, AccessMode, FieldName, FileFormat, get_dataset
-from contracts.grants import Grant, TagEpoch, check_grant_valid, check_limits, get_grant, put_grant
+from contracts.grants import (
+    Grant,
+    TagEpoch,
+    find_grant_refusal,
+    find_limit_refusal,
+    get_grant,
+    put_grant,
+)
 from contracts.limits import EXCHANGE_USAGE_MIN, Counts
 from contracts.refusals import Refusal
 from contracts.state import Context, View, receipts_list
@@ -325,7 +332,7 @@ def parse_signed_request(data: bytes) -> SignedRequest:
     return _SIGNED.decode(data)
 
 
-def check_exchange_request(
+def find_request_refusal(
     view: View, grant: Grant, request: ExchangeRequest, *, provider: str, time_ms: int
 ) -> Refusal | None:
     """Return a refusal if the provider must not serve a request under a grant.
@@ -337,7 +344,7 @@ def check_exchange_request(
         return Refusal("not-the-provider", f"{grant.request.provider} provides this grant's data")
     if grant.consumer != request.consumer:
         return Refusal("not-the-consumer", f"{grant.consumer} holds this grant")
-    refusal = check_grant_valid(view, grant, time_ms=time_ms)
+    refusal = find_grant_refusal(view, grant, time_ms=time_ms)
     if refusal is not None:
         return refusal
     refusal = _check_terms_match(
@@ -355,7 +362,7 @@ def check_exchange_request(
     extra = sorted(set(request.fields) - set(grant.request.fields))
     if extra:
         return Refusal("field-not-granted", ", ".join(extra))
-    return check_limits(grant, EXCHANGE_USAGE_MIN, time_ms=time_ms)
+    return find_limit_refusal(grant, EXCHANGE_USAGE_MIN, time_ms=time_ms)
 
 
 def _check_terms_match(
@@ -405,7 +412,7 @@ def find_items_mismatch(
 def record_receipts(context: Context, body: Receipts) -> Refusal | None:
     """Record the exchanges that a provider is about to deliver.
 
-    Each grant must be valid at this point in the ledger (`check_grant_valid`), so receipts under a
+    Each grant must be valid at this point in the ledger (`find_grant_refusal`), so receipts under a
     revoked grant are refused.
     """
     refusal = _check_lines(context, body.lines)
@@ -420,11 +427,11 @@ def record_receipts(context: Context, body: Receipts) -> Refusal | None:
         added = Counts(line.count, line.rows, line.size_bytes)
         enforced = _with_enforceable_limits(context.state, grant)
         refusal = (
-            check_grant_valid(context.state, enforced, time_ms=context.time_ms)
+            find_grant_refusal(context.state, enforced, time_ms=context.time_ms)
             or _check_terms_match(grant, line.version, line.purpose, line.legal_basis)
-            or check_mode(grant.request, line.mode)
+            or find_mode_refusal(grant.request, line.mode)
             or _check_epoch(context.state, grant, line)
-            or check_limits(enforced, added, time_ms=context.time_ms)
+            or find_limit_refusal(enforced, added, time_ms=context.time_ms)
         )
         if refusal is not None:
             return refusal

@@ -12,7 +12,7 @@ grant, and the current version applies until the new one is approved. The approv
 and the dataset's current co-approvers, even for a grant that is older than they are. Approval must
 be unanimous, so one refusal rejects the version.
 
-The state stores only decisions. Given a time, `check_grant_valid` computes whether a grant allows
+The state stores only decisions. Given a time, `find_grant_refusal` computes whether a grant allows
 an exchange and `is_overdue` whether a decision is late, so a grant expires without any record.
 `contracts.grant_lifecycle` has the contracts that change a grant's status.
 """
@@ -574,13 +574,13 @@ def _limit_differs(name: str, first: Limits, second: Limits) -> bool:
     return bool(getattr(first, name) != getattr(second, name))
 
 
-def check_grant_valid(view: View, grant: Grant, *, time_ms: int) -> Refusal | None:
+def find_grant_refusal(view: View, grant: Grant, *, time_ms: int) -> Refusal | None:
     """Return a refusal if the grant allows no exchange at `time_ms`.
 
-    Quotas and the rate limit are checked separately, by `check_limits`.
+    Quotas and the rate limit are checked separately, by `find_limit_refusal`.
     """
     hours = grant.request.limits.hours
-    refusal = check_grant_active(grant, time_ms=time_ms)
+    refusal = find_grant_status_refusal(grant, time_ms=time_ms)
     if refusal is not None:
         return refusal
     if hours is not None and not hours.contains(time_ms):
@@ -591,7 +591,7 @@ def check_grant_valid(view: View, grant: Grant, *, time_ms: int) -> Refusal | No
     return _check_dataset_available(view, grant, time_ms=time_ms, derivations=DERIVATIONS_MAX)
 
 
-def check_grant_active(grant: Grant, *, time_ms: int) -> Refusal | None:
+def find_grant_status_refusal(grant: Grant, *, time_ms: int) -> Refusal | None:
     """Return a refusal if the grant's status, validity period or overdue review blocks exchanges.
 
     Does not check hours, limits, the dataset or the departments.
@@ -622,15 +622,17 @@ def check_grant_active(grant: Grant, *, time_ms: int) -> Refusal | None:
     return None
 
 
-def check_grant_usable(view: View, grant: Grant, *, time_ms: int) -> Refusal | None:
+def find_grant_usability_refusal(view: View, grant: Grant, *, time_ms: int) -> Refusal | None:
     """Return a refusal if the grant is unusable at `time_ms`, disregarding its hours.
 
     Reads only the dataset and the two departments, so that a proof needs no other state.
     """
     short_id = grant.grant_id.hex()[:16]
     return (
-        check_grant_active(grant, time_ms=time_ms)
-        or grant.request.limits.check_quotas(Counts(grant.used().exchanges + 1), name=short_id)
+        find_grant_status_refusal(grant, time_ms=time_ms)
+        or grant.request.limits.find_quota_refusal(
+            Counts(grant.used().exchanges + 1), name=short_id
+        )
         or _check_parties(
             view, grant, get_dataset(view, grant.request.provider, grant.request.dataset)
         )
@@ -672,7 +674,7 @@ def _check_dataset_available(
             return Refusal(
                 "origin-grant-invalid", f"{dataset_name} under grant {grant_id.hex()[:16]}…"
             )
-        refusal = check_grant_active(origin, time_ms=time_ms) or _check_dataset_available(
+        refusal = find_grant_status_refusal(origin, time_ms=time_ms) or _check_dataset_available(
             view, origin, time_ms=time_ms, derivations=derivations - 1
         )
         if refusal is not None:
@@ -708,11 +710,11 @@ def check_legal_basis(view: View, request: GrantRequest, dataset: Dataset) -> Re
     return Refusal("consent-not-applicable", f"consent cannot cover {found}") if found else None
 
 
-def check_limits(grant: Grant, added: Counts, *, time_ms: int) -> Refusal | None:
+def find_limit_refusal(grant: Grant, added: Counts, *, time_ms: int) -> Refusal | None:
     """Return a refusal if receipts for `added` would certainly exceed a quota or the rate limit."""
     limits = grant.request.limits
     short_id = grant.grant_id.hex()[:16]
-    refusal = limits.check_quotas(grant.used().plus(added).lower_bound(), name=short_id)
+    refusal = limits.find_quota_refusal(grant.used().plus(added).lower_bound(), name=short_id)
     if refusal is not None or limits.rate is None:
         return refusal
     window = time_ms // limits.rate.window_ms

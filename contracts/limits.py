@@ -217,7 +217,7 @@ class Limits(Format, frozen=True):
             subjects_max=_stricter(self.subjects_max, other.subjects_max),
         )
 
-    def check_quotas(self, total: Counts, *, name: str) -> Refusal | None:
+    def find_quota_refusal(self, total: Counts, *, name: str) -> Refusal | None:
         """Return a refusal if `total` exceeds a quota.
 
         The message states only the quota, because the amounts would reveal something about the

@@ -221,7 +221,7 @@ def get_notices_due_ms(view: View, request: SubjectRequestState) -> int:
     return request.ended_ms + max(3 * get_setting(view, "index-interval-ms"), NOTICES_DUE_MS_MIN)
 
 
-def check_addressee(view: View, addressee: str) -> Refusal | None:
+def find_addressee_refusal(view: View, addressee: str) -> Refusal | None:
     """Return a refusal unless a department can decide requests. A suspended one can."""
     member = get_member(view, addressee)
     if member is None:
@@ -233,7 +233,7 @@ def check_addressee(view: View, addressee: str) -> Refusal | None:
 
 def open_request(context: Context, body: SubjectRequestOpen) -> Refusal | None:
     """Open a request and start its deadline. A suspended author may address only itself."""
-    refusal = check_addressee(context.state, body.addressee)
+    refusal = find_addressee_refusal(context.state, body.addressee)
     if refusal is None and body.addressee != context.department:
         refusal = check_department_active(context.state, context.department)
     if refusal is not None:

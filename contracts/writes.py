@@ -31,7 +31,7 @@ from contracts.catalogue import get_dataset
 from contracts.consortium import may_act_for
 from contracts.exchanges import commitment
 from contracts.grant_lifecycle import current_event
-from contracts.grants import Grant, GrantEvent, check_grant_valid, get_grant
+from contracts.grants import Grant, GrantEvent, find_grant_refusal, get_grant
 from contracts.refusals import Refusal
 from contracts.services import Operation, OperationName
 from contracts.state import Context, View, read, write_count_key, write_key
@@ -176,7 +176,7 @@ def record_request(context: Context, body: WriteRequest) -> Refusal | None:
     grant = get_grant(state, body.grant_id)
     if grant is None:
         return Refusal("unknown-grant", body.grant_id.hex())
-    refusal = _check_parties(context, grant, body) or check_grant_valid(
+    refusal = _check_parties(context, grant, body) or find_grant_refusal(
         state, grant, time_ms=context.time_ms
     )
     if refusal is not None:

@@ -83,6 +83,22 @@ def definitions(
                 yield from definitions(node)
 
 
+def test_functions_that_return_a_refusal_are_not_named_like_checks() -> None:
+    """`if not check_grant(grant)` would mean that the grant is valid."""
+    check_name = re.compile(r"_?(check|verify|validate|is|has|can|may|would)(_|$)")
+    problem_type = re.compile(r"(Refusal|Refused|Rejected|Problem|Error|Reason|Corruption)\b")
+    violations = []
+    for path in SOURCES:
+        if path.relative_to(ROOT).parts[0] in CORES:
+            continue
+        for node in ast.walk(parse(path)):
+            if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) or node.returns is None:
+                continue
+            if check_name.match(node.name) and problem_type.search(ast.unparse(node.returns)):
+                violations.append(f"{relative(path)}: {node.name}: start its name with find_")
+    assert violations == []
+
+
 def test_banned_calls_are_absent() -> None:
     violations = []
     for path in SOURCES:

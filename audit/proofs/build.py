@@ -72,7 +72,7 @@ from contracts.exchanges import (
     subject_blinding,
     subject_leaves,
 )
-from contracts.grants import Grant, check_grant_usable, get_grant
+from contracts.grants import Grant, find_grant_usability_refusal, get_grant
 from contracts.registry import CONTRACTS
 from contracts.state import (
     INDEXES_LIST,
@@ -697,7 +697,7 @@ class Prover:
             grant = get_grant(state, grant_id)
             if grant is None:
                 raise Malformed("state", f"grant {grant_id.hex()} is listed but missing")
-            if check_grant_usable(state, grant, time_ms=header.time_ms) is None:
+            if find_grant_usability_refusal(state, grant, time_ms=header.time_ms) is None:
                 raise Unprovable(
                     f"grant {grant_id.hex()} lets {consumer} read {publisher}/{dataset}",
                     f"Prove that grant instead: `concordat audit prove grant {grant_id.hex()}`.",

@@ -58,7 +58,7 @@ from audit.proofs.timelines import check_timeline
 from audit.proofs.trust import TrustRoot, UnconfirmedProof
 from contracts.catalogue import get_dataset
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, parse_item
-from contracts.grants import Grant, check_grant_usable
+from contracts.grants import Grant, find_grant_usability_refusal
 from contracts.refusals import format_count, format_time
 from contracts.row_filters import format_row_filter
 from contracts.state import (
@@ -381,7 +381,7 @@ def _verify_absence(statement: AbsenceStatement, certified: CertifiedView) -> De
 
 def _get_refusal_code(certified: CertifiedView, grant: Grant) -> str:
     """Return the refusal code that makes the grant unusable at the certified block's time."""
-    refusal = check_grant_usable(certified, grant, time_ms=certified.header.time_ms)
+    refusal = find_grant_usability_refusal(certified, grant, time_ms=certified.header.time_ms)
     if refusal is None:
         raise InvalidProof("absence", f"grant {grant.grant_id.hex()} does let the consumer read")
     return refusal.code

@@ -175,11 +175,11 @@ def detect_alerts(
     for activity in activities:
         evaluator = _RuleEvaluator(activity, current_hour, off_hours, days.offset_ms)
         for rule in (
-            evaluator.check_rate,
-            evaluator.check_office_hours,
-            evaluator.check_people,
-            evaluator.check_denials,
-            evaluator.check_unconfirmed,
+            evaluator.find_rate_alert,
+            evaluator.find_office_hours_alert,
+            evaluator.find_people_alert,
+            evaluator.find_denial_alert,
+            evaluator.find_unconfirmed_alert,
         ):
             alert = rule()
             if alert is not None:
@@ -325,7 +325,7 @@ class _RuleEvaluator:
                 if week * WEEK_HOURS <= age_hours
             ]
 
-    def check_rate(self) -> Alert | None:
+    def find_rate_alert(self) -> Alert | None:
         """Report the busiest hour that far exceeds the same hour of previous weeks."""
         alert = None
         for hour, usage in self._hours:
@@ -342,7 +342,7 @@ class _RuleEvaluator:
                 alert = self._build_alert("rate", hour, number, usual=usual)
         return alert
 
-    def check_office_hours(self) -> Alert | None:
+    def find_office_hours_alert(self) -> Alert | None:
         """Report access outside office hours if the baseline has little or none."""
         accesses = [
             (hour, usage.exchanges)
@@ -367,7 +367,7 @@ class _RuleEvaluator:
         alert = self._build_alert("office-hours", first_hour, number, usual=usual)
         return alert._replace(last_ms=last_hour * HOUR_MS - self._offset_ms)
 
-    def check_people(self) -> Alert | None:
+    def find_people_alert(self) -> Alert | None:
         """Report an exchange that covers far more data subjects than any in the baseline."""
         before = self._activity.before
         number, hour = max(
@@ -379,7 +379,7 @@ class _RuleEvaluator:
             return None
         return self._build_alert("people", hour, number, usual=before.people_max)
 
-    def check_denials(self) -> Alert | None:
+    def find_denial_alert(self) -> Alert | None:
         """Report a high denial rate. Source failures do not count as denials."""
         denied = sum(usage.denied for _, usage in self._hours)
         requests = denied + sum(usage.exchanges for _, usage in self._hours)
@@ -388,7 +388,7 @@ class _RuleEvaluator:
         first_hour = next(hour for hour, usage in self._hours if usage.denied)
         return self._build_alert("denials", first_hour, denied, usual=DENIED_ONE_IN, total=requests)
 
-    def check_unconfirmed(self) -> Alert | None:
+    def find_unconfirmed_alert(self) -> Alert | None:
         """Report exchanges that were neither acknowledged by the consumer nor voided."""
         past_grace = [
             (hour, usage)

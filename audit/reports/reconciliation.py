@@ -221,7 +221,7 @@ class Reconciler:
             return
         limits = self._grants.get_limits(line)
         for receipt in receipts:
-            if (code := _check_subjects(receipt, limits)) is not None:
+            if (code := _find_subject_discrepancy(receipt, limits)) is not None:
                 detail = f"{receipt.subjects} subjects, {receipt.rows} rows"
                 yield self._build(code, receipt.exchange_id, location, detail)
         rows = sum(receipt.rows for receipt in receipts)
@@ -298,7 +298,7 @@ def _compare_items(exchange: Mapping[str, _StoredItem]) -> Iterator[tuple[str, s
         yield "response-mismatch", ""
 
 
-def _check_subjects(receipt: Receipt, limits: Limits) -> str | None:
+def _find_subject_discrepancy(receipt: Receipt, limits: Limits) -> str | None:
     """Check a receipt against the data subject limits. Return a discrepancy code or None.
 
     Only one receipt is checked: counting distinct subjects across exchanges needs the provider's

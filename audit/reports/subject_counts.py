@@ -26,10 +26,10 @@ from audit.ledger_reader import (
 from audit.openings import Opening, RequestOpening
 from contracts.access_modes import (
     accessed_fields,
-    check_mode,
-    check_query,
     classify_call,
     classify_query,
+    find_mode_refusal,
+    find_query_refusal,
     named_subjects,
 )
 from contracts.catalogue import (
@@ -41,13 +41,7 @@ from contracts.catalogue import (
     parse_query,
     source_fields,
 )
-from contracts.exchanges import (
-    Receipt,
-    ReceiptLine,
-    Void,
-    commitment,
-    list_tags,
-)
+from contracts.exchanges import Receipt, ReceiptLine, Void, commitment, list_tags
 from contracts.grants import GrantRequest
 from contracts.limits import round_up_count
 from contracts.refusals import Explanation
@@ -385,7 +379,8 @@ def _read_query(request: RequestOpening, description: Description, terms: GrantR
     """Read a query on a table. Raises QueryRefused if it is invalid or not granted."""
     fields = source_fields(description)
     query = parse_query(request.query.encode(), fields, published=fields)
-    if refusal := check_query(terms, query):
+    refusal = find_query_refusal(terms, query)
+    if refusal is not None:
         raise QueryRefused(refusal.detail)
     persons = accessed_fields(description, terms, request.fields, query)
     return _Access(classify_query(query), named_subjects(query), len(persons) > 1)
@@ -399,7 +394,8 @@ def _read_call(request: RequestOpening, description: Description, terms: GrantRe
     if operation is None or operation.name not in terms.fields:
         raise QueryRefused("the grant does not include the operation")
     mode = classify_call(description, call)
-    if refusal := check_mode(terms, mode):
+    refusal = find_mode_refusal(terms, mode)
+    if refusal is not None:
         raise QueryRefused(refusal.detail)
     return _Access(mode, frozenset(call.subjects), bool(operation.response_subjects))
 

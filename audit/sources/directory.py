@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-from audit.sources.leveldb_files import check_files, delete_unreferenced_tables
+from audit.sources.leveldb_files import delete_unreferenced_tables, find_corruptions
 from audit.verify.verifier import SourceUnreadable
 from common import leveldb
 
@@ -39,7 +39,7 @@ class DirectorySource:
             raise SourceUnreadable(
                 f"{directory} is not a data directory: it has no CURRENT file"
             ) from None
-        self._corruptions = list(check_files(directory)) if check else []
+        self._corruptions = list(find_corruptions(directory)) if check else []
         self._copy = Path(tempfile.mkdtemp(prefix="concordat-audit-", dir=copy_to))
         try:
             self._db: Any = self._open()

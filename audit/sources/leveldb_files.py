@@ -81,7 +81,7 @@ class LiveFiles:
     previous_log_number: int = 0
 
 
-def check_files(directory: Path) -> Iterator[Corruption]:
+def find_corruptions(directory: Path) -> Iterator[Corruption]:
     """Yield every corruption in the live files of a store."""
     try:
         manifest = manifest_path(directory)
@@ -92,13 +92,13 @@ def check_files(directory: Path) -> Iterator[Corruption]:
         yield Corruption("CURRENT", 0, "it does not reference an existing manifest")
         return
     live = LiveFiles()
-    yield from _report_unsafe_file(manifest.name, _check_manifest(manifest, live))
+    yield from _report_unsafe_file(manifest.name, _find_manifest_corruptions(manifest, live))
     for table, size in sorted(live.tables.items()):
         yield from _report_unsafe_file(
-            f"{table:06d}.ldb", _check_live_table(directory, table, size)
+            f"{table:06d}.ldb", _find_live_table_corruptions(directory, table, size)
         )
     for path in live_logs(directory, live):
-        yield from _report_unsafe_file(path.name, _check_log(path))
+        yield from _report_unsafe_file(path.name, _find_log_corruptions(path))
 
 
 def _report_unsafe_file(name: str, corruptions: Iterator[Corruption]) -> Iterator[Corruption]:
@@ -114,7 +114,7 @@ def read_live_files(directory: Path) -> LiveFiles:
     live = LiveFiles()
     manifest = manifest_path(directory)
     if manifest is not None:
-        list(_check_manifest(manifest, live))
+        list(_find_manifest_corruptions(manifest, live))
     return live
 
 
@@ -162,7 +162,7 @@ def live_logs(directory: Path, live: LiveFiles) -> list[Path]:
     ]
 
 
-def _check_manifest(path: Path, live: LiveFiles) -> Iterator[Corruption]:
+def _find_manifest_corruptions(path: Path, live: LiveFiles) -> Iterator[Corruption]:
     for offset, record in log_records(read_regular_file(path, FILE_BYTES_MAX)):
         if isinstance(record, LogCorruption):
             yield Corruption(path.name, offset, record.description)
@@ -173,7 +173,7 @@ def _check_manifest(path: Path, live: LiveFiles) -> Iterator[Corruption]:
             yield Corruption(path.name, offset, f"a version edit is malformed: {error}")
 
 
-def _check_log(path: Path) -> Iterator[Corruption]:
+def _find_log_corruptions(path: Path) -> Iterator[Corruption]:
     for offset, record in log_records(read_regular_file(path, FILE_BYTES_MAX)):
         if isinstance(record, LogCorruption):
             yield Corruption(path.name, offset, record.description)
@@ -195,11 +195,11 @@ def log_records(data: bytes) -> Iterator[tuple[int, bytes | LogCorruption]]:
             continue
         if not fragments:
             record_offset = position
-        problem = check_fragment(data, position)
+        problem = find_fragment_error(data, position)
         kind = data[position + 6 : position + 7]
-        if not problem and kind[0] not in ((MIDDLE, LAST) if fragments else (FULL, FIRST)):
+        if problem is None and kind[0] not in ((MIDDLE, LAST) if fragments else (FULL, FIRST)):
             problem = f"unexpected record type {kind[0]}"
-        if problem:
+        if problem is not None:
             yield position, LogCorruption(record_offset, problem)
             return
         content_offset = position + HEADER_BYTES
@@ -212,8 +212,8 @@ def log_records(data: bytes) -> Iterator[tuple[int, bytes | LogCorruption]]:
         yield record_offset, LogCorruption(record_offset, TRUNCATED_RECORD)
 
 
-def check_fragment(data: bytes, offset: int) -> str:
-    """Return why the log fragment at `offset` is invalid, or "" if it is valid."""
+def find_fragment_error(data: bytes, offset: int) -> str | None:
+    """Return why the log fragment at `offset` is invalid, or None if it is valid."""
     size = int.from_bytes(data[offset + 4 : offset + 6], "little")
     end = offset + HEADER_BYTES + size
     if offset + HEADER_BYTES > len(data) or end > len(data):
@@ -224,7 +224,7 @@ def check_fragment(data: bytes, offset: int) -> str:
         data[offset + 6 : end]
     ):
         return "a record's checksum does not match"
-    return ""
+    return None
 
 
 def _apply_edit(record: bytes, live: LiveFiles) -> None:
@@ -257,7 +257,7 @@ def _apply_edit(record: bytes, live: LiveFiles) -> None:
             raise _ParseError(f"unknown tag {tag}")
 
 
-def _check_live_table(directory: Path, number: int, size: int) -> Iterator[Corruption]:
+def _find_live_table_corruptions(directory: Path, number: int, size: int) -> Iterator[Corruption]:
     path = directory / f"{number:06d}.ldb"
     if not path.is_file():
         path = directory / f"{number:06d}.sst"
@@ -269,12 +269,12 @@ def _check_live_table(directory: Path, number: int, size: int) -> Iterator[Corru
         yield Corruption(path.name, 0, f"it has {len(data)} bytes, but the manifest lists {size}")
         return
     try:
-        yield from _check_table(path.name, data)
+        yield from _find_table_corruptions(path.name, data)
     except (_ParseError, IndexError) as error:
         yield Corruption(path.name, 0, f"it cannot be read: {error}")
 
 
-def _check_table(name: str, data: bytes) -> Iterator[Corruption]:
+def _find_table_corruptions(name: str, data: bytes) -> Iterator[Corruption]:
     footer_offset = len(data) - FOOTER_BYTES
     footer = data[footer_offset:]
     if int.from_bytes(footer[40:], "little") != MAGIC:
@@ -287,14 +287,14 @@ def _check_table(name: str, data: bytes) -> Iterator[Corruption]:
         yield Corruption(name, footer_offset + position, "the footer's padding is not zero")
     blocks = [meta_index, index]
     for index_handle in (index, meta_index):
-        corruption = _check_block(name, data, index_handle)
+        corruption = _find_block_corruption(name, data, index_handle)
         if corruption is not None:
             yield corruption
             return
         blocks += [_read_handle(value, 0)[0] for value in _read_block_values(data, index_handle)]
     covered = 0
     for offset, size in sorted(blocks):
-        corruption = _check_block(name, data, (offset, size))
+        corruption = _find_block_corruption(name, data, (offset, size))
         if corruption is not None:
             yield corruption
         if offset != covered:
@@ -304,7 +304,7 @@ def _check_table(name: str, data: bytes) -> Iterator[Corruption]:
         yield Corruption(name, covered, "its blocks do not end at the footer")
 
 
-def _check_block(name: str, data: bytes, handle: tuple[int, int]) -> Corruption | None:
+def _find_block_corruption(name: str, data: bytes, handle: tuple[int, int]) -> Corruption | None:
     offset, size = handle
     content = data[offset : offset + size + 1]
     trailer = data[offset + size + 1 : offset + size + TRAILER_BYTES]

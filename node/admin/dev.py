@@ -28,7 +28,7 @@ import structlog
 import uvicorn
 
 from contracts.catalogue import AccessMode, DatasetOffer, Delivery, Description, Field
-from contracts.grants import GrantApprove, GrantRequest, check_grant_valid, parse_grant
+from contracts.grants import GrantApprove, GrantRequest, find_grant_refusal, parse_grant
 from contracts.limits import Limits
 from contracts.policies import PolicyPublish
 from ledger import store_keys
@@ -453,7 +453,7 @@ def _find_valid_grant(desk: DepartmentContext, request: GrantRequest) -> bytes |
         grant = parse_grant(value)
         has_same_scope = _request_scope(grant.request) == _request_scope(request)
         if grant.consumer == desk.node.department and has_same_scope:
-            refusal = check_grant_valid(view, grant, time_ms=now_ms)
+            refusal = find_grant_refusal(view, grant, time_ms=now_ms)
             # If the dataset was withdrawn, a new request would be refused too.
             if refusal is None or refusal.code == "dataset-withdrawn":
                 return grant.grant_id

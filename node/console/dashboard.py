@@ -18,7 +18,7 @@ from contracts.consortium import (
     get_node,
     get_serving_department,
 )
-from contracts.grants import Grant, check_grant_active, get_grant
+from contracts.grants import Grant, find_grant_status_refusal, get_grant
 from contracts.state import View
 from ledger.blocks import find_block_time
 from node.console.page_context import PageContext
@@ -143,7 +143,9 @@ def get_status(ctx: PageContext, selection: Selection) -> Status:
     except StatsNotReady:
         return Status((), (), unreachable, None, None, "lagging")
     grants = filter(None, (get_grant(view, bytes.fromhex(grant_id)) for grant_id in grant_ids))
-    in_force = tuple(each for each in grants if check_grant_active(each, time_ms=now_ms) is None)
+    in_force = tuple(
+        each for each in grants if find_grant_status_refusal(each, time_ms=now_ms) is None
+    )
     as_of_ms = counted.time_ms
     if ctx.is_halted:
         return Status(failing, in_force, unreachable, as_of_ms, now_ms - as_of_ms, "no-quorum")

@@ -13,7 +13,7 @@ import secrets
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from contracts.access_modes import accessed_fields, check_mode
+from contracts.access_modes import accessed_fields, find_mode_refusal
 from contracts.catalogue import AccessMode, Dataset, Query, get_dataset
 from contracts.exchanges import (
     ExchangeRequest,
@@ -25,7 +25,7 @@ from contracts.exchanges import (
     request_commitment,
     subjects_root,
 )
-from contracts.grants import Grant, check_grant_usable, get_grant
+from contracts.grants import Grant, find_grant_usability_refusal, get_grant
 from contracts.limits import round_up_bytes, round_up_count
 from contracts.reports import Report, classify_report, encode_report, list_subjects
 from contracts.retention import period_of
@@ -98,7 +98,7 @@ def resolve_report(
         raise ExchangeRefused(
             "invalid-report", "an export covers everybody, so it lists no subjects"
         )
-    raise_if_refused(check_mode(terms, mode))
+    raise_if_refused(find_mode_refusal(terms, mode))
     return ReportedAccess(report, exchange_id, fields, mode, subjects)
 
 
@@ -121,7 +121,9 @@ class ReceiptPreparer:
         assert grant is not None, "the caller has found the grant"
         if grant.request.provider != self._department:
             raise ExchangeRefused("not-the-provider", f"{grant.request.provider} provides the data")
-        raise_if_refused(check_grant_usable(view, grant, time_ms=self._node.ledger_clock.now_ms()))
+        raise_if_refused(
+            find_grant_usability_refusal(view, grant, time_ms=self._node.ledger_clock.now_ms())
+        )
         dataset = get_dataset(view, self._department, grant.request.dataset)
         assert dataset is not None, "the dataset of a usable grant exists"
         return grant, dataset

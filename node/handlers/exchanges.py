@@ -2,9 +2,9 @@
 
 import asyncio
 
-from contracts.access_modes import check_query
+from contracts.access_modes import find_query_refusal
 from contracts.catalogue import QueryRefused, get_dataset
-from contracts.exchanges import ExchangeRequest, check_exchange_request
+from contracts.exchanges import ExchangeRequest, find_request_refusal
 from contracts.grants import get_grant
 from contracts.refusals import REFUSALS
 from node.credentials.tokens import Token
@@ -189,12 +189,12 @@ def _dry_run(
         created_ms=now_ms,
         application=token.application,
     )
-    refusal = check_exchange_request(
+    refusal = find_request_refusal(
         view, grant_state, request, provider=grant_state.request.provider, time_ms=now_ms
     )
     offered = get_dataset(view, grant_state.request.provider, grant_state.request.dataset)
     if refusal is None and offered is not None:
-        refusal = check_query(
+        refusal = find_query_refusal(
             grant_state.request, parse_request_query(request, grant_state, offered)
         )
     if refusal is None:

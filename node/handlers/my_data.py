@@ -24,7 +24,7 @@ from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset, parse_dataset
 from contracts.consortium import get_member, get_setting
 from contracts.exchanges import Receipt
-from contracts.grants import Grant, check_grant_valid, get_grant, get_subject_tag_key
+from contracts.grants import Grant, find_grant_refusal, get_grant, get_subject_tag_key
 from contracts.refusals import REFUSALS, format_time
 from contracts.retention import get_holds
 from contracts.usage_index import get_index, get_latest_index
@@ -252,7 +252,7 @@ async def _query_provider(
         id_token=id_token,
     )
     try:
-        refusal = check_grant_valid(
+        refusal = find_grant_refusal(
             view, portal_grant, time_ms=department.node.ledger_clock.now_ms()
         )
         if refusal is not None:

@@ -1,6 +1,6 @@
 """Publishes and simulates policies. `node.policies` applies them to new grant requests."""
 
-from audit.cedar import evaluate_policy, validate_policy
+from audit.cedar import evaluate_policy, find_policy_errors
 from contracts import policies as contract
 from contracts.catalogue import get_dataset
 from contracts.grants import get_grant
@@ -66,6 +66,6 @@ def simulate_policy(
 
 
 def _validate(payload: PolicyBody) -> None:
-    errors = validate_policy(payload.policy)
+    errors = find_policy_errors(payload.policy)
     if errors:
         raise Problem("invalid-request", "; ".join(errors)[:2_000])

@@ -11,9 +11,9 @@ from contracts.grants import (
     Grant,
     GrantEvent,
     PendingVersion,
-    check_grant_valid,
-    check_limits,
     decision_deadline_ms,
+    find_grant_refusal,
+    find_limit_refusal,
     get_approvers,
     get_next_action,
 )
@@ -73,9 +73,9 @@ def service_view(service: Service | None) -> ServiceInterface | None:
 def grant_view(view: StateView, grant: Grant, *, time_ms: int) -> GrantView:
     """Convert a grant to its response schema, evaluating its validity at `time_ms`."""
     request = grant.request
-    refusal = check_grant_valid(view, grant, time_ms=time_ms) or check_limits(
-        grant, EXCHANGE_USAGE_MIN, time_ms=time_ms
-    )
+    refusal = find_grant_refusal(view, grant, time_ms=time_ms)
+    if refusal is None:
+        refusal = find_limit_refusal(grant, EXCHANGE_USAGE_MIN, time_ms=time_ms)
     pending = None
     if grant.pending is not None:
         pending = _pending_view(view, grant, grant.pending, time_ms=time_ms)

@@ -4,7 +4,7 @@ import asyncio
 import time
 
 from contracts.catalogue import Dataset, get_dataset, parse_dataset
-from contracts.grants import Grant, check_grant_valid, get_grant
+from contracts.grants import Grant, find_grant_refusal, get_grant
 from contracts.state import consumer_grants_list
 from ledger import store_keys
 from node.credentials.tokens import Token
@@ -76,7 +76,7 @@ def select_grant(node: Node, grants: list[Grant], operation: str) -> Grant:
             detail += "; request a grant for the service that names the token's application"
         raise Problem("denied", detail, code="field-not-granted")
     view, now_ms = node.executed_view(), node.ledger_clock.now_ms()
-    valid = [grant for grant in covering if not check_grant_valid(view, grant, time_ms=now_ms)]
+    valid = [grant for grant in covering if find_grant_refusal(view, grant, time_ms=now_ms) is None]
     if len(valid) > 1:
         choices = ", ".join(
             f"{each.grant_id.hex()[:16]} ({each.request.purpose})" for each in valid

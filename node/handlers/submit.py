@@ -232,7 +232,7 @@ def stopped_grant_id(kind: str, body: Format) -> bytes | None:
 
 def dry_run_record(department: DepartmentContext, record: Record) -> DryRunResult:
     """Check whether the next block would accept the record."""
-    refusal = department.node.replica.would_refuse(record)
+    refusal = department.node.replica.find_record_refusal(record)
     if refusal is None:
         return DryRunResult(allowed=True)
     return DryRunResult(

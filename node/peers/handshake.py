@@ -3,12 +3,7 @@
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
-from node.peers.frames import (
-    OLDEST_VERSION,
-    Goodbye,
-    Hello,
-    Purpose,
-)
+from node.peers.frames import OLDEST_VERSION, Goodbye, Hello, Purpose
 
 SOFTWARE = "concordat/0.1"
 
@@ -38,7 +33,7 @@ class LocalNode:
         """Return this node's hello for a connection of the given purpose."""
         return Hello(self.version, self.ledger_id, self.node_id, purpose, SOFTWARE, self.address)
 
-    def check_hello(self, hello: Hello, node_id: bytes) -> Goodbye | None:
+    def find_hello_rejection(self, hello: Hello, node_id: bytes) -> Goodbye | None:
         """Return the reason to reject the other side's hello, or None if it is acceptable.
 
         Args:

@@ -31,11 +31,7 @@ from node.peers.frames import (
 from node.peers.handshake import LocalNode
 from node.peers.read_scheduler import ReadScheduler
 from node.peers.receiver import DirectReader, FrameReceiver
-from node.peers.rpc import (
-    BURST_S,
-    RpcHandler,
-    RpcServer,
-)
+from node.peers.rpc import BURST_S, RpcHandler, RpcServer
 from node.peers.send_queue import PeerConnection
 from node.peers.streams import CONNECTION_ERRORS, close_gracefully
 from node.peers.tls import add_trust_anchor, create_tls_context, get_peer_key
@@ -188,7 +184,9 @@ class InboundServer:
         allowed_method = (
             self._local.predecessors.get(hello.ledger_id) if hello.purpose == "rpc" else None
         )
-        rejection = None if allowed_method is not None else self._local.check_hello(hello, sender)
+        rejection = (
+            None if allowed_method is not None else self._local.find_hello_rejection(hello, sender)
+        )
         if rejection is not None:
             self._events.on_problem(rejection.code, rejection.detail, sender)
             writer.write(encode_format_frame(FrameType.GOODBYE, rejection))

@@ -90,7 +90,7 @@ class OutboundConnector:
                 if kind is not FrameType.HELLO:
                     raise Malformed("hello", "the first frame is not a hello")
                 hello = HELLO.decode(payload)
-                rejection = self._local.check_hello(hello, connection.peer.node_id)
+                rejection = self._local.find_hello_rejection(hello, connection.peer.node_id)
                 if rejection is not None:
                     raise self._report_rejection(connection, rejection)
                 connection.version = min(hello.version, self._local.version)

@@ -30,7 +30,7 @@ from contracts.subject_requests import (
     SubjectRequestDecide,
     SubjectRequestOpen,
     SubjectRequestState,
-    check_addressee,
+    find_addressee_refusal,
     get_subject_request,
 )
 from ledger.codec import Format, encode
@@ -136,7 +136,7 @@ class SubjectRequestService:
 
     def _validate(self, draft: RequestDraft, access: Access | None) -> None:
         view = self._node.view()
-        if (refusal := check_addressee(view, draft.addressee)) is not None:
+        if (refusal := find_addressee_refusal(view, draft.addressee)) is not None:
             raise RequestRefused(refusal.code, refusal.detail)
         if access is not None:
             grant = get_grant(view, access.grant_id)

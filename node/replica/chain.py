@@ -37,9 +37,7 @@ from ledger.tree import RightEdge
 from ledger.types import Height, LeafIndex, TreeSize
 from node.replica.errors import StoreCorrupt, StoreTooNew
 from node.replica.nonce_filter import NonceFilter
-from node.replica.ports import (
-    Clock,
-)
+from node.replica.ports import Clock
 from node.replica.write_buffer import StoreView
 
 FLUSH_FACTOR = 4
@@ -353,7 +351,7 @@ class Chain:
         key = store_keys.tile_key(level=level, index=index)
         return self._get_required(key, f"tile {level}/{index}")
 
-    def would_refuse(self, candidate: Candidate, *, time_ms: int) -> Refusal | None:
+    def find_record_refusal(self, candidate: Candidate, *, time_ms: int) -> Refusal | None:
         """Return why the next block, at `time_ms` or later, would refuse this record, or None."""
         return self.dry_run(time_ms=time_ms).execute_record(candidate)
 

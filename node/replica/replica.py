@@ -384,13 +384,13 @@ class Replica:
         """True if more than half of EAGER_TICKS remains."""
         return self._eager_until.get(self._node_id, 0) > self._ticks + EAGER_TICKS // 2
 
-    def would_refuse(self, record: Record) -> Refusal | None:
+    def find_record_refusal(self, record: Record) -> Refusal | None:
         """Return why the next block would refuse a record, or None if it would accept it."""
         valid = self._environment.verify_signature(
             record.header.key, record.statement(), record.signature
         )
         candidate = Candidate(record, "", signature_valid=valid)
-        return self.chain.would_refuse(candidate, time_ms=self._environment.clock.now_ms())
+        return self.chain.find_record_refusal(candidate, time_ms=self._environment.clock.now_ms())
 
     def read_barrier(self, request_id: int) -> None:
         """Start a linearizable read of everything committed so far. `BarrierReady` follows."""

@@ -43,7 +43,7 @@ class KeyGuard:
                 with suppress(OSError):  # the node may have been killed before destroying them
                     destroy_keys(self._directory)
 
-    def check(self, store: LedgerStore, watermark: WatermarkFile) -> str | None:
+    def disable_if_rolled_back(self, store: LedgerStore, watermark: WatermarkFile) -> str | None:
         """Disable the keys if the store is behind its watermark.
 
         Returns:

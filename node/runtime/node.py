@@ -455,7 +455,7 @@ class Node:
     # Initialization.
 
     def _open_replica(self) -> Replica:
-        disabled = self._keys.check(self.store, self._watermark)
+        disabled = self._keys.disable_if_rolled_back(self.store, self._watermark)
         if disabled is not None:
             self.alarms.record_event(ports.Alarm(disabled, self._keys.reason))
         return Replica(

@@ -57,7 +57,7 @@ def _source_fields(dataset: catalogue.Dataset) -> tuple[SourceField, ...]:
     return catalogue.source_fields(dataset)
 
 
-def check_source(
+def find_source_errors(
     dataset: str, source: Source, fields: tuple[SourceField, ...], *, identify_rows: bool = False
 ) -> list[NodeError]:
     """Return the reasons why a source cannot serve its dataset, if any. Performs blocking I/O.
@@ -139,7 +139,7 @@ class SourceMonitor:
         if last is not None and now_s() < last.next_check_s:
             return
         was_healthy = last is not None and last.is_healthy  # a probe is then enough
-        errors = await in_thread(check_source, name, source, () if was_healthy else fields)
+        errors = await in_thread(find_source_errors, name, source, () if was_healthy else fields)
         if not errors:
             interval_s = PROBE_INTERVAL_S
         elif last is None or last.is_healthy:

@@ -25,7 +25,7 @@ from audit.sources.leveldb_files import (
     FULL,
     HEADER_BYTES,
     LogCorruption,
-    check_fragment,
+    find_fragment_error,
     live_logs,
     log_records,
     manifest_path,
@@ -124,7 +124,7 @@ def _has_record_after(content: bytes, offset: int) -> bool:
     for match in _RECORD_START_TYPES.finditer(content, offset + HEADER_BYTES):
         header_offset = match.start() - (HEADER_BYTES - 1)
         header_fits = BLOCK_BYTES - header_offset % BLOCK_BYTES >= HEADER_BYTES
-        if header_fits and not check_fragment(content, header_offset):
+        if header_fits and find_fragment_error(content, header_offset) is None:
             return True
     return False
 

@@ -207,12 +207,14 @@ def test_any_json_parses_as_query_or_is_rejected(value: Any) -> None:
 def test_random_files_are_reported_as_corruption(log: bytes, table: bytes) -> None:
     assert list(leveldb_files.log_records(log)) is not None
     with contextlib.suppress(leveldb_files._ParseError, IndexError):
-        list(leveldb_files._check_table("t", table + bytes(48)))
+        list(leveldb_files._find_table_corruptions("t", table + bytes(48)))
 
 
 def test_directory_of_random_files_is_reported_as_corruption(tmp_path: Path) -> None:
     (tmp_path / "CURRENT").write_bytes(b"MANIFEST-000001\n")
     (tmp_path / "MANIFEST-000001").write_bytes(bytes(range(256)))
-    assert [damage.file for damage in leveldb_files.check_files(tmp_path)] == ["MANIFEST-000001"]
+    assert [damage.file for damage in leveldb_files.find_corruptions(tmp_path)] == [
+        "MANIFEST-000001"
+    ]
     (tmp_path / "CURRENT").write_bytes(b"../../etc/passwd\n")
-    assert [damage.file for damage in leveldb_files.check_files(tmp_path)] == ["CURRENT"]
+    assert [damage.file for damage in leveldb_files.find_corruptions(tmp_path)] == ["CURRENT"]

@@ -55,10 +55,10 @@ def test_gate_that_skips_rule_is_caught(missed: str, message: str) -> None:
     class FaultyGate(ReleaseGate):
         """A gate that ignores one stop reason."""
 
-        def _check(
+        def _find_stop_reason(
             self, context: GateContext, pending_revocations: PendingRevocations
         ) -> StopReason | None:
-            found = super()._check(context, pending_revocations)
+            found = super()._find_stop_reason(context, pending_revocations)
             return None if found is not None and found.code == missed else found
 
     with pytest.raises(AssertionError, match=message):

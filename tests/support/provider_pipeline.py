@@ -169,7 +169,9 @@ class Session:
             prepared = self.runner.run(self.builder.prepare(request, self.grant))
         except (Denied, RpcError) as error:
             return Outcome((error.code, error.detail), [], (), None, {})
-        refusal = terms.limits.check_quotas(self.used.plus(prepared.exact_amount), name="grant")
+        refusal = terms.limits.find_quota_refusal(
+            self.used.plus(prepared.exact_amount), name="grant"
+        )
         if refusal is not None:
             prepared = self.builder.replace_with_refusal(prepared, refusal)
         self.used = self.used.plus(prepared.exact_amount)

@@ -11,15 +11,10 @@ from contracts.state import View
 from node.admin.offline_state import read_stored_state
 from node.config import Config
 from node.credentials.identity import is_hosted
-from node.health.checks import (
-    HealthCheck,
-    catch_as_failed_check,
-    failed_check,
-    format_names,
-)
+from node.health.checks import HealthCheck, catch_as_failed_check, failed_check, format_names
 from node.outbound.http import Outgoing
 from node.replica.errors import NodeError
-from node.server.source_monitor import check_source, published_fields
+from node.server.source_monitor import find_source_errors, published_fields
 from node.sources.base import SourceRegistry, SourceUnavailable
 from node.sources.config import load_sources
 from node.sources.service import ServiceSource
@@ -53,7 +48,9 @@ def _iter_source_failures(
         for name, source in pending:
             checks: list[HealthCheck] = []
             with catch_as_failed_check("sources", checks):
-                errors = check_source(name, source, published.get(name, ()), identify_rows=True)
+                errors = find_source_errors(
+                    name, source, published.get(name, ()), identify_rows=True
+                )
                 checks += [failed_check("sources", error) for error in errors]
                 if isinstance(source, ServiceSource):
                     checks += _check_service(source)

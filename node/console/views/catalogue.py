@@ -11,7 +11,7 @@ from pydantic import ValidationError
 from common.i18n import N_
 from contracts.access_modes import ALL_MODES, default_modes
 from contracts.catalogue import Dataset, Description, get_dataset
-from contracts.grants import APPLICATIONS_MAX, Applications, Grant, check_grant_usable
+from contracts.grants import APPLICATIONS_MAX, Applications, Grant, find_grant_usability_refusal
 from contracts.state import View
 from contracts.vocabularies import get_current_terms
 from node.console.cells import CellBuilder
@@ -215,7 +215,9 @@ def _render_dataset(ctx: PageContext, problem: Problem | None) -> PageResponse:
         description = load_description(view, publisher, name, ctx.translator)
         approved = list(ctx.open_grants.for_dataset(view, publisher, name, now_ms=now_ms))
         grants = [
-            each for each in approved if check_grant_usable(view, each, time_ms=now_ms) is None
+            each
+            for each in approved
+            if find_grant_usability_refusal(view, each, time_ms=now_ms) is None
         ]
         grants.sort(key=lambda grant: (grant.consumer, grant.grant_id))
         consumers = _build_consumers_table(

@@ -6,7 +6,7 @@ from typing import Any
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset
 from contracts.consortium import get_member
-from contracts.grants import Grant, check_grant_usable
+from contracts.grants import Grant, find_grant_usability_refusal
 from contracts.services import get_operation_name
 from contracts.state import View
 from node.console.cells import CellBuilder
@@ -165,7 +165,7 @@ def _select_usable(view: View, grants: Iterable[Grant], now_ms: int) -> list[Gra
         grant
         for grant in grants
         if grant.request.dataset != ACCESS_LOG_DATASET
-        and check_grant_usable(view, grant, time_ms=now_ms) is None
+        and find_grant_usability_refusal(view, grant, time_ms=now_ms) is None
     ]
 
 

@@ -20,8 +20,8 @@ from contracts.grants import (
     GrantDecision,
     GrantReply,
     GrantRequest,
-    check_grant_active,
-    check_grant_usable,
+    find_grant_status_refusal,
+    find_grant_usability_refusal,
     get_approvers,
     get_grant,
     get_next_action,
@@ -285,12 +285,12 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
         active_grants = [
             other
             for other in ctx.open_grants.between(view, *parties, now_ms=now_ms)
-            if check_grant_usable(view, other, time_ms=now_ms) is None
+            if find_grant_usability_refusal(view, other, time_ms=now_ms) is None
         ]
         is_provider = grant.request.provider == own_department
         published = get_dataset(view, grant.latest_request.provider, grant.latest_request.dataset)
         has_subjects = published is not None and published.subject_field is not None
-        is_valid = check_grant_active(grant, time_ms=now_ms) is None
+        is_valid = find_grant_status_refusal(grant, time_ms=now_ms) is None
         can_revoke = is_valid and own_department in get_approvers(view, grant)
         rows = _field_rows(ctx, view, grant, active_grants)
         row_count = _count_shown_rows(rows)
@@ -332,7 +332,7 @@ def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) 
             "idempotency_key": ctx.idempotency_key(problem),
             "is_valid": is_valid,
             "can_revoke": can_revoke,
-            "is_readable": check_grant_usable(view, grant, time_ms=now_ms) is None,
+            "is_readable": find_grant_usability_refusal(view, grant, time_ms=now_ms) is None,
         }
     return ctx.render("grant_request.html", status=200 if problem is None else 409, **context)
 

@@ -6,7 +6,7 @@ from urllib.parse import urlencode
 
 from common.i18n import N_
 from contracts.consortium import get_active_departments
-from contracts.grants import Grant, check_grant_usable, get_grant, has_ended
+from contracts.grants import Grant, find_grant_usability_refusal, get_grant, has_ended
 from contracts.vocabularies import get_current_terms
 from node.console import dashboard
 from node.console.cells import CellBuilder, grant_url
@@ -46,7 +46,9 @@ def get_grant_status(view: StateView, grant: Grant, now_ms: int) -> str:
         return "expired" if now_ms >= grant.request.valid_until_ms else "ended"
     if grant.status != "approved":
         return grant.status
-    return "active" if check_grant_usable(view, grant, time_ms=now_ms) is None else "blocked"
+    return (
+        "active" if find_grant_usability_refusal(view, grant, time_ms=now_ms) is None else "blocked"
+    )
 
 
 def is_lagging(ctx: PageContext) -> bool:

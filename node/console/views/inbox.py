@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 from common.i18n import N_
 from contracts.calendars import DAY_MS
-from contracts.grants import Grant, NextAction, check_grant_usable, get_next_action
+from contracts.grants import Grant, NextAction, find_grant_usability_refusal, get_next_action
 from ledger.quotas import select_fairly
 from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.views.access_changes import list_access_changes
@@ -48,7 +48,7 @@ def _show_inbox(ctx: PageContext) -> PageResponse:
             elif awaited is not None and grant.consumer == own_department:
                 outgoing.append((grant, awaited))
             is_expiring = grant.request.valid_until_ms < now_ms + EXPIRING_MS
-            if is_expiring and check_grant_usable(view, grant, time_ms=now_ms) is None:
+            if is_expiring and find_grant_usability_refusal(view, grant, time_ms=now_ms) is None:
                 expiring.append(grant)
         incoming.sort(key=_by_deadline)
         outgoing.sort(key=_by_deadline)

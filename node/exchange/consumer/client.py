@@ -18,10 +18,10 @@ import structlog
 from msgspec.structs import replace
 
 from contracts.catalogue import QueryRefused, get_dataset
-from contracts.consents import NO_CONSENTS, ConsentSet, check_consents
+from contracts.consents import NO_CONSENTS, ConsentSet, find_consent_refusal
 from contracts.consortium import may_act_for
 from contracts.exchanges import QUERY_BYTES_MAX, ROWS_MEDIA_TYPE, ExchangeRequest, commitment
-from contracts.grants import Grant, check_grant_valid, get_grant
+from contracts.grants import Grant, find_grant_refusal, get_grant
 from contracts.refusals import Refusal
 from contracts.retention import period_of
 from contracts.services import ResponseHead, encode_call
@@ -487,8 +487,9 @@ class Consumer:
         view, now_ms = self._node.executed_view(), self._node.ledger_clock.now_ms()
         grant = get_grant(view, grant_id)
         assert grant is not None, "the grant of a completed exchange exists"
-        refusal = check_grant_valid(view, grant, time_ms=now_ms)
-        refusal = refusal or check_consents(view, consents, time_ms=now_ms)
+        refusal = find_grant_refusal(view, grant, time_ms=now_ms)
+        if refusal is None:
+            refusal = find_consent_refusal(view, consents, time_ms=now_ms)
         if refusal is None and grant.version != version:
             refusal = Refusal("version-mismatch", f"the current version is {grant.version}")
         if refusal is not None:

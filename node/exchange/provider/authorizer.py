@@ -4,11 +4,11 @@ from contracts.consortium import department_of_key, may_act_for
 from contracts.exchanges import (
     ExchangeRequest,
     SignedRequest,
-    check_exchange_request,
+    find_request_refusal,
     parse_request,
     parse_signed_request,
 )
-from contracts.grants import Grant, check_grant_valid, get_grant
+from contracts.grants import Grant, find_grant_refusal, get_grant
 from contracts.refusals import Refusal
 from contracts.reports import REPORTED_ID_SUFFIX
 from ledger.errors import Malformed
@@ -122,7 +122,7 @@ class RequestAuthorizer:
             raise Denied(decision.code, decision.detail)
         return decision
 
-    def check_still_granted(self, request: ExchangeRequest) -> Refusal | None:
+    def find_grant_change_refusal(self, request: ExchangeRequest) -> Refusal | None:
         """Return a refusal if the grant of an authorized request has ended or was amended since."""
         view = self._node.executed_view()
         grant = get_grant(view, request.grant_id)
@@ -131,7 +131,7 @@ class RequestAuthorizer:
             return REVOCATION_PENDING
         if grant.version != request.grant_version:
             return Refusal("version-mismatch", "the grant has a newer version")
-        return check_grant_valid(view, grant, time_ms=self._node.ledger_clock.now_ms())
+        return find_grant_refusal(view, grant, time_ms=self._node.ledger_clock.now_ms())
 
     def _evaluate(self, request: ExchangeRequest) -> Grant | Refusal:
         view = self._node.executed_view()
@@ -144,7 +144,7 @@ class RequestAuthorizer:
         if self._node.ledger_clock.ahead_ms:  # the grant must be valid by the local clock too
             times_ms.append(self._node.clock.now_ms())
         for time_ms in times_ms:
-            refusal = check_exchange_request(
+            refusal = find_request_refusal(
                 view, grant, request, provider=self._department, time_ms=time_ms
             )
             if refusal is not None:

@@ -10,7 +10,7 @@ import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from contracts.access_modes import check_mode, classify_call
+from contracts.access_modes import classify_call, find_mode_refusal
 from contracts.catalogue import Dataset, get_dataset
 from contracts.exchanges import ExchangeRequest
 from contracts.grants import Grant
@@ -118,7 +118,7 @@ def _check_call(
     operation = dataset.service.get_operation(call.operation)
     if operation is None or request.fields != operation.select_fields(grant.request.fields):
         raise Denied("invalid-call", "the fields are not the granted ones of the operation")
-    refusal = check_mode(grant.request, classify_call(dataset, call))
+    refusal = find_mode_refusal(grant.request, classify_call(dataset, call))
     if refusal is not None:
         raise Denied(refusal.code, refusal.detail)
     if call.body_bytes > body_bytes_max:

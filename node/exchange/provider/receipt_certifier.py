@@ -130,7 +130,7 @@ class ReceiptCertifier:
     ) -> asyncio.Future[Outcome]:
         vault_entry, prepared.vault_entry = prepared.vault_entry, None
 
-        def check_timeout() -> ports.Rejected | None:
+        def find_timeout_rejection() -> ports.Rejected | None:
             waited_ms = self._clock.monotonic_ms() - submitted_ms
             return None if waited_ms <= 1_000 * TIMEOUT_S else TIMED_OUT
 
@@ -141,7 +141,7 @@ class ReceiptCertifier:
             size_bytes=prepared.receipt.size_bytes,
             terms=prepared.terms,
             vault_entry=vault_entry,
-            precheck=check_timeout,
+            precheck=find_timeout_rejection,
             delay_s=None if self.preparing else self._delay_s() / IDLE_DELAY_DIVISOR,
         )
 

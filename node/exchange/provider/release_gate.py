@@ -28,9 +28,9 @@ window starts just before that barrier.
 
 from dataclasses import dataclass, field
 
-from contracts.consents import NO_CONSENTS, ConsentSet, check_consents
+from contracts.consents import NO_CONSENTS, ConsentSet, find_consent_refusal
 from contracts.consortium import get_setting
-from contracts.grants import check_grant_valid, get_grant
+from contracts.grants import find_grant_refusal, get_grant
 from contracts.refusals import Refusal
 from contracts.state import View
 
@@ -125,7 +125,7 @@ class ReleaseGate:
             None if the chunk may be sent, otherwise the reason, which is final.
         """
         if self.stopped is None:
-            self.stopped = self._check(context, revocations)
+            self.stopped = self._find_stop_reason(context, revocations)
         if self.stopped is None:
             self.delivered_bytes += size_bytes
         return self.stopped
@@ -134,7 +134,9 @@ class ReleaseGate:
         """Stop the release permanently. An earlier reason takes precedence."""
         self.stopped = self.stopped or reason
 
-    def _check(self, context: GateContext, revocations: PendingRevocations) -> StopReason | None:
+    def _find_stop_reason(
+        self, context: GateContext, revocations: PendingRevocations
+    ) -> StopReason | None:
         if self.height is None or self.height > context.certified_height:
             return StopReason("not-certified", "the receipt is not certified at this node")
         window_ms = get_setting(context.view, "release-window-ms")
@@ -146,6 +148,7 @@ class ReleaseGate:
             return StopReason(REVOCATION_PENDING.code, REVOCATION_PENDING.detail)
         current = get_grant(context.view, self.grant_id)
         assert current is not None, "the grant of a recorded receipt exists"
-        refusal = check_grant_valid(context.view, current, time_ms=context.now_ms)
-        refusal = refusal or check_consents(context.view, self.consents, time_ms=context.now_ms)
+        refusal = find_grant_refusal(context.view, current, time_ms=context.now_ms)
+        if refusal is None:
+            refusal = find_consent_refusal(context.view, self.consents, time_ms=context.now_ms)
         return None if refusal is None else StopReason(refusal.code, refusal.detail)

@@ -3,7 +3,7 @@
 import asyncio
 import secrets
 
-from contracts.grants import Grant, check_grant_valid
+from contracts.grants import Grant, find_grant_refusal
 from contracts.limits import Counts
 from contracts.reports import Report, reported_exchange_id
 from ledger.codec import encode
@@ -125,7 +125,7 @@ class ReportChecker:
             raise ExchangeRefused(
                 "not-enforceable", "the grant limits an amount that is not stated"
             )
-        raise_if_refused(check_grant_valid(self._node.executed_view(), grant, time_ms=time_ms))
+        raise_if_refused(find_grant_refusal(self._node.executed_view(), grant, time_ms=time_ms))
 
     def _end_reservation(self, grant: Grant, amount: Counts, *, has_receipt: bool) -> None:
         self._reservations.settle(grant, amount, refund=not has_receipt)

@@ -15,7 +15,7 @@ exchanges exactly, and rows and bytes by their lower bound.
 
 from dataclasses import dataclass
 
-from contracts.grants import Grant, check_limits
+from contracts.grants import Grant, find_limit_refusal
 from contracts.limits import Counts
 from contracts.refusals import Refusal
 from node.exchange.vault import Vault
@@ -54,9 +54,9 @@ class Reservations:
         reserved = Counts(max(0, account.exchanges - grant.exchanges) + 1)
         # This refusal gets no receipt, so it must not depend on responses that have none yet.
         settled = self._get_charged(grant).minus(account.unsettled)
-        refusal = check_limits(grant, reserved, time_ms=time_ms) or _check_exact(
-            grant, settled.plus(Counts(rows=1, size_bytes=1))
-        )
+        refusal = find_limit_refusal(grant, reserved, time_ms=time_ms)
+        if refusal is None:
+            refusal = _find_exact_quota_refusal(grant, settled.plus(Counts(rows=1, size_bytes=1)))
         if refusal is None:
             account.exchanges += 1
             account.in_progress += 1
@@ -66,7 +66,7 @@ class Reservations:
     def charge(self, grant: Grant, amount: Counts) -> Refusal | None:
         """Charge a response's exact rows and bytes, or return the refusal if they do not fit."""
         total = self._get_charged(grant).plus(amount)
-        refusal = _check_exact(grant, total)
+        refusal = _find_exact_quota_refusal(grant, total)
         if refusal is None:
             self._put_charged(grant, total)
             account = self._accounts[grant.grant_id]
@@ -103,5 +103,5 @@ def _limits_amounts(grant: Grant) -> bool:
     return bool(grant.request.limits.rows_max or grant.request.limits.size_bytes_max)
 
 
-def _check_exact(grant: Grant, total: Counts) -> Refusal | None:
-    return grant.request.limits.check_quotas(total, name=grant.grant_id.hex()[:16])
+def _find_exact_quota_refusal(grant: Grant, total: Counts) -> Refusal | None:
+    return grant.request.limits.find_quota_refusal(total, name=grant.grant_id.hex()[:16])

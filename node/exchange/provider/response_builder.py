@@ -29,7 +29,7 @@ from typing import Protocol
 
 import structlog
 
-from contracts.access_modes import accessed_fields, check_query, named_subjects
+from contracts.access_modes import accessed_fields, find_query_refusal, named_subjects
 from contracts.catalogue import ACCESS_LOG_DATASET, AccessMode, Dataset, QueryRefused, get_dataset
 from contracts.consents import NO_CONSENTS, ConsentSet
 from contracts.exchanges import (
@@ -428,7 +428,7 @@ class ResponseBuilder:
             raise Denied("query-refused", str(error)) from None
         except InvalidRowFilter as error:
             raise Denied("invalid-row-filter", str(error)) from None
-        refusal = check_query(grant.request, query)
+        refusal = find_query_refusal(grant.request, query)
         if refusal is not None:
             raise Denied(refusal.code, refusal.detail)
         if name == ACCESS_LOG_DATASET:

@@ -458,7 +458,7 @@ class Provider:
                 if self._tasks.is_stopping or preparation.is_closed:
                     reason = CLOSED if preparation.is_closed else STOPPING
                     raise RpcError(reason.code, reason.detail)
-                refusal = self._authorizer.check_still_granted(preparation.request)
+                refusal = self._authorizer.find_grant_change_refusal(preparation.request)
                 if refusal is not None:
                     raise Denied(refusal.code, refusal.detail)
             return task.result()

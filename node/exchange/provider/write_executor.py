@@ -251,7 +251,7 @@ class WriteExecutor:
             await self._tasks.sleep(RETRY_S)
 
     def _check_still_granted(self, request: ExchangeRequest) -> None:
-        refusal = self._authorizer.check_still_granted(request)
+        refusal = self._authorizer.find_grant_change_refusal(request)
         if refusal is not None:
             raise Denied(refusal.code, refusal.detail)
 

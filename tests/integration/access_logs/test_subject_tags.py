@@ -153,7 +153,7 @@ def test_provider_cannot_bypass_tags_for_data_it_delivers(
         source = sources.for_dataset("residents")
         monkeypatch.setattr(sources, "for_dataset", lambda _: source)
         monkeypatch.setattr(
-            "node.exchange.provider.authorizer.check_exchange_request", lambda *_, **__: None
+            "node.exchange.provider.authorizer.find_request_refusal", lambda *_, **__: None
         )
         assert await harness.ask(row, grant_id) == "receipt-mismatch"
 

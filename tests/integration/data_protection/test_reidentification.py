@@ -51,7 +51,7 @@ from node.handlers import my_data
 from node.handlers.context import DepartmentContext
 from node.peers.rpc import RpcError
 from node.privacy.usage_index import UsageIndexer
-from node.server.source_monitor import check_source, published_fields
+from node.server.source_monitor import find_source_errors, published_fields
 from node.storage.leveldb import LedgerStore
 from node.system.threads import in_thread
 
@@ -306,7 +306,7 @@ def test_row_violating_schema_does_not_leak_into_logs_or_alarms(tmp_path: Path) 
         source = pair.provider.sources.for_dataset("residents")
         assert source is not None
         fields = published_fields(pair.provider.node.view(), "registry", "residents")
-        [alarm] = await in_thread(check_source, "residents", source, fields)
+        [alarm] = await in_thread(find_source_errors, "residents", source, fields)
         assert "registered" in str(alarm) and ADA not in str(alarm)
 
     with structlog.testing.capture_logs() as lines:

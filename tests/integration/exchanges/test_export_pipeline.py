@@ -303,7 +303,7 @@ def test_failure_that_depends_on_data_has_voided_receipt(
                     "node.exchange.provider.authorizer.get_grant", lambda *_, it=limited: it
                 )
                 patch.setattr(
-                    "node.exchange.provider.authorizer.check_exchange_request",
+                    "node.exchange.provider.authorizer.find_request_refusal",
                     lambda *_, **__: None,
                 )
                 assert (await refusal_of(pair)).code == code

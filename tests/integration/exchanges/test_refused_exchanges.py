@@ -342,7 +342,9 @@ def test_burst_exceeds_no_limit_and_refusals_reveal_only_limit(
     """Each query matches 11 rows, which a receipt rounds up to 20. Four of them fit."""
     limit = 50
     if another_node_uses_the_grant:  # this node's exact count then does not reflect it
-        monkeypatch.setattr("node.exchange.provider.reservations._check_exact", lambda *_: None)
+        monkeypatch.setattr(
+            "node.exchange.provider.reservations._find_exact_quota_refusal", lambda *_: None
+        )
 
     async def scenario(harness: Harness) -> None:
         grant = [f"SYN-8{number:03}" for number in range(11)]
@@ -428,7 +430,7 @@ def test_consumer_rejects_ungranted_field_served_by_provider(
 ) -> None:
     async def scenario(harness: Harness) -> None:
         monkeypatch.setattr(
-            "node.exchange.provider.authorizer.check_exchange_request", lambda *_, **__: None
+            "node.exchange.provider.authorizer.find_request_refusal", lambda *_, **__: None
         )
         row = Row("field-not-granted", fields=("id_number", "born"))
         assert await harness.ask(row, harness.sample_grant_id) == row.code

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 from support.provider_pipeline import MARRIAGES
 
-from contracts.access_modes import ALL_MODES, check_query, classify_query, named_subjects
+from contracts.access_modes import ALL_MODES, classify_query, find_query_refusal, named_subjects
 from contracts.catalogue import Description, Field, Query, parse_query, source_fields
 from ledger.codec import encode
 from unit.contracts.harness import PROVIDER, Scenario, grant_request, offer
@@ -53,7 +53,7 @@ def test_all_named_identifiers_are_normalized() -> None:
     ],
 )
 def test_grant_restricts_modes_and_identifiers(modes: Any, where: Any, is_allowed: bool) -> None:
-    assert (check_query(grant_request(modes=modes), parse(where)) is None) == is_allowed
+    assert (find_query_refusal(grant_request(modes=modes), parse(where)) is None) == is_allowed
 
 
 def test_grant_counts_searches_and_exports() -> None:

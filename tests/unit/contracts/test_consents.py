@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from contracts.catalogue import Description, Field, get_dataset
-from contracts.consents import ConsentSet, ConsentTerms, check_consents, get_consent
+from contracts.consents import ConsentSet, ConsentTerms, find_consent_refusal, get_consent
 from contracts.grants import check_legal_basis
 from contracts.membership import SuspendDepartment
 from contracts.row_filters import RowCondition
@@ -87,11 +87,11 @@ def test_consent_ends_by_expiry_or_by_withdrawal_of_suspended_party(author: str)
     governance = GovernanceScenario()
     governance.accept(give_record(governance, add_consent_grant(governance)))
     consents = ConsentSet((CONSENT_ID,), valid_until_ms=10)
-    assert check_consents(governance.state, consents, time_ms=9) is None
-    assert check_consents(governance.state, consents, time_ms=10) is not None
+    assert find_consent_refusal(governance.state, consents, time_ms=9) is None
+    assert find_consent_refusal(governance.state, consents, time_ms=10) is not None
     governance.pass_proposal(SuspendDepartment(author))
     governance.accept(withdraw_record(governance, by=author))
-    assert check_consents(governance.state, consents, time_ms=9) is not None
+    assert find_consent_refusal(governance.state, consents, time_ms=9) is not None
     consent = get_consent(governance.state, CONSENT_ID)
     assert consent is not None and consent.ended_ms == governance.time_ms
 

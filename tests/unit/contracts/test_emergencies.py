@@ -4,7 +4,7 @@ import pytest
 from support.factories import START_MS
 
 from contracts.emergencies import EmergencyConfirm, get_unreviewed
-from contracts.grants import check_grant_valid, get_next_action, is_overdue
+from contracts.grants import find_grant_refusal, get_next_action, is_overdue
 from contracts.membership import RetireDepartment
 from unit.contracts.builders import (
     add_confirmed_emergency,
@@ -103,8 +103,8 @@ def test_emergency_expires_and_has_no_decision_deadline(scenario: Scenario) -> N
     scenario.accept(review(scenario, grant_id))
     known = scenario.grant(grant_id)
     ends = known.request.valid_until_ms
-    assert check_grant_valid(scenario.state, known, time_ms=ends - 1) is None
-    refusal = check_grant_valid(scenario.state, known, time_ms=ends)
+    assert find_grant_refusal(scenario.state, known, time_ms=ends - 1) is None
+    refusal = find_grant_refusal(scenario.state, known, time_ms=ends)
     assert refusal is not None
     assert refusal.code == "grant-expired"
     assert scenario.codes(amendment(scenario, grant_id=grant_id)) == ["already-decided"]

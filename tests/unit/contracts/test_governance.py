@@ -21,7 +21,7 @@ from contracts.consortium import (
     voters_after,
 )
 from contracts.governance import CastVote, is_open, tally
-from contracts.grants import GrantDecision, check_grant_valid
+from contracts.grants import GrantDecision, find_grant_refusal
 from contracts.keys import KeyAdd, KeyRecover
 from contracts.membership import (
     ACTIONS,
@@ -284,14 +284,14 @@ def test_grant_allows_no_exchange_while_either_party_is_suspended(
 ) -> None:
     for name in (PROVIDER, CONSUMER):
         governance.pass_proposal(SuspendDepartment(name))
-        refusal = check_grant_valid(
+        refusal = find_grant_refusal(
             governance.state, governance.grant(), time_ms=governance.time_ms
         )
         assert refusal is not None
         assert refusal.code == "department-suspended"
         governance.pass_proposal(ResumeDepartment(name))
         assert (
-            check_grant_valid(governance.state, governance.grant(), time_ms=governance.time_ms)
+            find_grant_refusal(governance.state, governance.grant(), time_ms=governance.time_ms)
             is None
         )
         governance.accept(governance.receipts())
@@ -312,7 +312,7 @@ def test_retirement_removes_department_and_its_nodes_permanently(
 
 def test_grants_of_retired_provider_allow_no_exchange(governance: GovernanceScenario) -> None:
     governance.pass_proposal(RetireDepartment(PROVIDER))
-    refusal = check_grant_valid(governance.state, governance.grant(), time_ms=governance.time_ms)
+    refusal = find_grant_refusal(governance.state, governance.grant(), time_ms=governance.time_ms)
     assert refusal is not None
     assert refusal.code == "department-retired"
 

@@ -14,8 +14,8 @@ from contracts.grants import (
     PendingVersion,
     Suspension,
     TagEpoch,
-    check_grant_valid,
-    check_limits,
+    find_grant_refusal,
+    find_limit_refusal,
     get_grant,
     parse_grant,
 )
@@ -139,7 +139,7 @@ def test_grant_list_heads_have_one_hash_per_set_bit(scenario: Scenario, which: s
 def test_validity_includes_start_and_excludes_end(
     scenario: Scenario, time_ms: int, code: str | None
 ) -> None:
-    refusal = check_grant_valid(scenario.state, scenario.grant(), time_ms=time_ms)
+    refusal = find_grant_refusal(scenario.state, scenario.grant(), time_ms=time_ms)
     assert (None if refusal is None else refusal.code) == code
 
 
@@ -152,21 +152,21 @@ def test_receipt_at_exact_end_of_validity_is_refused(scenario: Scenario) -> None
 
 
 def test_grant_on_missing_dataset_allows_no_exchange(scenario: Scenario) -> None:
-    refusal = check_grant_valid({}, scenario.grant(), time_ms=START_MS)
+    refusal = find_grant_refusal({}, scenario.grant(), time_ms=START_MS)
     assert refusal is not None
     assert refusal.code == "dataset-withdrawn"
 
 
 def test_unset_limits_are_unlimited(scenario: Scenario) -> None:
     known = scenario.grant(scenario.add_grant(exchanges_max=0, rows_max=0))
-    assert check_limits(known, Counts(10**9, 10**9, 10**9), time_ms=START_MS) is None
+    assert find_limit_refusal(known, Counts(10**9, 10**9, 10**9), time_ms=START_MS) is None
 
 
 def test_limits_are_inclusive(scenario: Scenario) -> None:
     known = scenario.grant()
-    assert check_limits(known, Counts(5, 50), time_ms=START_MS) is None
+    assert find_limit_refusal(known, Counts(5, 50), time_ms=START_MS) is None
     for exchanges, rows, code in ((6, 50, "exchanges-exhausted"), (1, 100, "rows-exhausted")):
-        refusal = check_limits(known, Counts(exchanges, rows), time_ms=START_MS)
+        refusal = find_limit_refusal(known, Counts(exchanges, rows), time_ms=START_MS)
         assert refusal is not None
         assert refusal.code == code
 

@@ -75,7 +75,7 @@ def test_limit_is_exceeded_only_when_total_is_above_it(
     total = used.plus(more)
     sums = (total.exchanges, total.rows, total.size_bytes)
     passed = any(limit and value > limit for limit, value in zip(most, sums, strict=True))
-    assert (limits.check_quotas(total, name="x") is not None) is passed
+    assert (limits.find_quota_refusal(total, name="x") is not None) is passed
 
 
 def test_derived_dataset_is_served_while_origin_grants_are_valid(scenario: Scenario) -> None:

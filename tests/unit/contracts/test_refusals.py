@@ -1,7 +1,7 @@
 """Runs the `refused_by_*` cases and checks that they cover every refusal code.
 
 Codes that only a provider's gateway returns are triggered through
-`exchanges.check_exchange_request`, with a request instead of a record.
+`exchanges.find_request_refusal`, with a request instead of a record.
 """
 
 import msgspec
@@ -9,7 +9,7 @@ import pytest
 from support.factories import Consortium
 
 from contracts.catalogue import DatasetWithdraw
-from contracts.exchanges import DenialLine, ExchangeRequest, check_exchange_request
+from contracts.exchanges import DenialLine, ExchangeRequest, find_request_refusal
 from contracts.refusals import REFUSALS, Refusal
 from contracts.registry import CONTRACTS, Contract
 from contracts.state import Context
@@ -107,7 +107,7 @@ def exchange_request(scenario: Scenario, **changes: object) -> ExchangeRequest:
 
 def denial_code(scenario: Scenario, provider: str = PROVIDER, **changes: object) -> str | None:
     """Return the code with which the provider must deny the request, or None."""
-    refusal = check_exchange_request(
+    refusal = find_request_refusal(
         scenario.state,
         scenario.grant(),
         exchange_request(scenario, **changes),

@@ -91,11 +91,11 @@ BROKEN_RULES = {
         lambda view, known, department: None,
     ),
     "limits are ignored": (
-        "contracts.exchanges.check_limits",
+        "contracts.exchanges.find_limit_refusal",
         lambda known, more, *, time_ms: None,
     ),
     "validity is not checked": (
-        "contracts.exchanges.check_grant_valid",
+        "contracts.exchanges.find_grant_refusal",
         lambda view, known, *, time_ms: None,
     ),
     "citation is not checked": (

@@ -11,7 +11,7 @@ from support.ledger_checks import replay_decisions
 from support.leveldb_ledger import dataset, grant_request
 
 import contracts.policies as forms
-from audit.cedar import ENGINE, PolicyResult, evaluate_policy, validate_policy
+from audit.cedar import ENGINE, PolicyResult, evaluate_policy, find_policy_errors
 from contracts.catalogue import Dataset, DatasetOffer
 from contracts.grants import GrantRequest
 from contracts.limits import Limits
@@ -110,7 +110,7 @@ def test_policy_can_restrict_applications(applications: tuple[str, ...], verdict
     condition = '["permits"].containsAll(context.applications)'
     policy = f"permit(principal, action, resource) when {{ {condition} }};"
     request = msgspec.structs.replace(REQUEST, applications=applications)
-    assert validate_policy(policy) == []
+    assert find_policy_errors(policy) == []
     result = evaluate_policy(policy, consumer="housing", request=request, dataset=OFFERED)
     assert result.verdict == verdict
 
@@ -129,7 +129,7 @@ def test_policy_sees_the_row_filter_and_its_fields(conditions: list[str], verdic
         context.modes == ["lookup"] && ["born", "district"].containsAll(context.fields) &&
         context.row_filter.contains({field: "district", operator: "=", values: ["Hill"]})
     };"""
-    assert validate_policy(policy) == []
+    assert find_policy_errors(policy) == []
     row_filter = tuple(map(parse_row_condition, conditions))
     request = msgspec.structs.replace(REQUEST, row_filter=row_filter)
     result = evaluate_policy(policy, consumer="housing", request=request, dataset=OFFERED)
@@ -146,22 +146,22 @@ def test_parsed_policy_is_shared_between_threads() -> None:
 
 
 def test_schema_validation_reports_error_location() -> None:
-    assert validate_policy(POLICY) == []
-    assert validate_policy(POLICY + "// and nothing else; yet") == []
-    [fault] = validate_policy(POLICY.replace("context.purpose", "context.purpos"))
+    assert find_policy_errors(POLICY) == []
+    assert find_policy_errors(POLICY + "// and nothing else; yet") == []
+    [fault] = find_policy_errors(POLICY.replace("context.purpose", "context.purpos"))
     assert "purpos" in fault and fault.startswith("line 5: for policy `policy0`")
-    [fault] = validate_policy(POLICY.replace("context.onward", "context.onwards"))
+    [fault] = find_policy_errors(POLICY.replace("context.onward", "context.onwards"))
     assert fault.startswith("line 9: ")
-    [fault] = validate_policy(POLICY + "\npermit(principal,\n  action")
+    [fault] = find_policy_errors(POLICY + "\npermit(principal,\n  action")
     assert fault == "line 16: unexpected end of input"
-    [fault] = validate_policy(POLICY.replace("forbid(principal", "forbidd(principal", 1))
+    [fault] = find_policy_errors(POLICY.replace("forbid(principal", "forbidd(principal", 1))
     assert fault == "policy starting at line 8: invalid policy effect: forbidd"
-    [fault] = validate_policy(
+    [fault] = find_policy_errors(
         '@id("; // no end") permit(principal, action, resource)\nwhen { true ] };'
     )
     assert fault == "line 2: unexpected token `]`"
-    assert validate_policy('permit(principal == City::"x", action, resource);')
-    assert validate_policy(" " * 70_000)
+    assert find_policy_errors('permit(principal == City::"x", action, resource);')
+    assert find_policy_errors(" " * 70_000)
 
 
 @pytest.mark.parametrize(
@@ -187,7 +187,7 @@ def test_policy_that_would_crash_engine_is_rejected_and_not_evaluated(
     condition: str, fault: str
 ) -> None:
     text = "permit(principal, action, resource)\nwhen {" + condition + "};"
-    assert fault in validate_policy(text)[0]
+    assert fault in find_policy_errors(text)[0]
     assert evaluate_policy(
         text, consumer="housing", request=REQUEST, dataset=OFFERED
     ) == PolicyResult("steward")
@@ -196,14 +196,14 @@ def test_policy_that_would_crash_engine_is_rejected_and_not_evaluated(
 def test_is_and_has_operators_may_be_combined() -> None:
     both = "(context has days) && (principal is Department || resource has sharing)"
     one = f"permit(principal is Department, action, resource is Dataset) when {{ {both} }};"
-    assert validate_policy(one + one) == []
+    assert find_policy_errors(one + one) == []
 
 
 def test_brackets_and_dots_in_strings_and_comments_are_not_counted() -> None:
     text = f'permit(principal, action, resource) when {{ context.purpose != "{"(.a" * 999}" }};'
-    assert validate_policy(text + " // " + "{.a" * 999) == []
+    assert find_policy_errors(text + " // " + "{.a" * 999) == []
     assert (
-        validate_policy(
+        find_policy_errors(
             "permit(principal, action, resource) when {" + "(" * 62 + "true" + ")" * 62 + "};"
         )
         == []

@@ -21,7 +21,7 @@ from support.mirrors import write_export
 from audit.sources import live_source
 from audit.sources.directory import DirectorySource
 from audit.sources.export_source import ExportSource
-from audit.sources.leveldb_files import check_files
+from audit.sources.leveldb_files import find_corruptions
 from audit.sources.live_source import LiveSource
 from audit.verify.trusted_checkpoint import TrustedCheckpointStore
 from audit.verify.verifier import SourceUnreadable
@@ -293,7 +293,7 @@ def test_store_with_symlink_or_pipe_as_log_is_corrupt(branch: Branch, tmp_path: 
     store = write_store(branch, tmp_path / "data")
     (store / "999999.log").symlink_to("/dev/zero")
     os.mkfifo(store / "999998.log")
-    places = {damage.file: damage.description for damage in check_files(store)}
+    places = {damage.file: damage.description for damage in find_corruptions(store)}
     assert places == {
         "999998.log": "it cannot be read: it is not a regular file",
         "999999.log": "it cannot be read: it is a symbolic link",

@@ -358,7 +358,7 @@ def test_inaccessible_working_directory_falls_back_to_installed_config(
     [
         ("admin.doctor.load_config", "configuration"),
         ("admin.doctor.sources.load_sources", "sources"),
-        ("admin.doctor.sources.check_source", "sources"),
+        ("admin.doctor.sources.find_source_errors", "sources"),
         ("admin.doctor.running_node.load_genesis", "node"),
         ("tasks.health_checks.load_identity", "keys"),
     ],

@@ -8,7 +8,7 @@ import pytest
 
 from contracts.catalogue import Query, SourceField
 from node.drafting.datasets import DatasetDraft, infer_draft
-from node.server.source_monitor import check_source
+from node.server.source_monitor import find_source_errors
 from node.sources.config import load_sources
 from node.sources.files import FileSource
 
@@ -33,8 +33,10 @@ def draft_people_table(folder: Path, columns: dict[str, str]) -> DatasetDraft:
         found = infer_draft(source, "people", columns)
         fields = [SourceField(each["name"], each["type"]) for each in found.offer["fields"]]
         fit = tuple(each for each in fields if each.name not in found.columns)
-        assert check_source("people", source, fit) == []
-        assert "born" in str(check_source("people", source, (SourceField("born", "integer"),))[0])
+        assert find_source_errors("people", source, fit) == []
+        assert "born" in str(
+            find_source_errors("people", source, (SourceField("born", "integer"),))[0]
+        )
         return found
     finally:
         sources.close()

@@ -44,7 +44,7 @@ def test_dry_run_does_not_affect_next_block(tmp_path: Path) -> None:
         consortium = builder.consortium
         assert isinstance(builder.put(dataset(consortium, "health", "tried")), Accepted)
         request = grant_request(consortium, "housing", "health", "tried")
-        assert builder.replica.would_refuse(request) is None
+        assert builder.replica.find_record_refusal(request) is None
         body = GrantApprove(request.record_id, 1)
         approval = consortium.record("health", "grant.approve", body, created_ms=START_MS + 9_000)
         refused = builder.put(approval)

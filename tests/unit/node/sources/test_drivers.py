@@ -18,7 +18,7 @@ from support import databases
 
 from contracts.catalogue import Condition, Query, SourceField
 from node.errors import ConfigInvalid
-from node.server.source_monitor import check_source
+from node.server.source_monitor import find_source_errors
 from node.sources.base import Source, SourceConfigError, SourceDataError, SourceUnavailable
 from node.sources.config import load_sources
 from node.sources.export import ExportCancelled, FileFormat, write_export
@@ -200,7 +200,7 @@ def test_row_security_is_refused_unless_allowed(postgresql: Database) -> None:
             for attempt in (read, export):
                 with pytest.raises(SourceConfigError, match="allow_row_security"):
                     attempt(source, [ID], Condition(ID, "=", 1))
-            [problem] = check_source("debts", source, (ID,))
+            [problem] = find_source_errors("debts", source, (ID,))
             assert "row-level security" in str(problem)
     postgresql.run("CREATE POLICY second ON debts USING (id = 2)")
     with postgresql.source("debts", user="gateway", allow_row_security=True) as source:

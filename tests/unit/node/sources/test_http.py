@@ -12,7 +12,7 @@ from support.json_api import CODE, ID, Call, JsonApi, Reply, as_rows, json_api, 
 from contracts.catalogue import QueryRefused, SourceField
 from node.drafting.datasets import find_spelling_problems
 from node.errors import ConfigInvalid
-from node.server.source_monitor import check_source
+from node.server.source_monitor import find_source_errors
 from node.sources.base import (
     SourceConfigError,
     SourceDataError,
@@ -65,7 +65,7 @@ def test_lookup_without_a_declared_filter_sends_nothing(api: JsonApi) -> None:
 @pytest.mark.parametrize("settings", [{}, {"sample": {}}])
 def test_checks_read_nobody(api: JsonApi, settings: dict[str, Any]) -> None:
     source = api.create_source(**BY_CODE, **settings)
-    assert check_source("people", source, (ID, CODE)) == []
+    assert find_source_errors("people", source, (ID, CODE)) == []
     assert find_spelling_problems(source, CODE) == []
     if not settings:
         assert source.sample([ID]) == {}

@@ -17,7 +17,7 @@ from support.json_api import CODE, ID, Call, JsonApi, Reply, as_rows, json_api, 
 from support.requirements import needs_file
 from support.runbook_commands import code_blocks
 
-from node.server.source_monitor import check_source
+from node.server.source_monitor import find_source_errors
 from node.sources.base import Source
 from node.sources.config import load_sources
 
@@ -147,7 +147,7 @@ def test_real_datasette(tmp_path: Path) -> None:
             announcements = (re.search(r"http://127[\d.:]+", line) for line in server.stderr)
             origin = next(filter(None, announcements))[0]
             with closing(load_recipe("Datasette", origin)) as source:
-                assert check_source("people", source, (ID, CODE)) == []
+                assert find_source_errors("people", source, (ID, CODE)) == []
                 assert read(source) == as_rows(PEOPLE)
                 assert read(source, id={">=": 1_000}) == as_rows(PEOPLE[999:])
                 assert_lookups(source)

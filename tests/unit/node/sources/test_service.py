@@ -15,7 +15,7 @@ from support.services import DESCRIPTION, RegistryService, Reply, registry_servi
 from contracts.catalogue import SourceField, source_fields
 from contracts.services import Call
 from node.errors import ConfigInvalid
-from node.server.source_monitor import check_source
+from node.server.source_monitor import find_source_errors
 from node.sources.base import SourceDataError, SourceQueryFailed, SourceUnavailable
 from node.sources.config import load_sources
 from node.sources.service import PROGRESS_BYTES, ServiceSource
@@ -159,10 +159,12 @@ def test_replaced_source_stays_open_for_its_calls(service: RegistryService, tmp_
 def test_checks_send_no_request(service: RegistryService, tmp_path: Path) -> None:
     fields = source_fields(DESCRIPTION)
     with load(tmp_path, service.url) as source:
-        assert "cannot read" in str(*check_source("persons", source, fields))
+        assert "cannot read" in str(*find_source_errors("persons", source, fields))
         source.description_path.touch()
-        assert check_source("persons", source, fields) == []
-        assert "not a table" in str(*check_source("persons", source, (SourceField("a", "text"),)))
+        assert find_source_errors("persons", source, fields) == []
+        assert "not a table" in str(
+            *find_source_errors("persons", source, (SourceField("a", "text"),))
+        )
     assert not service.received
     with pytest.raises(ConfigInvalid, match="columns"):
         load(tmp_path, service.url, columns={})
