@@ -254,7 +254,7 @@ def test_neither_node_trusts_the_others_account_of_a_call(
                 assert complaint in (await world.refusal_of(CERTIFICATE)).detail
         cookie = encode(ResponseHead(200, (("set-cookie", "session=1"),)))
         for target, value, complaint in [
-            ("call_adapter.encode", lambda _: cookie, "undeclared header"),
+            ("provider.call_adapter.encode", lambda _: cookie, "undeclared header"),
             ("spool.FILE_CHUNK_BYTES", 16, "wrong size"),
         ]:
             with monkeypatch.context() as patch:
