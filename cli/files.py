@@ -1,16 +1,16 @@
 """Writes the files that commands produce."""
 
-import os
-import secrets
 import stat
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
+from common.files import open_replacement
+
 
 @contextmanager
-def replace_atomically(path: Path) -> Iterator[BinaryIO]:
+def open_output_file(path: Path) -> Iterator[BinaryIO]:
     """Yield a temporary file that replaces `path` on a clean exit, and keeps its permissions.
 
     A device or a pipe, such as /dev/null, is written directly.
@@ -23,17 +23,7 @@ def replace_atomically(path: Path) -> Iterator[BinaryIO]:
             yield device
         return
     target = path.resolve()
-    temporary = target.with_name(f".concordat-{secrets.token_hex(8)}")
     mode = stat.S_IMODE(target.stat().st_mode) if target.exists() else 0o666
-    try:
-        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
-    except OSError as error:
-        raise OSError(error.errno, error.strerror, str(path)) from None
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            yield file
-            file.flush()
-            os.fsync(descriptor)
-        temporary.replace(target)
-    finally:
-        temporary.unlink(missing_ok=True)
+    # The user may have chosen a directory that is writable but not readable.
+    with open_replacement(target, mode=mode, sync_parent=False) as file:
+        yield file

@@ -22,7 +22,7 @@ from rich.table import Table
 from rich.text import Text
 
 from cli.cells import flatten, format_csv_cell, format_times, is_timestamp, to_json
-from cli.files import replace_atomically
+from cli.files import open_output_file
 from contracts.refusals import escape_control_characters, format_time
 
 WIDTH_MAX = 1_000
@@ -230,7 +230,7 @@ def format_option(command: Callable[..., Any]) -> Callable[..., Any]:
         path = None if result_path == Path("-") else result_path
         verdict: SystemExit | None = None
         # Opened first, so that an unwritable path stops the command before it changes anything.
-        with nullcontext() if path is None else replace_atomically(path) as file:
+        with nullcontext() if path is None else open_output_file(path) as file:
             output = click.get_current_context().meta["output"] = Output(output_format, file)
             try:
                 command(*arguments, output=output, **options)

@@ -1,19 +1,83 @@
-"""Durable writes of the small files that an auditor keeps."""
+"""Atomic and durable replacement of files. These functions raise `OSError`."""
 
+import glob
 import os
+import secrets
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from typing import BinaryIO
+
+_NAME_BYTES_MAX = 255
+_RANDOM_DIGITS = 16
 
 
 def replace_file(path: Path, content: bytes) -> None:
     """Replace a file atomically and durably."""
-    temporary = path.with_suffix(".new")
-    with temporary.open("wb") as file:
+    with open_replacement(path) as file:
         file.write(content)
-        file.flush()
-        os.fsync(file.fileno())
-    temporary.replace(path)
-    directory = os.open(path.parent, os.O_RDONLY)
+
+
+@contextmanager
+def open_replacement(
+    path: Path, *, mode: int = 0o666, keep_owner: bool = False, sync_parent: bool = True
+) -> Iterator[BinaryIO]:
+    """Yield a temporary file that is synced and atomically replaces `path` on a clean exit.
+
+    On failure the old file is left in place. A symbolic link at `path` is replaced, not followed.
+
+    Args:
+        mode: Permissions of the new file. The umask applies.
+        keep_owner: When run as root, give the file the owner of the file that it replaces, or else
+            of its directory.
+        sync_parent: Make the replacement durable, which needs permission to read the directory.
+    """
+    temporary = path.with_name(_temporary_prefix(path) + secrets.token_hex(_RANDOM_DIGITS // 2))
     try:
-        os.fsync(directory)
+        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+    except OSError as error:
+        raise OSError(error.errno, error.strerror, str(path)) from None
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            yield file
+            file.flush()
+            if keep_owner:
+                copy_owner(temporary, like=path if path.exists() else path.parent)
+            os.fsync(descriptor)
+        temporary.replace(path)
+        if sync_parent:
+            sync_directory(path.parent)
     finally:
-        os.close(directory)
+        temporary.unlink(missing_ok=True)
+
+
+def find_temporary_files(path: Path) -> list[Path]:
+    """Return the temporary files of unfinished replacements of `path`."""
+    pattern = glob.escape(_temporary_prefix(path)) + "[0-9a-f]" * _RANDOM_DIGITS
+    return list(path.parent.glob(pattern))
+
+
+def _temporary_prefix(path: Path) -> str:
+    name = path.name
+    while len(os.fsencode(f".{name}.")) + _RANDOM_DIGITS > _NAME_BYTES_MAX:
+        name = name[:-1]
+    return f".{name}."
+
+
+def copy_owner(path: Path, *, like: Path) -> None:
+    """When run as root, give `path` the owner of `like`. Raises `OSError`.
+
+    Symbolic links are not followed, so a planted link cannot change its target's owner.
+    """
+    if os.geteuid() == 0:
+        status = like.stat()
+        os.chown(path, status.st_uid, status.st_gid, follow_symlinks=False)
+
+
+def sync_directory(directory: Path) -> None:
+    """Sync a directory, which makes creations and renames in it durable. Raises `OSError`."""
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

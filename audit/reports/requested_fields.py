@@ -6,7 +6,7 @@ unlike the other tables it cannot be rebuilt from the ledger.
 """
 
 import json
-import os
+import shutil
 import tempfile
 from collections import Counter
 from collections.abc import Iterator
@@ -20,6 +20,7 @@ import duckdb
 from audit.openings import Opening
 from audit.reports.database import Database, QueryError
 from audit.reports.tables import SCHEMA
+from common.files import open_replacement
 
 REQUESTED_FIELDS_FILE = Path("openings", "requested_fields.parquet")
 """The table's path within a mirror."""
@@ -81,9 +82,8 @@ def import_openings(
                 db.execute(_MERGE_SQL, {"path": str(merged)})
         except duckdb.Error as error:
             raise QueryError(str(error)) from None
-        with merged.open("rb") as file:  # the ledger cannot rebuild these rows
-            os.fsync(file.fileno())
-        merged.replace(path)
+        with merged.open("rb") as source, open_replacement(path) as target:
+            shutil.copyfileobj(source, target)
     return summary
 
 

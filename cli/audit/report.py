@@ -7,7 +7,7 @@ import click
 from audit.mirror import Mirror
 from audit.reports.council_files import CouncilReport
 from cli.audit.mirror_options import describe_status, mirror_option, status_json
-from cli.files import replace_atomically
+from cli.files import open_output_file
 from cli.output import Output, TimestampType, console, format_option
 from common.i18n import LATEST_MS, LOCALES
 
@@ -64,7 +64,7 @@ def report(
         status = mirror.status
         content = CouncilReport(mirror, from_ms=from_ms, to_ms=to_ms, language=language)
     workbook_path = path.with_suffix(".xlsx")
-    with replace_atomically(path) as page, replace_atomically(workbook_path) as workbook:
+    with open_output_file(path) as page, open_output_file(workbook_path) as workbook:
         page.write(content.render_html().encode())
         workbook.write(content.render_workbook())
     files = {"html": str(path), "workbook": str(workbook_path)}

@@ -15,7 +15,7 @@ from typing import Any
 import click
 
 from cli.consortium.offline_signer import LocalRecordKey
-from cli.files import replace_atomically
+from cli.files import open_output_file
 from cli.output import (
     CommandError,
     ExitCode,
@@ -302,7 +302,7 @@ def _store_successor(path: Path, file: GenesisFile) -> GenesisFile:
             file = file.merged_with_stored(stored, str(path))
         except LedgerError as error:
             raise CommandError(str(error), error.remedy) from None
-    with replace_atomically(path) as destination:
+    with open_output_file(path) as destination:
         destination.write(file.to_json())
     return file
 
@@ -330,7 +330,7 @@ def _write_signed(output_path: Path, files: Sequence[GenesisFile]) -> GenesisFil
         merged = first.merged(files[1:])
     except LedgerError as error:
         raise CommandError(str(error), error.remedy) from None
-    with replace_atomically(output_path) as destination:
+    with open_output_file(output_path) as destination:
         destination.write(merged.to_json())
     return merged
 

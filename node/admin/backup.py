@@ -41,6 +41,7 @@ import msgspec
 from msgspec import Meta
 
 from audit.sources.leveldb_files import delete_unreferenced_tables, read_live_files
+from common.files import copy_owner
 from contracts.consortium import genesis_state
 from ledger.genesis import EnrolmentFile, GenesisFile
 from node.admin.age import MAGIC
@@ -93,7 +94,6 @@ from node.sync.block_sync import MEMBERS_FILE
 from node.system.files import (
     ENVIRONMENT_PREFIX,
     atomic_writer,
-    copy_owner,
     make_directory,
     make_private_directory,
     remove_temporary_files,

@@ -20,6 +20,7 @@ from audit.verify.segment_reader import verify_segments
 from audit.verify.segments import parse_verified_leaves
 from audit.verify.verifier import SourceUnreadable
 from audit.verify.workers import LocalWorkerPool
+from common.files import sync_directory
 from contracts.consortium import config_change_between, get_active_departments, get_member, get_node
 from contracts.state import View
 from contracts.state_machine import Candidate
@@ -49,7 +50,7 @@ from node.replica.rollback_guard import ReplicaStatus
 from node.replica.settings import ReplicaSettings
 from node.replica.write_buffer import WriteBuffer
 from node.storage.leveldb import LedgerStore, StateView
-from node.system.files import sync_directory, write_atomically
+from node.system.files import write_atomically
 
 _SETTINGS = ReplicaSettings()
 

@@ -13,6 +13,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from common.files import sync_directory
 from contracts.consortium import genesis_state, get_member, get_target_voters
 from contracts.state import View
 from ledger import store_keys
@@ -54,7 +55,7 @@ from node.exchange.vault import MARKER_FILE
 from node.replica.errors import StoreCorrupt
 from node.storage.leveldb import LedgerStore, StateView, check_store, check_store_exists
 from node.storage.watermark import WatermarkFile
-from node.system.files import sync_directory, write_atomically
+from node.system.files import write_atomically
 
 
 @dataclass(frozen=True, slots=True)

@@ -38,6 +38,7 @@ from typing import NamedTuple
 
 import structlog
 
+from common.files import copy_owner, sync_directory
 from contracts.consortium import check_genesis
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile, NodeDescription, parse_enrolment_file, parse_genesis_file
@@ -46,14 +47,7 @@ from ledger.statements import key_recovery_statement, record_key_statement
 from node.config import Config
 from node.credentials.pkcs11 import PROBE_MESSAGE, SCHEME, Pkcs11Signer, Pkcs11Uri
 from node.errors import ConfigInvalid, IdentityInvalid, KeysLost, SigningUnavailable, Unavailable
-from node.system.files import (
-    check_private,
-    copy_owner,
-    make_private_directory,
-    sync_directory,
-    unavailable,
-    write_atomically,
-)
+from node.system.files import check_private, make_private_directory, unavailable, write_atomically
 
 _SIGNING_KEYS = ("checkpoint", "proposal", "record", "tls", "publication")
 _ALL_KEYS = (*_SIGNING_KEYS, "secret")

@@ -39,6 +39,7 @@ from audit.usage_index import (
     read_receipt,
     verify_opened_tags,
 )
+from common.files import sync_directory
 from contracts.consortium import (
     get_active_departments,
     get_active_nodes,
@@ -85,7 +86,7 @@ from node.runtime.node import Node
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 from node.storage.kv_store import KeyValueStore
 from node.storage.leveldb import StateView
-from node.system.files import make_private_directory, sync_directory, write_atomically
+from node.system.files import make_private_directory, write_atomically
 from node.system.periodic import run_periodically
 from node.system.threads import in_thread
 

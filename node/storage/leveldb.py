@@ -20,6 +20,7 @@ from typing import Any
 import structlog
 
 from common import leveldb
+from common.files import copy_owner
 from ledger import store_keys
 from ledger.store_keys import read_leaf
 from ledger.tree import NodeReader, TileRoots, node_reader
@@ -30,7 +31,7 @@ from node.replica.ports import Batch, StoreReader, Watermark
 from node.replica.raft import read_hard_state
 from node.storage.torn_write import truncate_torn_writes
 from node.storage.watermark import WatermarkFile, check_not_behind
-from node.system.files import copy_owner, make_private_directory, remedy_for_message, unavailable
+from node.system.files import make_private_directory, remedy_for_message, unavailable
 
 WRITE_BUFFER_BYTES = 16 * 1024 * 1024
 BLOCK_CACHE_BYTES = 8 * 1024 * 1024

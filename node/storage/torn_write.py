@@ -31,9 +31,9 @@ from audit.sources.leveldb_files import (
     manifest_path,
     read_live_files,
 )
+from common.files import sync_directory
 from node.errors import StoreInUse
 from node.replica.errors import StoreCorrupt
-from node.system.files import sync_directory
 
 _RECORD_START_TYPES = re.compile(bytes(f"[\\x{FULL:02x}\\x{FIRST:02x}]", "ascii"))
 

@@ -16,9 +16,10 @@ import struct
 from hashlib import sha256
 from pathlib import Path
 
+from common.files import copy_owner
 from node.errors import IdentityInvalid, StoreBehind
 from node.replica.ports import Watermark
-from node.system.files import check_private, copy_owner, unavailable
+from node.system.files import check_private, unavailable
 
 _BODY_BYTES = 24 + 33
 

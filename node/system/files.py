@@ -8,13 +8,12 @@ Unless stated otherwise, these functions raise `Unavailable` on an I/O error.
 
 import contextlib
 import errno
-import glob
 import os
-import secrets
 from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
 
+from common.files import copy_owner, find_temporary_files, open_replacement, sync_directory
 from common.permissions import is_private
 from node.errors import ConfigInvalid, Unavailable
 from node.replica.errors import NodeError
@@ -115,19 +114,9 @@ def atomic_writer(path: Path, *, mode: int = 0o644) -> Iterator[BinaryIO]:
     On failure the old file is left in place. The umask applies to `mode`. An `OSError` inside the
     context is also converted to `Unavailable`.
     """
-    temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
     try:
-        try:
-            descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
-            with os.fdopen(descriptor, "wb") as file:
-                yield file
-                file.flush()
-                copy_owner(temporary, like=path if path.exists() else path.parent)
-                os.fsync(file.fileno())
-            temporary.replace(path)
-            sync_directory(path.parent)
-        finally:
-            temporary.unlink(missing_ok=True)
+        with open_replacement(path, mode=mode, keep_owner=True) as file:
+            yield file
     except OSError as error:
         raise unavailable(error, path) from None
 
@@ -138,7 +127,7 @@ def remove_temporary_files(path: Path) -> None:
     No other process may be replacing `path` at the same time.
     """
     try:
-        for leftover in path.parent.glob(f".{glob.escape(path.name)}.{'[0-9a-f]' * 16}"):
+        for leftover in find_temporary_files(path):
             leftover.unlink(missing_ok=True)
     except OSError as error:
         raise unavailable(error, path) from None
@@ -171,22 +160,3 @@ def make_private_directory(path: Path) -> None:
         pass  # another user owns it and has granted the node access
     except OSError as error:
         raise unavailable(error, path) from None
-
-
-def copy_owner(path: Path, *, like: Path) -> None:
-    """When run as root, give `path` the owner of `like`. Raises `OSError`.
-
-    Symbolic links are not followed, so a planted link cannot change its target's owner.
-    """
-    if os.geteuid() == 0:
-        status = like.stat()
-        os.chown(path, status.st_uid, status.st_gid, follow_symlinks=False)
-
-
-def sync_directory(directory: Path) -> None:
-    """Sync a directory, which makes creations and renames in it durable. Raises `OSError`."""
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

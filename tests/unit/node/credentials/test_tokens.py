@@ -15,13 +15,13 @@ from click.testing import CliRunner
 from structlog.testing import capture_logs
 from support.requirements import needs_root
 
+from common.files import copy_owner
 from node.admin.commands import main
 from node.credentials.tokens import TokenStore
 from node.errors import ConfigInvalid
 from node.handlers.problems import Problem
 from node.http.routes import openings
 from node.roles import Role
-from node.system.files import copy_owner
 
 
 def test_token_is_found_by_secret_and_stored_as_hash(tmp_path: Path) -> None:
