@@ -3,11 +3,12 @@
 import json
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import UTC, date, datetime, timedelta
+from datetime import date
 from numbers import Number
 from typing import Any
 
 from common.csv_text import escape_csv_text
+from common.times import format_rfc3339
 
 UNIX_MS_MIN = 10**12
 """Millisecond values from this one (September 2001) up are timestamps; smaller ones durations."""
@@ -37,18 +38,10 @@ def format_times(
             continue
         names[index] = name.removesuffix("_ms")
         for row in cells:
-            if isinstance(row[index], int):
-                row[index] = _format_iso_time(row[index], timespec)
+            time_ms = row[index]
+            if isinstance(time_ms, int):  # 0 stands for none
+                row[index] = format_rfc3339(time_ms, timespec=timespec) if time_ms else ""
     return names, cells
-
-
-def _format_iso_time(time_ms: int, timespec: str) -> str:
-    """Format a timestamp. 0 stands for none, and a year beyond 9999 remains a number."""
-    try:
-        timestamp = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=time_ms)
-    except OverflowError:
-        return f"{time_ms} ms"
-    return timestamp.isoformat(timespec=timespec).replace("+00:00", "Z") if time_ms else ""
 
 
 def flatten(item: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:

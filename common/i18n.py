@@ -24,8 +24,6 @@ LOCALES = {"en": "en_GB", "zh-Hans": "zh_Hans_CN"}
 LANGUAGE_RANGES = {"en": ("en-GB", "en-US"), "zh-Hans": ("zh-Hans-CN", "zh-CN")}
 """The language priority list (RFC 4647 §2.3) with which each language looks up translations."""
 
-LATEST_MS = 253_370_764_800_000
-"""A time in the year 9999, the last that Python and Excel support. Later times are clamped."""
 
 LOCALE_DIR = Path(__file__).parent / "locale"
 

@@ -7,14 +7,14 @@ clock: it depends only on the mirror and the period. Times are in UTC.
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from audit.mirror import Mirror
 from audit.monitor import list_findings
 from audit.reports.metrics import Figure, Totals, compute_figures
 from audit.reports.queries import NAMED_QUERIES
-from common.i18n import LATEST_MS, N_, Language
+from common.i18n import N_, Language
+from common.times import to_datetime
 from common.workbook import Value
 from contracts.refusals import REFUSALS, escape_control_characters
 from contracts.vocabularies import term_title
@@ -258,11 +258,6 @@ def build_figures(mirror: Mirror, *, from_ms: int, to_ms: int) -> dict[str, Figu
     period = {"from_ms": from_ms, "to_ms": to_ms}
     *_, (_, _, *totals) = mirror.database.query(NAMED_QUERIES["totals"].sql, period).rows
     return compute_figures(Totals(*totals))
-
-
-def to_datetime(time_ms: int) -> datetime:
-    """Convert Unix milliseconds to UTC."""
-    return datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=min(time_ms, LATEST_MS))
 
 
 def _fetch_records(mirror: Mirror, name: str, period: Mapping[str, int]) -> list[Record]:

@@ -9,18 +9,12 @@ from babel.units import format_unit
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
 from audit.mirror import Mirror
-from audit.reports.council import (
-    HEADINGS,
-    MARKS,
-    SERIOUS_KINDS,
-    build_figures,
-    build_tables,
-    to_datetime,
-)
+from audit.reports.council import HEADINGS, MARKS, SERIOUS_KINDS, build_figures, build_tables
 from audit.reports.metrics import QUALITY_LABELS, Unit
 from audit.reports.queries import NAMED_QUERIES
 from common.charts import Cell, render_heatmap, render_time_series
 from common.i18n import LOCALES, Language, load_translations
+from common.times import format_rfc3339, to_datetime
 from common.workbook import Sheet, Value, render_workbook
 from contracts.calendars import DAY_MS
 from contracts.refusals import escape_control_characters
@@ -287,4 +281,4 @@ class CouncilReport:
 
 
 def _format_option(time_ms: int) -> str:
-    return to_datetime(time_ms).isoformat().removesuffix("+00:00").removesuffix("T00:00:00")
+    return format_rfc3339(time_ms, timespec="auto").removesuffix("Z").removesuffix("T00:00:00")

@@ -9,7 +9,8 @@ from audit.reports.council_files import CouncilReport
 from cli.audit.mirror_options import describe_status, mirror_option, status_json
 from cli.files import open_output_file
 from cli.output import Output, TimestampType, console, format_option
-from common.i18n import LATEST_MS, LOCALES
+from common.i18n import LOCALES
+from common.times import LATEST_MS
 
 
 @click.command()

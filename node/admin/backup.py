@@ -42,7 +42,9 @@ from msgspec import Meta
 
 from audit.sources.leveldb_files import delete_unreferenced_tables, read_live_files
 from common.files import copy_owner
+from common.times import TIMESTAMP_MAX_S
 from contracts.consortium import genesis_state
+from contracts.refusals import format_time
 from ledger.genesis import EnrolmentFile, GenesisFile
 from node.admin.age import MAGIC
 from node.admin.backup_key import (
@@ -86,7 +88,6 @@ from node.errors import (
 from node.exchange.vault import Vault, check_vault_exists
 from node.health.checks import BACKUP_FILE
 from node.replica.errors import StoreCorrupt
-from node.runtime.peer_monitor import TIMESTAMP_MAX_S
 from node.storage.leveldb import LedgerStore
 from node.storage.scoped_store import SCOPES_DIRECTORY, is_scope_file
 from node.storage.torn_write import truncate_torn_writes
@@ -142,7 +143,7 @@ class Backup:
     @property
     def created_at(self) -> str:
         """The creation time, formatted for display."""
-        return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(self.created_ms / 1000))
+        return format_time(self.created_ms)
 
 
 # Creating.

@@ -24,6 +24,7 @@ from starlette.responses import HTMLResponse, PlainTextResponse, RedirectRespons
 from starlette.routing import Route, Router
 from starlette.types import Receive, Scope, Send
 
+from common.times import format_date
 from contracts.consortium import get_node
 from contracts.services import get_operation_name
 from contracts.vocabularies import get_current_terms
@@ -35,7 +36,6 @@ from node.console.grant_cache import GrantCache
 from node.console.i18n import (
     LANGUAGES,
     Translator,
-    iso_day,
     negotiate_language,
     nest_quotes,
     strip_bidi_controls,
@@ -412,7 +412,7 @@ class Console:
             datetime=translator.format_datetime,
             day=translator.format_day,
             failure_reason=translator.format_failure,
-            iso_day=iso_day,
+            iso_day=format_date,
             label=translator.format_label,
             last_day=translator.format_last_day,
             limits=translator.format_limits,

@@ -12,7 +12,8 @@ from babel.dates import format_date, format_datetime, format_time, format_timede
 from babel.numbers import format_decimal
 from markupsafe import Markup
 
-from common.i18n import LATEST_MS, LOCALES, N_, Language
+from common.i18n import LOCALES, N_, Language
+from common.times import LATEST_MS, to_datetime
 from contracts.catalogue import Dataset
 from contracts.limits import Hours, Limits
 from contracts.refusals import REFUSALS
@@ -39,11 +40,6 @@ def strip_bidi_controls(page: str) -> str:
 def nest_quotes(text: str) -> str:
     """Replace double quotation marks, so that the text cannot close an enclosing quotation."""
     return text.translate(NESTED_QUOTES)
-
-
-def iso_day(time_ms: int) -> str:
-    """Format the UTC date of a timestamp as YYYY-MM-DD."""
-    return datetime.fromtimestamp(time_ms / 1000, UTC).date().isoformat()
 
 
 class Translator(Language):
@@ -240,8 +236,7 @@ class Translator(Language):
         return format_timedelta(delta, add_direction=True, threshold=1.5, locale=self.locale)
 
     def _to_local(self, time_ms: int) -> datetime:
-        local_time = datetime.fromtimestamp(min(time_ms, LATEST_MS) / 1000, UTC)
-        return local_time.astimezone(self._zone)
+        return to_datetime(time_ms).astimezone(self._zone)
 
     def _date_pattern(self, skeleton: str) -> str:
         return str(self.locale.datetime_skeletons[skeleton])

@@ -7,9 +7,9 @@ with that table, so a download always has the authorization, scope and filters o
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
 
-from common.i18n import LATEST_MS, N_
+from common.i18n import N_
+from common.times import LATEST_MS, format_rfc3339
 from common.workbook import Sheet, render_csv
 from node.console.page_context import PageContext, PageResponse, file_response
 from node.errors import LocalizedText
@@ -76,8 +76,7 @@ def time_cell(ctx: PageContext, time_ms: int | None) -> Cell:
     """Return a cell with a Unix time: local on the page, and ISO 8601 in UTC in the file."""
     if not time_ms:
         return Cell(None)
-    time = datetime.fromtimestamp(min(time_ms, LATEST_MS) // 1000, UTC)
-    return Cell(time.isoformat(), ctx.translator.format_datetime(time_ms))
+    return Cell(format_rfc3339(min(time_ms, LATEST_MS)), ctx.translator.format_datetime(time_ms))
 
 
 def last_day_cell(ctx: PageContext, end_ms: int) -> Cell:

@@ -1,8 +1,8 @@
 """Files that a user downloads, through the HTTP API or the console."""
 
 from dataclasses import dataclass
-from datetime import UTC, datetime
 
+from common.times import to_datetime
 from common.workbook import XLSX, Sheet, render_csv, render_workbook
 
 
@@ -19,5 +19,5 @@ def render_sheet(sheet: Sheet, file_name: str, *, now_ms: int) -> Download:
     """Render a sheet as CSV or XLSX, according to the suffix of `file_name`. Blocks."""
     if file_name.endswith(".csv"):
         return Download(render_csv(sheet), "text/csv", file_name)
-    content = render_workbook([sheet], created=datetime.fromtimestamp(now_ms // 1000, UTC))
+    content = render_workbook([sheet], created=to_datetime(now_ms))
     return Download(content, XLSX, file_name)

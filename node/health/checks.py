@@ -17,7 +17,6 @@ import shutil
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from pathlib import Path
 from shlex import quote
 from traceback import print_exception
@@ -25,6 +24,7 @@ from typing import Literal, get_args
 
 from cryptography import x509
 
+from common.times import format_date
 from contracts.calendars import DAY_MS
 from ledger.errors import LedgerError
 from node.config import Config
@@ -233,12 +233,6 @@ def _check_tokens(config: Config, now_ms: int) -> HealthCheck:
     until = format_date(tokens[0].expires_at_ms)
     text = LocalizedText("%(count)s; the first expires on %(day)s", count=len(tokens), day=until)
     return HealthCheck("tokens", "ok", text)
-
-
-def format_date(time_ms: int) -> str:
-    """Format a Unix time in milliseconds as a UTC date."""
-    latest_s = 253_402_300_799  # the end of the year 9999
-    return f"{datetime.fromtimestamp(min(time_ms // 1000, latest_s), UTC):%Y-%m-%d}"
 
 
 # Backups.

@@ -13,6 +13,7 @@ import msgspec
 import structlog
 from msgspec import Meta
 
+from common.times import TIMESTAMP_MAX_S
 from contracts import consortium
 from contracts.consortium import RULES_SUPPORTED, get_next_rules, get_supported_rules
 from ledger.checkpoints import signatures_needed
@@ -40,7 +41,6 @@ from node.replica.alarms import ALARMS
 from node.replica.errors import NodeError
 from node.replica.rollback_guard import ReplicaStatus
 from node.runtime.node import Node
-from node.runtime.peer_monitor import TIMESTAMP_MAX_S
 from node.storage.sync_monitor import Store
 from node.system.periodic import run_periodically
 

@@ -5,11 +5,11 @@ rdflib is slow to import, so `node.http.routes.dcat` imports this module on firs
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from datetime import UTC, datetime
 
 from rdflib import DCAT, DCTERMS, FOAF, RDF, SKOS, XSD, BNode, Graph, Literal, URIRef
 from rdflib.graph import _TripleType
 
+from common.times import format_rfc3339
 from contracts.catalogue import Dataset, Description
 
 _VERSION = URIRef("http://www.w3.org/ns/dcat#version")  # new in DCAT 3
@@ -84,7 +84,7 @@ def _dataset_triples(
     dataset, description = entry.dataset, entry.description
     publisher = URIRef(f"{base}/catalogue#{dataset.publisher}")
     rights = "NON_PUBLIC" if dataset.offer.sharing == "closed" else "RESTRICTED"
-    changed = datetime.fromtimestamp(entry.changed_ms // 1000, UTC).isoformat()
+    changed = format_rfc3339(entry.changed_ms)
     fields = "\n".join(
         f"{field.label}: {field.meaning}" if field.meaning else field.label
         for field in description.fields

@@ -1,12 +1,12 @@
 """Raises and clears the alarms about unreachable peers and clock skew."""
 
 from collections.abc import Mapping, Set
-from datetime import UTC, datetime
 from statistics import median_low
 
 import structlog
 
 from contracts.consortium import get_node
+from contracts.refusals import format_time
 from ledger.types import NodeId
 from node.errors import LocalizedText
 from node.peers import DialFailure, Peer
@@ -58,9 +58,6 @@ class PeerClocks:
         majority = max(ahead, behind, key=len)
         return -median_low(majority) if 2 * len(majority) > nodes else 0
 
-
-TIMESTAMP_MAX_S = 253_402_300_799
-"""Unix time of the end of the year 9999, the latest date that can be formatted."""
 
 LEDGER_AHEAD_TOLERANCE_MS = 10_000
 """How far the newest block's timestamp may be ahead of the local clock without an alarm."""
@@ -162,10 +159,9 @@ class PeerMonitor:
         if own_skew_ms or ahead_ms <= LEDGER_AHEAD_TOLERANCE_MS:
             self._alarms.clear("ledger-ahead")
             return
-        latest_s = min(self._replica.chain.tip.time_ms // 1000, TIMESTAMP_MAX_S)
-        until = datetime.fromtimestamp(latest_s, UTC)
+        until = format_time(self._replica.chain.tip.time_ms)
         detail = (
-            f"the newest block is dated {until:%Y-%m-%d %H:%M} UTC, {format_skew(ahead_ms)} this "
+            f"the newest block is dated {until}, {format_skew(ahead_ms)} this "
             "node's clock, because most clocks were wrong when it was created. Records are still "
             "accepted. Until then ledger time is frozen, which affects the permitted hours, rate "
             "limits and expiry of grants. No action is needed if this node's clock is correct"

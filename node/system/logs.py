@@ -13,12 +13,14 @@ import logging
 import os
 import select
 import sys
+import time
 from collections import deque
-from datetime import UTC, datetime
 from threading import Condition, Thread
 from typing import Any, Literal, TextIO
 
 import structlog
+
+from common.times import format_rfc3339
 
 BUFFER_BYTES_MAX = 1024 * 1024
 """Size of each stream's buffer. Lines that do not fit are dropped."""
@@ -132,7 +134,7 @@ class NonBlockingStream(io.RawIOBase):
 
 
 def _format_drop_report(dropped: int) -> bytes:
-    now = datetime.now(UTC).isoformat().replace("+00:00", "Z")
+    now = format_rfc3339(time.time_ns() // 1_000_000, timespec="microseconds")
     event = {"lines": dropped, "event": "log lines were dropped", "level": "warning"}
     return json.dumps(event | {"timestamp": now}).encode() + b"\n"
 

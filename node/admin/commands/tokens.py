@@ -7,7 +7,9 @@ from typing import Any
 
 import click
 
+from common.times import format_rfc3339
 from contracts.calendars import DAY_MS
+from contracts.refusals import format_time
 from node.admin.commands.options import config_option, format_option, handle_errors
 from node.config import load_config
 from node.credentials.tokens import TokenStore
@@ -83,12 +85,12 @@ def token_list(config_path: Path, output_format: str) -> None:
     config = load_config(config_path)
     rows = []
     for entry in TokenStore(config.path(config.node.tokens)).all():
-        expires = time.strftime("%Y-%m-%d %H:%M", time.gmtime(entry.expires_at_ms / 1000))
+        expires = format_time(entry.expires_at_ms)
         rows.append(
             {
                 "name": entry.name,
                 "role": entry.role,
-                "expires": expires,
+                "expires": format_rfc3339(entry.expires_at_ms),
                 "datasets": list(entry.datasets),
                 "application": entry.application,
             }
@@ -97,7 +99,7 @@ def token_list(config_path: Path, output_format: str) -> None:
             scope = ", ".join(entry.datasets) or "all"
             if entry.application is not None:
                 scope += f"  application: {entry.application}"
-            click.echo(f"{entry.name:24} {entry.role:9} until {expires} UTC  datasets: {scope}")
+            click.echo(f"{entry.name:24} {entry.role:9} until {expires}  datasets: {scope}")
     if output_format == "json":
         click.echo(json.dumps(rows, indent=2, ensure_ascii=False))
 

@@ -16,18 +16,14 @@ from typing import NamedTuple
 import httpx2
 from cryptography import x509
 
+from common.times import format_date
 from ledger.checkpoints import Checkpoint, origin
 from ledger.notes import Note, NoteSignature
 from ledger.witnesses import AddCheckpoint
 from node.admin.doctor.identity_providers import check_identity_providers
 from node.config import Config
 from node.credentials.identity import is_hosted, load_genesis, load_identity
-from node.health.checks import (
-    EXPIRES_SOON_MS,
-    HealthCheck,
-    failed_check,
-    format_date,
-)
+from node.health.checks import EXPIRES_SOON_MS, HealthCheck, failed_check
 from node.health.runtime_checks import NODE_HEADER
 from node.outbound.http import Outgoing
 from node.outbound.mail import check_server

@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from common.times import format_date
 from contracts.calendars import DAY_MS
 from contracts.catalogue import Description
 from node.console.field_labels import list_meanings, load_description
-from node.console.i18n import iso_day
 from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, file_response
 from node.console.subject_sessions import (
     HOME,
@@ -178,7 +178,7 @@ async def _download(ctx: PageContext) -> PageResponse:
     proof = (await in_thread(ctx, lambda: session.access_log)).proof
     if proof is None:
         raise Problem("not-found", LocalizedText("the proof could not be built; sign in again"))
-    day = iso_day(ctx.department.node.clock.now_ms())
+    day = format_date(ctx.department.node.clock.now_ms())
     return file_response(proof.encode(), "application/json", f"my-data-{day}.json")
 
 

@@ -4,12 +4,13 @@ Portals that already implement it can use it to show people their access log. Th
 is sent in a separate header.
 """
 
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import Annotated
 
 from fastapi import APIRouter, Header, Query
 from pydantic import AwareDatetime, BaseModel
 
+from common.times import to_datetime
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
 from contracts.row_filters import format_row_filter
 from node.handlers import my_data
@@ -113,7 +114,7 @@ def _build_usage(
     source: AccessLogEntry | GrantNotice, time_ms: int, action: str
 ) -> DataTrackerUsage:
     return DataTrackerUsage(
-        logtime=datetime.fromtimestamp(time_ms / 1_000, UTC),
+        logtime=to_datetime(time_ms),
         action=action,
         receiverCode=source.consumer,
         receiverName=source.consumer_title,
@@ -131,7 +132,7 @@ def _describe_export(notice: GrantNotice) -> str:
 async def usage_period(department: DepartmentDep, _: Portal) -> dict[str, datetime]:
     """Get the start of the access log, which is the ledger's creation (Data Tracker 2.1.0)."""
     created_ms = department.node.genesis.genesis.created_ms
-    return {"periodStart": datetime.fromtimestamp(created_ms / 1_000, UTC)}
+    return {"periodStart": to_datetime(created_ms)}
 
 
 @router.get("/heartbeat")

@@ -16,9 +16,10 @@ from support.sample_ledger import make_sample_ledger
 
 from audit.mirror import Mirror
 from audit.monitor import MonitorFinding
-from audit.reports.council import HEADINGS, SECTIONS, to_datetime
+from audit.reports.council import HEADINGS, SECTIONS
 from audit.reports.queries import NAMED_QUERIES
 from cli.main import main
+from common.times import to_datetime
 from contracts.exchanges import Denial, DenialLine, Denials
 from ledger.attachments import items_root
 from ledger.codec import encode

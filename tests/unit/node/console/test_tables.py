@@ -30,8 +30,8 @@ def test_file_has_raw_values_of_all_rows_and_a_byte_order_mark() -> None:
     ]
     assert download(Table("use", "Use", ("A", "B", "C", "D"), rows, shown_max=1)) == [
         "\ufeffA,B,C,D",
-        "住建局,12406,0.985,1970-01-02T00:00:01+00:00",
-        '"a, b",-1,,1970-01-01T23:59:59+00:00',
+        "住建局,12406,0.985,1970-01-02T00:00:01Z",
+        '"a, b",-1,,1970-01-01T23:59:59Z',
     ]
 
 

@@ -1,0 +1,37 @@
+"""Converts and formats timestamps, which are Unix milliseconds, in UTC.
+
+The form for messages is `contracts.refusals.format_time`, because refusals contain it too.
+"""
+
+from datetime import UTC, datetime, timedelta
+
+LATEST_MS = 253_370_764_800_000
+"""A time in the year 9999, the last that Python and Excel support. Later times are clamped."""
+
+TIMESTAMP_MAX_S = 253_402_300_799
+"""Unix time of the end of the year 9999, the latest date that can be formatted."""
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+def to_datetime(time_ms: int) -> datetime:
+    """Convert a timestamp, clamped to `LATEST_MS` so that every time zone can represent it."""
+    return _EPOCH + timedelta(milliseconds=min(time_ms, LATEST_MS))
+
+
+def format_date(time_ms: int) -> str:
+    """Format a timestamp as YYYY-MM-DD."""
+    return to_datetime(time_ms).date().isoformat()
+
+
+def format_rfc3339(time_ms: int, *, timespec: str = "seconds") -> str:
+    """Format a timestamp like 2030-12-31T23:59:59Z. One beyond the year 9999 remains a number.
+
+    Args:
+        timespec: The precision, as for `datetime.isoformat`.
+    """
+    try:
+        timestamp = _EPOCH + timedelta(milliseconds=time_ms)
+    except OverflowError:
+        return f"{time_ms} ms"
+    return timestamp.isoformat(timespec=timespec).replace("+00:00", "Z")
