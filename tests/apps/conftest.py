@@ -3,8 +3,7 @@
 from collections.abc import Iterator
 
 import pytest
-
-from apps.dev_consortium import DevConsortium, run_dev_consortium
+from support.dev_consortium import DevConsortium, run_dev_consortium
 
 
 @pytest.fixture(scope="module")

@@ -15,6 +15,7 @@ from typing import Any
 
 from concordat_client import proofs, trust
 from concordat_client.errors import InvalidProof as ClientRefuses
+from support.browser_verifier import is_same
 
 from audit.proofs.format import InvalidProof
 from audit.proofs.verify import VerifiedProof, check_proof
@@ -50,17 +51,6 @@ class VerifierComparison:
             assert is_same(by_auditor.facts, by_client.facts), (by_auditor.facts, by_client.facts)
         self.counts["refused" if by_auditor is None else "accepted"] += 1
         return by_auditor is not None
-
-
-def is_same(one: Any, other: Any) -> bool:
-    """Compare two statements, allowing `one` to use tuples in place of named fields."""
-    if isinstance(one, dict) and isinstance(other, dict):
-        return one.keys() == other.keys() and all(is_same(one[k], other[k]) for k in one)
-    if isinstance(other, dict):
-        other = list(other.values())
-    if isinstance(one, list | tuple) and isinstance(other, list):
-        return len(one) == len(other) and all(map(is_same, one, other))
-    return bool(one == other)
 
 
 def flip_bits(proof: bytes, rng: random.Random, step: int = 1) -> Iterator[bytes]:

@@ -1,18 +1,15 @@
 """The browser verifier agrees with the Python client on valid and mutated proofs."""
 
-import json
 import random
-import subprocess
 from itertools import islice
 from pathlib import Path
-from typing import Any
 
 import pytest
-from concordat_client import Client, InvalidProof, TrustRoot, VerifiedProof, check_proof
-from support.requirements import needs_tool
+from concordat_client import Client
+from support.browser_verifier import compare
+from support.dev_consortium import ADA, PURPOSE, DevConsortium
 
-from apps.dev_consortium import ADA, PURPOSE, DevConsortium
-from apps.differential import flip_bits, is_same, mutate_json
+from apps.differential import flip_bits, mutate_json
 from apps.simulated_ledgers import sample_proofs, simulate_ledgers
 from apps.voter_change import build_voter_change_ledger, get_voter_chain, proofs_after_change
 
@@ -32,49 +29,6 @@ def test_verifier_script_is_small(verify_js: Path) -> None:
     text = verify_js.read_text(encoding="utf-8")
     assert len(text.encode()) <= SIZE_BYTES_MAX
     assert "import " not in "".join(line for line in text.splitlines() if line[:2] != "//")
-
-
-def verify_in_browser(verify_js: Path, files: list[dict[str, str | None]]) -> list[Any]:
-    """Return the facts that verify.js reports for each proof, or None if it rejects it."""
-    needs_tool("node")
-    done = subprocess.run(
-        ["node", "--no-warnings", Path(__file__).with_name("verify_all.mjs"), verify_js],
-        input="".join(f"{json.dumps(each)}\n" for each in files),
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 0, done.stderr
-    return [json.loads(line) for line in done.stdout.splitlines()]
-
-
-def verify_with_client(proof: bytes, genesis: bytes, voters: bytes | None) -> VerifiedProof | None:
-    """Return the facts that the client reports for a proof, or None if it rejects it."""
-    try:
-        return check_proof(proof, TrustRoot(genesis, voters))
-    except InvalidProof:
-        return None
-
-
-def compare(verify_js: Path, files: list[tuple[bytes, bytes, bytes | None]]) -> int:
-    """Assert that both verifiers agree on each proof, and return how many they accept."""
-    expected = [verify_with_client(*each) for each in files]
-    texts = [
-        [None if part is None else part.decode(errors="replace") for part in each] for each in files
-    ]
-    names = ("proof", "genesis", "voters")
-    found = verify_in_browser(verify_js, [dict(zip(names, each, strict=True)) for each in texts])
-    assert len(found) == len(files)
-    for text, one, other in zip(texts, expected, found, strict=True):
-        assert (one is None) == (other is None), text
-        if one is not None:
-            signed = sorted(each["department"] for each in other["voters"] if each["signed"])
-            assert (other["kind"], signed) == (one.kind, list(one.signers))
-            assert (other["time_ms"], len(other["voters"])) == (one.time_ms, one.voters)
-            assert is_same(other["facts"], one.facts)
-    accepted = sum(each is not None for each in expected)
-    print(f"browser and client agree on {len(files)} files, {accepted} of them accepted")
-    return accepted
 
 
 def test_browser_accepts_proofs_served_by_node(verify_js: Path, node: DevConsortium) -> None:

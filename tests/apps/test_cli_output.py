@@ -13,9 +13,9 @@ import pytest
 from click.testing import CliRunner, Result
 from faults.load import wait_for
 from support.descriptions import NEWER_PERSONS, PERSONS
+from support.dev_consortium import PURPOSE, DevConsortium
 from support.mirrors import create_mirror
 
-from apps.dev_consortium import PURPOSE, DevConsortium
 from cli.main import main
 
 pytestmark = pytest.mark.slow

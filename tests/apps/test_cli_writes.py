@@ -7,8 +7,8 @@ import pytest
 from click.testing import CliRunner
 from concordat_client import Client, GrantRequest, Problem
 from demo.cluster import DemoFailed, build_command, run
+from support.dev_consortium import PURPOSE, DevConsortium
 
-from apps.dev_consortium import PURPOSE, DevConsortium
 from cli.main import main
 
 pytestmark = pytest.mark.slow

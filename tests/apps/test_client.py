@@ -29,9 +29,7 @@ from concordat_client import (
 )
 from concordat_client.checkpoint_store import CheckpointStore
 from concordat_client.trust import Checkpoint
-from support.mutations import find_misleading_mutations
-
-from apps.dev_consortium import (
+from support.dev_consortium import (
     ADA,
     PURPOSE,
     DevConsortium,
@@ -40,6 +38,8 @@ from apps.dev_consortium import (
     TamperingTransport,
     TruncatingTransport,
 )
+from support.mutations import find_misleading_mutations
+
 from apps.differential import VerifierComparison, flip_bits
 from cli.main import main
 from contracts.catalogue import QueryRefused

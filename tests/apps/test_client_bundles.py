@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from concordat_client import Client, bundles
+from support.dev_consortium import ADA, PURPOSE, DevConsortium
+from support.export_grants import APP_TOKEN, create_grant
 
-from apps.dev_consortium import ADA, PURPOSE, DevConsortium
-from apps.test_client_exports import APP_TOKEN, create_grant
 from audit.evidence.forks import iter_all_leaves
 from audit.sources.loader import open_ledger
 from cli.main import main

@@ -19,43 +19,20 @@ from concordat_client import (
     ConcordatError,
     ExportProgress,
     ExportResult,
-    GrantRequest,
     InvalidProof,
     Problem,
 )
 from concordat_client.downloads import FILE_CHUNK_BYTES, Download
 from concordat_client.hashing import merkle_root
 from faults.load import wait_for
+from support.dev_consortium import PURPOSE, DevConsortium, TamperingTransport, TruncatingTransport
+from support.export_grants import APP_TOKEN, connect_provider, create_grant
 
-from apps.dev_consortium import PURPOSE, DevConsortium, TamperingTransport, TruncatingTransport
 from cli.main import main
 
 pytestmark = pytest.mark.slow
 
-APP_TOKEN = "cct_dev-service-desk-app"
 COMPANIES = 60
-
-
-def connect_provider(node: DevConsortium) -> Client:
-    host, _, port = node.url.rpartition(":")
-    return Client(f"{host}:{int(port) + 5}", "cct_dev-tax-office-steward")
-
-
-def create_grant(node: DevConsortium, application: str = "developer-app") -> str:
-    request = GrantRequest(
-        provider="tax-office",
-        dataset="companies",
-        fields=["number", "name", "changed"],
-        applications=[application],
-        purpose=PURPOSE,
-        legal_basis="dpv:PublicInterest",
-    )
-    with Client(node.url, node.token) as desk, connect_provider(node) as office:
-        grant_id = desk.request_grant(request).record_id
-        office.get_grant(grant_id)  # a read barrier
-        office.decide(grant_id, "approve", version=1)
-        assert desk.get_grant(grant_id)["allows_exchange"]
-    return grant_id
 
 
 @pytest.fixture(scope="module")

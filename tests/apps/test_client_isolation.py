@@ -22,8 +22,7 @@ from concordat_client import (
     synchronous,
 )
 from concordat_client.checkpoint_store import _locked
-
-from apps.dev_consortium import PURPOSE, DevConsortium, TamperingTransport
+from support.dev_consortium import PURPOSE, DevConsortium, TamperingTransport
 
 pytestmark = [
     pytest.mark.slow,

@@ -6,8 +6,7 @@ from contextlib import contextmanager
 
 import httpx2
 import pytest
-
-from apps.dev_consortium import STEWARD, DevConsortium
+from support.dev_consortium import STEWARD, DevConsortium
 
 pytestmark = pytest.mark.slow
 

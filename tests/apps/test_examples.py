@@ -11,10 +11,9 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from support.dev_consortium import DevConsortium
 from support.requirements import needs_tool
 from support.runbook_commands import code_blocks, page_line
-
-from apps.dev_consortium import DevConsortium
 
 pytestmark = pytest.mark.slow
 

@@ -3,8 +3,7 @@
 import httpx2
 import pytest
 from rdflib import DCAT, RDF, Graph
-
-from apps.dev_consortium import DevConsortium
+from support.dev_consortium import DevConsortium
 
 pytestmark = pytest.mark.slow
 

@@ -10,9 +10,8 @@ import httpx2
 import pytest
 from concordat_client import Client, GrantRequest
 from demo.cluster import Cluster, Department
+from support.dev_consortium import PURPOSE
 from support.in_process_cluster import bootstrap_cluster
-
-from apps.dev_consortium import PURPOSE
 
 pytestmark = pytest.mark.slow
 

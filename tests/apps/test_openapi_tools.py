@@ -15,11 +15,11 @@ from typing import Any
 import httpx2
 import pytest
 from concordat_client import Client, ExchangeResult
+from support.dev_consortium import ADA, PURPOSE, DevConsortium, run_dev_consortium
 from support.interop_tools import NODE_MODULES, OPENAPI_GENERATOR, QUICK_JVM, TOOLS
 from support.openapi import OPENAPI_DOCUMENT
 from support.requirements import needs_file, needs_tool
 
-from apps.dev_consortium import ADA, PURPOSE, DevConsortium, run_dev_consortium
 from node.roles import ROLES
 
 pytestmark = [pytest.mark.interop, pytest.mark.timeout(900)]

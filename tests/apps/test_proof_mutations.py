@@ -11,13 +11,13 @@ from typing import Any, get_args
 import concordat_client
 import pytest
 from support.access_logs import UNTIL_MS, PatientRegister, build_sample_register
+from support.browser_verifier import verify_in_browser
 from support.factories import Consortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import dataset
 from support.mutations import find_misleading_mutations, mutate
 from vectors.proof_files import golden_branch, golden_proofs
 
-from apps.test_browser_verifier import verify_in_browser
 from apps.voter_change import build_voter_change_ledger, get_voter_chain, proofs_after_change
 from audit.notices import (
     Confirmation,

@@ -10,10 +10,10 @@ import concordat_client
 import httpx2
 import pytest
 from click.testing import CliRunner, Result
+from support.browser_verifier import verify_in_browser
 from support.forged_ledgers import Branch, make_successor_genesis
 from vectors.anchors import CASES, RETIRED, build_attack
 
-from apps.test_browser_verifier import verify_in_browser
 from audit.evidence.equivocation import find_equivocations
 from audit.evidence.format import build_evidence_file
 from audit.evidence.statements import genesis_signatories

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 import pytest
-from apps.dev_consortium import DevConsortium, run_dev_consortium
+from support.dev_consortium import DevConsortium, run_dev_consortium
 
 from browser.helpers import chromium, needs_browser
 

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, Any
 
-from apps.dev_consortium import DevConsortium
+from support.dev_consortium import DevConsortium
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page

@@ -5,9 +5,9 @@ from typing import TYPE_CHECKING
 
 import httpx2
 import pytest
-from apps.dev_consortium import ADA, PURPOSE, DevConsortium
 from concordat_client import Client
 from faults.load import wait_for
+from support.dev_consortium import ADA, PURPOSE, DevConsortium
 
 from audit.reports.anomalies import BASELINE_EXCHANGES_MIN
 from browser.helpers import expect, find_accessibility_violations

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any
 
 import httpx2
 import pytest
-from apps.dev_consortium import run_dev_consortium
 from demo.cluster import build_command
 from demo.datasets import build_offer
 from faults.load import wait_for
+from support.dev_consortium import run_dev_consortium
 
 from browser.helpers import (
     PAGE_BYTES_MAX,

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 import pytest
-from apps.dev_consortium import DevConsortium
+from support.dev_consortium import DevConsortium
 
 from browser.helpers import confirm, expect
 from browser.sessions import open_signed_in

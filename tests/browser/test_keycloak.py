@@ -14,13 +14,13 @@ import pytest
 from city.town.issuer import write_certificate
 from demo.cluster import Cluster, free_ports
 from faults.load import wait_for
-from integration.deployment.test_reverse_proxy import Proxy, write_config
-from integration.getting_started.test_guides import Terminal
 from joserfc import jws
 from support.in_process_cluster import bootstrap_cluster
 from support.interop_tools import KEYCLOAK, QUICK_JVM
 from support.requirements import needs_file, needs_tool
+from support.reverse_proxy import Proxy, write_config
 from support.runbook_commands import code_blocks, page_section
+from support.terminal import Terminal
 
 from browser.helpers import chromium, expect
 

@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 import pytest
-from apps.dev_consortium import ADA, PURPOSE, DevConsortium
 from concordat_client import Client, Problem
 from faults.load import wait_for
+from support.dev_consortium import ADA, PURPOSE, DevConsortium
 
 from browser.helpers import expect
 from browser.sessions import open_signed_in

@@ -4,9 +4,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-from apps.dev_consortium import ADA, PURPOSE, DevConsortium
-from apps.test_client_exports import APP_TOKEN, create_grant
 from concordat_client import Client
+from support.dev_consortium import ADA, PURPOSE, DevConsortium
+from support.export_grants import APP_TOKEN, create_grant
 from support.mailed_files import MAILINGS
 from vectors.anchors import build_attack
 

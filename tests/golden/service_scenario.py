@@ -10,17 +10,13 @@ from typing import Any
 from unittest.mock import AsyncMock, patch
 
 from demo.cluster import free_ports
-from integration.access_logs.test_access_log import ADA, enable_portal, exchange_for_case
-from integration.access_logs.test_usage_index import EVERY_SECOND
-from integration.exchanges.test_gateway import Pair, run
-from integration.subject_requests.test_notices import (
-    catch_up,
-    correct_name,
-    fetch_proof,
-    record_root,
-)
-from integration.subject_requests.test_subject_requests import Caller
 from support import id_tokens, services
+from support.corrections import correct_name, fetch_proof, record_root
+from support.node_pair import Pair, catch_up, exchange_for_case, run
+from support.residents import ADA
+from support.subject_portal import enable_portal
+from support.subject_requests import Caller
+from support.usage_indexes import EVERY_SECOND
 
 from node.config import load_config
 from node.credentials.identity import load_identity

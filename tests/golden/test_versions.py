@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 from apps.differential import VerifierComparison
-from apps.test_browser_verifier import compare
 from click.testing import CliRunner
 from demo.cluster import Cluster
 from faults.load import has_converged, verify, wait_for
 from support import event_loop
+from support.browser_verifier import compare
 from support.releases import VERSIONS, unpack_golden
 from vectors.proof_files import proof_to_json
 

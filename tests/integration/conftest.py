@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from support import id_tokens
 
-from node.privacy import issuer_keys
+from node.privacy import issuer_keys, portal_grants, usage_index
 
 
 @pytest.fixture(autouse=True)
@@ -21,3 +21,10 @@ def published_keys(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     monkeypatch.setattr(issuer_keys, "fetch_keys", fetch)
     monkeypatch.setattr(issuer_keys, "FETCH_INTERVAL_S_MIN", 0.0)
     return keys
+
+
+@pytest.fixture
+def disable_polling(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let each node poll only at startup. Tests trigger further polls explicitly."""
+    monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 3_600.0)
+    monkeypatch.setattr(portal_grants, "POLL_INTERVAL_S", 3_600.0)

@@ -3,8 +3,6 @@
 import msgspec
 import pytest
 
-from consensus import Role, Settings
-from consensus.types import Tick
 from ledger import store_keys
 from ledger.types import Height
 from node.replica import block_sync, cosigning, ports
@@ -18,55 +16,11 @@ from node.replica.messages import (
 )
 from node.replica.replica import Replica
 from node.replica.rollback_guard import ReplicaStatus
-from node.replica.settings import ReplicaSettings
-from sim.clients import SHORT_LIVED_EVERY, dataset_record
+from sim.clusters import leader, settled
 from sim.faults import Faults
+from sim.lagging_node import cluster_with_lagging_node, log_start, write_records
 from sim.ledger_checks import check_acknowledged, check_ledgers
 from sim.world import Options, World
-
-SHORT_LOG = ReplicaSettings(consensus=Settings(election_ticks=Tick(10)), log_entries_retained=10)
-
-
-def leader(world: World) -> bytes | None:
-    for node, process in world.processes.items():
-        if process.replica.raft.role is Role.LEADER:
-            return node
-    return None
-
-
-def settled(world: World) -> bool:
-    heights = {process.replica.durable_height for process in world.processes.values()}
-    return len(heights) == 1 and set(world.certified.values()) == heights
-
-
-def write_records(world: World, node: bytes, numbers: range) -> None:
-    for number in numbers:
-        if number % SHORT_LIVED_EVERY == SHORT_LIVED_EVERY - 1:
-            continue
-        taken = world.submit(node, dataset_record(world, node, number))
-        assert isinstance(taken, bytes)
-        assert world.run(
-            world.now_ms + 20_000, stop=lambda taken=taken: taken in world.acknowledged
-        )
-
-
-def cluster_with_lagging_node(
-    seed: int, options: Options, *, blocks: int = 60
-) -> tuple[World, bytes]:
-    """Build a cluster whose logs are compacted far beyond the log of one crashed node."""
-    world = World(seed, options, settings=SHORT_LOG)
-    assert world.run(10_000, stop=lambda: leader(world) is not None)
-    write_records(world, world.nodes[0], range(1))
-    away = next(node for node in world.nodes if node != leader(world))
-    world.crash(away)
-    other = next(node for node in world.nodes if node != away)
-    write_records(world, other, range(100, 100 + blocks))
-    assert log_start(world, other) > blocks // 2
-    return world, away
-
-
-def log_start(world: World, node: bytes) -> int:
-    return world.processes[node].replica.raft.compacted_index
 
 
 def test_node_behind_compacted_log_catches_up_and_votes_again() -> None:

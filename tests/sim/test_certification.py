@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from node.replica.messages import CertificateAnnouncement, CertificateRequest, Cosignatures
 from node.replica.ports import Send
 from node.replica.replica import CERTIFICATE_REQUEST_TICKS, EAGER_TICKS, Replica
+from sim.clusters import cluster, settled, until
 from sim.options import TICK_MS
-from sim.test_scenarios import cluster, settled, until
 
 
 def test_only_node_with_waiting_clients_certifies_every_block(

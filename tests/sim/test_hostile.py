@@ -11,11 +11,12 @@ from ledger.records import parse_record, record_bytes
 from node.replica.messages import CertificateAnnouncement, CertifiedBlocks, Forward, ServedBlock
 from node.replica.replica import Replica
 from sim.clients import dataset_record
+from sim.clusters import settled
 from sim.disk import Disk
 from sim.forging import KINDS, Forger
+from sim.lagging_node import cluster_with_lagging_node
 from sim.runs import run_seed
 from sim.seeds import run_range
-from sim.test_block_sync import cluster_with_lagging_node, settled
 from sim.world import Options, World
 
 BATCH_SIZE = 2

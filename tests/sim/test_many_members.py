@@ -2,9 +2,10 @@
 
 import pytest
 
+from sim.clusters import leader
 from sim.options import Options
-from sim.test_replica_status import leader, settled, write_and_wait
 from sim.world import World
+from sim.writes import settled, write_and_wait
 
 VOTERS = 5
 

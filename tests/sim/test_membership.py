@@ -1,15 +1,12 @@
 """Nodes join and leave a running cluster through governance votes."""
 
 from collections import Counter
-from typing import Any
 
 import pytest
-from support.factories import Consortium, joining_enrolment
+from support.factories import joining_enrolment
 
-from consensus import Role, Settings
-from consensus.types import Tick
 from contracts.consortium import get_target_voters
-from contracts.governance import Ballot, Propose, get_proposal
+from contracts.governance import Propose
 from contracts.membership import AdmitNode, ChangeSetting, ChangeVoters, ReplaceNode, RetireNode
 from ledger.checkpoints import (
     Checkpoint,
@@ -32,17 +29,21 @@ from node.replica.messages import (
 from node.replica.ports import Send
 from node.replica.replica import LEARNERS_SIGN_TICKS
 from node.replica.rollback_guard import ReplicaStatus
-from node.replica.settings import ReplicaSettings
 from sim.accountability import accused
 from sim.clients import SHORT_LIVED_EVERY, dataset_record
+from sim.clusters import SHORT_LOG, leader
 from sim.faults import Faults, start_transfer
-from sim.keys import DEPARTMENTS
 from sim.ledger_checks import check_acknowledged, check_agreement
+from sim.membership_changes import (
+    alive,
+    decide,
+    settled,
+    start_cluster,
+    submit_and_wait,
+)
 from sim.options import TICK_MS
 from sim.runs import run_seed
 from sim.world import CLOCK_MS, Disk, Options, World, fast_sign
-
-SHORT_LOG = ReplicaSettings(consensus=Settings(election_ticks=Tick(10)), log_entries_retained=10)
 
 
 def knows(world: World, node: bytes, other: bytes) -> bool:
@@ -50,78 +51,8 @@ def knows(world: World, node: bytes, other: bytes) -> bool:
     return other in world.processes[node].replica.members
 
 
-def leader(world: World) -> bytes | None:
-    for node, process in world.processes.items():
-        if process.replica.raft.role is Role.LEADER:
-            return node
-    return None
-
-
-def start_cluster(seed: int, *, nodes: int = 3, byzantine_voters: int = 0, **options: Any) -> World:
-    """Start a cluster and wait for a leader. `byzantine_voters` is the genesis setting."""
-    base_consortium = Consortium(
-        DEPARTMENTS[:nodes], voter_count=nodes, settings=(("byzantine-voters", byzantine_voters),)
-    )
-    world = World(
-        seed,
-        Options(nodes=nodes, **options),
-        settings=SHORT_LOG,
-        base_consortium=base_consortium if byzantine_voters else None,
-    )
-    assert world.run(10_000, stop=lambda: leader(world) is not None)
-    return world
-
-
-def submit_and_wait(world: World, department: str, kind: str, body: Any, number: int = 0) -> bytes:
-    """Submit a department's record, wait until it is acknowledged, and return its id."""
-    up = alive(world)
-    node = next((n for n, d in world.department_of.items() if d == department and n in up), up[0])
-    record = world.consortium.record(
-        department,
-        kind,
-        body,
-        created_ms=CLOCK_MS + world.now_ms,
-        nonce=number.to_bytes(16, "big") if number else None,
-    )
-    taken = world.submit(node, record.to_bytes())
-    assert isinstance(taken, bytes)
-    assert world.run(world.now_ms + 30_000, stop=lambda: taken in world.acknowledged), kind
-    return taken
-
-
-def alive(world: World) -> list[bytes]:
-    return [
-        node
-        for node, process in world.processes.items()
-        if process.replica.status is not ReplicaStatus.RETIRED
-    ]
-
-
-def decide(world: World, action: Any) -> None:
-    first, *others = world.consortium.departments
-    decision = submit_and_wait(world, first, "consortium.propose", Propose(action, "as agreed"))
-    for name in others:
-        if not is_decided(world, decision):
-            submit_and_wait(world, name, "consortium.ballot", Ballot(decision, True))
-    assert is_decided(world, decision)
-
-
-def is_decided(world: World, proposal_id: bytes) -> bool:
-    """Return True if any node has executed the deciding ballot."""
-    known = (get_proposal(p.replica.chain.view, proposal_id) for p in world.processes.values())
-    return any(each is not None and each.status == "decided" for each in known)
-
-
 def voters(world: World) -> set[tuple[tuple[bytes, ...], ...]]:
     return {world.processes[node].replica.chain.tip.voters.sets() for node in alive(world)}
-
-
-def settled(world: World) -> bool:
-    replicas = [world.processes[node].replica for node in alive(world)]
-    executed = {replica.chain.tip.height for replica in replicas}
-    durable = {replica.durable_height for replica in replicas}
-    certified = {world.certified[node] for node in alive(world)}
-    return len(executed) == 1 and executed == durable == certified
 
 
 def write_and_wait(world: World, number: int) -> None:

@@ -30,36 +30,11 @@ from node.replica.messages import CertificateAnnouncement, Cosignatures, Promise
 from node.replica.replica import Replica, ports
 from node.replica.rollback_guard import ReplicaStatus
 from sim.clients import dataset_record
+from sim.clusters import leader
 from sim.keys import proposal_keys
 from sim.ledger_checks import check_acknowledged, check_agreement
 from sim.world import Disk, Options, World, fast_sign
-
-
-def leader(world: World) -> bytes | None:
-    for node, process in world.processes.items():
-        if process.replica.raft.role is Role.LEADER:
-            return node
-    return None
-
-
-def write(world: World, node: bytes, number: int) -> bytes:
-    taken = world.submit(node, dataset_record(world, node, number))
-    assert isinstance(taken, bytes)
-    return taken
-
-
-def write_and_wait(world: World, node: bytes, number: int) -> None:
-    """Submit a record, and wait until all nodes have executed it."""
-    record = write(world, node, number)
-    assert world.run(world.now_ms + 20_000, stop=lambda: record in world.acknowledged)
-    assert world.run(world.now_ms + 20_000, stop=lambda: settled(world))
-
-
-def settled(world: World) -> bool:
-    good = [p.replica for p in world.processes.values() if not p.replica.status.is_final]
-    heights = {replica.durable_height for replica in good}
-    certified = {0 if r.certificate is None else r.certificate.height for r in good}
-    return len(heights) == 1 and certified == heights
+from sim.writes import write_and_wait
 
 
 def start_cluster(nodes: int = 3, seed: int = 1) -> World:

@@ -8,11 +8,12 @@ from contracts.governance import Ballot, Propose
 from contracts.membership import Action, ChangeSetting, UpgradeRules
 from node.replica.rollback_guard import ReplicaStatus
 from sim.clients import dataset_record
+from sim.clusters import leader
 from sim.keys import consortium, record_signer
 from sim.ledger_checks import check_acknowledged, check_agreement
 from sim.options import Options
-from sim.test_replica_status import leader, settled
 from sim.world import World
+from sim.writes import settled
 
 VOTERS, MEMBERS = 5, 7
 

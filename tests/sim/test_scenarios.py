@@ -1,40 +1,13 @@
 """Scripted tests of the production replica in states that random seeds rarely reach."""
 
-from collections.abc import Callable
-from typing import Any
-
 import pytest
 
-from consensus import Role
 from sim.clients import Clients, build_record
+from sim.clusters import cluster, leader, settled, until
 from sim.ledger_checks import check_ledgers
 from sim.options import Options
 from sim.processes import Process
-from sim.randomness import RandomSource
 from sim.world import CLOCK_MS, World
-
-
-def cluster(seed: int, nodes: int, **options: Any) -> tuple[World, Clients]:
-    """Start a cluster, by default without faults, and wait for a leader."""
-    world = World(RandomSource(seed=seed), Options(nodes=nodes, voters=nodes, **options))
-    until(world, lambda: leader(world) is not None)
-    return world, Clients(world)
-
-
-def until(world: World, happens: Callable[[], bool], *, within_ms: int = 20_000) -> None:
-    assert happens() or world.run(world.now_ms + within_ms, stop=happens)
-
-
-def leader(world: World) -> bytes | None:
-    for node, process in world.processes.items():
-        if process.replica.raft.role is Role.LEADER:
-            return node
-    return None
-
-
-def settled(world: World) -> bool:
-    heights = {process.replica.durable_height for process in world.processes.values()}
-    return len(heights) == 1 and set(world.certified.values()) == heights
 
 
 def test_node_restored_from_backup_never_participates_again() -> None:

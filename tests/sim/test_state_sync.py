@@ -22,8 +22,9 @@ from node.replica.state_sync import (
 )
 from node.replica.write_buffer import WriteBuffer
 from sim.clients import SHORT_LIVED_EVERY, dataset_record
+from sim.clusters import leader
 from sim.ledger_checks import check_acknowledged, check_ledgers
-from sim.test_membership import alive, decide, leader, settled, start_cluster
+from sim.membership_changes import alive, decide, settled, start_cluster
 from sim.world import Disk, World
 
 replace = msgspec.structs.replace

@@ -4,9 +4,13 @@ from collections.abc import Sequence
 from hashlib import sha256
 from typing import Any
 
+import msgspec
+
 from audit.reports.reconciliation import Discrepancy
 from contracts import exchanges as forms
-from contracts.grants import GrantApprove
+from contracts.grants import GrantApprove, GrantRequest
+from contracts.limits import Hours, Limits
+from contracts.registry import CONTRACTS
 from contracts.subjects import SubjectsKey
 from ledger.attachments import items_root
 from ledger.codec import encode
@@ -126,3 +130,12 @@ class ExchangeLedger:
         """Reconcile after the given time has passed."""
         self.branch.block(time_ms=START_MS + 100_000 + hours * HOUR_MS)
         return reconcile(self.branch)
+
+
+def request_grant(hours: Hours | None = None, **limits: Any) -> GrantRequest:
+    asked = grant_request(
+        Consortium(("health", "housing"), voter_count=1), "housing", "health", "table"
+    )
+    body = CONTRACTS["grant.request"].body.decode(bytes(asked.header.body))
+    modes = limits.pop("modes", body.modes)
+    return msgspec.structs.replace(body, limits=Limits(hours=hours, **limits), modes=modes)

@@ -7,6 +7,8 @@ from joserfc import jwt
 from joserfc.jwk import ECKey, OKPKey, RSAKey, import_key
 
 from contracts.issuers import Issuer, issuer_from_json
+from node.outbound.http import Outgoing
+from node.privacy.issuer_keys import IssuerKeys
 
 URL = "https://id.example"
 CLIENT_ID = "my-data"
@@ -61,3 +63,17 @@ def token(
     signer = key or KEYS[algorithm]
     header = {"alg": algorithm, "kid": signer.kid} | (header or {})
     return jwt.encode(header, claims(number, **changes), signer, algorithms=[algorithm])
+
+
+class FixedKeys(IssuerKeys):
+    """An issuer that publishes the given keys, or else all of `KEYS`."""
+
+    def __init__(self, *keys: Any) -> None:
+        super().__init__(Outgoing(), {})
+        self._keys = public_keys(*keys)
+
+    def get(self, issuer: str) -> tuple[Any, ...]:
+        return self._keys
+
+    async def refresh(self, issuer: str) -> None:
+        assert issuer == URL, "only an approved issuer is contacted"

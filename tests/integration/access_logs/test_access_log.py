@@ -9,92 +9,26 @@ import httpx2
 import msgspec
 import pytest
 from support import id_tokens
+from support.node_pair import Pair, create_grant, exchange_for_case, pass_proposal, run
+from support.residents import ADA, BEN, CLEO
+from support.subject_portal import TOKEN, enable_portal, fetch_access_log
+from support.usage_indexes import EVERY_SECOND, publish_index
 
 from audit.proofs.verify import check_proof
 from audit.usage_index import VerifiableAccessLog
 from contracts.catalogue import ACCESS_LOG_DATASET
-from contracts.governance import Ballot, Propose, get_proposal
-from contracts.grants import Grant, GrantApprove, GrantDecision, GrantRequest, get_grant
-from contracts.membership import Action, AddIssuer, RetireDepartment
+from contracts.grants import Grant, GrantDecision, get_grant
+from contracts.membership import AddIssuer, RetireDepartment
 from contracts.state import View, consumer_grants_list
-from integration.access_logs.test_usage_index import EVERY_SECOND, publish_index
-from integration.exchanges.test_gateway import PURPOSE, Pair, run
 from node.admin.dev import YEAR_MS, _submit
-from node.credentials.tokens import Token
-from node.exchange.consumer.client import DataRequest, DataResponse
+from node.exchange.consumer.client import DataResponse
 from node.handlers import my_data
 from node.handlers.problems import Problem
-from node.handlers.schemas.my_data import AccessLogRequest, AccessLogView, MissingView, ProviderView
-from node.privacy import lookup_rate_limiter, portal_grants, usage_index
+from node.handlers.schemas.my_data import AccessLogRequest, MissingView, ProviderView
+from node.privacy import lookup_rate_limiter, portal_grants
 from node.server.app import make_app
 
-ADA, BEN, CLEO = "SYN-0001", "SYN-0104", "SYN-0003"
-TOKEN = Token("my-data", "portal", "", 2**62)
-
-
-@pytest.fixture(autouse=True)
-def disable_polling(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let each node poll only at startup. Tests trigger further polls explicitly."""
-    monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 3_600.0)
-    monkeypatch.setattr(portal_grants, "POLL_INTERVAL_S", 3_600.0)
-
-
-async def pass_proposal(pair: Pair, action: Action) -> None:
-    """Propose an action, and cast approving ballots until it passes."""
-    proposal_id = await _submit(
-        pair.provider, "consortium.propose", Propose(action, "as agreed"), None
-    )
-    for each in (pair.consumer, *pair.others):
-        async for _ in each.node.events.heights(-1, certified=True):
-            if get_proposal(each.node.view(), proposal_id) is not None:
-                break
-        await _submit(each, "consortium.ballot", Ballot(proposal_id, True), None)
-        known = get_proposal(each.node.view(), proposal_id)
-        if known is not None and known.status == "decided":
-            return
-
-
-async def enable_portal(pair: Pair, *providers: str) -> None:
-    """Add the issuer, and wait until the providers have approved the portal's grants."""
-    await pass_proposal(pair, AddIssuer(id_tokens.issuer()))
-    for provider in providers or ("registry",):
-        while True:
-            for each in (pair.provider, pair.consumer, *pair.others):
-                await each.portals.reconcile()
-            known = portal_grants.latest_portal_grant(pair.consumer.node, "service-desk", provider)
-            if known is not None and known.status == "approved":
-                break
-            # yield to the nodes, because `reconcile` may return without awaiting
-            await asyncio.sleep(0)
-
-
-async def create_grant(pair: Pair, **changes: Any) -> bytes:
-    """Create another grant for the service desk to read residents, and return its id."""
-    now_ms = pair.consumer.node.ledger_clock.now_ms()
-    known = get_grant(pair.consumer.node.view(), pair.grant_id)
-    assert known is not None
-    terms = {"description": "another task", "valid_from_ms": now_ms} | changes
-    asked_for = [getattr(known.request, name) for name in GrantRequest.__struct_fields__]
-    values = dict(zip(GrantRequest.__struct_fields__, asked_for, strict=True)) | terms
-    grant_id = await _submit(pair.consumer, "grant.request", GrantRequest(**values), None)
-    await _submit(pair.provider, "grant.approve", GrantApprove(grant_id, 1), None)
-    return grant_id
-
-
-async def exchange_for_case(
-    pair: Pair, person: str, *, case: str, official: str = "", by: bytes = b""
-) -> None:
-    """Run an exchange about a person, under the grant `by` or else the pair's grant."""
-    query = {"where": {"id_number": person}}
-    request = DataRequest(by or pair.grant_id, PURPOSE, case, query, ("name",), "tester", official)
-    (await pair.consumer.consumer.exchange(request, timeout_s=10.0)).close()
-
-
-async def fetch_access_log(pair: Pair, id_token: str, **period: int) -> AccessLogView:
-    """Return the access log that the portal shows for an ID token."""
-    return await my_data.get_access_log(
-        pair.consumer, TOKEN, AccessLogRequest(id_token=id_token, **period)
-    )
+pytestmark = pytest.mark.usefixtures("disable_polling")
 
 
 async def rejection_code(pair: Pair, id_token: str) -> str | None:

@@ -15,19 +15,13 @@ import pytest
 from joserfc.jwk import ECKey
 from support import id_tokens
 from support.console_client import confirm, is_confirmation
+from support.node_pair import PURPOSE, Pair, create_grant, run
+from support.residents import ADA, CLEO
+from support.subject_portal import TOKEN, enable_portal
+from support.usage_indexes import EVERY_SECOND, publish_index
 
 from contracts.catalogue import get_dataset
 from contracts.row_filters import RowCondition
-from integration.access_logs.test_access_log import (
-    ADA,
-    CLEO,
-    TOKEN,
-    create_grant,
-    disable_polling,
-    enable_portal,
-)
-from integration.access_logs.test_usage_index import EVERY_SECOND, publish_index
-from integration.exchanges.test_gateway import PURPOSE, Pair, run
 from node.console import subject_sessions
 from node.console.app import ANONYMOUS_THREADS_MAX, Console
 from node.console.oidc import TokenResponse
@@ -36,9 +30,7 @@ from node.exchange.consumer.client import DataRequest
 from node.http.routes import data_tracker
 from node.privacy.id_token import SIGN_IN_AGE_MS_MAX
 
-pytestmark = pytest.mark.slow
-
-__all__ = ["disable_polling"]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling")]
 
 
 class Browsers:

@@ -8,18 +8,12 @@ from pathlib import Path
 import msgspec
 import pytest
 from support import id_tokens
+from support.node_pair import Pair, create_grant, exchange_for_case, run
+from support.residents import ADA, CLEO
+from support.subject_portal import enable_portal, get_portal_grant
+from support.usage_indexes import EVERY_SECOND, publish_index
 
 from contracts.grants import Grant, GrantApprove, get_grant
-from integration.access_logs.test_access_log import (
-    ADA,
-    CLEO,
-    create_grant,
-    disable_polling,
-    enable_portal,
-    exchange_for_case,
-)
-from integration.access_logs.test_usage_index import EVERY_SECOND, publish_index
-from integration.exchanges.test_gateway import Pair, run
 from ledger.codec import encode
 from node.admin.dev import _submit
 from node.exchange.consumer.client import DataRequest
@@ -29,9 +23,7 @@ from node.peers.rpc import RpcError, method_name_at
 from node.privacy import portal_grants
 from node.privacy.access_log import DETAILS_METHOD, DETAILS_RESPONSE, AccessDetailsRequest
 
-pytestmark = pytest.mark.slow
-
-__all__ = ["disable_polling"]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling")]
 
 
 async def query_provider(
@@ -45,12 +37,6 @@ async def query_provider(
     with pytest.raises(ExchangeRefused) as refused:
         await asking.consumer.exchange(wanted, timeout_s=10.0)
     return refused.value.code
-
-
-def get_portal_grant(pair: Pair) -> Grant:
-    found = portal_grants.latest_portal_grant(pair.consumer.node, "service-desk", "registry")
-    assert found is not None
-    return found
 
 
 def test_portal_learns_nothing_without_valid_sign_in(

@@ -1,7 +1,7 @@
 """Subject tags between real nodes: dishonest providers, and key sharing within a department."""
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
@@ -9,23 +9,19 @@ from typing import Any
 import pytest
 from demo.cluster import Cluster
 from support import event_loop
+from support.grant_harness import Harness, Row
+from support.grant_harness import run as run_with_harness
+from support.grants import grant_seen_by, request_grant
 from support.in_process_cluster import bootstrap_cluster
+from support.node_pair import Pair, run
 
-from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.exchanges import group_tags, list_tags, subjects_root
-from contracts.grants import Grant, GrantRequest, get_grant, get_subject_tag_key
-from contracts.limits import Limits
+from contracts.grants import get_grant, get_subject_tag_key
 from contracts.subjects import subject_tag, verify_tag_proof
-from integration.exchanges.test_gateway import Pair, run
-from integration.exchanges.test_refused_exchanges import Harness, Row
-from integration.exchanges.test_refused_exchanges import run as run_with_harness
-from ledger.codec import encode
-from node.admin.dev import _submit
 from node.config import load_config
 from node.exchange import subject_tags
 from node.exchange.provider.subject_collector import SubjectCollector
 from node.exchange.vault import ConsumerEntry, ProviderEntry, Vault, _term
-from node.handlers.context import DepartmentContext
 from node.peers.rpc import RpcError
 from node.server.wiring import run_node
 from node.usage.reader import Selection
@@ -40,13 +36,6 @@ async def lose_tag_key(vault: Vault, public_key: bytes) -> None:
     (scope,) = vault._scoped.locate(_term("tag-key", public_key))
     await vault._writer.write({vault._scoped.store_key(scope, "tag-key", public_key): None})
     assert vault.get_tag_key(public_key) is None
-
-
-def grant_seen_by(department: DepartmentContext, grant_id: bytes) -> Grant:
-    """Return the grant as this node sees it."""
-    known = get_grant(department.node.view(), grant_id)
-    assert known is not None
-    return known
 
 
 @pytest.mark.parametrize("people", [[EVE], [], [ADA, EVE]])
@@ -179,29 +168,6 @@ def test_lost_key_publicly_starts_new_epoch(tmp_path: Path) -> None:
         assert first.prover.public_key != second.prover.public_key
 
     run(tmp_path, scenario)
-
-
-async def request_grant(services: Sequence[DepartmentContext]) -> bytes:
-    """Request a dataset of the first department as the second, and return the grant id."""
-    registry, desk = services
-    described = Description("Residents", "", (Field("id_number", "text", "who"),), "id_number")
-    offer = DatasetOffer("residents", "personal", "conditional", True)
-    await _submit(registry, "dataset.publish", offer, "offer", document=encode(described))
-    now_ms = desk.node.clock.now_ms()
-    wanted = GrantRequest(
-        provider="registry",
-        dataset="residents",
-        fields=("id_number",),
-        purpose="dpv:ServiceProvision",
-        description="",
-        legal_basis="dpv:LegalObligation",
-        legal_reference="",
-        valid_from_ms=now_ms,
-        valid_until_ms=now_ms + 86_400_000,
-        limits=Limits(),
-        onward=False,
-    )
-    return await _submit(desk, "grant.request", wanted, "request")
 
 
 def test_all_nodes_of_department_share_tag_key(

@@ -10,7 +10,16 @@ from typing import Any
 import pytest
 from demo.cluster import Cluster
 from support import event_loop
+from support.grants import grant_seen_by, request_grant
 from support.in_process_cluster import bootstrap_cluster
+from support.node_pair import Pair, run
+from support.residents import ADA, EVE
+from support.usage_indexes import (
+    EVERY_SECOND,
+    exchange_about,
+    publish_index,
+    wait_for_recount,
+)
 
 from audit.proofs.verify import check_proof
 from audit.usage_index import (
@@ -24,53 +33,18 @@ from contracts.exchanges import Receipt, group_tags, subjects_root
 from contracts.grants import Grant, get_grant
 from contracts.retention import period_of
 from contracts.subjects import subject_tag
-from contracts.usage_index import IndexState, get_latest_index
-from integration.access_logs.test_subject_tags import grant_seen_by, request_grant
-from integration.exchanges.test_gateway import Pair, run
-from ledger.genesis import Setting
 from node.config import load_config
 from node.exchange.vault import ProviderEntry
-from node.handlers.context import DepartmentContext
 from node.peers.rpc import PeerUnavailable, ResponsePart, RpcError
 from node.privacy import usage_index
 from node.privacy.usage_index import UsageIndexer
 from node.server.wiring import run_node
-
-ADA, EVE = "SYN-0001", "SYN-0002"
-EVERY_SECOND = (Setting("index-interval-ms", 1_000),)
 
 
 @pytest.fixture(autouse=True)
 def disable_polling(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let each node poll only at startup. Tests trigger further polls explicitly."""
     monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 3_600.0)
-
-
-def get_index(department: DepartmentContext) -> IndexState | None:
-    """Return the provider's latest index as this node sees it."""
-    return get_latest_index(department.node.view(), "registry")
-
-
-async def exchange_about(pair: Pair, person: str) -> None:
-    """Run an exchange about a person, which also creates new blocks."""
-    (await pair.exchange({"id_number": person})).close()
-
-
-async def publish_index(pair: Pair) -> IndexState:
-    """Wait for the provider's first index that covers all exchanges so far."""
-    since_ms = pair.provider.node.ledger_clock.now_ms()
-    while (known := get_index(pair.provider)) is None or known.index.until_ms <= since_ms:
-        await exchange_about(pair, EVE)
-        await pair.provider.usage_indexer.poll()
-    return known
-
-
-async def wait_for_recount(pair: Pair) -> IndexState:
-    """Wait until the other department has recounted the provider's latest index."""
-    while (known := get_index(pair.consumer)) is None or not known.confirmed + known.differing:
-        await exchange_about(pair, EVE)
-        await pair.consumer.usage_indexer.poll()
-    return known
 
 
 def omit_exchange(

@@ -1,7 +1,6 @@
 """Applications, token scopes and the right to report, through the HTTP API of real nodes."""
 
 import json
-import secrets
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -10,50 +9,20 @@ import httpx2
 import msgspec
 import pytest
 from concordat_client import AsyncClient
+from support.api_caller import Caller
 from support.console_client import console_session
+from support.grant_harness import Harness, run
 
 from contracts.catalogue import DatasetOffer
 from contracts.grants import GrantApprove, get_grant
-from integration.exchanges.test_refused_exchanges import Harness, run
 from node.exchange.consumer.client import DataRequest
 from node.exchange.errors import ExchangeRefused
-from node.handlers.context import DepartmentContext
 from node.http.routes.events import EventFeed, Position
-from node.roles import Role
-from node.server.app import make_app
 
 pytestmark = pytest.mark.slow
 
 QUERY = {"where": {"id_number": "SYN-0001"}}
 RESIDENTS, REPORTED = "registry/residents", "registry/reported"
-
-
-class Caller:
-    """A new token of a department, and requests with it."""
-
-    def __init__(self, department: DepartmentContext, role: Role, **restrictions: Any) -> None:
-        name = f"{role}-{secrets.token_hex(4)}"
-        self.secret = department.tokens.add(
-            name=name, role=role, expires_at_ms=2**50, **restrictions
-        )
-        self.app = make_app(department)
-
-    def connect(self) -> httpx2.AsyncClient:
-        transport = httpx2.ASGITransport(app=self.app)
-        return httpx2.AsyncClient(transport=transport, base_url="http://node")
-
-    async def send(self, method: str, path: str, **options: Any) -> httpx2.Response:
-        headers = {"Authorization": f"Bearer {self.secret}", **options.pop("headers", {})}
-        async with self.connect() as client:
-            return await client.request(method, path, headers=headers, **options)
-
-    async def get(self, path: str) -> Any:
-        response = await self.send("GET", path)
-        assert response.status_code == 200, response.text
-        return response.json()
-
-    async def status(self, path: str) -> int:
-        return (await self.send("GET", path)).status_code
 
 
 @dataclass

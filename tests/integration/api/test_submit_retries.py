@@ -1,24 +1,14 @@
 """What a client is told when its first attempt is still pending or its node stops."""
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from hashlib import sha256
 from pathlib import Path
 
 import pytest
-from demo.cluster import free_ports
 from support import event_loop
+from support.minimal_consortium import DRAFT, STEWARD, create_configs, single_node
 
-from contracts.catalogue import DatasetOffer, Description, Field
-from ledger.codec import encode
-from ledger.genesis import FounderSignature, Genesis, GenesisFile
-from ledger.statements import genesis_statement
-from node.admin.init import init_node
 from node.config import load_config
-from node.credentials.identity import load_identity
-from node.credentials.record_signer import RecordSigner, UnsignedRecord
-from node.credentials.tokens import Token
+from node.credentials.record_signer import RecordSigner
 from node.handlers.context import DepartmentContext
 from node.handlers.schemas.sharing import WriteResult
 from node.handlers.submit import WriteOptions, write
@@ -27,49 +17,6 @@ from node.runtime.node import OutcomeUnknown
 from node.server.wiring import run_node
 
 pytestmark = pytest.mark.slow
-
-STEWARD = Token("desk", "steward", "", 2**62)
-OFFER = DatasetOffer("homes", "internal", "open", False)
-DOCUMENT = encode(Description("Homes", "", (Field("id", "text", "number"),), None))
-DRAFT = UnsignedRecord("dataset.publish", OFFER, STEWARD.name, document=DOCUMENT)
-
-
-def create_configs(folder: Path, *departments: str) -> list[Path]:
-    """Create a consortium with one node per department, and return the configuration paths."""
-    enrolled = []
-    for department in departments:
-        rpc, http = (f"127.0.0.1:{port}" for port in free_ports(2))
-        made = init_node(
-            folder / department,
-            department=department,
-            title=department.title(),
-            rpc_address=rpc,
-            rpc_listen=rpc,
-            http_listen=http,
-        )
-        enrolled.append(made.enrolment.department)
-    voters = tuple(sorted(entry.nodes[0].node_id for entry in enrolled))
-    genesis = Genesis(1, "A small consortium", 1, tuple(enrolled), voters, ())
-    data = encode(genesis)
-    statement = genesis_statement(sha256(data).digest())
-    signatures = []
-    for department in departments:
-        identity = load_identity(folder / department / "keys")
-        signature = identity.sign_record(statement)
-        signatures.append(FounderSignature(department, identity.record_key, signature))
-    file = GenesisFile(genesis, data, tuple(signatures)).to_json()
-    for department in departments:
-        (folder / department / "genesis.json").write_bytes(file)
-    return [folder / department / "node.toml" for department in departments]
-
-
-@asynccontextmanager
-async def single_node(folder: Path) -> AsyncIterator[DepartmentContext]:
-    (configuration,) = create_configs(folder, "housing")
-    async with run_node(load_config(configuration)) as department:
-        while await department.node.read_barrier(timeout_s=20) is None:
-            await asyncio.sleep(0)
-        yield department
 
 
 def signer_before_restart(department: DepartmentContext) -> RecordSigner:

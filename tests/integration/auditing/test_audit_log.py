@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 from support.audit_tables import query_ledger
+from support.grant_harness import Harness, run
 
-from integration.auditing.test_openings import get_as_auditor
-from integration.exchanges.test_refused_exchanges import Harness, run
+from integration.auditing.auditor_client import get_as_auditor
 from node.console.sessions import Sessions
 from node.credentials.tokens import TokenStore
 from node.health.checks import BACKUP_FILE

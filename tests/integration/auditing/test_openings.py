@@ -2,18 +2,16 @@
 
 from pathlib import Path
 
-import httpx2
 import msgspec
 import pytest
 from support.audit_tables import query_ledger
+from support.grant_harness import ONE, TWO, Harness, Row, run
 
 from audit.openings import Opening, parse_openings
 from audit.reports.subject_counts import Recount, recount
 from contracts.grants import GrantAmend, GrantApprove, get_grant, get_subject_tag_key
 from contracts.limits import Limits
-from integration.exchanges.test_refused_exchanges import ONE, TWO, Harness, Row, run
-from node.roles import Role
-from node.server.app import make_app
+from integration.auditing.auditor_client import get_as_auditor
 
 pytestmark = pytest.mark.slow
 
@@ -26,19 +24,6 @@ async def exchange_about(harness: Harness, grant_id: bytes, where: object) -> st
     """Run an exchange about these people, and return its outcome."""
     assert isinstance(where, dict)
     return await harness.ask(Row("", where=where), grant_id)
-
-
-async def get_as_auditor(harness: Harness, path: str, *, role: Role = "auditor") -> httpx2.Response:
-    """Send a request to the provider's node as an auditor."""
-    department = harness.provider
-    harness.sequence += 1
-    until_ms = department.node.clock.now_ms() + 60_000
-    secret = department.tokens.add(
-        name=f"{role}-{harness.sequence}", role=role, expires_at_ms=until_ms
-    )
-    transport = httpx2.ASGITransport(app=make_app(department))
-    async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
-        return await client.get(path, headers={"Authorization": f"Bearer {secret}"})
 
 
 async def recount_subjects(harness: Harness, grant_id: bytes) -> tuple[Recount, list[Opening]]:

@@ -10,14 +10,13 @@ from unittest.mock import patch
 import httpx2
 import pytest
 from click.testing import CliRunner
+from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case, run
+from support.pair_servers import serve_node
+from support.usage_indexes import EVERY_SECOND, publish_index, wait_for_recount
 
 from audit.mirror import Mirror, sync_mirror
 from cli.audit.subject import subject
 from cli.output import ExitCode
-from integration.access_logs.test_access_log import create_grant, exchange_for_case
-from integration.access_logs.test_usage_index import EVERY_SECOND, publish_index, wait_for_recount
-from integration.exchanges.test_gateway import PURPOSE, Pair, run
-from integration.reported_exchanges.test_existing_gateway import serve_node
 from node.admin.dev import YEAR_MS
 from node.exchange.consumer.client import DataRequest
 from node.exchange.vault import ProviderEntry

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from support import event_loop
+from support.minimal_consortium import DOCUMENT, DRAFT, STEWARD, create_configs
 from support.witness import FakeWitness
 
-from integration.api.test_submit_retries import DOCUMENT, DRAFT, STEWARD, create_configs
 from ledger.checkpoints import origin
 from ledger.genesis import parse_genesis_file
 from ledger.notes import COSIGNATURE_TYPE, ED25519_TYPE, verifier_key

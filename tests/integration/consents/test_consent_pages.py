@@ -11,24 +11,20 @@ import pytest
 from concordat_client import AsyncClient
 from support import id_tokens
 from support.console_client import confirm
+from support.node_pair import Pair, create_grant, run
+from support.pair_servers import add_token, serve
+from support.residents import ADA, CLEO
 from support.runbook_commands import code_blocks
+from support.subject_portal import enable_portal
+from support.usage_indexes import EVERY_SECOND, publish_index
 
 from audit.proofs.verify import check_proof
 from contracts.consents import NO_CONSENTS
-from integration.access_logs.test_access_log import (
-    ADA,
-    CLEO,
-    create_grant,
-    disable_polling,
-    enable_portal,
-)
-from integration.access_logs.test_usage_index import EVERY_SECOND, publish_index
-from integration.exchanges.test_gateway import Pair, run
-from integration.services.test_service_routes import add_token, serve
 from node.console import oidc
 from node.console.app import Console
 
-__all__ = ["disable_polling"]
+pytestmark = pytest.mark.usefixtures("disable_polling")
+
 
 PORTAL, APP = "https://portal.example", "https://apps.example"
 SAME_ORIGIN = {"Sec-Fetch-Site": "same-origin"}

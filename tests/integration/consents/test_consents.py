@@ -12,13 +12,14 @@ import msgspec
 import pytest
 from demo.cluster import Cluster
 from support import event_loop, id_tokens, services
+from support.consents import BY_CONSENT, TOKEN, give, withdraw
 from support.in_process_cluster import bootstrap_cluster
+from support.node_pair import PURPOSE, Pair, create_grant, pass_proposal, run
+from support.residents import ADA, BEN, CLEO
 
 from contracts.consents import ConsentGive, ConsentTerms, ConsentWithdraw
 from contracts.grants import GrantAmend, GrantApprove, get_grant
 from contracts.membership import AddIssuer
-from integration.access_logs.test_access_log import ADA, BEN, CLEO, create_grant, pass_proposal
-from integration.exchanges.test_gateway import PURPOSE, Pair, run
 from ledger.codec import encode
 from node.admin.dev import _submit
 from node.config import load_config
@@ -29,7 +30,6 @@ from node.exchange.vault import ProviderEntry, Scope
 from node.handlers.consent_url import exchange_problem
 from node.handlers.context import DepartmentContext
 from node.handlers.my_data import authenticate_person
-from node.handlers.schemas.consents import ConsentBody, ConsentTermsRequest
 from node.handlers.schemas.subject_requests import IdTokenBody
 from node.http.routes import consents as routes
 from node.peers.rpc import RpcError
@@ -38,28 +38,6 @@ from node.privacy.department_rpc import call_department
 from node.privacy.request_store import UNRECORDED_MS
 from node.privacy.retention import _has_lapsed
 from node.server.wiring import run_node
-
-BY_CONSENT: dict[str, Any] = {"legal_basis": "dpv:Consent", "modes": ("lookup",)}
-TOKEN: Any = None
-
-
-async def give(portal: DepartmentContext, grant_id: bytes, number: Any, **claims: Any) -> bytes:
-    """Give a consent through the portal's routes, twice, and return its id."""
-    await portal.node.read_barrier(timeout_s=10)
-    asked = ConsentTermsRequest(grant_id=grant_id.hex())
-    offer = await routes.create_consent_terms(portal, TOKEN, asked)
-    id_token = id_tokens.token(number, nonce=offer.nonce, **claims)
-    body = ConsentBody(terms=offer.terms, id_token=id_token)
-    given = await routes.give_consent(portal, TOKEN, body)
-    assert given.status == "active" and await routes.give_consent(portal, TOKEN, body) == given
-    return bytes.fromhex(offer.terms.consent_id)
-
-
-async def withdraw(portal: DepartmentContext, consent_id: bytes, number: Any) -> None:
-    body = IdTokenBody(id_token=id_tokens.token(number))
-    withdrawn = await routes.withdraw_consent(portal, TOKEN, consent_id.hex(), body)
-    assert withdrawn.status == "withdrawn" and withdrawn.withdrawal_record
-    assert await routes.withdraw_consent(portal, TOKEN, consent_id.hex(), body) == withdrawn
 
 
 async def list_statuses(portal: DepartmentContext, number: Any) -> list[str]:

@@ -12,6 +12,8 @@ import pytest
 from city.journeys import HOTEL, OPERATORS
 from city.town.members import PORTAL, required_grants
 from support.console_client import ConsoleClient, console_session
+from support.grant_harness import Harness, emergency, run
+from support.notifications import configure_email, wait_for_catch_up
 from support.smtp_server import mail_server
 
 from contracts.calendars import DAY_MS
@@ -20,9 +22,6 @@ from contracts.emergencies import EmergencyConfirm, EmergencyReview
 from contracts.governance import Ballot, Propose
 from contracts.grants import GrantDecision
 from contracts.membership import ResumeDepartment, SuspendDepartment
-from integration.console.test_notifications import configure_email, wait_for_catch_up
-from integration.exchanges.test_refused_exchanges import Harness, run
-from integration.grants.test_request_pages import emergency
 from ledger.codec import Format
 from node.console.grant_cache import RECENT_MS, GrantCache
 from node.console.notifications import Notifier

@@ -5,10 +5,9 @@ from pathlib import Path
 
 import pytest
 from support.console_client import ConsoleClient, console_session, download_table
+from support.node_pair import PURPOSE, Pair, create_grant, run
 
 from contracts.catalogue import DatasetOffer, Description, Field
-from integration.access_logs.test_access_log import create_grant
-from integration.exchanges.test_gateway import PURPOSE, Pair, run
 from ledger.codec import encode
 from node.admin.dev import _submit
 from node.console.views import catalogue, grant_history

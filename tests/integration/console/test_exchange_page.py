@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 from starlette.requests import Request
+from support.grant_harness import Harness, run
 
-from integration.exchanges.test_refused_exchanges import Harness, run
 from node.console.grant_cache import GrantCache
 from node.console.i18n import Translator
 from node.console.inquiry_cache import InquiryCache

@@ -13,7 +13,9 @@ import pytest
 from click.testing import CliRunner, Result
 from demo.cluster import Cluster
 from support import event_loop
+from support.grant_harness import Harness, run
 from support.in_process_cluster import bootstrap_cluster, bootstrap_single_node
+from support.notifications import TO, configure_email, wait_for_catch_up
 from support.private_ca import issue_certificates
 from support.smtp_server import MailServer, mail_server
 
@@ -23,7 +25,6 @@ from contracts.grants import GrantReply, GrantRequest
 from contracts.inquiries import InquiryOpen, InquiryReply
 from contracts.limits import Limits
 from contracts.membership import ChangeSetting
-from integration.exchanges.test_refused_exchanges import Harness, run
 from ledger.codec import Format, encode
 from ledger.types import Identifier
 from node.admin.commands import main
@@ -39,26 +40,6 @@ from node.handlers.ledger_reads import open_snapshot
 from node.outbound import mail as mailing
 from node.replica.ports import Accepted
 from node.server.wiring import run_node
-
-TO = "stewards@registry.example"
-
-
-def configure_email(
-    department: DepartmentContext, server: MailServer, language: str = "en"
-) -> DepartmentContext:
-    """Configure a node to send email through this server."""
-    config = department.node.config
-    mail = MailSection(
-        server=f"127.0.0.1:{server.port}",
-        security="none",
-        sender="node@registry.example",
-        stewards=f"{TO}, deputy@registry.example",
-        delegates="mayor@registry.example",
-        language=language,
-    )
-    console = replace(config.console, public_url="https://data.example/")
-    department.node.config = replace(config, mail=mail, console=console)
-    return department
 
 
 def test_each_task_gets_one_notification_and_one_reminder(
@@ -220,11 +201,6 @@ async def write_record(
     record = department.signer.build(draft).to_bytes()
     outcome = await department.node.submit(record, wait="certified", timeout_s=30)
     assert isinstance(outcome, Accepted), outcome
-
-
-async def wait_for_catch_up(department: DepartmentContext, other: DepartmentContext) -> None:
-    while department.node.events.certified_height < other.node.events.certified_height:
-        await asyncio.sleep(0.01)
 
 
 def test_one_node_per_department_sends_email_until_failover(

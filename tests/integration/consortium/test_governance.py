@@ -13,17 +13,11 @@ from faults.load import has_converged, offer, verify, wait_for
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key
 from support.proposals import admit_department, init_new_department, pass_proposal
 
+from integration.consortium.delegates import add_delegate_token
+
 pytestmark = pytest.mark.slow
 
 TITLES = {"health": "Health Commission", "housing": "Housing Bureau", "tourism": "Tourism Bureau"}
-
-
-def add_delegate_token(department: Department) -> None:
-    """Create a token with the delegate role at the department's node."""
-    arguments = ("token", "add", "delegate", "--role", "delegate")
-    config = ("--config", str(department.folder / "node.toml"))
-    command = [*department.launcher, *build_command("concordat-node", *arguments, *config)]
-    department.tokens["delegate"] = run(command).strip()
 
 
 def concordat(department: Department, *arguments: str) -> str:

@@ -4,8 +4,8 @@ import asyncio
 from pathlib import Path
 
 from support import event_loop
+from support.minimal_consortium import create_configs
 
-from integration.api.test_submit_retries import create_configs
 from node.config import load_config
 from node.server.wiring import run_node
 from node.sync.block_sync import MEMBERS_FILE, BlockFetcher, load_known_addresses

@@ -17,7 +17,7 @@ from support.releases import VERSIONS, install
 
 from cli.output import CommandError
 from common import leveldb
-from integration.consortium.test_governance import add_delegate_token
+from integration.consortium.delegates import add_delegate_token
 from ledger import store_keys
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]

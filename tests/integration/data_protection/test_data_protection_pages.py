@@ -9,13 +9,12 @@ from pathlib import Path
 
 import pytest
 from support.console_client import ConsoleClient, console_session, download_table
+from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case, run
+from support.notifications import configure_email
 from support.smtp_server import mail_server
+from support.usage_indexes import EVERY_SECOND, publish_index
 
 from contracts.grants import GrantDecision
-from integration.access_logs.test_access_log import create_grant, exchange_for_case
-from integration.access_logs.test_usage_index import EVERY_SECOND, publish_index
-from integration.console.test_notifications import configure_email
-from integration.exchanges.test_gateway import PURPOSE, Pair, run
 from node.admin.dev import YEAR_MS, _submit
 from node.console.grant_cache import GrantCache
 from node.console.notifications import Notifier

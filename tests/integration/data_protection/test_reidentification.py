@@ -19,29 +19,16 @@ import pytest
 import structlog
 from support import id_tokens
 from support.canaries import find_needles, iter_stored_data, make_needles
+from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case, run
+from support.residents import ADA, CLEO, EVE
+from support.subject_portal import enable_portal, fetch_access_log, get_portal_grant
+from support.usage_indexes import EVERY_SECOND, exchange_about, publish_index
 
 from audit.usage_index import OpenedTags
 from contracts.exchanges import Receipt, Role, commitment
 from contracts.grants import get_subject_tag_key
 from contracts.subjects import verify_tag_proof
 from contracts.usage_index import get_latest_index
-from integration.access_logs.test_access_log import (
-    ADA,
-    CLEO,
-    create_grant,
-    disable_polling,
-    enable_portal,
-    exchange_for_case,
-    fetch_access_log,
-)
-from integration.access_logs.test_portal_isolation import get_portal_grant
-from integration.access_logs.test_usage_index import (
-    EVE,
-    EVERY_SECOND,
-    exchange_about,
-    publish_index,
-)
-from integration.exchanges.test_gateway import PURPOSE, Pair, run
 from ledger.codec import encode
 from ledger.vrf import PROOF_BYTES, VrfKey
 from node.exchange.consumer.client import DataRequest, encode_query
@@ -55,9 +42,8 @@ from node.server.source_monitor import find_source_errors, published_fields
 from node.storage.leveldb import LedgerStore
 from node.system.threads import in_thread
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling")]
 
-__all__ = ["disable_polling"]
 
 CASE, OFFICIAL = "planted case 17", "planted official"
 

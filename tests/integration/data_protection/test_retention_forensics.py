@@ -8,30 +8,19 @@ from pathlib import Path
 import pytest
 from faults.load import verify
 from support import event_loop, id_tokens
+from support.consents import BY_CONSENT, give, withdraw
 from support.forensics import recover
+from support.grants import grant_seen_by
+from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case, run
+from support.residents import ADA, BEN, EVE
+from support.subject_portal import enable_portal, fetch_access_log
+from support.subject_requests import REQUESTS, Caller, list_replies, submit
+from support.usage_indexes import publish_index
 
 from contracts.catalogue import DatasetOffer
 from contracts.grants import GrantDecision
 from contracts.retention import list_unconfirmed_custodians
-from integration.access_logs.test_access_log import (
-    ADA,
-    BEN,
-    create_grant,
-    enable_portal,
-    exchange_for_case,
-    fetch_access_log,
-)
-from integration.access_logs.test_subject_tags import grant_seen_by
-from integration.access_logs.test_usage_index import EVE, publish_index
-from integration.consents.test_consents import BY_CONSENT, give, withdraw
-from integration.data_protection.test_retention_indexes import SETTINGS
-from integration.exchanges.test_gateway import PURPOSE, Pair, run
-from integration.subject_requests.test_subject_requests import (
-    REQUESTS,
-    Caller,
-    list_replies,
-    submit,
-)
+from integration.data_protection.retention_settings import SETTINGS
 from ledger.genesis import Setting
 from node.admin import backup, dev
 from node.admin.backup_key import BackupKey

@@ -5,6 +5,10 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from support.grants import grant_seen_by
+from support.node_pair import Pair, run
+from support.residents import ADA, EVE
+from support.usage_indexes import exchange_about, get_index
 
 from audit.usage_index import parse_tag_keys, prove_access_list
 from contracts.catalogue import DatasetOffer
@@ -12,15 +16,11 @@ from contracts.grants import Grant, GrantDecision
 from contracts.retention import get_due_ms, list_unconfirmed_custodians
 from contracts.subjects import subject_tag
 from contracts.usage_index import COVERED_GRANTS_KEY
-from integration.access_logs.test_subject_tags import grant_seen_by
-from integration.access_logs.test_usage_index import ADA, EVE, exchange_about, get_index
-from integration.exchanges.test_gateway import Pair, _submit, run
-from ledger.genesis import Setting
+from integration.data_protection.retention_settings import SETTINGS
 from node.admin import dev
+from node.admin.dev import _submit
 from node.exchange.vault import Scope
 from node.privacy import usage_index
-
-SETTINGS = (Setting("index-interval-ms", 1_000), Setting("retention-period-ms", 1_000))
 
 
 def has_file_with(directory: Path, content: bytes) -> bool:

@@ -21,16 +21,8 @@ from faults.load import offer, wait_for
 from support.crawler import Crawler, User
 from support.in_process_cluster import bootstrap_cluster
 from support.requirements import needs_tool
+from support.reverse_proxy import SAME_ORIGIN, TLS, Proxy, run_proxy, status_of, write_config
 from support.runbook_commands import read_guide
-
-from integration.deployment.test_reverse_proxy import (
-    SAME_ORIGIN,
-    TLS,
-    Proxy,
-    run_proxy,
-    status_of,
-    write_config,
-)
 
 pytestmark = pytest.mark.slow
 

@@ -7,11 +7,12 @@ from typing import Any
 
 import httpx2
 import pytest
+from support.node_pair import PURPOSE, Pair, run
+from support.residents import insert_residents
 
 from contracts.exchanges import Void, verify_opening
 from contracts.grants import GrantDecision, get_grant
-from integration.exchanges.test_gateway import PURPOSE, Pair, run
-from integration.exchanges.test_large_results import first_column, insert_residents
+from integration.exchanges.large_results import first_column
 from ledger import store_keys
 from node.credentials.record_signer import UnsignedRecord
 from node.exchange.consumer import idempotency_store

@@ -4,161 +4,42 @@ import asyncio
 import sqlite3
 import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, aclosing, closing
+from collections.abc import AsyncIterator
+from contextlib import aclosing, closing
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
-from demo.cluster import free_ports
-from support import event_loop
+from support.node_pair import PURPOSE, Pair, run
 
-from contracts.access_modes import ALL_MODES
 from contracts.emergencies import EmergencyReview
-from contracts.exchanges import ExchangeRequest, Item, Receipt, SignedRequest, Void, parse_item
+from contracts.exchanges import Receipt, SignedRequest
 from contracts.grants import GrantDecision, get_grant
-from ledger import store_keys
-from ledger.attachments import parse_items
-from ledger.blocks import parse_any_leaf
 from ledger.codec import encode
-from ledger.genesis import Setting
-from ledger.records import RecordLeaf, assemble_record, parse_leaf
+from ledger.records import assemble_record
 from ledger.statements import exchange_request_statement
-from ledger.types import LeafIndex
-from node.admin.dev import _create_consortium, _set_up_sample_grant, _submit
-from node.config import load_config
+from node.admin.dev import _submit
 from node.credentials.record_signer import UnsignedRecord
 from node.credentials.tokens import Token
 from node.errors import Unavailable
 from node.exchange.batcher import ReceiptTerms
-from node.exchange.consumer.client import DataRequest, DataResponse
+from node.exchange.consumer.client import DataRequest
 from node.exchange.errors import ExchangeRefused
 from node.exchange.messages import ReleaseHeader, Resume
 from node.exchange.provider.server import Provider
 from node.exchange.subject_tags import NO_SUBJECTS, TagKeys
 from node.exchange.vault import UnfinishedExchange
-from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem
 from node.handlers.submit import block_releases, stopped_grant_id, submit_signed
 from node.peers.frames import Request
 from node.peers.rpc import ResponsePart, RpcError, RpcServer
 from node.replica.ports import Rejected
 from node.runtime.node import OutcomeUnknown
-from node.server.wiring import run_node
 
 pytestmark = pytest.mark.slow
 
-PURPOSE = "dpv:ResearchAndDevelopment"
 ROWS = 9_000
-
-
-class Pair:
-    """A provider node, a consumer node, and a grant between them."""
-
-    def __init__(
-        self,
-        provider: DepartmentContext,
-        consumer: DepartmentContext,
-        grant_id: bytes,
-        *others: DepartmentContext,
-    ) -> None:
-        self.provider = provider
-        self.consumer = consumer
-        self.grant_id = grant_id
-        self.others = others
-
-    async def exchange(
-        self, where: dict[str, Any], *, timeout_s: float = 10.0, **query: int
-    ) -> DataResponse:
-        rows = {"where": where} if where else {"all": True}
-        data_request = DataRequest(self.grant_id, PURPOSE, "case", rows | query, None, "tester")
-        return await self.consumer.consumer.exchange(data_request, timeout_s=timeout_s)
-
-    def build_request(self) -> ExchangeRequest:
-        """Build the consumer's request for all rows without sending it."""
-        consumer = self.consumer
-        grant = get_grant(consumer.node.view(), self.grant_id)
-        assert grant is not None
-        data_request = DataRequest(self.grant_id, PURPOSE, "case", {"all": True}, None, "tester")
-        return consumer.consumer._create_attempt(data_request, grant, repeatable=False).request
-
-    async def refused(self, where: dict[str, Any], *, timeout_s: float = 10.0) -> str:
-        with pytest.raises(ExchangeRefused) as refused:
-            await self.exchange(where, timeout_s=timeout_s)
-        return refused.value.code
-
-    def voids(self) -> list[Void]:
-        """Return every void on the provider's ledger."""
-        return [item for item in self.items("exchange.voids") if isinstance(item, Void)]
-
-    def receipts(self) -> list[Receipt]:
-        """Return every receipt on the provider's ledger."""
-        return [item for item in self.items("exchange.receipts") if isinstance(item, Receipt)]
-
-    def items(self, kind: str) -> list[Item]:
-        """Return the items attached to all records of this kind on the provider's ledger."""
-        store = self.provider.node.store
-        items = []
-        for key, leaf in store.scan(store_keys.LEAF, b"m"):
-            if not isinstance(parse_any_leaf(leaf), RecordLeaf):
-                continue
-            if parse_leaf(leaf).header.kind == kind:
-                index = LeafIndex(store_keys.read_number(key[1:]))
-                attached = store.get(store_keys.attached_key(index))
-                assert attached is not None
-                items += [parse_item(item) for item in parse_items(attached)]
-        return items
-
-    async def wait_for_void(self) -> Void:
-        async for _ in self.provider.node.events.heights(-1, certified=True):
-            if voids := self.voids():
-                return voids[-1]
-        raise AssertionError("the node stopped")
-
-
-def run(
-    folder: Path,
-    scenario: Callable[[Pair], Awaitable[None]],
-    *,
-    prepare: Callable[[Path], None] | None = None,
-    window_ms: int = 10_000,
-    settings: tuple[Setting, ...] = (),
-    others: tuple[str, ...] = (),
-    timeout_s: float = 60,
-) -> None:
-    """Start a provider and a consumer, run the scenario, and shut them down.
-
-    Args:
-        prepare: Called with the consortium's directory before the nodes start.
-        window_ms: The ledger's release window.
-        settings: Additional ledger settings.
-        others: Additional departments, each with a node.
-    """
-    names = ("registry", "service-desk", *others)
-    port = free_ports(1 + len(names))[0]
-
-    async def main() -> None:
-        async with asyncio.timeout(timeout_s), AsyncExitStack() as stack:
-            services = [
-                await stack.enter_async_context(run_node(load_config(folder / name / "node.toml")))
-                for name in names
-            ]
-            grant_id = bytes.fromhex(await _set_up_sample_grant(services[:2], modes=ALL_MODES))
-            try:
-                await scenario(Pair(services[0], services[1], grant_id, *services[2:]))
-            # Stop while pending records can still be certified, or a failed test would hang.
-            finally:
-                sides = [side for each in services for side in (each.consumer, each.provider)]
-                await asyncio.gather(*(each.stop() for each in sides))
-
-    ledger_settings = sorted(
-        (*settings, Setting("release-window-ms", window_ms)), key=lambda each: each.name
-    )
-    _create_consortium(folder, names, f"127.0.0.1:{port}", settings=tuple(ledger_settings))
-    if prepare is not None:
-        prepare(folder)
-    event_loop.run(main())
 
 
 def test_exchange_is_receipted_verified_and_acknowledged(tmp_path: Path) -> None:

@@ -14,11 +14,17 @@ from typing import Any
 import httpx2
 import pytest
 from concordat_client import AsyncClient, InvalidProof
+from support.node_pair import PURPOSE, Pair, run
+from support.residents import insert_residents
 
-from contracts.grants import get_grant
-from integration.exchanges.test_gateway import PURPOSE, Pair, run
+from integration.exchanges.large_results import (
+    LONG_WINDOW_MS,
+    ONE,
+    first_column,
+    set_limits,
+    wait_for_counters,
+)
 from ledger.codec import encode
-from node.exchange.consumer.client import DataResponse
 from node.exchange.errors import ExchangeRefused
 from node.exchange.messages import RESUME, Chunk, Row
 from node.peers.rpc import ResponsePart
@@ -27,47 +33,9 @@ from node.server.app import make_app
 pytestmark = pytest.mark.slow
 
 ROWS = 9_500
-LONG_WINDOW_MS = 600_000
-"""A release window long enough for a slow machine."""
 
 ANSWER_S = 60.0
 """Time in which even a busy machine can read all rows."""
-
-ONE = {"id_number": "SYN-0001"}
-
-
-def insert_residents(folder: Path, *, rows: int, name_bytes: int = 200) -> None:
-    """Insert residents into the registry's database, all with the same date of birth."""
-    with closing(sqlite3.connect(folder / "registry" / "residents.db")) as db, db:
-        db.executemany(
-            "INSERT INTO residents VALUES (?, ?, '2000-01-01', 1)",
-            ((f"ROW-{number:06d}", f"{number}".zfill(name_bytes)) for number in range(rows)),
-        )
-
-
-def set_limits(folder: Path, **limits: int) -> None:
-    """Add limits to the configuration of both nodes."""
-    for name in ("registry", "service-desk"):
-        with (folder / name / "node.toml").open("a", encoding="utf-8") as file:
-            file.write("\n[limits]\n" + "".join(f"{k} = {v}\n" for k, v in limits.items()))
-
-
-def first_column(received: DataResponse) -> list[Any]:
-    """Return the first column of every row, and close the result."""
-    with closing(received):
-        return [
-            row[0] for number in range(received.chunks) for row in received.read_chunk(number).rows
-        ]
-
-
-async def wait_for_counters(pair: Pair, exchanges: int, *, voided: int = 0) -> None:
-    """Return the grant's counters once this many exchanges are acknowledged and the rest voided."""
-    async for _ in pair.provider.node.events.heights(-1, certified=True):
-        known = get_grant(pair.provider.node.view(), pair.grant_id)
-        assert known is not None
-        if known.acknowledged == exchanges:
-            assert (known.exchanges, known.voided) == (exchanges + voided, voided)
-            return
 
 
 def test_release_resumes_after_disconnect_under_same_receipt(
@@ -216,10 +184,9 @@ MEMORY_SCRIPT = """
 import asyncio, sys
 from dataclasses import replace
 from pathlib import Path
-from integration.exchanges.test_gateway import Pair, run
-from integration.exchanges.test_large_results import (
-    LONG_WINDOW_MS, first_column, insert_residents, set_limits
-)
+from integration.exchanges.large_results import LONG_WINDOW_MS, first_column, set_limits
+from support.node_pair import run
+from support.residents import insert_residents
 
 def resident():
     return int(open("/proc/self/statm").read().split()[1]) * 4096

@@ -11,16 +11,12 @@ from typing import Any
 import pytest
 from demo.cluster import free_ports
 from support import event_loop
+from support.node_pair import PURPOSE, Pair, run
+from support.residents import insert_residents
 
 from contracts.access_modes import ALL_MODES
 from contracts.grants import GrantApprove, get_grant
-from integration.exchanges.test_gateway import PURPOSE, Pair, run
-from integration.exchanges.test_large_results import (
-    LONG_WINDOW_MS,
-    ONE,
-    insert_residents,
-    set_limits,
-)
+from integration.exchanges.large_results import LONG_WINDOW_MS, ONE, set_limits
 from ledger.genesis import Setting
 from node.admin.dev import _create_consortium, _set_up_sample_grant, _submit
 from node.config import load_config

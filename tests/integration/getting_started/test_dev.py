@@ -9,9 +9,9 @@ from typing import Any
 
 import httpx2
 import pytest
-from apps.dev_consortium import run_dev_consortium
 from demo.cluster import build_command, free_ports
 from faults.load import wait_for
+from support.dev_consortium import run_dev_consortium
 
 ROLES = ("app", "steward", "delegate", "auditor", "dpo", "operator")
 

@@ -6,25 +6,20 @@ and `tests/apps/test_city.py` the auditor's guide.
 """
 
 import json
-import os
 import re
-import shlex
 import shutil
-import subprocess
-import sys
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from apps.dev_consortium import DevConsortium, run_dev_consortium
 from demo.cluster import Cluster, Department
 from faults.load import has_converged, wait_for
+from support.dev_consortium import DevConsortium, run_dev_consortium
 from support.id_tokens import issuer_json
 from support.runbook_commands import code_blocks, page_line, page_section
+from support.terminal import Terminal
 
-from cli.client import Client
 from cli.output import CommandError
 from node.credentials.tokens import TokenStore
 
@@ -32,61 +27,6 @@ pytestmark = pytest.mark.slow
 
 TITLES = {"health": "Health Commission", "housing": "Housing Bureau", "tourism": "Tourism Bureau"}
 NEVER_MS = 4_000_000_000_000
-
-
-class Terminal:
-    """Runs commands in a shell, keeping exported variables from one command to the next.
-
-    Args:
-        replacements: Local values for the guides' example paths, addresses and placeholders.
-    """
-
-    def __init__(self, directory: Path, replacements: Mapping[str, str], **variables: str) -> None:
-        self.directory = directory
-        self.replacements = dict(replacements)
-        path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-        self.variables = {**os.environ, "PATH": path, **variables}
-
-    def run(self, commands: str | Sequence[str], *, typed: str = "", status: int = 0) -> str:
-        """Run the commands, assert their exit status, and return their combined output."""
-        output = ""
-        for command in [commands] if isinstance(commands, str) else commands:
-            pattern = "|".join(map(re.escape, self.replacements))
-            line = re.sub(pattern, lambda match: self.replacements[match[0]], command)
-            if line.startswith("export "):
-                self.variables.update(word.split("=", 1) for word in shlex.split(line)[1:])
-                continue
-            self._wait_for_earlier_writes()
-            done = subprocess.run(
-                ["bash", "-c", line],
-                cwd=self.directory,
-                env=self.variables | {"COLUMNS": "200"},
-                input=typed,
-                capture_output=True,
-                text=True,
-                check=False,
-            )
-            assert done.returncode == status, f"{line}\n{done.stdout}{done.stderr}"
-            output += done.stderr if status else done.stdout
-        return output
-
-    def _wait_for_earlier_writes(self) -> None:
-        """Use a read barrier, because the previous command may have gone to another node."""
-        if "CONCORDAT_URL" not in self.variables:
-            return
-
-        def is_confirmed() -> bool:
-            try:
-                client.get("/v1/datasets", consistent="true")
-            except CommandError as error:
-                if error.code != "no-leader":
-                    raise
-                return False
-            return True
-
-        url, token = self.variables["CONCORDAT_URL"], self.variables["CONCORDAT_TOKEN"]
-        with closing(Client(url, token)) as client:
-            wait_for(is_confirmed, "a leader to confirm a read")
 
 
 # A consortium that is founded and governed as documented.

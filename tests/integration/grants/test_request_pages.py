@@ -5,16 +5,12 @@ from pathlib import Path
 from typing import Any
 
 import httpx2
-import msgspec
 import pytest
 from support.console_client import console_session
+from support.grant_harness import Harness, emergency, make_query, run
 
-from contracts.calendars import DAY_MS
 from contracts.catalogue import DatasetOffer, DatasetWithdraw
-from contracts.emergencies import EmergencyStart
 from contracts.inquiries import InquiryOpen
-from contracts.limits import Limits
-from integration.exchanges.test_refused_exchanges import Harness, make_query, run
 from node.admin.dev import _PEOPLE
 from node.console import grant_cache
 from node.console.grant_cache import GrantCache
@@ -23,16 +19,6 @@ from node.handlers.schemas.sharing import ExchangeRequestBody
 from node.server.app import make_app
 
 pytestmark = pytest.mark.slow
-
-
-def emergency(harness: Harness) -> EmergencyStart:
-    """Declare an emergency as the consumer, with the narrow scope that the rules require."""
-    narrow = {"limits": Limits(exchanges_max=5), "fields": ("born",), "modes": ("lookup",)}
-    until_ms = harness.provider.node.clock.now_ms() + 2 * DAY_MS
-    return EmergencyStart(
-        msgspec.structs.replace(harness.sample_request, valid_until_ms=until_ms, **narrow),
-        "a flood",
-    )
 
 
 def test_page_shows_current_access_and_effect_of_approval(tmp_path: Path) -> None:

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 from support import event_loop
+from support.minimal_consortium import DRAFT, single_node
 
 from contracts.catalogue import DatasetOffer
-from integration.api.test_submit_retries import DRAFT, single_node
 from node.credentials.record_signer import UnsignedRecord
 from node.errors import InternalError
 from node.handlers.context import DepartmentContext

@@ -10,8 +10,8 @@ from typing import Any
 
 import httpx2
 import pytest
-from apps.dev_consortium import PURPOSE, DevConsortium, run_dev_consortium
 from faults.load import wait_for
+from support.dev_consortium import PURPOSE, DevConsortium, run_dev_consortium
 from support.json_api import json_api
 from support.otlp import Span, parse_spans, render_tree
 

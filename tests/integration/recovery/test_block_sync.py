@@ -6,16 +6,13 @@ from pathlib import Path
 
 import pytest
 from support import event_loop
+from support.minimal_consortium import create_configs, write_records
 
-from contracts.catalogue import DatasetOffer
 from contracts.consortium import get_active_nodes
-from integration.api.test_submit_retries import DOCUMENT, DRAFT, STEWARD, create_configs
 from node.admin.replace_identity import replace_identity
 from node.config import load_config
-from node.credentials.record_signer import UnsignedRecord
 from node.handlers.context import DepartmentContext
 from node.peers.dialer import KEY_MISMATCH
-from node.replica import ports
 from node.replica.messages import BlocksRequest
 from node.replica.rollback_guard import ReplicaStatus
 from node.server.wiring import run_node
@@ -23,19 +20,6 @@ from node.sync import block_sync
 
 UNREACHABLE_ADDRESS = "127.0.0.1:9"
 """An address that nothing listens on."""
-
-
-async def write_records(department: DepartmentContext, count: int) -> int:
-    """Write `count` certified records, and return the height of the last one."""
-    height = 0
-    for number in range(count):
-        offer = DatasetOffer(f"homes-{number}", "internal", "open", False)
-        draft = UnsignedRecord(DRAFT.kind, offer, STEWARD.name, document=DOCUMENT)
-        raw = department.signer.build(draft).to_bytes()
-        outcome = await department.node.submit(raw, wait="certified", timeout_s=20)
-        assert isinstance(outcome, ports.Accepted), outcome
-        height = outcome.height
-    return height
 
 
 async def _fetch(folder: Path) -> None:

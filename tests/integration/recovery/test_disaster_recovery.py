@@ -11,17 +11,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from apps.test_browser_verifier import compare
 from concordat_client import Client, ExchangeResult
 from demo.cluster import Cluster, Department, build_command, free_ports
 from faults.load import has_converged, offer, wait_for
+from support.browser_verifier import compare
+from support.bulk_pair import BulkPair, counts, run, to_ndjson
 from support.in_process_cluster import bootstrap_cluster, get_recovery_key
+from support.node_pair import Pair
 from support.runbook_commands import page_command
+from support.usage_indexes import exchange_about, publish_index, wait_for_recount
 
 from cli.output import CommandError
-from integration.access_logs.test_usage_index import exchange_about, publish_index, wait_for_recount
-from integration.exchanges.test_gateway import Pair
-from integration.reported_exchanges.test_bulk import BulkPair, counts, run, to_ndjson
 from ledger.genesis import Setting
 from node.admin import disaster_recovery
 from node.admin.dev import _create_consortium, _set_up_sample_grant

@@ -7,9 +7,8 @@ from pathlib import Path
 import httpx2
 import pytest
 from support import event_loop
+from support.minimal_consortium import create_configs, write_records
 
-from integration.api.test_submit_retries import create_configs
-from integration.recovery.test_block_sync import write_records
 from ledger.records import parse_leaf
 from ledger.store_keys import find_header, read_leaf
 from node.config import Config, load_config

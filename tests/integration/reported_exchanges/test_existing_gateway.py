@@ -6,8 +6,8 @@ import socket
 import ssl
 import subprocess
 import threading
-from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, contextmanager
 from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -15,14 +15,20 @@ from typing import Any
 
 import httpx2
 import pytest
-import uvicorn
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from demo.cluster import free_ports
 from faults.load import wait_for
 from support import id_tokens
+from support.bulk_pair import BulkPair
+from support.node_pair import Pair, create_grant, run
+from support.pair_servers import serve_node
 from support.requirements import needs_tool
+from support.residents import ADA, BEN
+from support.reverse_proxy import write_main_config
+from support.subject_portal import enable_portal, fetch_access_log
+from support.usage_indexes import EVERY_SECOND, publish_index, wait_for_recount
 
 from audit.reports.subject_counts import recount
 from contracts.calendars import DAY_MS
@@ -31,23 +37,12 @@ from contracts.grants import GrantDecision, get_grant
 from contracts.limits import Hours, Limits, Rate
 from contracts.reports import reported_exchange_id
 from contracts.services import Operation, ResponseField, Service, SubjectLocator
-from integration.access_logs.test_access_log import (
-    ADA,
-    BEN,
-    create_grant,
-    enable_portal,
-    fetch_access_log,
-)
-from integration.access_logs.test_usage_index import EVERY_SECOND, publish_index, wait_for_recount
-from integration.deployment.test_reverse_proxy import write_main_config
-from integration.exchanges.test_gateway import Pair, run
-from integration.reported_exchanges.test_bulk import BulkPair
 from ledger.codec import encode
 from node.admin.dev import _set_up_sample_grant, _submit
 from node.exchange.openings import export_openings
 from node.peers.tls import create_certificate
-from node.privacy import portal_grants, usage_index
-from node.server.app import make_app
+
+pytestmark = pytest.mark.usefixtures("disable_polling")
 
 ROOT = Path(__file__).resolve().parents[3]
 CALLER = "CN=rent-allowance,O=Housing Bureau"
@@ -80,12 +75,6 @@ OPERATIONS = (
     ),
 )
 GRANTED = ("add_note", "find", "get_family", "get_person", "get_tax", "get_tax.other")
-
-
-@pytest.fixture(autouse=True)
-def disable_polling(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 3_600.0)
-    monkeypatch.setattr(portal_grants, "POLL_INTERVAL_S", 3_600.0)
 
 
 async def grant_service(pair: Pair) -> bytes:
@@ -126,20 +115,6 @@ def run_api(received: list[tuple[str, dict[str, str]]]) -> Iterator[int]:
             yield server.server_port
         finally:
             server.shutdown()
-
-
-@asynccontextmanager
-async def serve_node(pair: Pair) -> AsyncIterator[int]:
-    """Serve the provider's HTTP API, and yield its port."""
-    config = uvicorn.Config(make_app(pair.provider), lifespan="off", log_config=None)
-    server = uvicorn.Server(config)
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        serving = asyncio.create_task(server.serve([listener]))
-        try:
-            yield listener.getsockname()[1]
-        finally:
-            server.should_exit = True
-            await serving
 
 
 def create_caller(folder: Path, subject: str) -> ssl.SSLContext:

@@ -19,19 +19,21 @@ from demo.cluster import Cluster
 from faults.load import has_converged, wait_for
 from support import id_tokens
 from support.in_process_cluster import bootstrap_cluster
+from support.node_pair import PURPOSE, Pair, run
 from support.prism import Sampler, SampleRequest, run_prism
+from support.subject_portal import enable_portal, fetch_access_log
+from support.usage_indexes import EVERY_SECOND, publish_index
 
-from integration.access_logs.test_access_log import disable_polling, enable_portal, fetch_access_log
-from integration.access_logs.test_usage_index import EVERY_SECOND, publish_index
-from integration.exchanges.test_gateway import PURPOSE, Pair, run
 from node.admin.dev import write_tokens
 from node.drafting.services import ServiceProposal, propose_service
 from node.handlers.serializers import to_jsonable
 from node.server.app import make_app
 
-__all__ = ["disable_polling"]
-
-pytestmark = [pytest.mark.interop, pytest.mark.timeout(600)]
+pytestmark = [
+    pytest.mark.interop,
+    pytest.mark.timeout(600),
+    pytest.mark.usefixtures("disable_polling"),
+]
 
 COUNTS = {
     "nl-brp-personen": {"operations": 1, "requests": 7, "read": 2},

@@ -14,20 +14,15 @@ from typing import Any
 import msgspec
 import pytest
 from support import services
+from support.node_pair import Pair, run
 from support.services import PDF, PERSON, RegistryService, Reply, read_body
+from support.transfers import SkippingClock, after_each_chunk, wait_for_voids, wait_until_clean
 
 from contracts.exchanges import response_commitment
 from contracts.grants import GrantDecision, get_subject_tag_key
 from contracts.limits import Limits
 from contracts.services import CALL_MEDIA_TYPE, ResponseHead, parse_call
 from contracts.subjects import subject_tag
-from integration.exchanges.test_export_pipeline import (
-    SkippingClock,
-    after_each_chunk,
-    wait_for_voids,
-    wait_until_clean,
-)
-from integration.exchanges.test_gateway import Pair, run
 from ledger.codec import encode
 from ledger.tree import leaf_hashes
 from ledger.vrf import VrfKey

@@ -5,13 +5,13 @@ from pathlib import Path
 from typing import Any
 
 from msgspec.structs import replace
+from support.api_caller import Caller
 from support.console_client import console_session
-from unit.contracts.test_service_rules import FIND, GET, GET_FIELDS, MOVE, PERSONS, describe, varied
+from support.grant_harness import Harness, run
+from support.service_operations import FIND, GET, GET_FIELDS, MOVE, PERSONS, describe, varied
 
 from contracts.catalogue import Description
 from contracts.services import ResponseField, SubjectLocator
-from integration.api.test_least_privilege import Caller
-from integration.exchanges.test_refused_exchanges import Harness, run
 from node.handlers.serializers import to_jsonable
 
 TERMS = {"purpose": "dpv:ServiceProvision", "legal_basis": "dpv:LegalObligation"}

@@ -1,9 +1,5 @@
 """The routes of service calls, through a real HTTP server and two nodes."""
 
-import asyncio
-import secrets
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -13,15 +9,14 @@ import pytest
 from concordat_client import AsyncClient, Problem
 from msgspec.structs import replace
 from support import services
+from support.node_pair import Pair, run
+from support.pair_servers import add_token, bearer, serve
 from support.services import PDF, PERSON, RegistryService, Reply
 
 from audit.proofs.verify import check_proof
 from contracts.grants import GrantDecision
-from integration.exchanges.test_gateway import Pair, run
 from node.admin.dev import _submit
 from node.exchange.vault import ConsumerEntry
-from node.server.http_server import HttpServer
-from node.server.main import bind_http_socket
 
 BASE, XROAD_ID = "/v1/services/registry/persons", "EE/GOV/70000001/people/persons"
 PERSON_PATH = "/persons/SYN-0007"
@@ -48,40 +43,8 @@ class World:
         await self.pair.consumer.node.read_barrier(timeout_s=10)
 
 
-def add_token(pair: Pair, application: str = services.APPLICATION, *datasets: str) -> str:
-    return pair.consumer.tokens.add(
-        name=f"app-{secrets.token_hex(4)}",
-        role="app",
-        expires_at_ms=2**50,
-        application=application,
-        datasets=datasets,
-    )
-
-
-def bearer(token: str) -> dict[str, str]:
-    return {"Authorization": f"Bearer {token}"}
-
-
 def error_of(response: httpx2.Response) -> tuple[int, str | None]:
     return response.status_code, response.headers.get("concordat-error")
-
-
-@asynccontextmanager
-async def serve(pair: Pair, token: str) -> AsyncIterator[httpx2.AsyncClient]:
-    with bind_http_socket("127.0.0.1:0") as listener:
-        server, url = (
-            HttpServer(pair.consumer, listener),
-            f"http://127.0.0.1:{listener.getsockname()[1]}",
-        )
-        serving = asyncio.create_task(server.serve())
-        try:
-            async with httpx2.AsyncClient(
-                base_url=url, headers=bearer(token), trust_env=False, timeout=30
-            ) as http:
-                yield http
-        finally:
-            server.stop()
-            await serving
 
 
 async def responses_are_unchanged(world: World) -> None:

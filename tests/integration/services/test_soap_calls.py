@@ -13,11 +13,11 @@ import uvicorn
 import zeep
 from lxml import etree
 from support import services
+from support.node_pair import Pair, run
 from support.services import Reply
 from support.soap import CLIENT, PROVIDER, SERVICE, WSDL, build_envelope, build_xroad_header
 from support.wsdl_service import OfflineTransport, call_with_samples, serve_wsdl
 
-from integration.exchanges.test_gateway import Pair, run
 from node.drafting.services import propose_service
 from node.handlers.context import DepartmentContext
 from node.protocols.soap import NAMESPACES

@@ -6,10 +6,23 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from apps.test_browser_verifier import verify_in_browser
 from click.testing import CliRunner
 from msgspec.structs import replace
 from support import id_tokens
+from support.browser_verifier import verify_in_browser
+from support.corrections import correct_name, fetch_proof, record_root
+from support.node_pair import (
+    PURPOSE,
+    Pair,
+    catch_up,
+    create_grant,
+    exchange_for_case,
+    pass_proposal,
+    run,
+)
+from support.residents import ADA, BEN
+from support.subject_portal import TOKEN, enable_portal
+from support.usage_indexes import EVERY_SECOND, publish_index
 
 from audit.notices import NoticeOpening, NoticeReport, NoticeSubject, compute_notices_root
 from audit.proofs.format import InvalidProof, parse_proof
@@ -21,18 +34,7 @@ from contracts.grants import GrantDefer
 from contracts.membership import Action, RetireDepartment, SuspendDepartment
 from contracts.registry import CONTRACTS
 from contracts.state import Context, subject_request_key
-from contracts.subject_requests import NoticesState, RequestDraft, SubjectRequestNotify
-from integration.access_logs.test_access_log import (
-    ADA,
-    BEN,
-    TOKEN,
-    create_grant,
-    enable_portal,
-    exchange_for_case,
-    pass_proposal,
-)
-from integration.access_logs.test_usage_index import EVERY_SECOND, publish_index, wait_for_recount
-from integration.exchanges.test_gateway import PURPOSE, Pair, run
+from contracts.subject_requests import NoticesState, SubjectRequestNotify
 from ledger.statements import notice_confirmation_statement
 from node.admin.dev import YEAR_MS, _submit
 from node.credentials.identity import load_genesis
@@ -40,7 +42,6 @@ from node.credentials.tokens import Token
 from node.exchange.consumer.client import DataRequest
 from node.handlers.problems import Problem
 from node.handlers.schemas.subject_requests import IdTokenBody
-from node.handlers.subject_requests import submit_for_person
 from node.http.routes import events, notices
 from node.peers.rpc import RpcError
 from node.privacy import notice_sender, portal_grants, usage_index
@@ -72,41 +73,9 @@ async def change_desk(pair: Pair, action: Action, status: str) -> None:
             return
 
 
-async def catch_up(pair: Pair) -> None:
-    """Wait until both nodes have the blocks that either has."""
-    sides = (pair.provider, pair.consumer)
-    height = max(each.node.events.certified_height for each in sides)
-    for each in sides:
-        await anext(each.node.events.heights(height - 1, certified=True))
-
-
-async def correct_name(pair: Pair) -> str:
-    """Have Ada's name corrected, and return the request's id."""
-    draft = RequestDraft("rectification", "registry", "It is Adah.", "residents", ("name",))
-    request = await submit_for_person(pair.consumer, id_tokens.token(ADA), draft)
-    await catch_up(pair)
-    await pair.provider.subject_requests.decide(request.state, "fulfilled", "Done.", actor="dpo")
-    await catch_up(pair)
-    return request.state.request_id.hex()
-
-
 async def fetch_status(pair: Pair, request_id: str, person: str = ADA) -> NoticeStatus:
     body = IdTokenBody(id_token=id_tokens.token(person))
     return await notices.get_my_notices(pair.consumer, TOKEN, request_id, body)
-
-
-async def fetch_proof(pair: Pair, request_id: str) -> bytes:
-    await catch_up(pair)
-    body = IdTokenBody(id_token=id_tokens.token(ADA))
-    return bytes((await notices.prove_my_notices(pair.consumer, TOKEN, request_id, body)).body)
-
-
-async def record_root(pair: Pair) -> None:
-    await publish_index(pair)
-    await wait_for_recount(pair)
-    await catch_up(pair)
-    await pair.provider.notice_sender.poll()
-    await catch_up(pair)
 
 
 async def read_data(pair: Pair) -> dict[str, str]:

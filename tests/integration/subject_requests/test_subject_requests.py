@@ -6,19 +6,20 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
-import httpx2
 import pytest
 from click.testing import CliRunner
 from concordat_client import AsyncClient
 from msgspec.structs import replace
 from support import id_tokens
+from support.node_pair import Pair, exchange_for_case, run
+from support.pair_servers import serve_node
+from support.residents import ADA
+from support.subject_portal import enable_portal
+from support.subject_requests import REQUESTS, Caller, list_replies, submit
 
 from audit.proofs.verify import check_proof
 from cli.subject_request import subject_request
 from contracts.subject_requests import RequestDraft, get_subject_request
-from integration.access_logs.test_access_log import enable_portal, exchange_for_case
-from integration.exchanges.test_gateway import Pair, run
-from integration.reported_exchanges.test_existing_gateway import serve_node
 from ledger import store_keys
 from ledger.blocks import parse_any_leaf
 from ledger.codec import encode
@@ -29,52 +30,15 @@ from node.handlers import my_data
 from node.handlers.context import DepartmentContext
 from node.handlers.scope import may_see_record
 from node.peers.rpc import RpcError
-from node.privacy import department_rpc, portal_grants, subject_requests, usage_index
+from node.privacy import department_rpc, subject_requests
 from node.privacy.access_log import DETAILS_METHOD
 from node.privacy.request_documents import Reply, RequestDocuments
 from node.privacy.request_store import SYNC_METHOD
 from node.roles import Role
-from node.server.app import make_app
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("disable_polling")]
 
-ADA, BEN = "SYN-0001", "SYN-0002"
-REQUESTS = "/v1/subject-requests"
-
-
-@pytest.fixture(autouse=True)
-def disable_polling(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let each node poll only at startup. Tests trigger further polls explicitly."""
-    monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 3_600.0)
-    monkeypatch.setattr(portal_grants, "POLL_INTERVAL_S", 3_600.0)
-
-
-class Caller:
-    """Calls a department's API with a token of one role."""
-
-    def __init__(self, department: DepartmentContext, role: Role) -> None:
-        secret = department.tokens.add(name=role, role=role, expires_at_ms=2**50)
-        self.client = httpx2.AsyncClient(
-            transport=httpx2.ASGITransport(app=make_app(department)),
-            base_url="http://node",
-            headers={"Authorization": f"Bearer {secret}"},
-        )
-
-    async def __call__(self, path: str, **body: Any) -> Any:
-        """Send a POST request if there is a body, or else a GET request, and return the JSON."""
-        return (await (self.client.post(path, json=body) if body else self.client.get(path))).json()
-
-
-async def submit(portal: Caller, id_token: str = "", **changes: Any) -> Any:
-    """Report Ada's name as wrong."""
-    body = {"kind": "rectification", "addressee": "registry", "dataset": "residents"}
-    body |= {"text": "My name is misspelled.", "id_token": id_token or id_tokens.token(ADA)}
-    return await portal("/v1/my-data/requests", **{"fields": ["name"], **body, **changes})
-
-
-async def list_replies(portal: Caller, id_token: str) -> list[str | None]:
-    listed = await portal("/v1/my-data/requests/list", id_token=id_token)
-    return [each["reply"] for each in listed["items"]]
+BEN = "SYN-0002"
 
 
 def list_leaves(department: DepartmentContext, kind: str) -> list[bytes]:

@@ -5,9 +5,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from apps.test_browser_verifier import verify_in_browser
 from click.testing import CliRunner, Result
 from msgspec.structs import replace
+from support.browser_verifier import verify_in_browser
 from support.bundles import FIELDS, ROWS, BundleLedger
 from support.factories import Consortium
 from support.forged_ledgers import Branch, write_store

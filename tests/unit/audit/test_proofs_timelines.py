@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from click.testing import CliRunner
+from support.emergency_ledger import EmergencyLedger
 from support.factories import START_MS, Consortium
 from support.forged_ledgers import Branch, write_store
 from support.leveldb_ledger import TAG_KEY, dataset, grant_request, receipts
@@ -23,7 +24,6 @@ from contracts.inquiries import InquiryOpen
 from contracts.subjects import SubjectsKey
 from ledger.codec import encode
 from ledger.records import Record, parse_leaf
-from unit.audit.reports.test_queries_emergencies import EmergencyLedger
 
 
 @dataclass

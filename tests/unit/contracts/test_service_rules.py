@@ -6,6 +6,7 @@ import pytest
 from concordat_client import formats
 from concordat_client.encoding import unpack
 from msgspec.structs import replace
+from support.service_operations import FIND, GET, GET_FIELDS, MOVE, PERSONS, describe, varied
 
 from audit.cedar import evaluate_policy
 from contracts.access_modes import default_modes
@@ -19,7 +20,6 @@ from contracts.services import (
     Operation,
     Parameter,
     ResponseField,
-    Service,
     SubjectLocator,
     encode_call,
     expand_fields,
@@ -30,54 +30,9 @@ from ledger.errors import Malformed
 from ledger.records import Record
 from unit.contracts.harness import CONSUMER, PROVIDER, Scenario, description, grant_request, offer
 
-GET = Operation(
-    "get",
-    "read",
-    "GET",
-    "/persons/{id}",
-    parameters=(Parameter("on"),),
-    request_subjects=(SubjectLocator("path", "id"),),
-    response_subjects=(SubjectLocator("json", "$.parents[*].id", ("get.parents",)),),
-    response_fields=(ResponseField("get.other", "$"), ResponseField("get.parents", "$.parents")),
-)
-FIND = Operation(
-    "find",
-    "read",
-    "POST",
-    "/persons",
-    request_types=("application/json",),
-    discriminator=Discriminator("type", ("address", "name")),
-)
-MOVE = replace(
-    FIND,
-    name="move",
-    effect="write",
-    request_subjects=(SubjectLocator("json", "$.id"),),
-    discriminator=Discriminator("type", ("move",)),
-)
 SOAP = Operation(
     "get", "read", "POST", "{urn:a}get", request_subjects=(SubjectLocator("xml", "//id"),)
 )
-GET_FIELDS = ("get", "get.other", "get.parents")
-
-
-def describe(*operations: Operation, **changes: Any) -> Description:
-    """Build the description of a REST service about persons. `changes` apply to its `Service`."""
-    service = replace(Service("rest", bytes(32), operations), **changes)
-    fields = []
-    for operation in operations:
-        fields.append(
-            Field(operation.name, "operation", "", title=f"{operation.name.title()} a person")
-        )
-        fields += [Field(each.name, "json", "") for each in operation.response_fields]
-    return Description("Persons", "", tuple(fields), "id_number", service=service)
-
-
-def varied(old: Operation, **changes: Any) -> Description:
-    return describe(*(replace(op, **changes) if op == old else op for op in (GET, FIND, MOVE)))
-
-
-PERSONS = describe(GET, FIND, MOVE)
 
 
 def write(scenario: Scenario, verb: str, described: Description) -> Record:

@@ -5,11 +5,11 @@ from typing import Any
 import msgspec
 import pytest
 from attacks.world import World, force_block
-from support.exchange_ledger import HOUR_MS, ExchangeLedger, number
-from support.factories import START_MS, Consortium
+from support.exchange_ledger import HOUR_MS, ExchangeLedger, number, request_grant
+from support.factories import START_MS
 from support.forged_ledgers import Branch
 from support.ledger_checks import reconcile
-from support.leveldb_ledger import GRANT_TERMS, grant_request
+from support.leveldb_ledger import GRANT_TERMS
 
 from audit.ledger_reader import GrantTracker
 from audit.reports.reconciliation import Discrepancy
@@ -17,9 +17,8 @@ from audit.verify.segment_reader import read_leaves
 from audit.verify.verifier import Verifier
 from contracts import exchanges as forms
 from contracts.catalogue import DatasetOffer
-from contracts.grants import GrantAmend, GrantApprove, GrantRequest
+from contracts.grants import GrantAmend, GrantApprove
 from contracts.limits import Hours, Limits
-from contracts.registry import CONTRACTS
 from ledger import store_keys
 from ledger.attachments import items_root
 from ledger.codec import encode
@@ -143,15 +142,6 @@ def test_tables_are_not_built_from_state_synced_ledger() -> None:
     lose_all_leaves(branch)
     with pytest.raises(Malformed, match="older blocks"):
         next(read_leaves(branch))
-
-
-def request_grant(hours: Hours | None = None, **limits: Any) -> GrantRequest:
-    asked = grant_request(
-        Consortium(("health", "housing"), voter_count=1), "housing", "health", "table"
-    )
-    body = CONTRACTS["grant.request"].body.decode(bytes(asked.header.body))
-    modes = limits.pop("modes", body.modes)
-    return msgspec.structs.replace(body, limits=Limits(hours=hours, **limits), modes=modes)
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from audit.reports.requested_fields import REQUESTED_FIELDS_FILE
 from cli.main import main
 from contracts.reports import Report, encode_report
 from node.exchange.openings import requested_fields
-from unit.audit.reports.test_subject_counts import Provider, people
+from unit.audit.reports.fake_provider import Provider, people
 
 
 class Auditor:

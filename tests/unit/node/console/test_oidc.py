@@ -10,6 +10,7 @@ import httpx2
 import pytest
 from starlette.requests import Request
 from support import id_tokens
+from support.id_tokens import FixedKeys
 
 from node.console import oidc
 from node.console.oidc import STATE_COOKIE, ClientRegistration, OpenIdClient, TokenResponse
@@ -18,7 +19,6 @@ from node.handlers.problems import Problem
 from node.outbound.http import Outgoing
 from node.privacy.issuer_keys import IssuerKeys
 from node.system.files import read_secret
-from unit.node.privacy.test_id_token import FixedKeys
 
 DISCOVERY_DOCUMENT = {"authorization_endpoint": "https://issuer.example/sign-in"}
 

@@ -7,10 +7,10 @@ import msgspec
 import pytest
 from pyshacl import validate
 from rdflib import DCAT, Graph, URIRef
+from support.service_operations import PERSONS
 
 from contracts.catalogue import Dataset, DatasetOffer, Description, Field
 from node.http.dcat import CatalogueEntry, build_graph
-from unit.contracts.test_service_rules import PERSONS
 
 
 def catalogue_entry(name: str, **terms: str) -> CatalogueEntry:

@@ -14,12 +14,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 from joserfc.jwk import ECKey, RSAKey
 from support import id_tokens
+from support.id_tokens import FixedKeys
 
 from contracts.issuers import Issuer
 from contracts.state import ISSUERS
 from ledger.codec import encode
 from node.exchange.errors import SignInRefused
-from node.outbound.http import Outgoing
 from node.privacy import id_token
 from node.privacy.id_token import VerifiedSubject, verify_id_token
 from node.privacy.issuer_keys import IssuerKeys
@@ -36,20 +36,6 @@ class FakeLedger:
 
     def get(self, key: bytes) -> bytes | None:
         return self._value if key == ISSUERS else None
-
-
-class FixedKeys(IssuerKeys):
-    """An issuer that publishes the given keys, or else all of `id_tokens.KEYS`."""
-
-    def __init__(self, *keys: Any) -> None:
-        super().__init__(Outgoing(), {})
-        self._keys = id_tokens.public_keys(*keys)
-
-    def get(self, issuer: str) -> tuple[Any, ...]:
-        return self._keys
-
-    async def refresh(self, issuer: str) -> None:
-        assert issuer == id_tokens.URL, "only an approved issuer is contacted"
 
 
 def verify(

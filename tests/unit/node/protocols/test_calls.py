@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from contracts.services import Operation, ResponseField, ResponseHead, SubjectLocator
 from node.protocols.calls import Subjects, build_head, named_subjects, parse_request, read_response
 from node.protocols.messages import HttpRequest, InvalidResponse
-from tests.unit.node.protocols.test_rest import JSON, build_dataset
+from unit.node.protocols.datasets import JSON, build_dataset
 
 GET = Operation(
     "get",

@@ -3,12 +3,11 @@
 import httpx2
 import pytest
 
-from contracts.catalogue import Dataset, DatasetOffer, Normalization
-from contracts.services import Discriminator, Operation, Parameter, Service, SubjectLocator
+from contracts.services import Discriminator, Operation, Parameter, SubjectLocator
 from node.protocols.calls import parse_request
 from node.protocols.messages import CallRefused, HttpRequest, ParsedRequest
+from unit.node.protocols.datasets import FORM, JSON, build_dataset
 
-JSON, FORM = "application/json", "application/x-www-form-urlencoded"
 MULTIPART = "multipart/form-data; boundary=b"
 IN_PATH = (SubjectLocator("path", "id"),)
 OPERATIONS = (
@@ -68,16 +67,6 @@ OPERATIONS = (
         request_subjects=IN_PATH,
     ),
 )
-
-
-def build_dataset(*operations: Operation, normalization: Normalization = ()) -> Dataset:
-    service = Service("rest", bytes(32), operations)  # type: ignore[arg-type]
-    offer = DatasetOffer("persons", "personal", "conditional", True)
-    return Dataset(
-        *("registry", offer, "Persons", (), "id", bytes(32), 1, "offered", 1, 0),  # type: ignore[arg-type,]
-        normalization=normalization,
-        service=service,
-    )
 
 
 DATASET = build_dataset(*OPERATIONS, normalization=("uppercase",))

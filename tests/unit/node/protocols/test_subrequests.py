@@ -6,7 +6,7 @@ from contracts.services import Discriminator, Operation, Parameter, SubjectLocat
 from node.protocols.calls import parse_request
 from node.protocols.messages import CallRefused, HttpRequest
 from node.protocols.subrequests import parse_subrequest
-from tests.unit.node.protocols.test_rest import JSON, build_dataset
+from unit.node.protocols.datasets import JSON, build_dataset
 
 HEADERS = (("content-type", JSON),)
 PURGE = Discriminator("type", ("Purge",))

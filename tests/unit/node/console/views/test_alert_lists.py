@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 from support.factories import START_MS
+from support.usage_ledger import UsageLedger
 
 from contracts.calendars import DAY_MS, MINUTE_MS
 from contracts.emergencies import EmergencyConfirm, EmergencyReview, EmergencyStart
@@ -15,7 +16,6 @@ from node.console.i18n import Translator
 from node.console.views import alert_lists
 from node.console.views.alert_lists import AlertFilter, list_emergencies
 from node.storage.leveldb import StateView
-from unit.node.usage.test_updater import UsageLedger
 
 
 def test_declarations_do_not_hide_a_verdict(

@@ -10,6 +10,7 @@ from pathlib import Path
 import httpx2
 from demo.cluster import free_ports
 from faults.load import wait_for
+
 from support.runbook_commands import page_command
 
 PURPOSE = "dpv:ResearchAndDevelopment"

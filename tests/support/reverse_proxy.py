@@ -1,0 +1,111 @@
+"""Configures and runs a real reverse proxy in front of a node."""
+
+import http.client
+import socket
+import ssl
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import httpx2
+from demo.cluster import Department
+from faults.load import wait_for
+
+from support.private_ca import issue_certificates
+from support.requirements import needs_address
+
+CONFIG = Path(__file__).resolve().parents[2] / "docker" / "nginx.conf"
+
+SAME_ORIGIN = {"Sec-Fetch-Site": "same-origin"}
+
+TLS = ssl.create_default_context()
+TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE
+
+
+@dataclass
+class Proxy:
+    """A running nginx. Tests that exhaust a limit use a source address of their own."""
+
+    node: Department
+    port: int
+    access_log: Path
+    root_path: str = ""
+
+    @property
+    def url(self) -> str:
+        return f"https://127.0.0.1:{self.port}{self.root_path}"
+
+    @contextmanager
+    def client(self, role: str = "", *, source: str = "127.0.0.1") -> Iterator[httpx2.Client]:
+        needs_address(source)
+        with httpx2.Client(
+            base_url=self.url,
+            headers={"Authorization": f"Bearer {self.node.tokens[role]}"} if role else {},
+            transport=httpx2.HTTPTransport(verify=TLS, local_address=source),
+            trust_env=False,
+            timeout=30,
+        ) as client:
+            yield client
+
+    def send(self, data: str, *, source: str = "127.0.0.1") -> ssl.SSLSocket:
+        """Open a connection and send raw request bytes."""
+        needs_address(source)
+        plain = socket.create_connection(("127.0.0.1", self.port), 30, (source, 0))
+        connection = TLS.wrap_socket(plain)
+        connection.sendall(data.encode())
+        return connection
+
+    def is_listening(self) -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", self.port)) == 0
+
+
+def write_config(folder: Path, proxy: Proxy) -> Path:
+    """Write a main configuration that includes the shipped file, with local ports and paths."""
+    issue_certificates(folder)
+    (folder / "apps.pem").rename(folder / "fullchain.pem")
+    (folder / "apps.key").rename(folder / "key.pem")
+    shipped = CONFIG.read_text()
+    for old, new in (
+        ("server 127.0.0.1:8400;", f"server {proxy.node.host}:{proxy.node.http_port};"),
+        ("listen 443 ", f"listen 127.0.0.1:{proxy.port} "),
+        ("/etc/concordat/tls", str(folder)),
+        ("/var/log/nginx/concordat.log", str(proxy.access_log)),
+    ):
+        assert old in shipped
+        shipped = shipped.replace(old, new)
+    return write_main_config(folder, shipped)
+
+
+def write_main_config(folder: Path, included: str) -> Path:
+    """Write a main configuration that includes this text, and return its path."""
+    (folder / "concordat.conf").write_text(included)
+    modules = ("client_body", "proxy", "fastcgi", "scgi", "uwsgi")
+    temp_paths = " ".join(f"{name}_temp_path {folder / name};" for name in modules)
+    main = folder / "nginx.conf"
+    main.write_text(
+        f"daemon off; master_process off; pid {folder}/nginx.pid;\n"
+        "events { worker_connections 1000; }\n"
+        f"http {{ access_log off; {temp_paths} include {folder}/concordat.conf; }}\n"
+    )
+    return main
+
+
+@contextmanager
+def run_proxy(command: list[str], proxy: Proxy) -> Iterator[None]:
+    """Run a proxy's process, and wait until it listens."""
+    with subprocess.Popen(command) as process:
+        try:
+            wait_for(lambda: process.poll() is not None or proxy.is_listening(), "the proxy")
+            assert process.poll() is None, f"{command[0]} rejected the configuration"
+            yield
+        finally:
+            process.terminate()
+
+
+def status_of(connection: socket.socket) -> int:
+    with http.client.HTTPResponse(connection) as response:
+        response.begin()
+        return response.status
