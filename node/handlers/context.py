@@ -20,7 +20,8 @@ from node.health.runtime_checks import Health
 from node.outbound.http import Outgoing
 from node.policies.auto_approval import AutoApprover
 from node.privacy.access_log import AccessLogService
-from node.privacy.consents import ConsentService
+from node.privacy.consent_portal import ConsentPortal
+from node.privacy.consent_store import ConsentStore
 from node.privacy.issuer_keys import IssuerKeys
 from node.privacy.notice_sender import NoticeSender
 from node.privacy.notices import NoticeService
@@ -88,7 +89,8 @@ class DepartmentContext:
     usage_indexer: UsageIndexer
     retention: RetentionEnforcer
     access_log: AccessLogService
-    consents: ConsentService
+    consents: ConsentPortal
+    consent_store: ConsentStore
     portals: PortalGrantManager
     subject_requests: SubjectRequestService
     notices: NoticeService

@@ -30,7 +30,7 @@ from ledger.codec import Format
 from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.exchange.batcher import ACTOR, TIMEOUT_S
 from node.exchange.vault import Scope, Vault
-from node.privacy.consents import find_consent_end_ms, find_verified_ms
+from node.privacy.consent_store import find_consent_end_ms, find_verified_ms
 from node.privacy.request_store import UNRECORDED_MS, find_submitted_ms
 from node.privacy.usage_index import UsageIndexer
 from node.replica import ports

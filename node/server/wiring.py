@@ -34,7 +34,10 @@ from node.outbound.http import Outgoing
 from node.peers.rpc import RpcHandler, hosted_method_name
 from node.policies.auto_approval import AutoApprover
 from node.privacy.access_log import DETAILS_METHOD, AccessLogService
-from node.privacy.consents import CONSENT_FIND_METHOD, CONSENT_STORE_METHOD, ConsentService
+from node.privacy.consent_lookup import ConsentLookup
+from node.privacy.consent_portal import ConsentPortal
+from node.privacy.consent_store import ConsentStore
+from node.privacy.consents import CONSENT_FIND_METHOD, CONSENT_STORE_METHOD
 from node.privacy.issuer_keys import POLL_INTERVAL_S as ISSUER_POLL_INTERVAL_S
 from node.privacy.issuer_keys import IssuerKeys, list_issuer_urls
 from node.privacy.notice_sender import NoticeSender
@@ -195,8 +198,8 @@ def _department_rpc_handlers(owner: DepartmentContext) -> dict[str, RpcHandler]:
             (TAG_KEY_METHOD, provider.tag_keys.serve),
             (OPEN_TAGS_METHOD, department.usage_indexer.serve_tags),
             (INDEX_ENTRY_METHOD, department.usage_indexer.serve_index_entry),
-            (CONSENT_STORE_METHOD, department.consents.serve_store),
-            (CONSENT_FIND_METHOD, department.consents.serve_find),
+            (CONSENT_STORE_METHOD, department.consent_store.serve_store),
+            (CONSENT_FIND_METHOD, department.consent_store.serve_find),
             (NOTICE_METHOD, department.notices.serve_notice),
             (CONFIRMED_METHOD, department.notices.serve_confirmed),
             (COLLECT_METHOD, department.notice_sender.serve_collect),
@@ -293,16 +296,15 @@ def _assemble_department(
     journal = BulkJournal(spool_dir / "bulk", node.alarms)
     signer, bulk_signer = _create_signers(node, config, identity)
     consumer = Consumer(node=node, author=signer, vault=vault, **_create_spools(config))
-    retained = IdempotencyStore(
-        spool_dir / "retained", identity, vault, node.alarms, node.clock.now_ms
-    )
+    retained_dir = spool_dir / "retained"
+    retained = IdempotencyStore(retained_dir, identity, vault, node.alarms, node.clock.now_ms)
     idempotent_exchanges = IdempotentExchanges(node, consumer, retained)
     indexer = UsageIndexer(node=node, author=signer, vault=vault, directory=spool_dir / "uses")
     tag_keys = TagKeys(node=node, author=signer, vault=vault)
     access_log = AccessLogService(
         node=node, vault=vault, indexer=indexer, tag_keys=tag_keys, issuer_keys=shared.issuer_keys
     )
-    consents = ConsentService(node=node, author=signer, vault=vault, issuer_keys=shared.issuer_keys)
+    consent_store = ConsentStore(node, signer.department, vault, shared.issuer_keys)
     provider = Provider(
         node=node,
         author=signer,
@@ -310,7 +312,7 @@ def _assemble_department(
         vault=vault,
         tag_keys=tag_keys,
         access_log=access_log,
-        consents=consents,
+        consents=ConsentLookup(node=node, store=consent_store),
         **_create_spools(config),
     )
     preparer = provider.report_preparer
@@ -344,7 +346,8 @@ def _assemble_department(
             indexer=indexer,
             clear_caches=(tag_keys.clear_cache, consumer.clear_tag_cache),
         ),
-        consents=consents,
+        consents=ConsentPortal(node=node, author=signer, store=consent_store),
+        consent_store=consent_store,
         access_log=access_log,
         portals=PortalGrantManager(node=node, author=signer),
         subject_requests=requests,

@@ -22,6 +22,7 @@ from audit.proofs.verify import check_proof
 from contracts.consents import NO_CONSENTS
 from node.console import oidc
 from node.console.app import Console
+from node.privacy.consent_lookup import ConsentLookup
 
 pytestmark = pytest.mark.usefixtures("disable_polling")
 
@@ -158,7 +159,7 @@ def test_consent_is_given_used_withdrawn_and_proven(
             async def ignore_withdrawal(*_: Any) -> Any:
                 return NO_CONSENTS
 
-            monkeypatch.setattr(pair.provider.consents, "find_active", ignore_withdrawal)
+            monkeypatch.setattr(ConsentLookup, "find_active", ignore_withdrawal)
             assert await apply() == {"name": "Ada Example"}
             await publish_index(pair)
             page = (await open_my_data(browser, ADA)).text

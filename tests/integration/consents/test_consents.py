@@ -33,7 +33,9 @@ from node.handlers.my_data import authenticate_person
 from node.handlers.schemas.subject_requests import IdTokenBody
 from node.http.routes import consents as routes
 from node.peers.rpc import RpcError
-from node.privacy.consents import CONSENT_STORE_METHOD, SignedConsent, find_consent_end_ms
+from node.privacy.consent_lookup import ConsentLookup
+from node.privacy.consent_store import find_consent_end_ms
+from node.privacy.consents import CONSENT_STORE_METHOD, SignedConsent
 from node.privacy.department_rpc import call_department
 from node.privacy.request_store import UNRECORDED_MS
 from node.privacy.retention import _has_lapsed
@@ -168,7 +170,8 @@ async def check_guardian_and_amendment(pair: Pair, grant_id: bytes) -> None:
     assert await is_released(pair, grant_id, BEN) and not await is_released(pair, grant_id, ADA)
     grant = get_grant(pair.provider.node.view(), grant_id)
     assert grant is not None
-    found = await pair.provider.consents.find_active(grant, [BEN])
+    lookup = ConsentLookup(node=pair.provider.node, store=pair.provider.consent_store)
+    found = await lookup.find_active(grant, [BEN])
     assert found is not None and found.valid_until_ms == until_s * 1_000
     repurposed = msgspec.structs.replace(grant.request, description="find debtors")
     await _submit(pair.consumer, "grant.amend", GrantAmend(grant_id, repurposed), None)
@@ -238,14 +241,16 @@ def test_every_node_enforces_consent_for_service_calls(tmp_path: Path) -> None:
             assert codes == ["consent-not-applicable"] and len(service.received) == 3
             grant = get_grant(one.node.view(), grant_id)
             async with start("registry-2") as other:
-                while (found := await other.consents.find_active(grant, ["SYN-0007"])) is None:
+                lookup = ConsentLookup(node=other.node, store=other.consent_store)
+                while (found := await lookup.find_active(grant, ["SYN-0007"])) is None:
                     await asyncio.sleep(0.05)  # until it has connected and caught up
                 assert found.ids == (consent_id,)
         await withdraw(desk, consent_id, "SYN-0007")
         async with start("registry-2") as other:
+            lookup = ConsentLookup(node=other.node, store=other.consent_store)
             while await other.node.read_barrier(timeout_s=1) is None:
                 pass
-            assert await other.consents.find_active(grant, ["SYN-0007"]) is None
+            assert await lookup.find_active(grant, ["SYN-0007"]) is None
 
     async def play(service: services.RegistryService) -> None:
         async with asyncio.timeout(80), AsyncExitStack() as stack:

@@ -34,6 +34,7 @@ from node.handlers.problems import Problem
 from node.handlers.submit import block_releases, stopped_grant_id, submit_signed
 from node.peers.frames import Request
 from node.peers.rpc import ResponsePart, RpcError, RpcServer
+from node.privacy.consent_lookup import ConsentLookup
 from node.replica.ports import Rejected
 from node.runtime.node import OutcomeUnknown
 
@@ -275,7 +276,7 @@ def test_pending_revocation_survives_restart_during_outage(
                 node=department.node, author=department.signer, vault=department.vault
             ),
             access_log=department.access_log,
-            consents=department.consents,
+            consents=ConsentLookup(node=department.node, store=department.consent_store),
         )
         assert again.revocations.pending.is_pending(grant_id)
         again.recover()
