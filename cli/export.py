@@ -151,7 +151,7 @@ def _connect(url: str, token: str | None, genesis: Path | None) -> Iterator[Clie
         is_finding = isinstance(error, InvalidProof | LedgerForked | ResponseMismatch)
         exit_code = ExitCode.FINDING if is_finding else ExitCode.COULD_NOT_RUN
         raise CommandError(
-            str(error).removesuffix(error.remedy).strip(),
+            error.message,
             error.remedy,
             exit_code=ExitCode.UNCONFIRMED if isinstance(error, UnconfirmedProof) else exit_code,
             code=error.code,

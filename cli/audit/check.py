@@ -1,6 +1,5 @@
 """`concordat audit check`: verify a stand-alone proof file, evidence bundle or evidence file."""
 
-import re
 from collections.abc import Sequence
 from contextlib import nullcontext
 from functools import partial
@@ -271,10 +270,16 @@ def _print_proof(file: Path, proof: VerifiedProof) -> None:
 
 def _rounding_notes(proof: VerifiedProof) -> list[str]:
     """Return the note on rounding if the proof states amounts."""
-    has_amounts = any(re.search(r"\d rows[,.]", sentence) for sentence in proof.sentences)
-    return (
-        [f"Rows, bytes and data subjects are upper bounds. {ROUNDING_NOTE}"] if has_amounts else []
-    )
+    match proof.kind:
+        case "grants" | "emergencies":
+            has_amounts = bool(proof.facts["grants"])
+        case "bundle":
+            has_amounts = bool(proof.facts["rows"])
+        case kind:
+            has_amounts = kind in ("receipt", "receipts", "grant", "timeline")
+    if not has_amounts:
+        return []
+    return [f"Rows, bytes and data subjects are upper bounds. {ROUNDING_NOTE}"]
 
 
 def _as_json(file: Path, verified: VerifiedProof | VerifiedEvidence) -> dict[str, Any]:

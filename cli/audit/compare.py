@@ -25,7 +25,6 @@ from audit.sources.live_source import LiveSource
 from audit.sources.loader import CheckpointFile, check_ledger, is_live, open_ledger, read_checkpoint
 from audit.verify.verifier import SourceUnreadable
 from cli.audit.check import evidence_as_json, load_saved_anchors, print_evidence
-from cli.audit.target import unreadable_error
 from cli.client import CaOption
 from cli.output import CommandError, ExitCode, Output, console, output_options
 from cli.proof_files import VotersOption, check_path_is_free, read_genesis, write_new_file
@@ -166,7 +165,8 @@ def _open_targets(
             if genesis is not None:
                 check_ledger(target, ledger_id, genesis)
         except SourceUnreadable as error:
-            raise unreadable_error(error, target) from None
+            message = f"cannot use {target}: {error}"
+            raise CommandError(message, error.remedy, code=error.code) from None
         ledgers.append(ledger)
         ids.add(ledger_id)
         if genesis is None and len(ids - {None}) > 1:

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from audit.sources.loader import open_ledger
-from audit.verify.verifier import LedgerSource, SourceUnreadable
+from audit.verify.verifier import LedgerSource
 from cli.output import CommandError, ExitCode
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile
@@ -34,9 +34,3 @@ def open_target(
             "Run `concordat audit verify` for details.",
             exit_code=ExitCode.FINDING,
         ) from None
-
-
-def unreadable_error(error: SourceUnreadable, target: str | None = None) -> CommandError:
-    """Convert a read error to a `CommandError`. Pass `target` if the command has several."""
-    text = str(error) if target is None or str(error).startswith(target) else f"{target}: {error}"
-    return CommandError(text, error.remedy, code=error.code)

@@ -1,4 +1,4 @@
-"""The client's exceptions. Each has a stable error code and a remedy."""
+"""The client's exceptions. Each has an error code and a remedy."""
 
 import time
 from urllib.parse import urlencode
@@ -56,13 +56,15 @@ class ConcordatError(Exception):
     """Base class of all errors in this package.
 
     Attributes:
-        code: A stable, machine-readable error code.
+        message: What happened, without the remedy.
+        code: A machine-readable error code.
         remedy: What to do next. Defaults to the entry in `CODES`.
     """
 
     def __init__(self, message: str, *, code: str, remedy: str = "") -> None:
         remedy = remedy or CODES[code][1]
         super().__init__(f"{message} {remedy}".strip())
+        self.message = message
         self.code = code
         self.remedy = remedy
 

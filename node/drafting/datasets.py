@@ -101,11 +101,11 @@ def infer_draft(source: Source, dataset: str, columns: Mapping[str, str]) -> Dat
             left_out.append(f"{column.name or 'no name'} ({column.native}): {reason}")
         else:
             types[candidate.key] = kind
-    for key, reason in source.sample([SourceField(*pair) for pair in types.items()]).items():
-        if key in cells and types[key] != "text" and " is ambiguous: " not in reason:
+    for key, mismatch in source.sample([SourceField(*pair) for pair in types.items()]).items():
+        if key in cells and types[key] != "text" and not mismatch.is_ambiguous:
             types[key] = "text"
         else:
-            left_out.append(f"{key}: {reason}")
+            left_out.append(f"{key}: {mismatch.message}")
             del types[key]
     drafted = [each for each in candidates if each.key in types]
     offer = {
@@ -247,7 +247,7 @@ def _draft_type(
     if cells is not None:
         return infer_type(names, cells), ""
     errors = errors or source.sample([SourceField(candidate.key, "text")])
-    return (None, errors[candidate.key]) if errors else ("text", "")
+    return (None, errors[candidate.key].message) if errors else ("text", "")
 
 
 def _field_title(column: str) -> str:

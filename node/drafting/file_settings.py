@@ -199,7 +199,7 @@ def _suggest_notations(settings: dict[str, Any], source: Source) -> None:
     if columns and settings["kind"] != "csv":  # typed cells are no evidence about strings
         fields = [SourceField(name, infer_type(name, cells)) for name, cells in columns.items()]
         errors = source.sample(fields)
-        columns = {name: columns[name] for name in errors if " is ambiguous: " in errors[name]}
+        columns = {name: columns[name] for name in errors if errors[name].is_ambiguous}
     numbers = find_notations(columns, NUMBERS)
     if settings.get("delimiter") == "," and "," not in numbers.get("point", ","):
         numbers.pop("comma", None)  # whoever writes decimal commas uses another delimiter

@@ -92,7 +92,7 @@ async def _source_warnings(
     fields = catalogue.source_fields(description)
     try:
         errors = await sources.run_in_thread(source.sample, fields)
-        warnings = [f"{field_name}: {error}" for field_name, error in errors.items()]
+        warnings = [f"{field_name}: {error.message}" for field_name, error in errors.items()]
         for field in fields:
             if field.is_subject:
                 problems = await sources.run_in_thread(find_spelling_problems, source, field)

@@ -73,8 +73,8 @@ def find_source_errors(
     except (SourceUnavailable, SourceDataError) as error:
         return [ConfigInvalid(f"sources.{error}", remedy=_CONNECTION_REMEDY)]
     fields_by_reason: dict[str, list[str]] = {}
-    for name, reason in mismatches.items():
-        fields_by_reason.setdefault(reason, []).append(name)
+    for name, mismatch in mismatches.items():
+        fields_by_reason.setdefault(mismatch.message, []).append(name)
     return [
         ConfigInvalid(
             f"{dataset} cannot serve the field {', '.join(field_names)}: {reason}",

@@ -18,6 +18,7 @@ from contracts.access_modes import naming_conditions
 from contracts.catalogue import FieldType, Query, QueryRefused, SourceField, Value
 from node.errors import did_you_mean
 from node.sources.coercion import (
+    AmbiguousValue,
     CoercionError,
     Matcher,
     build_matchers,
@@ -72,6 +73,18 @@ class SourceQueryFailed(SourceUnavailable):
     """
 
 
+@dataclass(frozen=True, slots=True)
+class FieldMismatch:
+    """Why a source cannot deliver a field.
+
+    Attributes:
+        is_ambiguous: A value fits the field's type, but its notation has to be configured.
+    """
+
+    message: str
+    is_ambiguous: bool = False
+
+
 class SourceDataError(Exception):
     """The source returned data that does not match its dataset's description.
 
@@ -94,6 +107,10 @@ class SourceDataError(Exception):
         super().__init__(text)
         self.public_detail = public_detail
         self.row = row
+
+
+class AmbiguousSourceData(SourceDataError):
+    """The source has a value that cannot be read until its notation is configured."""
 
 
 class SourceConfigError(SourceDataError):
@@ -278,8 +295,8 @@ class Source(ABC):
         rows: int = SAMPLE_ROWS,
         timeout_s: float = PROBE_TIMEOUT_S,
         identify_rows: bool = False,
-    ) -> dict[str, str]:
-        """Read a sample, and return an error message for each field that the source cannot deliver.
+    ) -> dict[str, FieldMismatch]:
+        """Read a sample, and return a mismatch for each field that the source cannot deliver.
 
         Args:
             timeout_s: Applies to each field separately.
@@ -293,7 +310,7 @@ class Source(ABC):
         if query is None:
             return {}
 
-        def try_read(subset: Sequence[SourceField]) -> str | None:
+        def try_read(subset: Sequence[SourceField]) -> FieldMismatch | None:
             try:
                 for _ in self.stream(
                     fields=subset,
@@ -304,16 +321,17 @@ class Source(ABC):
                 ):
                     pass
             except QueryRefused as error:
-                return str(error)
+                return FieldMismatch(str(error))
             except SourceDataError as error:
-                return f"{error}: {error.row}" if identify_rows and error.row else str(error)
+                message = f"{error}: {error.row}" if identify_rows and error.row else str(error)
+                return FieldMismatch(message, is_ambiguous=isinstance(error, AmbiguousSourceData))
             return None
 
         if try_read(fields) is None:
             return {}
         subjects = [field for field in fields if field.is_subject and try_read([field]) is None]
         errors = {field.name: try_read(list(dict.fromkeys([field, *subjects]))) for field in fields}
-        return {name: message for name, message in errors.items() if message is not None}
+        return {name: mismatch for name, mismatch in errors.items() if mismatch is not None}
 
 
 class SourceRegistry:
@@ -460,7 +478,8 @@ def convert_and_filter(
         except CoercionError as error:
             where = position(values) if position else f"row {number + 1} of the result"
             row = key(values) or _describe_by_subject(columns, values) or ""
-            raise SourceDataError(f"{error} ({where})", public_detail=str(error), row=row) from None
+            kind = AmbiguousSourceData if isinstance(error, AmbiguousValue) else SourceDataError
+            raise kind(f"{error} ({where})", public_detail=str(error), row=row) from None
         if not all(matches(converted[index]) for index, matches in matchers):
             continue
         yielded += 1

@@ -77,6 +77,10 @@ class CoercionError(ValueError):
     """A value is invalid for its field. The message gives field and remedy, but never the value."""
 
 
+class AmbiguousValue(CoercionError):
+    """A value has several readings, and the source's settings do not select one."""
+
+
 def to_value(field: SourceField, raw: object, notation: Notation | None = None) -> Value:
     """Convert a source's value to the canonical value of a field.
 
@@ -105,7 +109,7 @@ def to_value(field: SourceField, raw: object, notation: Notation | None = None) 
                     raw = locale_formats.expand_iso_8601(raw)
         return canonicalize(field, _CONVERTERS[field.type](raw))
     except locale_formats.AmbiguousNotation as error:
-        raise CoercionError(f"{field.name} is ambiguous: {error}") from None
+        raise AmbiguousValue(f"{field.name} is ambiguous: {error}") from None
     except ValueError as error:
         advice = _suggest_remedy(field.type, raw)
         raise CoercionError(

@@ -33,6 +33,7 @@ from node.sources.base import (
     SAMPLE_BYTES,
     SAMPLE_ROWS,
     Column,
+    FieldMismatch,
     Notations,
     Row,
     Source,
@@ -169,18 +170,18 @@ class HttpSource(Source):
         is_personal = any(field.is_subject for field in fields)
         return None if is_personal and not naming_conditions(query) else query
 
-    def sample(self, fields: Sequence[SourceField], **options: Any) -> dict[str, str]:
+    def sample(self, fields: Sequence[SourceField], **options: Any) -> dict[str, FieldMismatch]:
         """See `Source.sample`. Also reports a personal dataset that allows no lookup."""
         subjects = [field.name for field in fields if field.is_subject]
         if subjects and not any(map(self._template.can_match, subjects)):
-            return {subjects[0]: self._describe_missing_filter(subjects[0])}
+            return {subjects[0]: FieldMismatch(self._describe_missing_filter(subjects[0]))}
         errors = super().sample(fields, **options)
         query = self.get_sample_query(fields, 1)
         if not errors and query is not None and query.conditions:
             with suppress(QueryRefused, SourceDataError):
                 if next(self._select([], query, SAMPLE_BYTES, PROBE_TIMEOUT_S), None) is None:
                     message = f"{self.name}: no row matches sample; check filters and filter_names"
-                    return {query.conditions[0].field.name: message}
+                    return {query.conditions[0].field.name: FieldMismatch(message)}
         return errors
 
     def describe(self) -> tuple[Column, ...]:

@@ -17,6 +17,7 @@ from node.outbound.http import Outgoing
 from node.outbound.upstream import UpstreamClient, UpstreamSettings, UpstreamUnavailable, parse_url
 from node.sources.base import (
     Column,
+    FieldMismatch,
     Row,
     Source,
     SourceConfigError,
@@ -195,10 +196,10 @@ class ServiceSource(Source):
         except UpstreamUnavailable as error:
             raise SourceUnavailable(f"{self.name}: {error}") from None
 
-    def sample(self, fields: Sequence[SourceField], **_: Any) -> dict[str, str]:
-        """Return an error message for each field of a table, without contacting the service."""
+    def sample(self, fields: Sequence[SourceField], **_: Any) -> dict[str, FieldMismatch]:
+        """Return a mismatch for each field of a table, without contacting the service."""
         columns = [each.name for each in fields if each.type not in get_args(ServiceFieldType)]
-        return dict.fromkeys(columns, str(self._not_a_table()))
+        return dict.fromkeys(columns, FieldMismatch(str(self._not_a_table())))
 
     def stream(self, **_: Any) -> Generator[Row, None, None]:
         """Raise SourceConfigError, because a service has no rows."""

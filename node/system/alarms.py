@@ -21,23 +21,22 @@ class Alarms:
     """
 
     def __init__(self) -> None:
-        self._events: deque[str] = deque(maxlen=EVENTS_MAX)
-        self._conditions: dict[tuple[str, str], str] = {}
+        self._events: deque[Alarm] = deque(maxlen=EVENTS_MAX)
+        self._conditions: dict[tuple[str, str], Alarm] = {}
 
     @property
     def messages(self) -> list[str]:
         """All alarms as "code: detail": events, oldest first, then the active conditions."""
-        return [*self._events, *self._conditions.values()]
+        return [f"{alarm.code}: {alarm.detail}" for alarm in self._list_alarms()]
 
     def get_details(self, *codes: str) -> list[str]:
         """Return the details of all alarms with one of these codes, oldest first."""
-        pairs = (message.partition(": ") for message in self.messages)
-        return [detail for code, _, detail in pairs if code in codes]
+        return [alarm.detail for alarm in self._list_alarms() if alarm.code in codes]
 
     @property
     def codes(self) -> list[str]:
         """The distinct codes of all alarms, oldest first."""
-        return list(dict.fromkeys(message.partition(": ")[0] for message in self.messages))
+        return list(dict.fromkeys(alarm.code for alarm in self._list_alarms()))
 
     def get_subjects(self, code: str) -> list[str]:
         """Return the subjects for which the condition `code` is active."""
@@ -45,7 +44,7 @@ class Alarms:
 
     def record_event(self, alarm: Alarm) -> None:
         """Record and log an event alarm."""
-        self._events.append(f"{alarm.code}: {alarm.detail}")
+        self._events.append(alarm)
         log.error("alarm", code=alarm.code, detail=alarm.detail)
 
     def activate(self, alarm: Alarm, *, about: str = "", always_log: bool = False) -> None:
@@ -58,7 +57,7 @@ class Alarms:
         """
         key = (alarm.code, about)
         is_new = key not in self._conditions
-        self._conditions[key] = f"{alarm.code}: {alarm.detail}"
+        self._conditions[key] = alarm
         if is_new or always_log:
             log.error("alarm", code=alarm.code, detail=alarm.detail)
 
@@ -66,3 +65,6 @@ class Alarms:
         """Clear a condition if it is active."""
         if self._conditions.pop((code, about), None) is not None:
             log.info("alarm cleared", code=code, about=about)
+
+    def _list_alarms(self) -> list[Alarm]:
+        return [*self._events, *self._conditions.values()]

@@ -129,7 +129,8 @@ def assert_round_trip(
             if fault is not None:
                 assert kind != column.type, fault
                 reasons = ("published as", "ambiguous", "no one value", "a row has no column")
-                assert column.name in fault and any(reason in fault for reason in reasons)
+                assert column.name in fault.message
+                assert any(reason in fault.message for reason in reasons)
                 counts["refused"] += 1
                 assert partial_query_fails(source, field), f"{source.name}: {field}"
                 continue
@@ -615,7 +616,7 @@ def assert_local_notation(source: Source, unset: Source) -> None:
         shown = [each for each in read(source, field, Query()) if each is not None]
         assert set(values) <= set(shown)
         assert assert_values_found(source, field, shown)
-        assert setting in unset.sample([field])[name]
+        assert setting in unset.sample([field])[name].message
     source.close()
     unset.close()
 
@@ -648,7 +649,7 @@ def test_notation_applies_only_to_parquet_strings(tmp_path: Path) -> None:
     assert read(source, SourceField("amount", "decimal"), Query()) == ["1234.5", "1000"]
     assert read(source, SourceField("exact", "decimal"), Query()) == ["1.000", "2.125"]
     unset = FileSource("Parquet", path=path, file_format="parquet")
-    assert "decimal_sign" in unset.sample([SourceField("price", "decimal")])["price"]
+    assert "decimal_sign" in unset.sample([SourceField("price", "decimal")])["price"].message
 
 
 PAGE_ROWS = 50

@@ -343,8 +343,8 @@ def test_decimal_sign_must_be_configured(tmp_path: Path) -> None:
 def test_error_gives_column_line_and_remedy_but_not_value(tmp_path: Path) -> None:
     source = csv_source(tmp_path, "age,name\n1,a\nMueller,b\n")
     fault = source.sample([NUMBER, TEXT])
-    assert fault.keys() == {"age"} and "Mueller" not in fault["age"]
-    assert "line 3 of the file" in fault["age"] and "publish it as" in fault["age"]
+    assert fault.keys() == {"age"} and "Mueller" not in fault["age"].message
+    assert "line 3 of the file" in fault["age"].message and "publish it as" in fault["age"].message
 
 
 def test_error_reports_physical_line_number(tmp_path: Path) -> None:

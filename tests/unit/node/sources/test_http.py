@@ -58,7 +58,7 @@ def test_lookup_without_a_declared_filter_sends_nothing(api: JsonApi) -> None:
     source = api.create_source(filters={"id": ["="]})
     with pytest.raises(SourceConfigError, match="add code to filters"):
         read(source, code="SYN-2", id=2)
-    assert "add code to filters" in source.sample([ID, CODE])["code"]
+    assert "add code to filters" in source.sample([ID, CODE])["code"].message
     assert api.calls == []
 
 
@@ -82,7 +82,7 @@ def test_checks_read_the_declared_test_record(api: JsonApi) -> None:
     assert list(source.sample([SourceField("id", "date"), CODE])) == ["id"]
     assert all(call.query == {"code": "SYN-1"} for call in api.calls)
     misnamed = api.create_source(**BY_CODE, sample={"code": "SYN-1"}, filter_names={"code": "c"})
-    assert "no row matches sample" in misnamed.sample([ID, CODE])["code"]
+    assert "no row matches sample" in misnamed.sample([ID, CODE])["code"].message
 
 
 def test_ignored_filter_is_refused_after_one_page(api: JsonApi) -> None:

@@ -202,13 +202,13 @@ def test_invalid_value_is_reported_with_row_key_for_any_query(
             for shown in (
                 str(found.value),
                 found.value.public_detail,
-                source.sample(fields)["age"],
+                source.sample(fields)["age"].message,
             ):
                 assert "7" not in shown and "Zoe" not in shown, (
                     "logs and peers must not see the row"
                 )
             if content == {}:
-                assert source.sample(fields, identify_rows=True)["age"].endswith(row)
+                assert source.sample(fields, identify_rows=True)["age"].message.endswith(row)
 
 
 def test_driver_error_text_with_data_is_not_exposed() -> None:
