@@ -39,6 +39,7 @@ def _compute_alerts(department: DepartmentContext, view: StateView) -> list[Aler
     if department.usage_stats is None:
         raise StatsNotReady("usage statistics are disabled on this node")
     now_ms = department.node.ledger_clock.now_ms()
+    since_ms = now_ms - ALERT_DAYS * DAY_MS
     days = get_working_days(view)
     today = days.day_of(now_ms)
     fields_by_grant: dict[str, tuple[NewField, ...]] = {}
@@ -47,20 +48,13 @@ def _compute_alerts(department: DepartmentContext, view: StateView) -> list[Aler
         candidates = department.usage_stats.alert_candidates(
             day, off_hours=list_off_hours(day, days), own_department=own_name
         )
-        for names in (
-            activity.grant
-            for activity in candidates
-            if activity.grant.grant_id not in fields_by_grant
-        ):
+        activities = []
+        for activity in candidates:
+            names = activity.grant
             is_own = names.provider == own_name and names.grant_id
-            since_ms = now_ms - ALERT_DAYS * DAY_MS
-            fields_by_grant[names.grant_id] = (
-                _new_fields(department, view, names, since_ms) if is_own else ()
-            )
-        activities = (
-            replace(activity, fields=fields_by_grant[activity.grant.grant_id])
-            for activity in candidates
-        )
+            if is_own and names.grant_id not in fields_by_grant:
+                fields_by_grant[names.grant_id] = _new_fields(department, view, names, since_ms)
+            activities.append(replace(activity, fields=fields_by_grant.get(names.grant_id, ())))
         anomalies += detect_alerts(activities, day, now_ms=now_ms, days=days)
     return anomalies
 

@@ -20,8 +20,12 @@ def exchange_problem(
         consoles = [(department.name, own_url), *department.node.config.consoles.items()]
         portals = get_portal_departments(department.node.view())
         base = next((url for name, url in consoles if url and name in portals), None)
-        url = base and f"{base}/my-data/consents/new?grant={grant_id.hex()}"
-        problem.extra["consent_url"] = url
-        # SOAP faults and X-Road errors have no room for further members.
-        problem.detail += f"; see {url}" if url else "; add a portal to this node's [consoles]"
+        if base is None:
+            problem.extra["consent_url"] = None
+            problem.detail += "; add a portal to this node's [consoles]"
+        else:
+            url = f"{base}/my-data/consents/new?grant={grant_id.hex()}"
+            problem.extra["consent_url"] = url
+            # SOAP faults and X-Road errors have no room for further members.
+            problem.detail += f"; see {url}"
     return problem

@@ -59,7 +59,8 @@ async def log_data_access(
 def _flatten(value: Any) -> Iterator[str]:
     """Yield the strings and numbers in nested lists and dicts, ignoring dict keys."""
     if isinstance(value, dict | list | tuple):
-        for child in value.values() if isinstance(value, dict) else value:
+        children = value.values() if isinstance(value, dict) else value
+        for child in children:
             yield from _flatten(child)
     elif value is not None and not isinstance(value, bool):
         yield str(value)
@@ -75,7 +76,7 @@ def _contains_secret(text: str, secret: Any) -> bool:
     text = _normalize(text)
     letters = "".join(filter(str.isalnum, text))
     for value in _flatten(secret):
-        characters = "".join(filter(str.isalnum, _normalize(value)))
+        characters = _normalize_alphanumeric(value)
         if not characters or characters not in letters:
             continue
         if not characters.isascii() and len(characters) > 1:
@@ -89,8 +90,15 @@ def _contains_secret(text: str, secret: Any) -> bool:
 
 def contains_identifier(text: str, identifier: str) -> bool:
     """Return whether `text` contains an identifier, even within a word or spelled differently."""
-    letters, needle = ("".join(filter(str.isalnum, _normalize(s))) for s in (text, identifier))
-    return bool(needle) and (needle.lstrip("0") or needle) in letters
+    needle = _normalize_alphanumeric(identifier)
+    if not needle:
+        return False
+    unpadded = needle.lstrip("0") or needle
+    return unpadded in _normalize_alphanumeric(text)
+
+
+def _normalize_alphanumeric(text: str) -> str:
+    return "".join(filter(str.isalnum, _normalize(text)))
 
 
 def _normalize(text: str) -> str:

@@ -29,7 +29,11 @@ async def list_exchanges(
     limit: int = 100,
     reason: str = "",
 ) -> ExchangePage:
-    """List this node's exchanges for a case number or an actor, ordered by ID."""
+    """List this node's exchanges for a case number or an actor, ordered by ID.
+
+    Raises:
+        Problem: Neither is given, or the access could not be logged on the ledger.
+    """
     if case is None and actor is None:
         raise Problem("invalid-request", "specify a case, an actor or both")
     limit = min(limit, department.node.config.http.page_max)
@@ -63,7 +67,7 @@ def search_exchanges(
     if case is not None:
         requests = department.vault.find_requests("case", case, after=after)
     else:
-        assert actor is not None, "the route requires a case or an actor"
+        assert actor is not None, "the caller requires a case or an actor"
         requests = department.vault.find_requests("actor", actor, after=after)
     items: list[ExchangeSummary] = []
     last = after
@@ -87,33 +91,36 @@ def _may_see(token: Token, entry: ConsumerEntry) -> bool:
 
 
 def _summarize(view: StateView, exchange_id: bytes, entry: ConsumerEntry) -> ExchangeSummary:
-    receipt, failed = entry.receipt_record, entry.failed
+    receipt = entry.receipt_record
+    failed = entry.failed
     location = None if receipt is None else find_record(view.reader.get, receipt)
     grant_state = get_grant(view, entry.grant_id)
     assert grant_state is not None, "every requested exchange has a grant"
-    leaf = None if location is None else read_leaf(view.reader.get, location.leaf_index)
+    time_ms = 0
+    if location is not None:
+        leaf = read_leaf(view.reader.get, location.leaf_index)
+        time_ms = parse_leaf(leaf).header.created_ms
+    elif failed is not None:
+        time_ms = failed.time_ms
+    blindings = {
+        "request": entry.request_blinding,
+        "response": entry.response_blinding,
+        "case": entry.case_blinding,
+        "actor": entry.actor_blinding,
+    }
     return ExchangeSummary(
         exchange_id=exchange_id.hex(),
         grant_id=entry.grant_id.hex(),
         dataset=grant_state.request.dataset_name,
         receipt_record=None if receipt is None else receipt.hex(),
         height=0 if location is None else location.height,
-        time_ms=parse_leaf(leaf).header.created_ms if leaf else failed.time_ms if failed else 0,
+        time_ms=time_ms,
         case=entry.case,
         actor=entry.actor,
         application=entry.application,
         fields=list(entry.fields),
         query=json.loads(entry.query),
-        blindings={
-            role: blinding.hex()
-            for role, blinding in (
-                ("request", entry.request_blinding),
-                ("response", entry.response_blinding),
-                ("case", entry.case_blinding),
-                ("actor", entry.actor_blinding),
-            )
-            if blinding is not None
-        },
+        blindings={role: value.hex() for role, value in blindings.items() if value is not None},
         failure=None if failed is None else explain_failure(failed.code, failed.detail),
     )
 
@@ -125,7 +132,8 @@ async def get_exchange(
     await department.vault.ready()
     summary, is_own = await run_sync(load_exchange, department, token, exchange_id)
     if not is_own:
-        about, secret = bytes.fromhex(exchange_id), _sensitive_values(summary)
+        about = bytes.fromhex(exchange_id)
+        secret = _sensitive_values(summary)
         await log_data_access(
             department, token, reason, act="exchanges-shown", about=about, secret=secret
         )

@@ -73,9 +73,11 @@ def export_view(job: ExportJob) -> ExportView:
         error=None,
     )
     if job.failure is not None:
-        view.state, view.error = "failed", explain_failure(job.failure.code, job.failure.detail)
+        view.state = "failed"
+        view.error = explain_failure(job.failure.code, job.failure.detail)
     elif job.response is not None:
-        view.state, view.file = "ready", _describe_file(job.request, job.response)
+        view.state = "ready"
+        view.file = _describe_file(job.request, job.response)
     return view
 
 

@@ -55,26 +55,11 @@ async def amend_grant(
     """Request a new version of a grant as its consumer, to change or renew it."""
 
     def body(first_attempt: contract.GrantAmend | None) -> contract.GrantAmend:
-        request = build_grant_request(
-            department, payload, None if first_attempt is None else first_attempt.request
-        )
+        first_request = None if first_attempt is None else first_attempt.request
+        request = build_grant_request(department, payload, first_request)
         grant_state = contract.get_grant(department.node.view(), bytes.fromhex(grant_id))
-        disclosure = (payload.disclosure, payload.deferred_until_ms)
-        if grant_state is not None and disclosure in (
-            (None, 0),
-            (grant_state.request.disclosure, grant_state.disclosed_from_ms),  # as `GET` returns it
-        ):
-            unchanged = {
-                name: getattr(grant_state.request, name) for name in contract.DISCLOSURE_FIELDS
-            }
-            request = msgspec.structs.replace(request, **unchanged)
-        if grant_state is not None and payload.modes is None:
-            request = msgspec.structs.replace(request, modes=grant_state.request.modes)
-        if grant_state is not None and payload.row_filter is None:
-            request = msgspec.structs.replace(request, row_filter=grant_state.request.row_filter)
-        if grant_state is not None and payload.applications is None:
-            applications = grant_state.request.applications
-            request = msgspec.structs.replace(request, applications=applications)
+        if grant_state is not None:
+            request = _keep_omitted_terms(request, payload, grant_state)
         return contract.GrantAmend(bytes.fromhex(grant_id), request)
 
     return await write(department, token, options, kind="grant.amend", body=body)
@@ -88,20 +73,48 @@ async def approve_grant(
     version: int,
     part: PartialApprovalBody | None = None,
 ) -> WriteResult | DryRunResult:
-    """Approve a pending version, as the provider or a co-approver."""
+    """Approve a pending version, as the provider or a co-approver.
+
+    Args:
+        grant_id: The full ID, in hexadecimal.
+        version: The pending version that the approver has read.
+        part: The narrower terms to approve. None approves the whole request.
+
+    Raises:
+        Problem: The version is unknown, the ledger refuses the approval, or the wait timed out.
+    """
     grant_state = contract.get_grant(department.node.view(), bytes.fromhex(grant_id))
     approved_part = None
     if part is not None:
         if grant_state is None or grant_state.versions < version:
             raise Problem("not-found", f"this node has no version {version} of grant {grant_id}")
-        request = (
-            grant_state.latest_request
-            if grant_state.pending is not None
-            else grant_state.original_request or grant_state.request
-        )
+        request = get_requested_terms(grant_state)
         approved_part = build_partial_approval(department, request, part)
     body = contract.GrantApprove(bytes.fromhex(grant_id), version, approved_part)
     return await write(department, token, options, kind="grant.approve", body=body)
+
+
+def get_requested_terms(grant: contract.Grant) -> contract.GrantRequest:
+    """Return the terms that the consumer last requested, before any approver narrowed them."""
+    if grant.pending is not None:
+        return grant.latest_request
+    return grant.original_request or grant.request
+
+
+def _keep_omitted_terms(
+    request: contract.GrantRequest, payload: GrantRequestBody, grant: contract.Grant
+) -> contract.GrantRequest:
+    """Fill in the grant's current terms where an amendment omits them."""
+    current = grant.request
+    omitted = [
+        name for name in ("modes", "row_filter", "applications") if getattr(payload, name) is None
+    ]
+    disclosure = (payload.disclosure, payload.deferred_until_ms)
+    current_disclosure = (current.disclosure, grant.disclosed_from_ms)  # as `GET` returns it
+    if disclosure in ((None, 0), current_disclosure):
+        omitted.extend(contract.DISCLOSURE_FIELDS)
+    unchanged = {name: getattr(current, name) for name in omitted}
+    return msgspec.structs.replace(request, **unchanged)
 
 
 def build_grant_request(
@@ -220,9 +233,9 @@ def check_term(code: str, term: str, vocabulary: Sequence[str]) -> None:
         return
     by_local_name = {name.partition(":")[2].lower(): name for name in vocabulary}
     similar = get_close_matches(term.rpartition(":")[2].lower(), by_local_name, n=3)
-    hint = (
-        f"did you mean {' or '.join(by_local_name[each] for each in similar)}?"
-        if similar
-        else (f"the vocabulary has {', '.join(vocabulary)}")
-    )
+    if similar:
+        suggestions = " or ".join(by_local_name[name] for name in similar)
+        hint = f"did you mean {suggestions}?"
+    else:
+        hint = f"the vocabulary has {', '.join(vocabulary)}"
     raise Problem("refused", f"{term}: {hint}", code=code)

@@ -56,7 +56,8 @@ def height_of_leaf(reader: StoreReader, leaf_index: int) -> int:
     """Find a leaf's block by binary search: the first whose header is not before the leaf."""
     blocks = reader.scan(store_keys.BLOCK, store_keys.prefix_end(store_keys.BLOCK), reverse=True)
     last_key, _ = next(iter(blocks))
-    low, high = 1, store_keys.read_number(last_key[1:])
+    low = 1
+    high = store_keys.read_number(last_key[1:])
     while low < high:
         middle = (low + high) // 2
         header = find_header(reader.get, middle)

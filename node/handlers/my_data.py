@@ -7,7 +7,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from anyio.to_thread import run_sync
 
@@ -136,7 +136,8 @@ async def fetch_provider_log(
 
 async def authenticate_person(department: DepartmentContext, id_token: str) -> VerifiedSubject:
     """Verify an ID token for this department's portal. Raises Problem if it is not accepted."""
-    now_ms, portal = department.node.clock.now_ms(), department.name
+    now_ms = department.node.clock.now_ms()
+    portal = department.name
     try:
         return await verify_id_token(
             department.node.view(),
@@ -185,7 +186,8 @@ class _ProviderResult:
     named: frozenset[bytes] = frozenset()
 
     def to_view(self, department: DepartmentContext) -> ProviderView:
-        state, response = department.node.view(), self.response
+        state = department.node.view()
+        response = self.response
         index_state = (
             None if response is None else get_index(state, self.provider, response.until_ms)
         )
@@ -220,7 +222,8 @@ async def _query_provider(
     provider: str,
 ) -> _ProviderResult:
     """Query one department, through an exchange under the portal's grant."""
-    view, portal = department.node.view(), department.name
+    view = department.node.view()
+    portal = department.name
     newest = get_latest_index(view, provider)
     # By now, an index must cover all accesses before this time.
     due_ms = (
@@ -333,7 +336,8 @@ def _verify_response(
         LedgerError, ValueError: The response is malformed, stale or incomplete.
     """
     response = ACCESS_LOG_RESPONSE.decode(base64.b64decode(text))
-    view, log = department.node.view(), response.log
+    view = department.node.view()
+    log = response.log
     newest = get_latest_index(view, provider)
     if newest is not None:
         late_ms = newest.index.until_ms - log.until_ms
@@ -344,6 +348,9 @@ def _verify_response(
         if get_subject_tag_key(view, grant_id, epoch) != tag_key:
             raise ValueError(f"grant {grant_id.hex()} has a different tag key")
     return response
+
+
+# Building the log entries from this node's own ledger.
 
 
 @dataclass(slots=True)
@@ -429,6 +436,7 @@ def _list_holds(
     logs = (result.response for result in results if result.response is not None)
     used = {grant_id for log in logs for grant_id, accesses in log.list_accesses() if accesses}
     with open_snapshot(department) as view:
+        grants = [get_grant(view, grant_id) for grant_id in sorted(used)]
         return [
             HoldNotice(
                 grant_id=grant.grant_id.hex(),
@@ -436,7 +444,8 @@ def _list_holds(
                 held_by=hold.event.department,
                 since_ms=hold.event.time_ms,
             )
-            for grant in filter(None, (get_grant(view, grant_id) for grant_id in sorted(used)))
+            for grant in grants
+            if grant is not None
             for hold in get_holds(view, grant)
         ]
 
@@ -457,10 +466,13 @@ def _name_parties(view: StateView, grant: Grant) -> dict[str, Any]:
 
 def _build_entry(view: StateView, access: _Access) -> AccessLogEntry:
     grant, indexed, receipt = access
-    request, terms = grant.request, indexed.terms
+    request = grant.request
+    terms = indexed.terms
     is_current = terms.version == grant.version
     dataset = get_dataset(view, request.provider, request.dataset)
-    needs_consent = is_consent(view, terms.legal_basis)
+    consent: Literal["relied-on", "missing"] | None = None
+    if is_consent(view, terms.legal_basis):
+        consent = "relied-on" if terms.fields else "missing"
     return AccessLogEntry(
         time_ms=indexed.time_ms,
         count=1,
@@ -473,7 +485,7 @@ def _build_entry(view: StateView, access: _Access) -> AccessLogEntry:
         description=request.description if is_current else "",
         legal_basis=terms.legal_basis,
         legal_reference=request.legal_reference if is_current else "",
-        consent=("relied-on" if terms.fields else "missing") if needs_consent else None,
+        consent=consent,
         by=None,
         case=None,
         outcome=None,

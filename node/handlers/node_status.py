@@ -13,7 +13,8 @@ def get_status(department: DepartmentContext) -> NodeStatus:
 
     Call it on the event loop, because it reads the replica.
     """
-    node, checks = department.node, department.health.checks
+    node = department.node
+    checks = department.health.checks
     raft = node.replica.raft
     connected = node.network.connected if node.network is not None else frozenset()
     return NodeStatus(

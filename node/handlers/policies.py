@@ -27,7 +27,8 @@ async def publish_policy(
 ) -> WriteResult | DryRunResult:
     """Publish the policy that decides requests for this department's dataset from now on."""
     _validate(payload)
-    body, document = contract.PolicyPublish(name), payload.policy.encode()
+    body = contract.PolicyPublish(name)
+    document = payload.policy.encode()
     return await write(
         department, token, options, kind="policy.publish", body=body, document=document
     )

@@ -20,7 +20,8 @@ def get_processing_record(
 ) -> Download:
     """Download this department's record of processing activities (GDPR Art. 30)."""
     check_unscoped(token)
-    name, now_ms = department.name, department.node.ledger_clock.now_ms()
+    name = department.name
+    now_ms = department.node.ledger_clock.now_ms()
     with open_snapshot(department) as view:
         sheet = build_processing_record(
             view, name, iter_grants(view, name), Language(language), now_ms=now_ms

@@ -44,10 +44,11 @@ def _outside_scope(token: Token) -> Problem:
 
 def may_see_grant(token: Token, department: str, grant: Grant) -> bool:
     """Return whether a token of `department` may see a grant."""
-    return token.covers(grant.request.dataset_name) and (
-        token.application is None
-        or (grant.consumer == department and token.application in grant.request.applications)
-    )
+    if not token.covers(grant.request.dataset_name):
+        return False
+    if token.application is None:
+        return True
+    return grant.consumer == department and token.application in grant.request.applications
 
 
 def check_may_use(consumer: str, token: Token, grant: Grant) -> None:
@@ -59,7 +60,7 @@ def check_may_use(consumer: str, token: Token, grant: Grant) -> None:
     """
     check_scope(token, grant.request.dataset_name)
     applications = grant.request.applications if grant.consumer == consumer else ()
-    if token.application not in (None, *applications):
+    if token.application is not None and token.application not in applications:
         detail = f"the grant does not name {token.application} of {consumer}"
         raise Problem("denied", detail, code="application-not-granted")
 
@@ -180,7 +181,8 @@ def _list_grant_ids(view: View, body: Format) -> list[bytes]:
     if isinstance(body, InquiryReply):
         inquiry = get_inquiry(view, body.inquiry_id)
         return [] if inquiry is None else _list_grant_ids(view, inquiry.body)
-    grant_ids = (getattr(part, "grant_id", None) for part in getattr(body, "lines", (body,)))
+    parts = getattr(body, "lines", (body,))
+    grant_ids = (getattr(part, "grant_id", None) for part in parts)
     return [grant_id for grant_id in grant_ids if grant_id is not None]
 
 

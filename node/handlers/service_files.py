@@ -65,16 +65,17 @@ class ServiceFileServer:
 
     async def serve(self, sender: bytes, body: bytes) -> AsyncIterator[bytes]:
         """Handle `SERVICE_FILE_METHOD`, whose body is the name of a dataset."""
-        department, name = self._department, body.decode("latin-1")
+        department = self._department
+        name = body.decode("latin-1")
         async with self._locks[sender]:
             try:
                 data = await read_configured_file(department, name)
             except OSError:
                 raise RpcError("source-failed", "the description file cannot be read") from None
-            dataset = data is not None and get_dataset(
-                department.node.view(), department.name, name
-            )
-            if data is None or not dataset:
+            dataset = None
+            if data is not None:
+                dataset = get_dataset(department.node.view(), department.name, name)
+            if data is None or dataset is None:
                 raise RpcError("no-source", "the provider's node has no source for this service")
             if not await _is_published(data, dataset):
                 raise RpcError("source-failed", _MISMATCH)
@@ -89,10 +90,13 @@ async def fetch_service_file(node: Node, dataset: Dataset) -> bytes:
         RpcError: No node has it. The detail is the first reason.
         PeerUnavailable: No node can be reached.
     """
-    view, network, errors = node.view(), node.network, []
+    view = node.view()
+    network = node.network
+    errors = []
     assert network is not None, "a running node has a network"
     member = get_member(view, get_serving_department(view, dataset.publisher))
-    for node_id in () if member is None else member.nodes:
+    node_ids = () if member is None else member.nodes
+    for node_id in node_ids:
         method = method_name_at(view, node_id, SERVICE_FILE_METHOD, dataset.publisher)
         chunks = network.call(
             node_id, method, dataset.offer.name.encode(), timeout_s=FETCH_TIMEOUT_S
@@ -107,7 +111,9 @@ async def fetch_service_file(node: Node, dataset: Dataset) -> bytes:
             errors.append(error)
         except (PeerUnavailable, TimeoutError):
             continue
-    raise errors[0] if errors else PeerUnavailable(f"no node of {dataset.publisher} can be reached")
+    if errors:
+        raise errors[0]
+    raise PeerUnavailable(f"no node of {dataset.publisher} can be reached")
 
 
 async def get_description_file(
@@ -129,5 +135,7 @@ async def get_description_file(
 
 def get_file_name(name: str, service: Service, data: bytes) -> str:
     """Return a name for a service's OpenAPI or WSDL file."""
+    if service.protocol == "soap":
+        return f"{name}.wsdl"
     suffix = "json" if data[:100].lstrip().startswith(b"{") else "yaml"
-    return f"{name}.{'wsdl' if service.protocol == 'soap' else suffix}"
+    return f"{name}.{suffix}"

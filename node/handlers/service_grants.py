@@ -45,7 +45,9 @@ def list_grants(
     Raises:
         Problem: The named grant does not exist, or is not for this token.
     """
-    node, provider, name = department.node, dataset.publisher, dataset.offer.name
+    node = department.node
+    provider = dataset.publisher
+    name = dataset.offer.name
     view = node.executed_view()
     if named:
         grant_id = resolve_id(department, named, what="grant", token=token)
@@ -75,7 +77,8 @@ def select_grant(node: Node, grants: list[Grant], operation: str) -> Grant:
         if not grants:
             detail += "; request a grant for the service that names the token's application"
         raise Problem("denied", detail, code="field-not-granted")
-    view, now_ms = node.executed_view(), node.ledger_clock.now_ms()
+    view = node.executed_view()
+    now_ms = node.ledger_clock.now_ms()
     valid = [grant for grant in covering if find_grant_refusal(view, grant, time_ms=now_ms) is None]
     if len(valid) > 1:
         choices = ", ".join(
@@ -140,7 +143,8 @@ class XRoadIndex:
             height = node.tip().height
             if height != self._height:
                 self._names = await asyncio.to_thread(self._scan, node)
-            self._height, self._scanned_s = height, time.monotonic()
+            self._height = height
+            self._scanned_s = time.monotonic()
 
     def _scan(self, node: Node) -> dict[str, list[tuple[str, str]]]:
         names: dict[str, list[tuple[str, str]]] = {}

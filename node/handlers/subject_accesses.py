@@ -26,7 +26,8 @@ async def find_subject_accesses(
         about: The id of the data subject's request that is being answered.
     """
     await log_data_access(department, token, reason, act="subject-shown", about=about)
-    service, loop = department.access_log, asyncio.get_running_loop()
+    service = department.access_log
+    loop = asyncio.get_running_loop()
     try:
         async with service.audits:
             return [

@@ -139,7 +139,8 @@ def _build_rectification(
     dataset = get_dataset(department.node.view(), provider, name)
     if payload.identifier is None and dataset is not None and dataset.subject_field is not None:
         raise Problem("invalid-request", "identifier: name the person whose data seems wrong")
-    grant_id, record_id = bytes.fromhex(exchange.grant_id), bytes.fromhex(exchange.receipt_record)
+    grant_id = bytes.fromhex(exchange.grant_id)
+    record_id = bytes.fromhex(exchange.receipt_record)
     return (
         RequestDraft("rectification", provider, payload.text, name, tuple(payload.fields)),
         Access(grant_id, record_id, bytes.fromhex(exchange_id), exchange.time_ms),

@@ -57,17 +57,17 @@ async def write(
     """
 
     def draft() -> UnsignedRecord:
-        content = (
-            body
-            if isinstance(body, Format)
-            else body(_first_attempt_body(department, token, options, kind))
-        )
+        if isinstance(body, Format):
+            content = body
+        else:
+            content = body(_first_attempt_body(department, token, options, kind))
         return UnsignedRecord(kind=kind, body=content, actor=token.name, document=document)
 
     try:
         return await _build_and_submit(department, token, draft(), options)
     except Problem as problem:
-        if problem.code != "expired" and (problem.code != "replayed" or options.key is None):
+        is_retry = problem.code == "replayed" and options.key is not None
+        if problem.code != "expired" and not is_retry:
             raise
     # "expired": the retry came late, or this node's clock was behind the last block, so rebuild the
     # record. "replayed": an attempt from before a restart has since reached the ledger, so return

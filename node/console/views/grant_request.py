@@ -52,7 +52,7 @@ from node.console.views.partial_approval import (
 )
 from node.exchange.batcher import ACTOR as GATEWAY
 from node.handlers.context import DepartmentContext
-from node.handlers.grants import approve_grant, build_partial_approval
+from node.handlers.grants import approve_grant, build_partial_approval, get_requested_terms
 from node.handlers.identifiers import resolve_id
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
@@ -164,11 +164,7 @@ async def _submit_decision(ctx: PageContext, grant_id: bytes) -> None:
     version_match = re.fullmatch("[0-9]{1,9}", form.get("version", ""))
     version = int(version_match[0]) if version_match else 0  # no grant has a version 0
     if decision == "approve":
-        request = (
-            grant.latest_request
-            if grant.pending is not None
-            else grant.original_request or grant.request
-        )
+        request = get_requested_terms(grant)
         now_ms = ctx.department.node.ledger_clock.now_ms()
         dataset = get_dataset(ctx.department.node.view(), request.provider, request.dataset)
         assert dataset is not None, "datasets are never deleted"

@@ -23,6 +23,3 @@ async def get_access_log(
     subject field are not covered.
     """
     return await my_data.get_access_log(department, token, payload)
-
-
-# Building the log entries from this node's own ledger.
