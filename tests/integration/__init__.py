@@ -1,0 +1,1 @@
+"""Tests of running nodes and clusters, with one package per capability."""

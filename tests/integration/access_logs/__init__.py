@@ -1,0 +1,1 @@
+"""People see who accessed their data: subject tags, the usage index and the portal."""

@@ -1,0 +1,1 @@
+"""The HTTP API as a whole: errors, permissions, retries and hostile clients."""

@@ -1,0 +1,1 @@
+"""What auditors and external witnesses can verify about running nodes."""

@@ -1,0 +1,1 @@
+"""People give and withdraw consent, and providers enforce it."""

@@ -1,0 +1,1 @@
+"""The console's alerts, tables and exchange pages, and email notifications."""

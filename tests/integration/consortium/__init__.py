@@ -1,0 +1,1 @@
+"""Governance, membership, hosted departments and rolling upgrades."""

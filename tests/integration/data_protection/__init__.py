@@ -1,0 +1,1 @@
+"""Retention, resistance to re-identification, and the data protection officer's pages."""

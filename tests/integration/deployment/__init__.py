@@ -1,0 +1,1 @@
+"""Nodes with reverse proxies, private CAs, hardware security modules and Kubernetes."""

@@ -1,0 +1,1 @@
+"""Queries and dataset exports between a consumer and a provider."""

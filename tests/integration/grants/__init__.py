@@ -1,0 +1,1 @@
+"""Requesting and approving grants, in the console and by policy."""

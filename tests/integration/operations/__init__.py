@@ -1,0 +1,1 @@
+"""Starting a node, its runtime errors, and tracing."""

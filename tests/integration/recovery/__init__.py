@@ -1,0 +1,1 @@
+"""Block sync, state sync, the recovery runbook and disaster recovery."""

@@ -1,0 +1,1 @@
+"""Exchanges that an existing gateway carries out and reports to the ledger."""

@@ -1,0 +1,1 @@
+"""Publishing and calling REST and SOAP services, including writes."""

@@ -1,0 +1,1 @@
+"""Data subjects' requests, and the notices to the recipients of corrected data."""
