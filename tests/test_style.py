@@ -192,3 +192,25 @@ def test_unit_tests_mirror_the_source_tree() -> None:
         if not any(f"{path.stem}_".startswith(f"test_{module}_") for module in modules):
             unmatched.add(str(test_path))
     assert unmatched == WHOLE_PACKAGE
+
+
+IMPORT_STATEMENT = re.compile(
+    r"""
+    (?: ^ | ["';] ) [ ]*                  # at the start of a line, a string or a statement
+    (?: from [ ] [\w.]+ [ ] )? import [ ]
+    (?: \( [^)]* \) | [\w., ]+ )
+    """,
+    re.MULTILINE | re.VERBOSE,
+)
+"""Matches source text instead of a syntax tree, to include scripts that are held in strings."""
+
+
+def test_no_module_imports_a_test_module() -> None:
+    paths = source_files("tests", "docs/generate", "scripts")
+    test_modules = {path.stem for path in paths if path.stem.startswith("test_")}
+    violations = []
+    for path in paths:
+        for statement in IMPORT_STATEMENT.findall(path.read_text(encoding="utf-8")):
+            for name in test_modules.intersection(re.findall(r"\w+", statement)):
+                violations.append(f"{relative(path)} imports {name}: use a module in tests/support")
+    assert violations == []
