@@ -299,7 +299,17 @@ def test_cited_pitfall_and_promise_numbers_exist() -> None:
 
 def text_files() -> Iterator[Path]:
     """Yield the source files, documents and test scenarios that may cite a pitfall."""
-    for directory in ("audit", "cli", "consensus", "contracts", "docs", "ledger", "node", "tests"):
+    for directory in (
+        "audit",
+        "cli",
+        "common",
+        "consensus",
+        "contracts",
+        "docs",
+        "ledger",
+        "node",
+        "tests",
+    ):
         for path in sorted((ROOT / directory).rglob("*")):
             if path.suffix in {".py", ".md", ".txt", ".tape"}:
                 yield path
