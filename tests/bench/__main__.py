@@ -36,31 +36,31 @@ from bench.settings import QUICK, Settings
 Workload = Callable[[Path, Settings, Primitives], list[Result]]
 
 WORKLOADS: dict[str, Workload] = {
-    "a": records.latency,
-    "b": records.throughput,
-    "c": bulk.signed_records,
-    "d": bulk.receipts,
-    "e": exchanges.exchanges,
-    "f": exchanges.approvals,
-    "g": reads.reads,
+    "latency": records.latency,
+    "throughput": records.throughput,
+    "batches": bulk.batches,
+    "receipts": bulk.receipts,
+    "exchanges": exchanges.exchanges,
+    "approvals": exchanges.approvals,
+    "reads": reads.reads,
     "etcd": baselines.etcd,
     "nats": baselines.nats,
     "pysyncobj": baselines.pysyncobj,
-    "h": ledgers.verification,
-    "i": ledgers.restarts,
-    "j": growth.growth,
-    "k": growth.sizes,
-    "m": members.members,
-    "s": services.services,
-    "v": audit_mirror.audit_mirror,
-    "x": exports.exports,
+    "verification": ledgers.verification,
+    "restarts": ledgers.restarts,
+    "growth": growth.growth,
+    "voters": growth.voters,
+    "members": members.members,
+    "services": services.services,
+    "audit": audit_mirror.audit_mirror,
+    "exports": exports.exports,
 }
 
 
 @click.command()
 @click.option("--quick", is_flag=True, help="Shorter and fewer runs.")
 @click.option("--workload", type=click.Choice(sorted(WORKLOADS)), help="Run only this workload.")
-@click.option("--rows", type=click.IntRange(1), help="Rows to export in workload x.")
+@click.option("--rows", type=click.IntRange(1), help="Rows to export in the exports workload.")
 @click.option("--json", "json_path", type=click.Path(path_type=Path), help="Also write JSON here.")
 @click.option("--profile", type=click.Path(path_type=Path), help="Directory for node profiles.")
 @click.option("--flames", type=click.Path(path_type=Path), help="Directory for flame graphs.")
@@ -76,10 +76,11 @@ def main(
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by a signal"))
     settings = replace(QUICK if quick else Settings(), profile=profile, flames=flames)
     settings = replace(settings, export_rows=rows or settings.export_rows)
+    names = list(WORKLOADS) if workload is None else [workload]
     with tempfile.TemporaryDirectory(prefix="concordat-bench-") as directory:
         base = Path(directory)
         report = Report(measure_primitives(base / "primitives"))
-        for name in sorted(WORKLOADS) if workload is None else [workload]:
+        for name in names:
             _run(name, base / name, settings, report)
             if json_path is not None:
                 report.write(json_path)

@@ -1,4 +1,4 @@
-"""Workload v: an auditor's commands on a small and on a large ledger.
+"""Workload `audit`: an auditor's commands on a small and on a large ledger.
 
 A cluster's ledger grows to each size in `Settings.audited_exchanges`, and a new mirror follows one
 of its nodes over HTTP. Each command runs as its own process, so the times include the start of
@@ -38,7 +38,7 @@ print(time.perf_counter() - started, resource.getrusage(resource.RUSAGE_CHILDREN
 
 
 def audit_mirror(directory: Path, settings: Settings, _primitives: Primitives) -> list[Result]:
-    """v: syncs, queries and the report on an auditor's mirror."""
+    """Syncs, queries and the report on an auditor's mirror."""
     results = [_measure("start of the program", ["--help"], runs=SYNC_RUNS)]
     with run_cluster(directory, settings) as cluster:
         records.publish(cluster)
@@ -105,4 +105,4 @@ def _measure(
         seconds, kib = map(float, output.split())
         measured.append(Run(1, seconds, [seconds * 1e3]))
         peak_kib = max(peak_kib, kib)
-    return Result("v", setting, **summarize(measured), rss_max_mb=peak_kib / 1024)
+    return Result("audit", setting, **summarize(measured), rss_max_mb=peak_kib / 1024)

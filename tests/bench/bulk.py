@@ -1,10 +1,10 @@
-"""Workloads c and d: batches of signed records, and bulk receipts.
+"""Workloads `batches` and `receipts`: batches of signed records, and bulk receipts.
 
-c: Each client posts batches of 1,000 individually signed grant requests. One operation is one
-record.
+`batches`: Each client posts batches of 1,000 individually signed grant requests. One operation is
+one record.
 
-d: One stream of receipts under one grant is sent to the provider's node, which responds once all of
-them are certified. One operation is one receipt.
+`receipts`: One stream of receipts under one grant is sent to the provider's node, which responds
+once all of them are certified. One operation is one receipt.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ from node.http.routes.record_batches import MSGPACK, RECORDS_MAX
 from node.http.routes.reports import NDJSON
 
 STREAM_RECEIPTS = 10_000
-"""Receipts per stream in workload d. In production, a sidecar keeps one stream open."""
+"""Receipts per stream in workload `receipts`. In production, a sidecar keeps one stream open."""
 
 ATTEMPTS_MAX = 6
 """Maximum attempts per batch. A node may respond before all records are in a block."""
@@ -39,8 +39,8 @@ PROVIDER = 1
 """Index of the provider in the grant from `create_grant`."""
 
 
-def signed_records(directory: Path, settings: Settings, primitives: Primitives) -> list[Result]:
-    """c: batches of 1,000 signed records, one client per node."""
+def batches(directory: Path, settings: Settings, primitives: Primitives) -> list[Result]:
+    """Batches of 1,000 signed records, one client per node."""
     with run_cluster(directory, settings) as cluster:
         publish(cluster)
         return [asyncio.run(_measure_batches(cluster, settings, primitives))]
@@ -67,7 +67,7 @@ async def _measure_batches(
     result = await measure(
         cluster,
         settings,
-        workload="c",
+        workload="batches",
         setting=f"{clients} nodes, {clients} clients, {RECORDS_MAX:,} a request",
         run=lambda seconds: drive(clients, operation, seconds=seconds),
         before_run=refill,
@@ -106,7 +106,7 @@ def build_batch(cluster: BenchCluster, number: int) -> bytes:
 
 
 def receipts(directory: Path, settings: Settings, primitives: Primitives) -> list[Result]:
-    """d: one stream of reports, without data subjects."""
+    """One stream of reports, without data subjects."""
     with run_cluster(directory, settings) as cluster:
         publish(cluster)
         grant_id = create_grant(cluster)
@@ -163,7 +163,7 @@ async def _measure_streams(
     return await measure(
         cluster,
         settings,
-        workload="d",
+        workload="receipts",
         setting=f"{len(cluster.names)} nodes, one stream",
         run=lambda seconds: drive(1, operation, seconds=seconds),
         before_run=refill,

@@ -1,12 +1,12 @@
-"""Workloads e and f: governed exchanges, and grants approved by a policy.
+"""Workloads `exchanges` and `approvals`: governed exchanges, and grants approved by a policy.
 
-e: An application requests one row of another department's SQL table through its own node. The
-response arrives once the receipt is certified and verified; the acknowledgement is written
+`exchanges`: An application requests one row of another department's SQL table through its own node.
+The response arrives once the receipt is certified and verified; the acknowledgement is written
 afterwards. The baseline is the same query run directly on the table.
 
-f: A steward requests a grant, which a policy on the provider's node approves. The operation ends
-when the steward's node has emitted the event and allows exchanges. `bench.approval_latency` also
-measures the first exchange.
+`approvals`: A steward requests a grant, which a policy on the provider's node approves. The
+operation ends when the steward's node has emitted the event and allows exchanges.
+`bench.approval_latency` also measures the first exchange.
 """
 
 import asyncio
@@ -131,7 +131,7 @@ async def exchange(app: Connection, grant_id: str, number: int) -> None:
 
 
 def exchanges(directory: Path, settings: Settings, primitives: Primitives) -> list[Result]:
-    """e: governed exchanges, 1 and 64 in flight, compared with a direct query."""
+    """Governed exchanges, 1 and 64 in flight, compared with a direct query."""
     with run_cluster(directory, settings, before_start=add_source) as cluster:
         publish_dataset(cluster.cluster)
         grant_id = asyncio.run(create_grant(cluster))
@@ -168,7 +168,7 @@ def _measure_direct_query(source: Path, settings: Settings) -> Result:
             return 1
 
         run = asyncio.run(drive(1, operation, seconds=1.0))
-    return Result("e", "the same query, directly", **summarize([run]))
+    return Result("exchanges", "the same query, directly", **summarize([run]))
 
 
 async def _measure_exchanges(
@@ -183,7 +183,7 @@ async def _measure_exchanges(
     return await measure(
         cluster,
         settings,
-        workload="e",
+        workload="exchanges",
         setting=f"{len(cluster.names)} nodes, {count} in flight",
         run=lambda seconds: drive(count, operation, seconds=seconds),
         connections=apps,
@@ -194,7 +194,7 @@ async def _measure_exchanges(
 
 
 def approvals(directory: Path, settings: Settings, primitives: Primitives) -> list[Result]:
-    """f: time from grant request to policy approval, 1 and 16 in flight."""
+    """Time from grant request to policy approval, 1 and 16 in flight."""
     with run_cluster(directory, settings, before_start=add_source) as cluster:
         publish_dataset(cluster.cluster)
         return [
@@ -235,7 +235,7 @@ async def _measure_approvals(
     return await measure(
         cluster,
         settings,
-        workload="f",
+        workload="approvals",
         setting=f"{len(cluster.names)} nodes, {count} at once",
         run=run,
         connections=stewards,

@@ -1,4 +1,4 @@
-"""Workload x: a table of five columns is exported as Parquet between two nodes.
+"""Workload `exports`: a table of five columns is exported as Parquet between two nodes.
 
 An export is timed from the call of the Python client's `export` until the file is saved and
 verified. One operation is one row. Before each export, the same file is written locally: DuckDB
@@ -66,7 +66,7 @@ class Case:
 
 
 def exports(directory: Path, settings: Settings, _primitives: Primitives) -> list[Result]:
-    """x: exports of a Parquet file and a PostgreSQL table, compared with a local copy."""
+    """Exports of a Parquet file and a PostgreSQL table, compared with a local copy."""
     directory.mkdir(parents=True)
     table = directory / "residents.parquet"
     with duckdb.connect(directory / "generated.duckdb") as database:
@@ -174,9 +174,9 @@ def _measure(directory: Path, settings: Settings, case: Case) -> list[Result]:
         f"{exported.stat().st_size / 1e6:.0f} MB ({local.stat().st_size / 1e6:.0f} MB locally)"
     )
     return [
-        Result("x", f"{case.title}, locally", **summarize(local_runs)),
-        Result("x", f"{case.title}, exported", notes=notes, **summarize(export_runs)),
-        Result("x", f"{case.title}, lookups", **summarize(lookup_runs)),
+        Result("exports", f"{case.title}, locally", **summarize(local_runs)),
+        Result("exports", f"{case.title}, exported", notes=notes, **summarize(export_runs)),
+        Result("exports", f"{case.title}, lookups", **summarize(lookup_runs)),
     ]
 
 

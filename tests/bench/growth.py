@@ -1,12 +1,12 @@
-"""Workloads j and k: scaling with ledger length and cluster size.
+"""Workloads `growth` and `voters`: scaling with ledger length and cluster size.
 
-j: One cluster's ledger grows to each configured size, first with signed records and then with
-batched receipts (`bench.prefill`). At each size all nodes restart, so that memory reflects the size
-and not the growth. Once the stores are idle, the workload measures 256 clients, reads by ID, proofs
-and memory. Because machine speed drifts, runs alternate between this ledger and a new one of the
-smallest size, and the notes compare the two.
+`growth`: One cluster's ledger grows to each configured size, first with signed records and then
+with batched receipts (`bench.prefill`). At each size all nodes restart, so that memory reflects the
+size and not the growth. Once the stores are idle, the workload measures 256 clients, reads by ID,
+proofs and memory. Because machine speed drifts, runs alternate between this ledger and a new one of
+the smallest size, and the notes compare the two.
 
-k: One client and 64 clients on 3, 5 and 7 voters.
+`voters`: One client and 64 clients on 3, 5 and 7 voters.
 """
 
 import asyncio
@@ -26,7 +26,7 @@ from bench.settings import Settings
 from ledger.records import parse_record
 
 CLIENTS = 64
-"""Clients in workload k."""
+"""Clients in workload `voters`."""
 
 COMPARED_CLIENTS = 256
 
@@ -34,9 +34,9 @@ IDLE_TIMEOUT_S = 120.0
 
 
 def growth(directory: Path, settings: Settings, primitives: Primitives) -> list[Result]:
-    """j: 256 clients, reads and proofs as the ledger grows."""
+    """256 clients, reads and proofs as the ledger grows."""
     results: list[Result] = []
-    with run_cluster(directory / "j", settings) as cluster:
+    with run_cluster(directory / "growth", settings) as cluster:
         records.publish(cluster)
         grant_id = bulk.create_grant(cluster)
         written = 0
@@ -71,7 +71,11 @@ def _measure_size(
         _wait_until_idle(cluster)
         loaded = _compare_with_short(cluster, short, settings, primitives, label)
     lookups = asyncio.run(_measure_lookups(cluster, settings, label))
-    return [loaded, *lookups, ledgers.result_from_duration("j", f"{label}: restart", 1, ready_s)]
+    return [
+        loaded,
+        *lookups,
+        ledgers.result_from_duration("growth", f"{label}: restart", 1, ready_s),
+    ]
 
 
 def _compare_with_short(
@@ -87,7 +91,7 @@ def _compare_with_short(
     results: dict[BenchCluster, list[Result]] = {cluster: [], short: []}
     for number in range(settings.compared_runs):
         for each in (short, cluster) if number % 2 else (cluster, short):
-            run = records.measure_clients(each, single_run, primitives, "j", COMPARED_CLIENTS)
+            run = records.measure_clients(each, single_run, primitives, "growth", COMPARED_CLIENTS)
             results[each].append(asyncio.run(run))
     loaded, baseline = merge_results(results[cluster]), merge_results(results[short])
     assert loaded.cpu_s_per_1000 and baseline.cpu_s_per_1000
@@ -122,7 +126,7 @@ async def _measure_lookups(cluster: BenchCluster, settings: Settings, label: str
         result = await measure(
             cluster,
             replace(settings, runs=1, warm_up_s=0.2, seconds=min(settings.seconds, 3.0)),
-            workload="j",
+            workload="growth",
             setting=f"{label}: {name}",
             run=lambda seconds, one=one: drive(1, one, seconds=seconds),
             connections=[],
@@ -132,16 +136,16 @@ async def _measure_lookups(cluster: BenchCluster, settings: Settings, label: str
     return results
 
 
-def sizes(directory: Path, settings: Settings, primitives: Primitives) -> list[Result]:
-    """k: 3, 5 and 7 nodes, with one client and with 64."""
+def voters(directory: Path, settings: Settings, primitives: Primitives) -> list[Result]:
+    """3, 5 and 7 nodes, with one client and with 64."""
     results = []
     for count in (3, 5, 7):
-        with run_cluster(directory / f"k-{count}", replace(settings, nodes=count)) as cluster:
+        with run_cluster(directory / f"voters-{count}", replace(settings, nodes=count)) as cluster:
             records.publish(cluster)
             for clients in (1, CLIENTS):
                 results.append(
                     asyncio.run(
-                        records.measure_clients(cluster, settings, primitives, "k", clients)
+                        records.measure_clients(cluster, settings, primitives, "voters", clients)
                     )
                 )
     return results

@@ -1,11 +1,11 @@
-"""Workloads h and i: costs that grow with the ledger.
+"""Workloads `verification` and `restarts`: costs that grow with the ledger.
 
-h: `verify_ledger` builds and verifies a ledger, and prints its own report.
+`verification`: `verify_ledger` builds and verifies a ledger, and prints its own report.
 
-i: A node restarts with `ledger_records` signed records (timed until it is ready), and again after
-missing as many more (timed until it has caught up). A new department's node then joins with an
-empty store. The first two measurements are repeated with ten times as many bulk receipts. The
-restart rate is the inverse of its duration; the catch-up and join rates include startup.
+`restarts`: A node restarts with `ledger_records` signed records (timed until it is ready), and
+again after missing as many more (timed until it has caught up). A new department's node then joins
+with an empty store. The first two measurements are repeated with ten times as many bulk receipts.
+The restart rate is the inverse of its duration; the catch-up and join rates include startup.
 """
 
 import asyncio
@@ -33,12 +33,12 @@ POLL_S = 0.05
 
 
 def verification(directory: Path, settings: Settings, _primitives: Primitives) -> list[Result]:
-    """h: full verification of signed records and bulk receipts; prints its own report."""
+    """Full verification of signed records and bulk receipts; prints its own report."""
     script = Path(__file__).parent / "verify_ledger.py"
     counts = (settings.ledger_records, 10 * settings.ledger_records)
     subprocess.run([sys.executable, str(script), *map(str, counts)], check=True)
     if settings.flames is not None:
-        _write_flame_graph(script, directory, settings, settings.flames / "h")
+        _write_flame_graph(script, directory, settings, settings.flames / "verification")
     return []
 
 
@@ -53,7 +53,7 @@ def _write_flame_graph(script: Path, directory: Path, settings: Settings, flames
 
 
 def restarts(directory: Path, settings: Settings, _primitives: Primitives) -> list[Result]:
-    """i: restart, catch-up and join times."""
+    """Restart, catch-up and join times."""
     with run_cluster(directory, settings) as cluster:
         publish(cluster)
         grant_id = create_grant(cluster)
@@ -89,8 +89,8 @@ def _measure_restarts(
     caught_up_s = _time(lambda: (_start(cluster, victim), _wait_for_height(victim, height)))
     size = f"{len(cluster.names)} nodes, {count:,} {label}"
     return [
-        result_from_duration("i", f"restart, {size}", 1, ready_s),
-        result_from_duration("i", f"catching up, {size}", count, caught_up_s),
+        result_from_duration("restarts", f"restart, {size}", 1, ready_s),
+        result_from_duration("restarts", f"catching up, {size}", count, caught_up_s),
     ]
 
 
@@ -110,7 +110,7 @@ def _measure_join(cluster: BenchCluster, records: int) -> Result:
     cluster.end()
     joining.stop()
     return result_from_duration(
-        "i", f"a new node joins, {records:,} signed records", records, seconds
+        "restarts", f"a new node joins, {records:,} signed records", records, seconds
     )
 
 

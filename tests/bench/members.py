@@ -1,4 +1,4 @@
-"""Workload m: the per-node cost of a block as the number of non-voting members grows.
+"""Workload `members`: the per-node cost of a block as the number of non-voting members grows.
 
 Five nodes vote. One client writes BLOCKS_PER_S records per second, so each record gets its own
 block. The CPU time per block is that of the run minus that of an equally long idle period. The rate
@@ -31,8 +31,10 @@ BLOCKS_PER_S = 4
 
 
 def members(directory: Path, settings: Settings, _: Primitives) -> list[Result]:
-    """m: 5, 15, 30 and 50 nodes, of which five vote."""
-    return [_measure_size(directory / f"m-{count}", settings, count) for count in settings.members]
+    """5, 15, 30 and 50 nodes, of which five vote."""
+    return [
+        _measure_size(directory / f"members-{count}", settings, count) for count in settings.members
+    ]
 
 
 def _measure_size(directory: Path, settings: Settings, count: int) -> Result:
@@ -63,7 +65,9 @@ def _measure_size(directory: Path, settings: Settings, count: int) -> Result:
         f"{cost_s * 1e3:.1f} ms of a processor for a node and block; an idle node takes "
         f"{sum(idle) / count / IDLE_S:.1%} of a processor, the leader {max(idle) / IDLE_S:.1%}"
     )
-    return Result("m", f"{count} nodes, {VOTERS} of them vote", **summarize([run]), notes=notes)
+    return Result(
+        "members", f"{count} nodes, {VOTERS} of them vote", **summarize([run]), notes=notes
+    )
 
 
 async def _write(cluster: BenchCluster, seconds: float) -> Run:

@@ -1,4 +1,4 @@
-"""Workload g: reads, proofs and event streams under a concurrent write load.
+"""Workload `reads`: reads, proofs and event streams under a concurrent write load.
 
 `WRITERS` clients continuously post one signed record per request. Meanwhile `READERS` clients read
 records by ID, fetch inclusion proofs or follow event streams. For a stream, one operation is one
@@ -63,7 +63,7 @@ class BackgroundWriters:
 
 
 def reads(directory: Path, settings: Settings, _primitives: Primitives) -> list[Result]:
-    """g: reads, proofs and event streams with 16 concurrent writers."""
+    """Reads, proofs and event streams with 16 concurrent writers."""
     with run_cluster(directory, settings) as cluster:
         publish(cluster)
         return asyncio.run(_measure_all(cluster, settings))
@@ -80,7 +80,7 @@ async def _measure_all(cluster: BenchCluster, settings: Settings) -> list[Result
         results.append(await _measure_lookups(cluster, settings, writers, label, path))
     results.append(await _measure_streams(cluster, settings, writers))
     counted = writers.runs[-settings.runs :]
-    results.append(Result("g", f"{WRITERS} writers beside the streams", **summarize(counted)))
+    results.append(Result("reads", f"{WRITERS} writers beside the streams", **summarize(counted)))
     for connection in writers.connections:
         connection.close()
     return results
@@ -134,7 +134,7 @@ async def _measure_with_writers(
     result = await measure(
         cluster,
         settings,
-        workload="g",
+        workload="reads",
         setting=f"{READERS} readers, {label}, {WRITERS} writers beside",
         run=lambda seconds: writers.run(seconds, reading(seconds)),
         connections=[],

@@ -1,4 +1,4 @@
-"""Workloads a and b: one signed record per request, from one client and from many.
+"""Workloads `latency` and `throughput`: one signed record per request, from one or many clients.
 
 One operation is a pre-signed grant request of about 350 bytes. It is posted to the author's node,
 which responds once the block is certified.
@@ -26,13 +26,13 @@ RATE_MAX = 3_000
 
 
 def latency(directory: Path, settings: Settings, primitives: Primitives) -> list[Result]:
-    """a: one client, one record at a time."""
-    return _measure(directory, settings, primitives, name="a", clients=(1,))
+    """One client, one record at a time."""
+    return _measure(directory, settings, primitives, name="latency", clients=(1,))
 
 
 def throughput(directory: Path, settings: Settings, primitives: Primitives) -> list[Result]:
-    """b: 16, 64 and 256 clients, one record per request."""
-    return _measure(directory, settings, primitives, name="b", clients=(16, 64, 256))
+    """16, 64 and 256 clients, one record per request."""
+    return _measure(directory, settings, primitives, name="throughput", clients=(16, 64, 256))
 
 
 def _measure(

@@ -1,6 +1,6 @@
-"""Workload s: a call with a response of 2 kB, and a document of 100 MB, through two nodes.
+"""Workload `services`: a call with a response of 2 kB, and a document of 100 MB, through two nodes.
 
-nginx is the service. The baselines are workload e's table lookup on the same cluster, and two
+nginx is the service. The baselines are the table lookup of `exchanges` on the same cluster, and two
 nginx proxies with mutual TLS. The cases alternate, and each ratio is the median over these rounds,
 so a change in the machine's speed affects both of its terms. For the document, one operation is
 one megabyte, and the latency is that of the whole document.
@@ -77,7 +77,7 @@ class Route:
 
 
 def services(directory: Path, settings: Settings, _primitives: Primitives) -> list[Result]:
-    """s: service calls and a large document, compared with a table lookup and two nginx proxies."""
+    """Service calls and a large document, compared with a table lookup and two nginx proxies."""
     if shutil.which("nginx") is None:
         click.echo("nginx is not installed: skipped")
         return []
@@ -92,7 +92,7 @@ def services(directory: Path, settings: Settings, _primitives: Primitives) -> li
     with (
         run_nginx(directory / "nginx", root) as proxies,
         run_cluster(
-            directory / "s", settings, before_start=partial(_add_sources, proxies)
+            directory / "services", settings, before_start=partial(_add_sources, proxies)
         ) as running,
     ):
         cluster, node = running.cluster, running.cluster[CONSUMER]
@@ -197,7 +197,7 @@ async def _measure_lookups(
     return await measure(
         running,
         settings,
-        workload="s",
+        workload="services",
         setting=f"table lookup, {count} in flight",
         run=lambda seconds: drive(count, look_up, seconds=seconds),
         connections=apps,
@@ -218,7 +218,7 @@ async def _measure_calls(
     return await measure(
         route.system,
         settings,
-        workload="s",
+        workload="services",
         setting=f"{title}, {count} in flight",
         run=lambda seconds: drive(count, call, seconds=seconds),
         connections=apps,
@@ -243,7 +243,7 @@ async def _measure_downloads(
     result = await measure(
         route.system,
         settings,
-        workload="s",
+        workload="services",
         setting=title,
         run=lambda seconds: drive(1, download, seconds=seconds),
         connections=[],

@@ -14,17 +14,17 @@ class Settings:
         seconds: Duration of each run.
         warm_up_s: Duration of the warm-up.
         nodes: Cluster size.
-        ledger_records: Signed records in workloads h and i, which use ten times as many bulk
-            receipts.
-        sizes: Ledger sizes in workload j, in signed records.
-        receipts: Totals of acknowledged receipts that workload j adds afterwards.
-        compared_runs: Runs on each of the two ledgers in workload j. Must be even because the order
-            alternates. LevelDB compacts at four 16 MB tables (about 40,000 records), using a
-            quarter of the CPU for several seconds; the runs must add more than that to each ledger
-            to include this cost.
-        members: Cluster sizes in workload m, each with five voters.
-        export_rows: Rows of the table in workload x.
-        audited_exchanges: Ledger sizes in workload v, in exchanges.
+        ledger_records: Signed records in workloads `verification` and `restarts`, which use ten
+            times as many bulk receipts.
+        sizes: Ledger sizes in workload `growth`, in signed records.
+        receipts: Totals of acknowledged receipts that workload `growth` adds afterwards.
+        compared_runs: Runs on each of the two ledgers in workload `growth`. Must be even because
+            the order alternates. LevelDB compacts at four 16 MB tables (about 40,000 records),
+            using a quarter of the CPU for several seconds; the runs must add more than that to each
+            ledger to include this cost.
+        members: Cluster sizes in workload `members`, each with five voters.
+        export_rows: Rows of the table in workload `exports`.
+        audited_exchanges: Ledger sizes in workload `audit`, in exchanges.
         profile: Directory for node profiles. Profiling makes nodes several times slower.
         flames: Directory for flame graphs, with a subdirectory per workload (`bench.flames`).
     """
