@@ -146,7 +146,6 @@ CONTRACTS: Mapping[str, Contract] = {
         subject_requests.SubjectRequestNotify, subject_requests.record_notices, while_suspended=True
     ),
     "subjects.key": _contract(subjects.SubjectsKey, subjects.begin_epoch),
-    "subjects.count": _contract(subjects.SubjectsCount, subjects.record_count),
     "subjects.index": _contract(
         usage_index.SubjectsIndex, usage_index.publish, while_suspended=True
     ),

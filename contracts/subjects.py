@@ -40,9 +40,6 @@ PERIOD_EPOCHS_MAX = 90
 The remaining epochs are reserved for lost keys.
 """
 
-COUNT_STEP = 10
-"""A published count of data subjects is rounded down to a multiple of this."""
-
 
 class SubjectsKey(Format, frozen=True):
     """Body of `subjects.key`, which sets a grant's subject tag key. The author is the provider.
@@ -58,31 +55,6 @@ class SubjectsKey(Format, frozen=True):
     epoch: Natural
     key: PublicKey
     period: Natural = 0
-
-
-class SubjectsCount(Format, frozen=True):
-    """Body of `subjects.count`, a statistic that nobody verifies. The author is the provider.
-
-    Attributes:
-        tens: The number of distinct data subjects that one of the provider's nodes has tagged under
-            the key of `epoch`, divided by 10 and rounded down.
-    """
-
-    grant_id: Hash
-    epoch: Natural
-    tens: Natural
-
-
-def record_count(context: Context, body: SubjectsCount) -> Refusal | None:
-    """Accept a provider's count of the data subjects under a key. The state does not change."""
-    grant = get_grant(context.state, body.grant_id)
-    if grant is None:
-        return Refusal("unknown-grant", body.grant_id.hex())
-    if grant.request.provider != context.department:
-        return Refusal("not-the-provider", f"{grant.request.provider} provides this data")
-    if not 1 <= body.epoch <= grant.subjects_epoch:
-        return Refusal("epoch-mismatch", f"the grant has no epoch {body.epoch}")
-    return None
 
 
 def begin_epoch(context: Context, body: SubjectsKey) -> Refusal | None:

@@ -10,15 +10,13 @@ from typing import Literal
 
 from common.i18n import N_
 from contracts.calendars import DAY_MS
-from contracts.subjects import COUNT_STEP
 
-Quality = Literal["exact", "estimate", "low-estimate", "too-early"]
+Quality = Literal["exact", "estimate", "too-early"]
 """How far a value can be trusted. `too-early`: there is no value, as too little was measured."""
 
 QUALITY_LABELS = {
     "exact": N_("exact"),
     "estimate": N_("estimate"),
-    "low-estimate": N_("low estimate"),
     "too-early": N_("too early to tell"),
 }
 
@@ -34,10 +32,6 @@ class Totals:
         served: Requests with a receipt that was not voided, except writes that did not complete.
         denied: Requests that a rule refused, and writes that the service rejected.
         failed: Requests that the provider could not serve or deliver.
-        lookups: Served requests that read about named people, outside emergencies and My data.
-        people_min: The fewest people that the largest acknowledged response can have covered
-            or, if more, the largest growth of a provider's count of the people under one tag key.
-            The growth is reduced by 9 for rounding, and by the people who were not served.
         timed: Acknowledged requests that the nodes delivered.
         response_ms: Their total time from the creation of the receipt to the acknowledgement.
         decisions: Requests for new grants that were approved or refused.
@@ -47,8 +41,6 @@ class Totals:
     served: int = 0
     denied: int = 0
     failed: int = 0
-    lookups: int = 0
-    people_min: int = 0
     timed: int = 0
     response_ms: int = 0
     decisions: int = 0
@@ -60,10 +52,8 @@ class Totals:
         return self.served + self.denied + self.failed
 
     def plus(self, other: "Totals") -> "Totals":
-        """Return the combined totals. People are not added up, since they may be the same."""
-        total = Totals(*map(sum, zip(astuple(self), astuple(other), strict=True)))
-        total.people_min = max(self.people_min, other.people_min)
-        return total
+        """Return the combined totals."""
+        return Totals(*map(sum, zip(astuple(self), astuple(other), strict=True)))
 
 
 TOTAL_NAMES = tuple(total.name for total in fields(Totals))
@@ -140,32 +130,6 @@ METRICS = {
             "ms",
             "estimate",
             lambda totals: _divide(totals.response_ms, totals.timed),
-        ),
-        Metric(
-            "people",
-            N_("People served"),
-            N_("Different people whom the served requests were about."),
-            N_(
-                "It is the providers' own statement, for the one grant with the most new people. "
-                "People already served earlier in the retention period are not counted again, so "
-                "the true number can be far higher. It can be lower, because counts arrive late "
-                "and can include people from refused requests. Fewer than 10 are not shown."
-            ),
-            "count",
-            "low-estimate",
-            lambda totals: totals.people_min if totals.people_min >= COUNT_STEP else None,
-        ),
-        Metric(
-            "certificates",
-            N_("Certificates that nobody had to bring"),
-            N_("Served lookups about a named person, each counted as one paper certificate."),
-            N_(
-                "Writes, searches, exports, emergencies and My data do not count. The ledger hides "
-                "whether a lookup found anything, so the true number can be lower."
-            ),
-            "count",
-            "estimate",
-            lambda totals: totals.lookups,
         ),
         Metric(
             "decision_days",

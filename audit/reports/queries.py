@@ -6,9 +6,7 @@ from dataclasses import dataclass
 
 from audit.reports.request_counter import INTERRUPTIONS
 from audit.reports.usage_stats import NUMBER_MAX
-from contracts.limits import ROWS_MIN
 from contracts.refusals import REFUSALS
-from contracts.subjects import COUNT_STEP
 
 
 @dataclass(frozen=True, slots=True)
@@ -311,35 +309,17 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
             requests AS (
               SELECT *, settled_by IS NOT DISTINCT FROM 'void' AS voided,
                      NOT voided AND coalesce(outcome, 'completed') = 'completed' AS served,
-                     served AND settled_by IS NOT NULL AS delivered,
-                     mode = 'lookup' AND subjects_root <> repeat('0', 64) AS personal,
-                     if(subjects_at_most > {ROWS_MIN},
-                        least(subjects_at_most, {NUMBER_MAX}) * 2 // 5 + 1, personal::INT) AS fewest
-              FROM receipts JOIN receipt_lines USING (record_id, grant_id, time_ms)
-              JOIN records USING (record_id, time_ms)
+                     served AND settled_by IS NOT NULL AS delivered
+              FROM receipts JOIN records USING (record_id, time_ms)
               LEFT JOIN settled USING (grant_id, exchange_id)
               LEFT JOIN written USING (grant_id, exchange_id)
               WHERE (grant_id, exchange_id) NOT IN (SELECT (grant_id, second) FROM written)),
-            tagged AS (
-              SELECT grant_id, epoch, max(time_ms) AS time_ms,
-                     max(least(tens, {NUMBER_MAX}))
-                     - max(if(time_ms < $from_ms, least(tens, {NUMBER_MAX}), 0)) AS growth
-              FROM subject_counts WHERE time_ms < $to_ms GROUP BY grant_id, epoch),
-            unserved AS (
-              SELECT grant_id, epoch, sum(fewest)::BIGINT AS lost FROM requests
-              WHERE NOT served AND time_ms >= $from_ms AND time_ms < $to_ms GROUP BY ALL),
             events AS (
               SELECT grant_id, time_ms, coalesce(application, '') AS named, served::INT AS served,
                      (NOT voided AND outcome = 'rejected')::INT AS denied,
                      if(voided, reason IN {INTERRUPTIONS}, outcome = 'unknown')::INT AS failed,
-                     (served AND personal AND outcome IS NULL)::INT AS lookups,
-                     delivered::INT * fewest AS people,
                      if(delivered, greatest(0, settled_ms - created_ms), NULL) AS response_ms
               FROM requests
-              UNION ALL BY NAME
-              SELECT grant_id, time_ms,
-                     growth * {COUNT_STEP} - {COUNT_STEP - 1} - coalesce(lost, 0) AS people
-              FROM tagged LEFT JOIN unserved USING (grant_id, epoch) WHERE people > 0
               UNION ALL BY NAME
               SELECT grant_id, o.time_ms,
                      if(code IN {tuple(REFUSALS)}, least(count, {NUMBER_MAX}), 0) AS denied,
@@ -362,8 +342,6 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
               WHERE time_ms >= $from_ms AND time_ms < $to_ms)
             SELECT consumer, application, coalesce(sum(served), 0) AS served,
                    coalesce(sum(denied), 0) AS denied, coalesce(sum(failed), 0) AS failed,
-                   coalesce(sum(lookups) FILTER (routine), 0) AS lookups,
-                   coalesce(max(people), 0) AS people_min,
                    count(response_ms) FILTER (NOT reported) AS timed,
                    coalesce(sum(response_ms) FILTER (NOT reported), 0) AS response_ms,
                    count(decision_ms) FILTER (routine) AS decisions,

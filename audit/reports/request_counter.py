@@ -13,7 +13,7 @@ write's outcome says otherwise, and that correction applies to the minute of the
 | the second receipt of a write                             | nothing                         |
 """
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Callable, Iterator, MutableMapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
@@ -22,9 +22,7 @@ from audit.reports.metrics import Totals
 from audit.reports.usage_stats import NUMBER_MAX, GrantNames, iter_lines, read_body
 from contracts.calendars import MINUTE_MS
 from contracts.exchanges import Acknowledgement, Denial, Item, Receipt, ReceiptLine, Void
-from contracts.limits import ROWS_MIN
 from contracts.refusals import REFUSALS
-from contracts.subjects import COUNT_STEP
 from contracts.writes import WriteOutcome, WriteRequest, derive_second_exchange_id
 from ledger.blocks import BlockHeader
 from ledger.records import Record
@@ -65,26 +63,17 @@ class RequestCounts:
             receipt.
         decided: By grant id, the time of the latest decision on its first version, or None if the
             request was retracted.
-        subjects: In ledger order, a minute, a grant id, an epoch and the provider's count of the
-            data subjects in that epoch.
-        unserved: By minute, grant id and epoch, the fewest data subjects in the receipts that were
-            not served. The provider's count includes them.
     """
 
     totals: defaultdict[RequestKey, Totals] = field(default_factory=lambda: defaultdict(Totals))
     health: list[tuple[str, int, str | None]] = field(default_factory=list)
     decided: dict[bytes, int | None] = field(default_factory=dict)
-    subjects: list[tuple[int, bytes, int, int]] = field(default_factory=list)
-    unserved: Counter[tuple[int, bytes, int]] = field(default_factory=Counter)
 
 
 @dataclass(slots=True)
 class _Request:
     key: RequestKey
     created_ms: int
-    people_min: int
-    is_lookup: bool
-    epoch: int = 0
     is_served: bool = True
     is_settled: bool = False
 
@@ -122,10 +111,6 @@ class RequestCounter:
                 self._count_line(time_ms, record, line, items)
         elif kind.startswith("write."):
             self._count_write(time_ms, read_body(record))
-        elif kind == "subjects.count":
-            body = read_body(record)
-            count = min(body.tens, NUMBER_MAX) * COUNT_STEP
-            self.counts.subjects.append((time_ms // MINUTE_MS, body.grant_id, body.epoch, count))
         elif kind in (*_DECISION_KINDS, "grant.retract"):
             body = read_body(record)
             if body.version == 1:
@@ -141,7 +126,6 @@ class RequestCounter:
             self.counts.health.append((names.dataset, time_ms, None))
             for request in self._cache_receipts(time_ms, record, line, items):
                 self.counts.totals[request.key].served += 1
-                self.counts.totals[request.key].lookups += request.is_lookup
         for item in items:
             match kind, item:
                 case "exchange.denials", Denial() if record.header.department == names.provider:
@@ -164,12 +148,7 @@ class RequestCounter:
             if (line.grant_id, receipt.exchange_id) in self._requests:
                 continue
             key = RequestKey(time_ms // MINUTE_MS, line.grant_id, receipt.application or "")
-            is_lookup = line.mode == "lookup" and any(receipt.subjects_root)
-            # A count is rounded up by a factor below 2.5, except into the smallest bucket.
-            subjects = min(receipt.subjects, NUMBER_MAX)
-            people_min = subjects * 2 // 5 + 1 if subjects > ROWS_MIN else int(is_lookup)
-            created_ms = record.header.created_ms
-            request = _Request(key, created_ms, people_min, is_lookup, line.subjects_epoch)
+            request = _Request(key, record.header.created_ms)
             self._requests[line.grant_id, receipt.exchange_id] = request
             yield request
 
@@ -189,7 +168,6 @@ class RequestCounter:
         elif request.is_served:
             totals.timed += 1
             totals.response_ms += max(0, time_ms - request.created_ms)
-            totals.people_min = max(totals.people_min, request.people_min)
 
     def _reload_receipts(self, record_id: bytes, now_ms: int) -> None:
         """Read the receipts of an earlier record back into the cache."""
@@ -206,11 +184,8 @@ class RequestCounter:
         request = self._requests.get((write.grant_id, write.exchange_id))
         if request is None:
             return
-        if request.is_lookup and request.is_served:
-            request.is_lookup = False
-            self.counts.totals[request.key].lookups -= 1
         if not isinstance(body, WriteOutcome):
-            second = _Request(key, time_ms, 0, is_lookup=False, is_served=False, is_settled=True)
+            second = _Request(key, time_ms, is_served=False, is_settled=True)
             self._requests[write.grant_id, derive_second_exchange_id(write.exchange_id)] = second
         elif body.outcome != "completed":
             self._uncount(request)
@@ -222,9 +197,6 @@ class RequestCounter:
         if request.is_served:
             request.is_served = False
             self.counts.totals[request.key].served -= 1
-            self.counts.totals[request.key].lookups -= request.is_lookup
-            minute, grant_id, _ = request.key
-            self.counts.unserved[minute, grant_id, request.epoch] += request.people_min
 
     def _count_unserved(self, key: RequestKey, is_denied: bool, number: int) -> None:
         if is_denied:

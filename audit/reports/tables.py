@@ -39,7 +39,6 @@ from contracts.registry import CONTRACTS
 from contracts.row_filters import format_row_filter
 from contracts.state import View
 from contracts.subject_requests import SubjectRequestState, parse_subject_request
-from contracts.subjects import SubjectsCount
 from contracts.usage_index import IndexState, parse_index
 from contracts.vocabularies import get_current_terms, term_title
 from contracts.writes import WriteOutcome, WriteRequest
@@ -156,13 +155,6 @@ SCHEMA: dict[str, tuple[tuple[str, str, str], ...]] = {
         ("rows_at_most", _INT, "rows released, rounded up"),
         ("size_bytes_at_most", _INT, "bytes of content, rounded up"),
         ("mode", _TEXT, "access mode: lookup, search or export"),
-        ("epoch", _INT, "epoch of the key of the subject tags, 0 if there are none"),
-    ),
-    "subject_counts": (
-        ("grant_id", _ID, "grant id"),
-        ("time_ms", _INT, "block time"),
-        ("epoch", _INT, "epoch of the key of the subject tags"),
-        ("tens", _INT, "tens of distinct people that a node of the provider says it has tagged"),
     ),
     "receipts": (
         ("exchange_id", _ID, "exchange id"),
@@ -402,9 +394,6 @@ class TableWriter:
             self._rows["writes"].append(_write_row(record_id, body, block.time_ms))
         if isinstance(body, WriteOutcome):
             self._rows["record_grants"].append((record_id, body.request.grant_id.hex()))
-        if isinstance(body, SubjectsCount):
-            row = (body.grant_id.hex(), block.time_ms, body.epoch, body.tens)
-            self._rows["subject_counts"].append(row)
         if isinstance(body, Receipts):
             self._add_receipt_lines(block, index, record_id, body)
         if header.kind.startswith("exchange."):
@@ -469,8 +458,8 @@ class TableWriter:
         for number, line in enumerate(body.lines):
             common = (record_id, index, number, block.time_ms, line.grant_id.hex())
             terms = (line.version, line.purpose, line.legal_basis)
-            counts, epoch = (line.count, line.rows, line.size_bytes), line.subjects_epoch
-            self._rows["receipt_lines"].append((*common, *terms, *counts, line.mode, epoch))
+            counts = (line.count, line.rows, line.size_bytes)
+            self._rows["receipt_lines"].append((*common, *terms, *counts, line.mode))
 
     def _add_batch(self, block: BlockHeader, record: Record, lines: Sequence[Any]) -> None:
         """Add a batch's lines, and those of its items that are available and of the right type."""

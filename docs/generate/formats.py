@@ -359,7 +359,7 @@ GENERATORS: dict[str, Callable[[], str]] = {
         "contracts.emergencies:EmergencyStart EmergencyConfirm EmergencyReview",
         "contracts.inquiries:InquiryOpen InquiryReply",
         "contracts.subject_requests:SubjectRequestOpen SubjectRequestDecide SubjectRequestNotify",
-        "contracts.subjects:SubjectsKey SubjectsCount",
+        "contracts.subjects:SubjectsKey",
         "contracts.consents:ConsentGive ConsentWithdraw ConsentTerms",
         "contracts.usage_index:SubjectsIndex SubjectsRecount",
         "contracts.retention:RetentionExpire RetentionDestroyed",

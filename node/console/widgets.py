@@ -48,12 +48,9 @@ class Widgets:
         return self.translator(QUALITY_LABELS[figure.quality])
 
     def format_change(self, figure: Figure) -> str:
-        """Format the change since the previous period, or return "" if it is unknown.
-
-        The difference between two low estimates says nothing about the true values.
-        """
+        """Format the change since the previous period, or return "" if it is unknown."""
         _, number = self.translator, self.translator.format_number
-        if figure.value is None or figure.previous is None or figure.quality == "low-estimate":
+        if figure.value is None or figure.previous is None:
             return ""
         difference = figure.value - figure.previous
         if figure.metric.unit == "ratio":

@@ -20,11 +20,10 @@ from hashlib import sha256
 import structlog
 from cachetools import LRUCache
 
-from contracts.catalogue import ACCESS_LOG_DATASET
 from contracts.consortium import get_member, get_serving_department
 from contracts.grants import Grant, get_grant, get_subject_tag_key
 from contracts.retention import period_of
-from contracts.subjects import SubjectsCount, SubjectsKey, is_key_due, verify_tag_proof
+from contracts.subjects import SubjectsKey, is_key_due, verify_tag_proof
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
 from ledger.types import Hash, Natural, PublicKey
@@ -54,9 +53,6 @@ SEND_TIMEOUT_S = 1.0
 
 FETCH_TIMEOUT_S = 5.0
 """Timeout for fetching a key from another node."""
-
-COUNT_INTERVAL_S = 10.0
-"""Interval at which increased counts of data subjects are published."""
 
 CACHED_TAGS_MAX = 32_768
 """Maximum number of verified tags that a consumer caches, at about 250 bytes each."""
@@ -116,22 +112,6 @@ class TagKeys:
             self._lookups[grant.grant_id] = lookup
             lookup.add_done_callback(lambda _: self._lookups.pop(grant.grant_id))
         return await asyncio.shield(lookup)
-
-    async def publish_counts(self) -> None:
-        """Record the rounded subject counts that have increased, except those of My data.
-
-        A count that is lost is not sent again, because the next one includes it.
-        """
-        await self._author.identity.wait_for_record_key()
-        increased = await asyncio.to_thread(self._vault.pop_increased_counts)
-        records = []
-        for (grant_id, epoch), tens in increased.items():
-            grant = get_grant(self._node.executed_view(), grant_id)
-            if grant is not None and grant.request.dataset != ACCESS_LOG_DATASET:
-                body = SubjectsCount(grant_id, epoch, tens)
-                records.append(self._author.build(UnsignedRecord("subjects.count", body, ACTOR)))
-        if records:
-            await self._node.submit_all(records, wait="certified", timeout_s=TIMEOUT_S)
 
     def clear_cache(self) -> None:
         """Forget the cached keys, some of which may have expired."""

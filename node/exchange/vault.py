@@ -44,7 +44,7 @@ from cachetools import LRUCache
 
 from contracts.exchanges import TagGroup
 from contracts.limits import Counts
-from contracts.subjects import COUNT_STEP, TAG_BYTES, subject_tag, tag_from_proof, tag_proof
+from contracts.subjects import TAG_BYTES, subject_tag, tag_from_proof, tag_proof
 from contracts.writes import WriteOutcome
 from ledger.codec import encode
 from ledger.records import Record, parse_record
@@ -295,7 +295,6 @@ class Vault:
         """
         self._identity = identity
         self._subject_count_lock = threading.Lock()
-        self._increased_counts: dict[tuple[bytes, int], int] = {}
         self._store = KeyValueStore(
             path, corruption_remedy=CORRUPTION_REMEDY, alarms=alarms, measure_sync=measure_sync
         )
@@ -525,7 +524,6 @@ class Vault:
             tags.append(tag)
         if identifiers and (computed or subjects_max):
             with self._subject_count_lock:
-                before = self._get_subject_count(key)
                 count = self._count_subjects(key, computed, subjects_max)
                 if computed:
                     stored = {public_key: count.to_bytes(8, "big")}
@@ -533,15 +531,7 @@ class Vault:
                         self._scoped.prepare(scope, "subject", computed)
                         | self._scoped.prepare(scope, "subject-count", stored)
                     )
-                if count // COUNT_STEP > before // COUNT_STEP:
-                    self._increased_counts[key.grant_id, key.epoch] = count // COUNT_STEP
         return tags
-
-    def pop_increased_counts(self) -> dict[tuple[bytes, int], int]:
-        """Return the increased subject counts, in tens, by grant id and epoch, and forget them."""
-        with self._subject_count_lock:
-            increased, self._increased_counts = self._increased_counts, {}
-        return increased
 
     def check_subject_limit(
         self, key: TagKey, identifiers: Iterable[str], subjects_max: int

@@ -24,7 +24,7 @@ from node.exchange.reported.bulk import VALID_MS as BULK_VALID_MS
 from node.exchange.reported.bulk import AcknowledgementImporter, ReportImporter
 from node.exchange.reported.bulk_journal import BulkJournal
 from node.exchange.spool import ExportSpool, Spool
-from node.exchange.subject_tags import COUNT_INTERVAL_S, TAG_KEY_METHOD, TagKeys
+from node.exchange.subject_tags import TAG_KEY_METHOD, TagKeys
 from node.exchange.vault import Vault, open_vault
 from node.handlers.context import DepartmentContext, SharedComponents
 from node.handlers.service_files import SERVICE_FILE_METHOD, ServiceFileServer
@@ -138,10 +138,6 @@ def _background_workers(
     async def refresh_issuer_keys() -> None:
         await owner.shared.issuer_keys.refresh_due(list_issuer_urls(node.config, node.view()))
 
-    async def publish_subject_counts() -> None:
-        for department in owner.departments:
-            await department.provider.tag_keys.publish_counts()
-
     workers: list[Worker] = [
         partial(announce, node, owner.signer),
         block_fetcher.run,
@@ -154,7 +150,6 @@ def _background_workers(
         *(AuditLog(department).run for department in owner.departments),
         *(department.usage_indexer.run for department in owner.departments),
         *(department.retention.run for department in owner.departments),
-        partial(run_periodically, publish_subject_counts, interval_s=COUNT_INTERVAL_S),
         *(department.notice_sender.run for department in owner.departments),
         *(department.portals.run for department in owner.departments),
         *(department.subject_requests.store.run for department in owner.departments),

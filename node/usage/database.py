@@ -17,7 +17,7 @@ from audit.reports.usage_stats import (
     Usage,
 )
 
-SCHEMA_VERSION = 9
+SCHEMA_VERSION = 10
 """The schema version. A database with another version is rebuilt."""
 
 MINUTELY_RETENTION_MINUTES = 2 * 1_440
@@ -53,10 +53,6 @@ _SCHEMA = "".join(
         "CREATE TABLE requests (span, at, grant_id, application, ",
         ", ".join(TOTAL_NAMES),
         ", PRIMARY KEY (span, at, grant_id, application)) WITHOUT ROWID;",
-        "CREATE TABLE subject_counts (grant_id, epoch, highest, ",
-        "PRIMARY KEY (grant_id, epoch)) WITHOUT ROWID;",
-        "CREATE TABLE new_subjects (span, at, grant_id, epoch, number, ",
-        "PRIMARY KEY (span, at, grant_id, epoch)) WITHOUT ROWID;",
         "CREATE TABLE counts (span, at, line, ",
         ", ".join(COUNTER_NAMES),
         ", PRIMARY KEY (span, at, line)) WITHOUT ROWID;",

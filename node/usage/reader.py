@@ -35,7 +35,6 @@ from audit.reports.usage_stats import (
     day_of,
 )
 from contracts.calendars import DAY_MS, MINUTE_MS
-from contracts.subjects import COUNT_STEP
 from ledger.quotas import select_fairly
 from node.errors import StatsNotReady
 from node.usage.database import (
@@ -101,16 +100,11 @@ _SELECTED = """
     AND (:scope = '[]' OR dataset IN (SELECT value FROM json_each(:scope)))"""
 _SELECT_TOTALS = """
     WITH events AS (
-        SELECT at, grant_id, application AS named, served, denied, failed, lookups, people_min,
+        SELECT at, grant_id, application AS named, served, denied, failed,
             timed, response_ms, decisions, decision_ms
         FROM requests WHERE span = :span AND at >= :first AND at < :stop
         UNION ALL
-        SELECT min(at), grant_id, :unknown, 0, 0, 0, 0, total(number) - :rounding, 0, 0, 0, 0
-        FROM new_subjects WHERE span = :span AND at >= :first AND at < :stop
-        GROUP BY grant_id, epoch, iif(:is_series, (at - :first) / :step, 0)
-        HAVING total(number) > :rounding
-        UNION ALL
-        SELECT (time_ms + :shift_ms) / :span_ms, grant_id, :unknown, 0, 0, 0, 0, 0, 0, 0, 1,
+        SELECT (time_ms + :shift_ms) / :span_ms, grant_id, :unknown, 0, 0, 0, 0, 0, 1,
             time_ms - requested_ms
         FROM decisions JOIN grants USING (grant_id)
         WHERE time_ms >= :first * :span_ms - :shift_ms AND time_ms < :stop * :span_ms - :shift_ms
@@ -119,8 +113,8 @@ _SELECT_TOTALS = """
         SELECT *, (at - :first) / :step AS point, CASE WHEN named != :unknown THEN named
             WHEN instr(applications, ',') THEN '' ELSE applications END AS name
         FROM events JOIN grants USING (grant_id))
-    SELECT total(served) AS ranking, total(denied), total(failed), total(lookups * in_key_figures),
-        max(people_min), total(timed * NOT has_external_delivery),
+    SELECT total(served) AS ranking, total(denied), total(failed),
+        total(timed * NOT has_external_delivery),
         total(response_ms * NOT has_external_delivery),
         total(decisions), total(decision_ms), {keys}
     FROM (SELECT *, consumer || '/' || name AS application FROM resolved)
@@ -507,7 +501,6 @@ def _query_totals(
     db: sqlite3.Connection, keys: Sequence[str], parameters: dict[str, object]
 ) -> dict[tuple[str, ...], Totals]:
     query = _SELECT_TOTALS.format(keys=", ".join((*keys, "''")), selected=_SELECTED)
-    parameters = parameters | {"is_series": "point" in keys, "rounding": COUNT_STEP - 1}
     count = len(TOTAL_NAMES)
     return {
         tuple(map(str, row[count:-1])): Totals(*(max(0, int(value)) for value in row[:count]))

@@ -93,16 +93,10 @@ _ADD_COUNTS = "".join(
     )
 )
 _ADD_REQUESTS = """
-    INSERT INTO requests VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT DO UPDATE SET
+    INSERT INTO requests VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT DO UPDATE SET
         served = served + excluded.served, denied = denied + excluded.denied,
-        failed = failed + excluded.failed, lookups = lookups + excluded.lookups,
-        people_min = max(people_min, excluded.people_min), timed = timed + excluded.timed,
+        failed = failed + excluded.failed, timed = timed + excluded.timed,
         response_ms = response_ms + excluded.response_ms"""
-_SELECT_HIGHEST = "SELECT total(highest) FROM subject_counts WHERE grant_id = ? AND epoch = ?"
-_ADD_NEW_SUBJECTS = (
-    "INSERT INTO new_subjects VALUES (?, ?, ?, ?, ?) "
-    "ON CONFLICT DO UPDATE SET number = number + excluded.number"
-)
 _ADD_FAULT = (
     "INSERT INTO faults VALUES (?1, ?2, ?2, ?3) ON CONFLICT DO UPDATE SET last_ms = ?2, code = ?3"
 )
@@ -200,24 +194,6 @@ class UsageStatsWriter:
             "INSERT OR REPLACE INTO decisions VALUES (?, ?)",
             [(grant_id.hex(), time_ms) for grant_id, time_ms in counts.decided.items()],
         )
-        self._store_new_subjects(counts, newest_minute)
-
-    def _store_new_subjects(self, counts: RequestCounts, newest_minute: int) -> None:
-        """Store the growth of each tag key's highest count, less the people who were not served.
-
-        Each of a provider's nodes counts on its own, and a restored vault repeats counts. The
-        highest count grows by no more than that of the node which has reached it.
-        """
-        changes = [(*key, -people) for key, people in counts.unserved.items()]
-        for minute, grant_id, epoch, count in counts.subjects:
-            key = (grant_id.hex(), epoch)
-            growth = count - int(self._db.execute(_SELECT_HIGHEST, key).fetchone()[0])
-            if growth > 0:
-                self._db.execute("REPLACE INTO subject_counts VALUES (?, ?, ?)", (*key, count))
-                changes.append((minute, grant_id, epoch, growth))
-        for minute, grant_id, epoch, number in changes:
-            for bucket in self._buckets(minute, newest_minute):
-                self._db.execute(_ADD_NEW_SUBJECTS, (*bucket, grant_id.hex(), epoch, number))
 
     def _store_counts(self, counted: PendingCounts, newest_minute: int) -> None:
         """Add counts to the tables, and delete those that are past their retention."""
@@ -260,7 +236,6 @@ class UsageStatsWriter:
             self._db.execute("DELETE FROM counts WHERE span = ? AND at < ?", (span, at))
             self._db.execute("DELETE FROM codes WHERE span = ? AND at < ?", (span, at))
             self._db.execute("DELETE FROM requests WHERE span = ? AND at < ?", (span, at))
-            self._db.execute("DELETE FROM new_subjects WHERE span = ? AND at < ?", (span, at))
 
     def _merge_old_exports(self, newest_minute: int) -> None:
         """Once a day, reduce the exports past the hourly retention to one row per grant and day."""
@@ -395,7 +370,7 @@ def _create_lookups(
     return names_of, time_of, fields_of
 
 
-_COUNTED_KINDS = tuple(map(str.encode, (*COUNTED_KINDS, "write.", "subjects.count")))
+_COUNTED_KINDS = tuple(map(str.encode, (*COUNTED_KINDS, "write.")))
 """Byte patterns that preselect the records to count. The counters ignore false positives."""
 
 

@@ -22,13 +22,13 @@ WAIT_S = 120
 Value = TypeVar("Value")
 
 
-def count_requests(served: Counter[str]) -> tuple[Counter[str], Counter[str]]:
-    """Return the served requests and the certificates by application, except for the health code.
+def count_requests(served: Counter[str]) -> Counter[str]:
+    """Return the served requests by application, except for the health code.
 
     Args:
         served: The counters of the simulated day.
     """
-    certificates = Counter(
+    lookups = Counter(
         {
             f"{PORTAL}/rent-allowance": 3 * served["rent-allowance"],
             f"{PORTAL}/student-card": 2 * served["student-card"],
@@ -43,7 +43,7 @@ def count_requests(served: Counter[str]) -> tuple[Counter[str], Counter[str]]:
         {f"{name}/{system[0]}": served[name] for name, system in BOOKING_SYSTEMS.items()}
     )
     others[f"{PORTAL}/journey-planner"] = sum(served[name] for name in OPERATORS) + served[HOTEL]
-    return certificates + others, +certificates
+    return lookups + others
 
 
 def read_totals(town: Town) -> dict[str, Totals]:

@@ -11,7 +11,6 @@ import zipfile
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from functools import reduce
 from pathlib import Path
 from typing import Any
@@ -21,7 +20,6 @@ import pytest
 from city.i18n import CHINESE
 from city.journeys import HOTEL, HOTEL_SERVICE, OPERATORS, PARTS
 from city.services import DEPARTMENTS, FIELDS, SERVICES, Facts
-from city.store import Store
 from city.town.bootstrap import DESK_PASSWORD, START_TIMEOUT_S, VISITOR, Town, run_command
 from city.town.members import PORTAL, required_grants
 from city.town.registers import days_ago, generate_people
@@ -124,31 +122,9 @@ def test_auditor_reproduces_usage_counts_from_ledger_alone(city: City) -> None:
 
 
 @on_city
-def test_people_served_are_close_to_those_of_the_largest_service(city: City) -> None:
-    with closing(Store(city.town[PORTAL].folder / "app.db")) as store:
-        applicants = {
-            name: len({each["person"] for each in store.find("applications", service=name)})
-            for name in SERVICES
-        }
-    rounded = {f"{PORTAL}/{name}": number // 10 * 10 - 9 for name, number in applicants.items()}
-    largest = max(rounded, key=rounded.__getitem__)
-
-    def is_published(totals: dict[str, Totals]) -> bool:
-        found = totals.get(largest, Totals())
-        return found.people_min >= rounded[largest] - found.denied - found.failed
-
-    with open_console(city.town, PORTAL) as read_page:  # the first page builds the statistics
-        wait_for(lambda: read_page("/console/overview"), lambda text: "People served" in text)
-        totals = wait_for(lambda: read_totals(city.town), is_published)
-    for name, number in applicants.items():
-        assert totals.get(f"{PORTAL}/{name}", Totals()).people_min <= number, name
-    assert reduce(Totals.plus, totals.values()).people_min <= 100, "the city's population"
-
-
-@on_city
 def test_key_figures_match_what_the_city_did(city: City, auditor: Auditor) -> None:
     town, day = city.town, city.day
-    served, certificates = count_requests(day.served)
+    served = count_requests(day.served)
     health_code = f"{PORTAL}/health-code"
 
     def is_complete(totals: dict[str, Totals]) -> bool:
@@ -164,9 +140,7 @@ def test_key_figures_match_what_the_city_did(city: City, auditor: Auditor) -> No
         page = f"/console/overview/applications/{PORTAL}/rent-allowance?period=week"
         shown, rents = read_page(page), 3 * day.served["rent-allowance"]
         assert f"Requests served {rents} " in shown and "Success rate 100% " in shown
-        assert f"Certificates that nobody had to bring {rents} estimate" in shown
     assert totals[health_code].served <= 2 * (day.served["code"] + day.served["no code"])
-    assert {name: each.lookups for name, each in totals.items() if each.lookups} == certificates
 
     total = reduce(Totals.plus, totals.values())
     figures = {name: figure.value or 0 for name, figure in compute_figures(total).items()}
@@ -175,12 +149,10 @@ def test_key_figures_match_what_the_city_did(city: City, auditor: Auditor) -> No
     assert 0 < figures["decision_days"] * DAY_MS < age_ms and 0 < figures["response_time"] < age_ms
 
     recomputed = {
-        f"{row['consumer']}/{row['application']}": (row["served"], row["lookups"])
+        f"{row['consumer']}/{row['application']}": row["served"]
         for row in auditor.rows("concordat audit query totals")
     }
-    assert {name: recomputed[name] for name in served} == {
-        name: (count, certificates[name]) for name, count in served.items()
-    }
+    assert {name: recomputed[name] for name in served} == served
 
 
 # The questions of the auditor's guide.

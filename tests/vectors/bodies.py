@@ -25,7 +25,7 @@ from contracts.policies import GrantForbid, GrantPermit, PolicyPublish, PolicyRe
 from contracts.retention import RetentionDestroyed, RetentionExpire
 from contracts.shared_documents import DocumentPublish
 from contracts.subject_requests import SubjectRequestDecide, SubjectRequestOpen
-from contracts.subjects import SubjectsCount, SubjectsKey
+from contracts.subjects import SubjectsKey
 from contracts.usage_index import (
     AccessItem,
     IndexEntry,
@@ -161,7 +161,6 @@ BODIES: tuple[tuple[str, str, Any], ...] = (
         ),
     ),
     ("subjects key", "The key of a grant's subject tags.", SubjectsKey(_ID, 1, _OTHER)),
-    ("subjects count", "A count of 30 to 39 data subjects.", SubjectsCount(_ID, 1, 3)),
     (
         "retention expire",
         "The expiry of a grant's first quarter of 1970.",

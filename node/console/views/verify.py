@@ -142,7 +142,6 @@ KINDS = {
     "retention.expire": N_("the end of a retention period"),
     "retention.hold": N_("a legal hold"),
     "retention.release": N_("the release of a legal hold"),
-    "subjects.count": N_("a rounded count of data subjects"),
     "subjects.key": N_("a pseudonymization key"),
     "subjects.recount": N_("a cross-check of another department’s access log"),
     "write.outcome": N_("the outcome of a write to a service"),

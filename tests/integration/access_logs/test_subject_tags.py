@@ -24,7 +24,6 @@ from node.exchange.provider.subject_collector import SubjectCollector
 from node.exchange.vault import ConsumerEntry, ProviderEntry, Vault, _term
 from node.peers.rpc import RpcError
 from node.server.wiring import run_node
-from node.usage.reader import Selection
 
 pytestmark = pytest.mark.slow
 
@@ -90,28 +89,6 @@ def test_data_dependent_refusal_is_tagged_with_queried_subjects(tmp_path: Path) 
         assert set(list_tags(opened.subjects)) == tags
 
     run(tmp_path, scenario, prepare=one_row_at_most)
-
-
-def test_provider_publishes_its_rounded_count_of_subjects(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def scenario(pair: Pair) -> None:
-        for first in (0, 10, 20, 5, 25):  # 35 people, and no more than 10 in a response
-            people = [f"SYN-{number:04}" for number in range(first, first + 10)]
-            (await pair.exchange({"id_number": {"in": people}})).close()
-        stats = pair.consumer.usage_stats
-        assert stats is not None
-
-        def count_people() -> int:
-            totals = stats.totals(Selection(), (), 0, 2**60)
-            return totals[()].people_min if totals else 0
-
-        async with asyncio.timeout(60):
-            while await asyncio.to_thread(count_people) != 30 - 9:
-                await asyncio.sleep(0.1)
-
-    monkeypatch.setattr("node.server.wiring.COUNT_INTERVAL_S", 0.1)
-    run(tmp_path, scenario)
 
 
 def test_consumer_can_prove_subjects_of_receipt_if_provider_cannot(tmp_path: Path) -> None:

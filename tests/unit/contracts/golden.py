@@ -12,7 +12,6 @@ from contracts.keys import NodeMove
 from contracts.membership import SuspendDepartment, UpgradeRules
 from contracts.policies import PolicyWithdraw
 from contracts.retention import RetentionExpire, period_end_ms
-from contracts.subjects import SubjectsCount
 from contracts.usage_index import SubjectsIndex, SubjectsRecount
 from unit.contracts.builders import (
     add_confirmed_emergency,
@@ -81,8 +80,6 @@ def golden_ledger(scenario: GovernanceScenario | None = None) -> GovernanceScena
     scenario.accept(scenario.reply(PROVIDER, "refuse", refused_id))
     _append_grant_lifecycles(scenario)
     scenario.accept(give_record(scenario, add_consent_grant(scenario)), withdraw_record(scenario))
-    count = SubjectsCount(scenario.grant_id, 1, 3)
-    scenario.accept(scenario.sign(PROVIDER, "subjects.count", count))
     write = prepare_write(scenario)
     scenario.accept(write_request(scenario, write), write_outcome(scenario, write))
     withdrawal = DatasetWithdraw(grant_request().dataset, "superseded")

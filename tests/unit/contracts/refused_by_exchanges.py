@@ -4,7 +4,7 @@ from support.factories import START_MS
 
 from contracts.exchanges import Receipts
 from contracts.limits import Hours, Rate
-from contracts.subjects import SubjectsCount, SubjectsKey
+from contracts.subjects import SubjectsKey
 from unit.contracts.builders import amendment, share_onward, with_dataset_withdrawn
 from unit.contracts.harness import (
     CONSUMER,
@@ -204,21 +204,6 @@ def receipt_with_superseded_tag_key(scenario: Scenario) -> Submission:
 @refused("epoch-mismatch")
 def second_tag_key_for_epoch(scenario: Scenario) -> Submission:
     return scenario.tag_key(scenario.grant_id, epoch=1)
-
-
-@refused("unknown-grant")
-def subject_count_of_unknown_grant(scenario: Scenario) -> Submission:
-    return scenario.sign(PROVIDER, "subjects.count", SubjectsCount(bytes(32), 1, 3))
-
-
-@refused("not-the-provider")
-def subject_count_by_consumer(scenario: Scenario) -> Submission:
-    return scenario.sign(CONSUMER, "subjects.count", SubjectsCount(scenario.grant_id, 1, 3))
-
-
-@refused("epoch-mismatch")
-def subject_count_of_future_epoch(scenario: Scenario) -> Submission:
-    return scenario.sign(PROVIDER, "subjects.count", SubjectsCount(scenario.grant_id, 2, 3))
 
 
 @refused("epochs-exhausted")

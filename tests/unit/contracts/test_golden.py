@@ -11,10 +11,10 @@ from contracts.registry import CONTRACTS
 from ledger.records import parse_leaf
 from unit.contracts.golden import golden_ledger, summarize_tip
 
-HEIGHT, TREE_SIZE = 95, 209
-TREE_ROOT = "cc1fbc239edee11f2bf45193d817a3196ccd77e20860140a666f595f6e2583a1"
-STATE_ROOT = "ba58bbde872a2383774e61ccac0a30f8d2424e983c814f5f9def40d5cdbe6eaf"
-BLOCK_HASH = "79c044f1c4d412bd58570394c72850be2e9d3987a5d6477efbb32bd59c4ebf1b"
+HEIGHT, TREE_SIZE = 94, 207
+TREE_ROOT = "125bbfe41269bc6ac59e3fcafffe0579fe7acb30bc636cca1e886c51fae851a8"
+STATE_ROOT = "ac8d9ca33b2e6172a2f756065498657dcd3ff1f46347802cbaf86636d2c30cae"
+BLOCK_HASH = "d6bf41e8adc66ef4b91fac94a3f3d58877ffa434db1fad3fe3cb782ced770726"
 
 
 def test_golden_ledger_matches_pinned_hashes() -> None:

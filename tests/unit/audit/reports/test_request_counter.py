@@ -1,4 +1,4 @@
-"""`audit.reports.request_counter`: a write counts once, by its outcome, and as no certificate."""
+"""`audit.reports.request_counter`: a write counts once, by its outcome."""
 
 from functools import reduce
 from unittest.mock import Mock
@@ -9,7 +9,6 @@ from support.factories import START_MS, Consortium
 from audit.reports.metrics import Totals, compute_figures
 from audit.reports.request_counter import RequestCounter
 from audit.reports.usage_stats import GrantNames
-from contracts.catalogue import AccessMode
 from contracts.exchanges import (
     Acknowledgement,
     Acknowledgements,
@@ -44,10 +43,10 @@ class Records:
         record = CONSORTIUM.record("hotel", kind, body, items=items, created_ms=START_MS)
         self.counter.count_record(Mock(time_ms=START_MS + 300), record)
 
-    def receipt(self, exchange_id: bytes, people: int = 10, mode: AccessMode = "lookup") -> None:
-        item = encode(Receipt(exchange_id, HASH, HASH, HASH, 10, 10_000, people, HASH))
+    def receipt(self, exchange_id: bytes) -> None:
+        item = encode(Receipt(exchange_id, HASH, HASH, HASH, 10, 10_000, 10, HASH))
         terms = (GRANT, 1, "dpv:PublicBenefit", "dpv:Consent")
-        line = ReceiptLine(*terms, 1, 10, 10_000, items_root([item]), mode=mode)
+        line = ReceiptLine(*terms, 1, 10, 10_000, items_root([item]), mode="lookup")
         self.put("exchange.receipts", Receipts((line,)), item)
 
     def acknowledge(self, exchange_id: bytes) -> None:
@@ -75,7 +74,7 @@ def test_write_with_two_receipts_counts_once(
     records.acknowledge(EXCHANGE)
     records.acknowledge(second_id)
     totals = records.totals
-    assert (totals.served, totals.denied, totals.failed, totals.lookups) == (*expected, 0)
+    assert (totals.served, totals.denied, totals.failed) == expected
 
 
 def test_write_that_a_restart_interrupted_fails_once() -> None:
@@ -88,23 +87,17 @@ def test_write_that_a_restart_interrupted_fails_once() -> None:
     assert records.totals == Totals(failed=1)
 
 
-def test_people_are_bounded_by_the_largest_delivered_response() -> None:
+def test_figures_leave_out_voided_receipts() -> None:
     records = Records()
-    for number in range(30):  # possibly all about the same person
+    for number in range(30):
         records.receipt(bytes([number]) * 32)
         records.acknowledge(bytes([number]) * 32)
-    assert records.totals.people_min == 1
-    assert compute_figures(records.totals)["people"].quality == "too-early"
-    records.receipt(EXCHANGE, people=50, mode="export")
-    records.acknowledge(EXCHANGE)
-    records.receipt(HASH, people=1_000, mode="search")
+    records.receipt(HASH)
     records.void(HASH, "subjects-exceeded")
     figures = compute_figures(records.totals)
     assert {name: (each.value, each.quality) for name, each in figures.items()} == {
-        "served": (31, "exact"),
+        "served": (30, "exact"),
         "success_rate": (1, "exact"),
         "response_time": (300, "estimate"),
-        "people": (21, "low-estimate"),
-        "certificates": (30, "estimate"),
         "decision_days": (None, "too-early"),
     }

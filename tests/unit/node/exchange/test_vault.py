@@ -69,14 +69,6 @@ def test_entries_survive_reopening_and_are_encrypted_at_rest(tmp_path: Path) -> 
     again.close()
 
 
-def test_subject_count_is_reported_once_for_each_further_ten(tmp_path: Path) -> None:
-    vault = Vault(tmp_path / "vault", create_identity(tmp_path / "keys"))
-    for people, tens in ((9, None), (10, 1), (10, None), (19, None), (39, 3)):
-        vault.tag_subjects(KEY, [f"SYN-{number}" for number in range(people)], proofs=False)
-        assert vault.pop_increased_counts() == ({(KEY.grant_id, KEY.epoch): tens} if tens else {})
-    vault.close()
-
-
 def test_subjects_are_counted_per_key_against_current_limit(tmp_path: Path) -> None:
     vault = Vault(tmp_path / "vault", create_identity(tmp_path / "keys"))
 

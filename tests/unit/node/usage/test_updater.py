@@ -22,10 +22,8 @@ from audit.reports.usage_stats import GrantNames, Usage
 from contracts import exchanges
 from contracts.calendars import DAY_MS, DEFAULT_CALENDAR, WorkingDays
 from contracts.grants import GrantApprove, GrantReply
-from contracts.subjects import SubjectsCount, SubjectsKey
 from ledger.attachments import items_root
 from ledger.codec import encode
-from ledger.vrf import VrfKey
 from node.replica.ports import Accepted
 from node.system import throttled_cache
 from node.system.throttled_cache import ThrottledCache
@@ -103,48 +101,7 @@ def test_totals_match_auditors_query(ledger: UsageLedger) -> None:
 
 def _without_acknowledgements(totals: Totals) -> Totals:
     """Clear the samples, which a restarted writer omits for receipts from before its start."""
-    return replace(totals, timed=0, response_ms=0, people_min=0)
-
-
-def test_people_are_the_largest_growth_of_one_subject_count(ledger: UsageLedger) -> None:
-    first, second, _ = ledger.grants
-
-    def begin_epoch(grant_id: bytes, epoch: int) -> None:
-        key = VrfKey(bytes(32)).public_key
-        ledger.put("health", "subjects.key", SubjectsKey(grant_id, epoch, key))
-
-    def publish(grant_id: bytes, epoch: int, *counts: int) -> None:
-        for number in counts:
-            ledger.put("health", "subjects.count", SubjectsCount(grant_id, epoch, number // 10))
-
-    begin_epoch(first, 1)
-    begin_epoch(second, 1)
-    publish(first, 1, 100, 300)
-    publish(second, 1, 200)
-    ledger.count()
-    ledger.advance_clock(DAY_MS)
-    midnight_ms = ledger.recorder.clock.time_ms // DAY_MS * DAY_MS
-    publish(first, 1, 20, 300, 380, 30)  # from two nodes and a restored vault
-    ledger.exchange(first, number=1, people=50, epoch=1)  # 21 or more
-    ledger.void(first, "consent-required")
-    begin_epoch(first, 2)
-    publish(first, 2, 40)
-    reader, end_ms = ledger.count(), midnight_ms + DAY_MS
-    expected = {
-        (0, midnight_ms): 300 - 9,
-        (midnight_ms, end_ms): 80 - 9 - 21,
-        (0, end_ms): 380 - 9 - 21,
-    }
-    with Database(build_tables(ledger.recorder.store, ledger.consortium.genesis_file)) as db:
-        for (since_ms, until_ms), people in expected.items():
-            assert reader.totals(ALL, (), since_ms, until_ms)[()].people_min == people
-            period = {"from_ms": since_ms, "to_ms": until_ms}
-            *_, total = db.query(NAMED_QUERIES["totals"].sql, period).rows
-            assert Totals(*total[2:]).people_min == people
-    _, points = reader.series(ALL, (), midnight_ms - DAY_MS, end_ms, step_ms=DAY_MS)
-    assert [each.people_min for each in points.values()] == [291, 50]
-    selected = reader.totals(Selection(consumer=ledger.grants[second]), (), 0, end_ms)
-    assert selected[()].people_min == 191
+    return replace(totals, timed=0, response_ms=0)
 
 
 def test_refusal_with_receipt_counts_once_and_is_not_served(ledger: UsageLedger) -> None:
