@@ -33,35 +33,44 @@ MINUTES, DAYS, HOURS = 0, 1, 2
 MAX_COLUMN = "people_max"
 """The only count that is aggregated as a maximum. All others are sums."""
 
-_SCHEMA = "".join(
-    (
-        "CREATE TABLE progress (height, next_leaf, time_ms, ledger, utc_offset_ms);",
-        "CREATE TABLE lines (line INTEGER PRIMARY KEY, grant_id, consumer, provider, dataset, ",
-        "UNIQUE (grant_id, provider));",
-        "CREATE TABLE purposes (line, version, purpose, legal_basis, fields, first_ms, last_ms, ",
-        "PRIMARY KEY (line, version)) WITHOUT ROWID;",
-        "CREATE TABLE grants (grant_id PRIMARY KEY, consumer, provider, dataset, status, ",
-        "from_ms, until_ms, requested_ms, ",
-        "purpose, applications, is_confirmed, in_key_figures, has_external_delivery) ",
-        "WITHOUT ROWID;",
-        "CREATE INDEX requested ON grants (requested_ms);",
-        "CREATE INDEX in_force ON grants (status, until_ms);",
-        "CREATE INDEX confirmed ON grants (consumer) WHERE is_confirmed;",
-        "CREATE TABLE decisions (grant_id PRIMARY KEY, time_ms) WITHOUT ROWID;",
-        "CREATE INDEX decision_times ON decisions (time_ms);",
-        "CREATE TABLE faults (dataset PRIMARY KEY, since_ms, last_ms, code) WITHOUT ROWID;",
-        "CREATE TABLE requests (span, at, grant_id, application, ",
-        ", ".join(TOTAL_NAMES),
-        ", PRIMARY KEY (span, at, grant_id, application)) WITHOUT ROWID;",
-        "CREATE TABLE counts (span, at, line, ",
-        ", ".join(COUNTER_NAMES),
-        ", PRIMARY KEY (span, at, line)) WITHOUT ROWID;",
-        "CREATE TABLE exports (time_ms, grant_id, exports, rows);",
-        "CREATE INDEX export_times ON exports (time_ms);",
-        "CREATE TABLE codes (span, at, line, code, number, ",
-        "PRIMARY KEY (span, at, line, code)) WITHOUT ROWID;",
-    )
-)
+_SCHEMA = f"""
+CREATE TABLE progress (height, next_leaf, time_ms, ledger, utc_offset_ms);
+
+CREATE TABLE lines (
+    line INTEGER PRIMARY KEY, grant_id, consumer, provider, dataset,
+    UNIQUE (grant_id, provider));
+
+CREATE TABLE purposes (
+    line, version, purpose, legal_basis, fields, first_ms, last_ms,
+    PRIMARY KEY (line, version)) WITHOUT ROWID;
+
+CREATE TABLE grants (
+    grant_id PRIMARY KEY, consumer, provider, dataset, status, from_ms, until_ms, requested_ms,
+    purpose, applications, is_confirmed, in_key_figures, has_external_delivery) WITHOUT ROWID;
+CREATE INDEX requested ON grants (requested_ms);
+CREATE INDEX in_force ON grants (status, until_ms);
+CREATE INDEX confirmed ON grants (consumer) WHERE is_confirmed;
+
+CREATE TABLE decisions (grant_id PRIMARY KEY, time_ms) WITHOUT ROWID;
+CREATE INDEX decision_times ON decisions (time_ms);
+
+CREATE TABLE faults (dataset PRIMARY KEY, since_ms, last_ms, code) WITHOUT ROWID;
+
+CREATE TABLE requests (
+    span, at, grant_id, application, {", ".join(TOTAL_NAMES)},
+    PRIMARY KEY (span, at, grant_id, application)) WITHOUT ROWID;
+
+CREATE TABLE counts (
+    span, at, line, {", ".join(COUNTER_NAMES)},
+    PRIMARY KEY (span, at, line)) WITHOUT ROWID;
+
+CREATE TABLE exports (time_ms, grant_id, exports, rows);
+CREATE INDEX export_times ON exports (time_ms);
+
+CREATE TABLE codes (
+    span, at, line, code, number,
+    PRIMARY KEY (span, at, line, code)) WITHOUT ROWID;
+"""
 
 
 def open_database(path: Path, ledger_id: bytes, offset_ms: int) -> sqlite3.Connection:

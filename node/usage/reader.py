@@ -79,19 +79,18 @@ _FILTER = (
     "AND (:provider IS NULL OR provider = :provider) "
     "AND (:consumer IS NULL OR consumer = :consumer)"
 )
-_SELECT_SUMMARY = " ".join(
-    ("SELECT line, grant_id, consumer, provider, dataset,", _SUMS, "FROM counts", _FILTER)
-    + ("GROUP BY line ORDER BY row_number() OVER",)
-    + ("(PARTITION BY provider ORDER BY total(exchanges) DESC, line) LIMIT :limit",)
-)
-_SELECT_CODES = " ".join(
-    ("SELECT line, code, CAST(total(number) AS INTEGER) AS number FROM codes", _FILTER)
-    + ("AND line IN (SELECT value FROM json_each(:lines))",)
-    + ("GROUP BY line, code ORDER BY number DESC, code",)
-)
-_SELECT_TIMESERIES = " ".join(
-    ("SELECT at,", _SUMS, "FROM counts", _FILTER, "GROUP BY at ORDER BY at")
-)
+_SELECT_SUMMARY = f"""
+    SELECT line, grant_id, consumer, provider, dataset, {_SUMS} FROM counts {_FILTER}
+    GROUP BY line
+    ORDER BY row_number() OVER (PARTITION BY provider ORDER BY total(exchanges) DESC, line)
+    LIMIT :limit"""  # noqa: S608 - only constants
+_SELECT_CODES = f"""
+    SELECT line, code, CAST(total(number) AS INTEGER) AS number FROM codes {_FILTER}
+        AND line IN (SELECT value FROM json_each(:lines))
+    GROUP BY line, code ORDER BY number DESC, code"""  # noqa: S608 - only constants
+_SELECT_TIMESERIES = f"""
+    SELECT at, {_SUMS} FROM counts {_FILTER}
+    GROUP BY at ORDER BY at"""  # noqa: S608 - only constants
 
 _SELECTED = """
     (:consumer IS NULL OR consumer = :consumer) AND (:provider IS NULL OR provider = :provider)
@@ -122,24 +121,21 @@ _SELECT_TOTALS = """
     GROUP BY {keys}
     ORDER BY row_number() OVER (PARTITION BY min(provider) ORDER BY total(served) DESC, {keys}),
         ranking DESC, {keys} LIMIT :limit"""
-_APPROVED = " ".join(
-    ("status = 'approved' AND until_ms > :now_ms AND from_ms <= :now_ms AND", _SELECTED)
-    + ("AND (:application IS NULL OR instr(',' || applications || ',',",)
-    + ("',' || :application || ','))",)
-)
-_SELECT_FAILING = " ".join(
-    ("SELECT dataset, since_ms, iif(provider IN offline, 'provider-unavailable', code),",)
-    + ("json_group_array(json_array(consumer, applications))",)
-    + ("FROM grants LEFT JOIN (SELECT * FROM faults WHERE last_ms >= :since_ms) USING (dataset)",)
-    + ("WHERE (code IS NOT NULL",)
-    + ("OR (provider IN offline AND in_key_figures AND NOT has_external_delivery)) AND",)
-    + (_APPROVED, "GROUP BY dataset ORDER BY dataset LIMIT :limit")
-)
-_WITH_OFFLINE = "WITH offline AS (SELECT value FROM json_each(:offline)) "
-_SELECT_EMERGENCIES = " ".join(
-    ("SELECT grant_id FROM grants WHERE is_confirmed AND", _APPROVED)
-    + ("ORDER BY requested_ms DESC LIMIT :limit",)
-)
+_APPROVED = f"""
+    status = 'approved' AND until_ms > :now_ms AND from_ms <= :now_ms AND {_SELECTED}
+    AND (:application IS NULL OR instr(',' || applications || ',', ',' || :application || ','))"""
+_SELECT_FAILING = f"""
+    WITH offline AS (SELECT value FROM json_each(:offline))
+    SELECT dataset, since_ms, iif(provider IN offline, 'provider-unavailable', code),
+        json_group_array(json_array(consumer, applications))
+    FROM grants LEFT JOIN (SELECT * FROM faults WHERE last_ms >= :since_ms) USING (dataset)
+    WHERE (code IS NOT NULL
+            OR (provider IN offline AND in_key_figures AND NOT has_external_delivery))
+        AND {_APPROVED}
+    GROUP BY dataset ORDER BY dataset LIMIT :limit"""  # noqa: S608 - only constants
+_SELECT_EMERGENCIES = f"""
+    SELECT grant_id FROM grants WHERE is_confirmed AND {_APPROVED}
+    ORDER BY requested_ms DESC LIMIT :limit"""  # noqa: S608 - only constants
 _SELECT_CONFIRMED = """
     SELECT grant_id FROM grants WHERE is_confirmed
     ORDER BY row_number() OVER (PARTITION BY consumer ORDER BY requested_ms DESC) LIMIT ?"""
@@ -164,14 +160,12 @@ _SELECT_NEWEST_GRANTS = """
         < (coalesce((SELECT requested_ms FROM grants WHERE grant_id = :after), 1e19), :after)
     ORDER BY requested_ms DESC, grant_id DESC LIMIT :limit"""
 _LINE_FILTER = "AND line IN (SELECT value FROM json_each(?))"
-_FROM_HOURS = " ".join((f"FROM counts WHERE span = {HOURS} AND at BETWEEN ? AND ?", _LINE_FILTER))
-_SELECT_HOURLY_USAGE = " ".join(("SELECT line, at,", ", ".join(COUNTER_NAMES), _FROM_HOURS))
-_SELECT_HOURLY_EXCHANGES = " ".join(("SELECT line, at, exchanges", _FROM_HOURS))
-_SELECT_BASELINE = " ".join(
-    ("SELECT line,", _SUMS)
-    + (f"FROM counts WHERE span = {DAYS} AND at >= ? AND at < ?",)
-    + (_LINE_FILTER, "GROUP BY line")
-)
+_FROM_HOURS = f"FROM counts WHERE span = {HOURS} AND at BETWEEN ? AND ? {_LINE_FILTER}"
+_SELECT_HOURLY_USAGE = f"SELECT line, at, {', '.join(COUNTER_NAMES)} {_FROM_HOURS}"
+_SELECT_HOURLY_EXCHANGES = f"SELECT line, at, exchanges {_FROM_HOURS}"
+_SELECT_BASELINE = f"""
+    SELECT line, {_SUMS} FROM counts WHERE span = {DAYS} AND at >= ? AND at < ? {_LINE_FILTER}
+    GROUP BY line"""  # noqa: S608 - only constants
 _SELECT_LINE = (
     "SELECT grant_id, consumer, provider, dataset, "
     "(SELECT min(first_ms) FROM purposes WHERE purposes.line = lines.line) "
@@ -284,9 +278,10 @@ class UsageStatsReader:
             parameters = filters | _period_parameters(db, since_ms, until_ms)
             (offset_ms,) = db.execute("SELECT utc_offset_ms FROM progress").fetchone()
             rows = db.execute(_SELECT_TIMESERIES, parameters).fetchall()
-        length_ms, shift_ms = (
-            (MINUTE_MS, 0) if parameters["span"] == MINUTES else (DAY_MS, offset_ms)
-        )
+        if parameters["span"] == MINUTES:
+            length_ms, shift_ms = MINUTE_MS, 0
+        else:
+            length_ms, shift_ms = DAY_MS, offset_ms
         return tuple(UsageBucket(at * length_ms - shift_ms, Usage(*counts)) for at, *counts in rows)
 
     def newest_grants(self, after: str, *, limit: int) -> list[str]:
@@ -339,11 +334,13 @@ class UsageStatsReader:
         with self._read_transaction() as db:
             buckets = _bucket_parameters(db, since_ms, until_ms, step_ms=step_ms)
             totals = _query_totals(db, ["point"], _filter_parameters(selection, scope) | buckets)
-        span_ms, starts = buckets["span_ms"], range(*itemgetter("first", "stop", "step")(buckets))
-        return starts.step * span_ms, {
-            at * span_ms - buckets["shift_ms"]: totals.get((str(point),), Totals())
-            for point, at in enumerate(starts)
-        }
+        span_ms = buckets["span_ms"]
+        starts = range(buckets["first"], buckets["stop"], buckets["step"])
+        intervals = {}
+        for point, at in enumerate(starts):
+            start_ms = at * span_ms - buckets["shift_ms"]
+            intervals[start_ms] = totals.get((str(point),), Totals())
+        return buckets["step"] * span_ms, intervals
 
     def has_history(self, since_ms: int) -> bool:
         """Return whether a grant had been requested by that time."""
@@ -367,7 +364,7 @@ class UsageStatsReader:
         parameters = _filter_parameters(selection, scope)
         parameters |= {"offline": json.dumps(offline), "since_ms": since_ms, "now_ms": now_ms}
         with self._read_transaction() as db:
-            rows = db.execute(_WITH_OFFLINE + _SELECT_FAILING, parameters).fetchall()
+            rows = db.execute(_SELECT_FAILING, parameters).fetchall()
         services = []
         for dataset, first_ms, code, grants in rows:
             applications = {
@@ -408,14 +405,8 @@ class UsageStatsReader:
                 "off_hours": json.dumps(off_hours),
             }
             matches = db.execute(_SELECT_ALERT_CANDIDATES, parameters)
-            lines = json.dumps(
-                [
-                    line
-                    for line, _ in select_fairly(
-                        matches, ALERT_CANDIDATES_MAX, owner_of=itemgetter(1)
-                    )
-                ]
-            )
+            selected = select_fairly(matches, ALERT_CANDIDATES_MAX, owner_of=itemgetter(1))
+            lines = json.dumps([line for line, _ in selected])
             hours: dict[int, dict[int, Usage]] = {}
             for line, at, *counts in db.execute(_SELECT_HOURLY_USAGE, (first, last, lines)):
                 hours.setdefault(line, {})[at] = Usage(*counts)
@@ -457,7 +448,8 @@ def _period_parameters(db: sqlite3.Connection, since_ms: int, until_ms: int) -> 
     An empty period covers the minute or day in which it starts.
     """
     time_ms, offset_ms = db.execute("SELECT time_ms, utc_offset_ms FROM progress").fetchone()
-    first, last = (bound_ms // MINUTE_MS for bound_ms in (since_ms, max(since_ms, until_ms - 1)))
+    first = since_ms // MINUTE_MS
+    last = max(since_ms, until_ms - 1) // MINUTE_MS
     if first >= time_ms // MINUTE_MS - MINUTELY_RETENTION_MINUTES:
         return {"span": MINUTES, "first": first, "stop": last + 1}
     first, last = day_of(first, offset_ms), day_of(last, offset_ms)
@@ -479,20 +471,22 @@ def _bucket_parameters(
     retained = [
         span for span in _SPAN_MS if span == DAYS or since_ms >= time_ms - _RETENTION_MS[span]
     ]
-    fitting = (
-        span
-        for span in retained
-        if _SPAN_MS[span] <= step_ms
-        and not any((bound_ms + offset_ms) % _SPAN_MS[span] for bound_ms in bounds)
-    )
-    span = next(fitting, retained[-1])
-    span_ms, shift_ms = _SPAN_MS[span], 0 if span == MINUTES else offset_ms
+
+    def fits(span_ms: int) -> bool:
+        is_aligned = all((bound_ms + offset_ms) % span_ms == 0 for bound_ms in bounds)
+        return is_aligned and span_ms <= step_ms
+
+    fitting = [span for span in retained if fits(_SPAN_MS[span])]
+    span = fitting[0] if fitting else retained[-1]
+    span_ms = _SPAN_MS[span]
+    shift_ms = 0 if span == MINUTES else offset_ms
+    round_up_ms = span_ms - 1 if is_ongoing else 0
     return {
         "span": span,
         "span_ms": span_ms,
         "shift_ms": shift_ms,
         "first": (since_ms + shift_ms) // span_ms,
-        "stop": (until_ms + shift_ms + (span_ms - 1 if is_ongoing else 0)) // span_ms,
+        "stop": (until_ms + shift_ms + round_up_ms) // span_ms,
         "step": max(1, step_ms // span_ms),
     }
 
@@ -500,12 +494,15 @@ def _bucket_parameters(
 def _query_totals(
     db: sqlite3.Connection, keys: Sequence[str], parameters: dict[str, object]
 ) -> dict[tuple[str, ...], Totals]:
-    query = _SELECT_TOTALS.format(keys=", ".join((*keys, "''")), selected=_SELECTED)
+    columns = [*keys, "''"]  # the constant keeps GROUP BY valid if there are no keys
+    query = _SELECT_TOTALS.format(keys=", ".join(columns), selected=_SELECTED)
     count = len(TOTAL_NAMES)
-    return {
-        tuple(map(str, row[count:-1])): Totals(*(max(0, int(value)) for value in row[:count]))
-        for row in db.execute(query, parameters)
-    }
+    totals = {}
+    for row in db.execute(query, parameters):
+        group = tuple(map(str, row[count:-1]))
+        values = [max(0, int(value)) for value in row[:count]]
+        totals[group] = Totals(*values)
+    return totals
 
 
 def _query_purposes(
@@ -520,6 +517,5 @@ def _query_purposes(
             (line, until_ms),
         )
     ]
-    return tuple(purpose for purpose in purposes if purpose.last_ms >= since_ms) or tuple(
-        purposes[-1:]
-    )
+    in_period = [purpose for purpose in purposes if purpose.last_ms >= since_ms]
+    return tuple(in_period or purposes[-1:])

@@ -79,19 +79,15 @@ CACHE_ENTRIES_MAX = 10_000
 
 RECEIPTS_MAX = 50_000
 """Number of receipts that are remembered between steps. Older ones are read again if needed."""
-_ADD_COUNTS = "".join(
-    (
-        "INSERT INTO counts VALUES (?, ?, ?",
-        ", ?" * len(COUNTER_NAMES),
-        ") ON CONFLICT DO UPDATE SET ",
-        ", ".join(
-            f"{name} = max({name}, excluded.{name})"
-            if name == MAX_COLUMN
-            else f"{name} = {name} + excluded.{name}"
-            for name in COUNTER_NAMES
-        ),
-    )
+
+_COUNT_PLACEHOLDERS = ", ".join("?" for _ in COUNTER_NAMES)
+_SUM_UPDATES = ", ".join(
+    f"{name} = {name} + excluded.{name}" for name in COUNTER_NAMES if name != MAX_COLUMN
 )
+_ADD_COUNTS = f"""
+    INSERT INTO counts VALUES (?, ?, ?, {_COUNT_PLACEHOLDERS}) ON CONFLICT DO UPDATE SET
+        {MAX_COLUMN} = max({MAX_COLUMN}, excluded.{MAX_COLUMN}),
+        {_SUM_UPDATES}"""  # noqa: S608 - only constants
 _ADD_REQUESTS = """
     INSERT INTO requests VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT DO UPDATE SET
         served = served + excluded.served, denied = denied + excluded.denied,
@@ -105,6 +101,10 @@ _SELECT_DAILY_EXPORTS = """
     WHERE time_ms < ? GROUP BY grant_id, (time_ms + ?) / ?"""
 _ADD_EXPORTS = "INSERT INTO exports VALUES (?, ?, ?, ?)"
 _PUT_GRANT = "INSERT OR REPLACE INTO grants VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+_ADD_PURPOSE = (
+    "INSERT INTO purposes VALUES (?, ?, ?, ?, ?, ?, ?) "
+    "ON CONFLICT DO UPDATE SET last_ms = excluded.last_ms"
+)
 _ADD_CODE = (
     "INSERT INTO codes VALUES (?, ?, ?, ?, ?) "
     "ON CONFLICT DO UPDATE SET number = number + excluded.number"
@@ -147,15 +147,17 @@ class UsageStatsWriter:
             The last counted height, and whether more blocks can be counted immediately.
         """
         height, first = self._db.execute("SELECT height, next_leaf FROM progress").fetchone()
-        last = find_header(store.get, certified_height) if certified_height > height else None
+        if certified_height <= height:
+            return height, False
+        last = find_header(store.get, certified_height)
         if last is None:
             return height, False
         snapshot = store.snapshot()
         try:
             newest_ms = parse_block_header(read_leaf(snapshot.get, last)).time_ms
-            lookups = _create_lookups(snapshot, self._grants, self._fields)
-            counter = UsageCounter(*lookups)
-            requests = RequestCounter(lookups[0], partial(_read_record, snapshot), self._receipts)
+            names_of, time_of, fields_of = _create_lookups(snapshot, self._grants, self._fields)
+            counter = UsageCounter(names_of, time_of, fields_of)
+            requests = RequestCounter(names_of, partial(_read_record, snapshot), self._receipts)
             last_header = _count_blocks(snapshot, (counter, requests), first, last)
             counted = counter.drain()
             changed = [
@@ -208,24 +210,13 @@ class UsageStatsWriter:
             for span, at in self._buckets(minute, newest_minute):
                 code_key = (span, at, self._get_line_id(grant), code)
                 codes[code_key] = codes.get(code_key, 0) + number
-        self._db.executemany(
-            _ADD_COUNTS,
-            [
-                (*at, *(min(count, COUNT_MAX) for count in usage.values()))
-                for at, usage in totals.items()
-            ],
-        )
-        self._db.executemany(
-            _ADD_CODE, [(*at, min(number, COUNT_MAX)) for at, number in codes.items()]
-        )
-        self._db.executemany(
-            "INSERT INTO purposes VALUES (?, ?, ?, ?, ?, ?, ?) "
-            "ON CONFLICT DO UPDATE SET last_ms = excluded.last_ms",
-            [
-                (self._get_line_id(grant), *reported, *times)
-                for (grant, *reported), times in counted.purposes.items()
-            ],
-        )
+        for key, usage in totals.items():
+            values = [min(count, COUNT_MAX) for count in usage.values()]
+            self._db.execute(_ADD_COUNTS, (*key, *values))
+        for code_key, number in codes.items():
+            self._db.execute(_ADD_CODE, (*code_key, min(number, COUNT_MAX)))
+        for (grant, *terms), times in counted.purposes.items():
+            self._db.execute(_ADD_PURPOSE, (self._get_line_id(grant), *terms, *times))
         self._db.executemany(_ADD_EXPORTS, counted.exports)
         self._merge_old_exports(newest_minute)
         oldest = {
@@ -292,6 +283,9 @@ def _grant_row(view: StateView, grant_id: bytes) -> tuple[str | int, ...] | None
         return None
     request = grant.request
     dataset = get_dataset(view, request.provider, request.dataset)
+    is_confirmed = grant.emergency is not None and grant.emergency.confirmed is not None
+    in_key_figures = grant.emergency is None and request.dataset != ACCESS_LOG_DATASET
+    has_external_delivery = dataset is not None and dataset.offer.delivery == "external"
     return (
         grant_id.hex(),
         grant.consumer,
@@ -303,17 +297,19 @@ def _grant_row(view: StateView, grant_id: bytes) -> tuple[str | int, ...] | None
         grant.requested.time_ms,
         request.purpose,
         ",".join(request.applications),
-        grant.emergency is not None and grant.emergency.confirmed is not None,
-        grant.emergency is None and request.dataset != ACCESS_LOG_DATASET,
-        dataset is not None and dataset.offer.delivery == "external",
+        is_confirmed,
+        in_key_figures,
+        has_external_delivery,
     )
 
 
 def _read_record(reader: StoreReader, record_id: bytes) -> tuple[int, Record] | None:
     """Return a record's block time and the record with its attachment, or None."""
     location = find_record(reader.get, record_id)
-    time_ms = None if location is None else find_block_time(reader.get, location.height)
-    if location is None or time_ms is None:
+    if location is None:
+        return None
+    time_ms = find_block_time(reader.get, location.height)
+    if time_ms is None:
         return None
     record = parse_leaf(read_leaf(reader.get, location.leaf_index))
     attached = reader.get(attached_key(location.leaf_index))

@@ -27,8 +27,6 @@ from ledger.codec import encode
 from node.replica.ports import Accepted
 from node.system import throttled_cache
 from node.system.throttled_cache import ThrottledCache
-from node.usage import reader as usage_reader
-from node.usage import writer as usage_writer
 from node.usage.reader import Selection
 from node.usage.writer import UsageStatsWriter
 
@@ -58,7 +56,7 @@ def ledger(tmp_path: Path) -> Iterator[UsageLedger]:
 
 
 def test_statistics_match_audit_sql(ledger: UsageLedger, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(usage_writer, "STEP_LEAVES", 7)  # force many steps
+    monkeypatch.setattr("node.usage.writer.STEP_LEAVES", 7)  # force many steps
     ledger.simulate(days=5)
     reader = ledger.count()
     tables = build_tables(ledger.recorder.store, ledger.consortium.genesis_file)
@@ -175,7 +173,7 @@ def test_invented_applications_do_not_crowd_out_other_providers(
     )
     line = exchanges.ReceiptLine(grant_id, *GRANT_TERMS, len(items), 0, 0, items_root(items))
     ledger.put("tourism", "exchange.receipts", exchanges.Receipts((line,)), items)
-    monkeypatch.setattr(usage_reader, "ROWS_MAX", 2)
+    monkeypatch.setattr("node.usage.reader.ROWS_MAX", 2)
     groups = ledger.count().totals(ALL, (), *ALL_TIME, by=("provider", "application"))
     assert set(groups) == {("health", "housing/"), ("tourism", "housing/a")}
 
@@ -203,7 +201,7 @@ def test_truncated_summary_keeps_grants_with_most_exchanges(
     for number, grant_id in enumerate(ledger.grants, start=1):
         ledger.exchange(grant_id, number=number)
     ledger.deny(bytes(32))
-    monkeypatch.setattr(usage_reader, "ROWS_MAX", 2)
+    monkeypatch.setattr("node.usage.reader.ROWS_MAX", 2)
     reader = ledger.count()
     assert [each.counts.exchanges for each in reader.summary(*ALL_TIME)] == [3, 2]
 
@@ -219,7 +217,7 @@ def test_alert_candidates_are_filtered_and_capped(
     assert len(every) == len(ledger.grants)
     closed = list(every[0].hours)
     assert reader.alert_candidates(day, off_hours=closed, own_department="housing") == every
-    monkeypatch.setattr(usage_reader, "ALERT_CANDIDATES_MAX", 2)
+    monkeypatch.setattr("node.usage.reader.ALERT_CANDIDATES_MAX", 2)
     assert len(reader.alert_candidates(day, off_hours=closed, own_department="housing")) == 2
 
 
@@ -308,7 +306,7 @@ def test_huge_counts_saturate_instead_of_overflowing(ledger: UsageLedger) -> Non
 def test_distinct_denial_codes_are_capped(
     ledger: UsageLedger, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(usage_writer, "CODES_MAX", 3)
+    monkeypatch.setattr("node.usage.writer.CODES_MAX", 3)
     first = next(iter(ledger.grants))
     for number in range(4):
         ledger.deny(first, f"invented-{number}", number=1)
