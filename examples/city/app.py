@@ -270,6 +270,11 @@ def get_application(request: Request, number: str, person: str) -> dict[str, Any
     raise HTTPException(404)
 
 
+def count_certificates(facts: list[dict[str, Any]]) -> int:
+    """Count the paper documents that a form replaces: one for each register with an entry."""
+    return len({fact["dataset"] for fact in facts if fact["value"] is not None})
+
+
 @app.get("/services/{name}")
 async def show_service(request: Request, person: Person, name: str) -> Response:
     """Show which fields each department will provide, before any data is requested."""
@@ -363,8 +368,16 @@ async def submit_application(
             "leaf_index": max(fact["leaf_index"] for fact in application["facts"]),
         }
         retained = application["facts"] if status == "pending" else []  # data minimization
-        store = request.app.state.store
-        store.update("applications", number, status=status, outcome=outcome, facts=retained)
+        # An applicant who disputes the data may have to bring documents after all.
+        certificates = 0 if correction else count_certificates(application["facts"])
+        request.app.state.store.update(
+            "applications",
+            number,
+            status=status,
+            outcome=outcome,
+            facts=retained,
+            certificates=certificates,
+        )
     return redirect(f"/applications/{number}")
 
 
@@ -386,6 +399,13 @@ async def decide_application(
         store = request.app.state.store
         store.update("applications", number, status=status, outcome=outcome, facts=[])
     return redirect("/desk")
+
+
+@app.get("/statistics", dependencies=[Depends(require_official)])
+async def show_statistics(request: Request) -> Response:
+    """Show the applications, people and certificates saved, which the ledger cannot count."""
+    statistics = request.app.state.store.compute_statistics()
+    return render(request, "statistics.html", statistics=statistics)
 
 
 # Journeys: all operators share one booking number, but each sees only its own rows and fields.

@@ -6,6 +6,7 @@ published as the dataset `journeys`, and a row filter limits each operator's gra
 
 import json
 import sqlite3
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,7 @@ _SCHEMA = """
 PRAGMA journal_mode = WAL;
 CREATE TABLE IF NOT EXISTS applications (
     number TEXT PRIMARY KEY, person TEXT, service TEXT, status TEXT, created_ms INTEGER,
-    facts TEXT, outcome TEXT);
+    facts TEXT, outcome TEXT, certificates INTEGER DEFAULT 0);
 CREATE TABLE IF NOT EXISTS journeys (
     journey TEXT PRIMARY KEY, traveller TEXT, name TEXT, phone TEXT, day TEXT, nights INTEGER,
     people INTEGER, children INTEGER, plate TEXT, parts TEXT, plan TEXT, idempotency_key TEXT);
@@ -26,8 +27,31 @@ CREATE INDEX IF NOT EXISTS by_status ON applications (status);
 CREATE INDEX IF NOT EXISTS by_traveller ON journeys (traveller);
 """
 
+_SELECT_STATISTICS = """
+WITH submitted AS (
+    SELECT person, count(*) AS applications, max(certificates) AS certificates
+    FROM applications WHERE status != 'draft' GROUP BY person, service)
+SELECT coalesce(sum(applications), 0), count(DISTINCT person), coalesce(sum(certificates), 0)
+FROM submitted
+"""
+
 _PRIMARY_KEYS = {"applications": "number", "journeys": "journey"}
 _JSON_COLUMNS = ("facts", "outcome", "parts", "plan")
+
+
+@dataclass(frozen=True)
+class Statistics:
+    """The use of the public services since the portal opened.
+
+    Attributes:
+        applications: Submitted applications, whatever their decision.
+        people: Distinct people who submitted them.
+        certificates: Paper documents that were not needed, once per person and service.
+    """
+
+    applications: int
+    people: int
+    certificates: int
 
 
 class Store:
@@ -67,6 +91,10 @@ class Store:
             }
             for row in rows
         ]
+
+    def compute_statistics(self) -> Statistics:
+        """Count the submitted applications, their applicants and the certificates saved."""
+        return Statistics(*self._database.execute(_SELECT_STATISTICS).fetchone())
 
 
 def _serialize(values: dict[str, Any]) -> list[Any]:

@@ -1,4 +1,4 @@
-"""What the example city really did according to its own counters, and what its console shows."""
+"""What the example city really did according to its own counters, and what its pages show."""
 
 import html
 import re
@@ -10,6 +10,7 @@ from typing import TypeVar
 
 import httpx2
 from city.journeys import HOTEL, OPERATORS
+from city.store import Statistics
 from city.town.bootstrap import Town
 from city.town.members import BOOKING_SYSTEMS, PORTAL
 
@@ -51,6 +52,14 @@ def read_totals(town: Town) -> dict[str, Totals]:
     [path] = town[PORTAL].folder.rglob(DATABASE_FILE)
     totals = UsageStatsReader(path.resolve()).totals(Selection(), (), 0, 2**60, by=["application"])
     return {application: each for (application,), each in totals.items()}
+
+
+def read_portal_statistics(portal: httpx2.Client, password: str) -> Statistics:
+    """Sign in to the portal as an official, and return the numbers on its statistics page."""
+    portal.post("/sign-in", data={"card": password})
+    page = portal.get("/statistics").raise_for_status().text
+    values = re.findall(r'id="(\w+)" class="value">([\d,]+)<', page)
+    return Statistics(**{name: int(value.replace(",", "")) for name, value in values})
 
 
 @contextmanager

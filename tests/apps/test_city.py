@@ -29,7 +29,13 @@ from support.runbook_commands import page_section
 
 from apps import city_tour
 from apps.audited_city import HEALTH_LAW, RESIDENTS, Auditor, City, live_one_day
-from apps.city_figures import count_requests, open_console, read_totals, wait_for
+from apps.city_figures import (
+    count_requests,
+    open_console,
+    read_portal_statistics,
+    read_totals,
+    wait_for,
+)
 from audit.reports.metrics import Totals, compute_figures
 from contracts.calendars import DAY_MS
 
@@ -119,6 +125,20 @@ def test_auditor_reproduces_usage_counts_from_ledger_alone(city: City) -> None:
     [epidemic] = run_audit_query(city, EPIDEMIC)
     print(epidemic)
     assert [epidemic[name] for name in ("after_the_end", "confirmed", "reviewed")] == [0, 2, 2]
+
+
+@on_city
+def test_portal_statistics_match_what_the_residents_did(city: City) -> None:
+    applicants = city.day.applicants
+    certificates = len(applicants["bus-pass"]) + 2 * len(applicants["student-card"])
+    for tenant in applicants["rent-allowance"]:
+        certificates += 2 if tenant.income is None else 3
+    with httpx2.Client(base_url=city.town.app, trust_env=False, timeout=60) as portal:
+        shown = read_portal_statistics(portal, DESK_PASSWORD)
+    assert shown.applications == sum(city.day.served[name] for name in SERVICES)
+    assert shown.people == len(set().union(*applicants.values()))
+    assert shown.people < shown.applications, "some residents applied again"
+    assert shown.certificates == certificates
 
 
 @on_city

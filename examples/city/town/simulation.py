@@ -9,7 +9,7 @@ import random
 import re
 import ssl
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from datetime import date, timedelta
@@ -83,6 +83,7 @@ class SimulatedDay:
         """
         self._translator = Translator(language)
         self.served: Counter[str] = Counter()
+        self.applicants: defaultdict[str, set[Person]] = defaultdict(set)  # by service
         self.latencies_s: list[float] = []
         self.code_times_s: list[float] = []
         self._app, self._desk, self._people, self._steward = app, desk, people, steward
@@ -192,6 +193,7 @@ class SimulatedDay:
         decision = await _post_form(browser, form.url.path)
         self.latencies_s.append(time.monotonic() - start_s)
         self.served[service] += 1
+        self.applicants[service].add(person)
         self.served[_STATUS.findall(decision.text)[0]] += 1
 
     async def _travel(self, browser: httpx2.AsyncClient, person: Person) -> None:

@@ -1,0 +1,101 @@
+"""The portal's own counts of applications, people and certificates saved."""
+
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+from unittest.mock import MagicMock
+
+import pytest
+from city.app import app
+from city.services import SERVICES
+from city.store import Statistics, Store
+from fastapi.testclient import TestClient
+
+from apps.city_figures import read_portal_statistics
+
+TENANT, OWNER, UNKNOWN = "SYN-000001", "SYN-000002", "SYN-000003"
+DESK = "desk"
+
+REGISTERS: dict[str, tuple[dict[str, Any], set[str]]] = {
+    "civil-affairs/residents": ({"registered": True, "born": "2000-01-01"}, {TENANT, OWNER}),
+    "housing/tenancies": ({"rent": 500}, {TENANT}),
+    "tax-office/incomes": ({"income": 0}, {TENANT, OWNER}),
+}
+"""By dataset, an entry and the people who have it."""
+
+
+class FakeSharing:
+    """Serves lookups from `REGISTERS`."""
+
+    async def query(self, dataset: str, *, case: str, where: dict[str, str]) -> MagicMock:
+        row, people = REGISTERS[dataset]
+        result = MagicMock(fields=tuple(row), leaf_index=7)
+        result.__iter__.return_value = [row] if where["id_number"] in people else []
+        return result
+
+
+@pytest.fixture
+def portal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[TestClient]:
+    """The portal with an empty store and without a node."""
+    sharing = dict.fromkeys(SERVICES, FakeSharing())
+    with closing(Store(tmp_path / "app.db")) as store, closing(TestClient(app)) as client:
+        monkeypatch.setenv("DESK", DESK)
+        monkeypatch.setattr(app.state, "sharing", sharing, raising=False)
+        monkeypatch.setattr(app.state, "store", store, raising=False)
+        yield client
+
+
+def create_draft(portal: TestClient, person: str, service: str) -> str:
+    """Start an application, and return its path."""
+    portal.post("/sign-in", data={"card": person})
+    return portal.post(f"/services/{service}").raise_for_status().url.path
+
+
+def apply(portal: TestClient, person: str, service: str, correction: str = "") -> str:
+    """Submit an application, and return its path."""
+    path = create_draft(portal, person, service)
+    portal.post(path, data={"correction": correction}).raise_for_status()
+    return path
+
+
+def assert_counts(portal: TestClient, **expected: int) -> None:
+    assert read_portal_statistics(portal, DESK) == Statistics(**expected)
+
+
+def test_draft_does_not_count(portal: TestClient) -> None:
+    create_draft(portal, TENANT, "rent-allowance")
+    assert_counts(portal, applications=0, people=0, certificates=0)
+
+
+def test_form_that_is_submitted_twice_counts_once(portal: TestClient) -> None:
+    portal.post(apply(portal, TENANT, "rent-allowance"))
+    assert_counts(portal, applications=1, people=1, certificates=3)
+
+
+def test_repeated_application_adds_no_person_or_certificate(portal: TestClient) -> None:
+    apply(portal, TENANT, "rent-allowance")
+    apply(portal, TENANT, "rent-allowance")
+    assert_counts(portal, applications=2, people=1, certificates=3)
+
+
+def test_another_service_adds_its_certificates_even_if_refused(portal: TestClient) -> None:
+    apply(portal, TENANT, "rent-allowance")
+    assert "Refused." in portal.get(apply(portal, TENANT, "bus-pass")).text
+    assert_counts(portal, applications=2, people=1, certificates=4)
+
+
+def test_register_without_an_entry_saves_no_certificate(portal: TestClient) -> None:
+    apply(portal, OWNER, "rent-allowance")
+    apply(portal, UNKNOWN, "rent-allowance")
+    assert_counts(portal, applications=2, people=2, certificates=2)
+
+
+def test_corrected_form_saves_no_certificate(portal: TestClient) -> None:
+    apply(portal, TENANT, "rent-allowance", correction="I have moved.")
+    assert_counts(portal, applications=1, people=1, certificates=0)
+
+
+def test_resident_cannot_see_the_statistics(portal: TestClient) -> None:
+    portal.post("/sign-in", data={"card": TENANT})
+    assert portal.get("/statistics").status_code == 401
