@@ -26,7 +26,7 @@ from typing import Any, ClassVar, Generic, TypeAlias, TypeVar
 import msgspec
 from msgspec import inspect
 
-from ledger.errors import Malformed, NewerFormatVersion, WrongFileKind
+from ledger.errors import Malformed, NewerFormatVersion, OlderFormatVersion, WrongFileKind
 from ledger.quotas import GenerationalCache
 
 # Validation rules for strings in records. They give the same result on every replica and every
@@ -329,13 +329,14 @@ def _version_fields(info: inspect.Type) -> tuple[tuple[str | int | None, int, st
 
 
 def check_file_kind(data: bytes, file_type: type[msgspec.Struct], *, what: str) -> None:
-    """Check the kind and version in a JSON file's first member, such as "genesis/1".
+    """Check the kind and version in a JSON file's first member, such as "genesis/2".
 
     Proof files have two-part kinds, and their parsers check the kind themselves.
 
     Raises:
         WrongFileKind: The file is of a different kind than `file_type`.
         NewerFormatVersion: The file has a later version number.
+        OlderFormatVersion: The file has an earlier one.
     """
     info = inspect.type_info(file_type)
     assert isinstance(info, inspect.StructType)
@@ -352,6 +353,8 @@ def check_file_kind(data: bytes, file_type: type[msgspec.Struct], *, what: str) 
         raise WrongFileKind(what, other[1])
     if number is not None and int(number[1]) > int(known):
         raise NewerFormatVersion(what, "format", declared)
+    if number is not None and 0 < int(number[1]) < int(known):
+        raise OlderFormatVersion(what, declared)
 
 
 _Validator: TypeAlias = Callable[[Any], str | None]

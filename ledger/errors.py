@@ -42,6 +42,15 @@ class NewerFormatVersion(Malformed):
         super().__init__(what, f"this version does not know its {name} {number}")
 
 
+class OlderFormatVersion(Malformed):
+    """A file in a format that only an earlier version of this software can read."""
+
+    remedy = "There is no migration. Use the version that wrote it, or create a new ledger."
+
+    def __init__(self, what: str, declared: object) -> None:
+        super().__init__(what, f"it is from an older version of Concordat (format {declared})")
+
+
 class WrongFileKind(Malformed):
     """A valid Concordat file of an unexpected kind. `kind` is the actual one, e.g. `genesis`."""
 

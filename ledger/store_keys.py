@@ -89,7 +89,7 @@ EVIDENCE = b"x"
 # A *mark* is one entry of the node's local metadata.
 
 FORMAT_MARK = MARK + b"format"
-"""The version of this key layout: `concordat-store/5`."""
+"""The version of this key layout: `concordat-store/6`."""
 
 GENESIS_MARK = MARK + b"genesis"
 """The encoded genesis, which identifies the ledger that the store belongs to."""
@@ -101,10 +101,7 @@ TIP_MARK = MARK + b"tip"
 """The last executed block, its tree and state (`contracts.state_machine.Tip`)."""
 
 VOTERS_MARK = MARK + b"voters"
-"""Height of the last change of voters (0 if none) and the tip's height, 8 bytes each.
-
-Older versions do not write it, so it is valid only if the tip still has that height.
-"""
+"""Height of the last change of voters, or 0 if there was none (8 bytes)."""
 
 SIGNED_MARK = MARK + b"signed"
 """The highest height whose checkpoint this node has signed (8 bytes)."""

@@ -143,6 +143,13 @@ class BackupNewer(BackupInvalid):
     remedy = "Install the version of Concordat that created the backup, or a later one."
 
 
+class BackupOlder(BackupInvalid):
+    """The backup has a format that this version no longer reads."""
+
+    problem = "is from an older version"
+    remedy = "There is no migration. Restore it with the version of Concordat that created it."
+
+
 class WrongBackupKey(BackupInvalid):
     """The backup is encrypted for a different key."""
 

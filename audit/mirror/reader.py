@@ -16,7 +16,7 @@ from audit.sources.mirror_source import (
     read_status,
 )
 from audit.verify.verifier import LedgerSource
-from ledger.errors import LedgerError
+from ledger.errors import LedgerError, OlderFormatVersion
 from ledger.genesis import GenesisFile, parse_genesis_file
 
 
@@ -56,9 +56,11 @@ class Mirror:
 
 
 def read_mirror_genesis(path: Path, ledger_id: bytes) -> GenesisFile:
-    """Read a mirror's genesis file, which must be that of `ledger_id`. Raises MirrorDamaged."""
+    """Read a mirror's genesis file, which must be that of `ledger_id`. Raises MirrorError."""
     try:
         genesis = parse_genesis_file((path / "genesis.json").read_bytes())
+    except OlderFormatVersion as error:
+        raise MirrorError(f"the mirror in {path} cannot be used: {error}", error.remedy) from None
     except (FileNotFoundError, LedgerError) as error:
         raise MirrorDamaged(path, f"genesis.json cannot be read: {error}") from None
     if genesis.ledger_id != ledger_id:

@@ -132,16 +132,19 @@ def literal(*choices: object) -> Validator:
 class UnsupportedVersion(InvalidProof):
     """The data has a format version that this client does not know."""
 
-    def __init__(self, reason: str) -> None:
-        super().__init__(reason, remedy="Install a newer version of concordat-client.")
+    def __init__(self, number: int, *, supported: int) -> None:
+        if number > supported:
+            age, remedy = "a newer", "Install a newer version of concordat-client."
+        else:
+            age, remedy = "an older", "Use the version of concordat-client that matches the ledger."
+        reason = f"it was created by {age} version of Concordat (version {number})"
+        super().__init__(reason, remedy=remedy)
 
 
 def version(value: Any) -> Any:
     """Validate a format version or cipher suite number. Only 1 is supported."""
     if type(value) is int and value > 1:
-        raise UnsupportedVersion(
-            f"it was created by a newer version of Concordat (version {value})"
-        )
+        raise UnsupportedVersion(value, supported=1)
     return literal(1)(value)
 
 
@@ -244,8 +247,12 @@ def from_base64(value: Any) -> bytes:
         raise InvalidProof("a value is not base64") from None
 
 
+GENESIS_FILE_VERSION = 2
+"""The format version of genesis files. All other files have version 1."""
+
+
 def parse_json(data: bytes, *, bytes_max: int) -> Any:
-    """Parse JSON, canonical or not, and reject files with a newer format version."""
+    """Parse JSON, canonical or not, and reject files with another format version."""
     if len(data) > bytes_max:
         raise InvalidProof(f"{len(data)} bytes exceed the limit of {bytes_max}")
     try:
@@ -253,9 +260,12 @@ def parse_json(data: bytes, *, bytes_max: int) -> Any:
     except (ValueError, RecursionError):
         raise InvalidProof("the file is not JSON") from None
     name = (value.get("format") or value.get("concordat")) if isinstance(value, dict) else None
-    match = re.fullmatch("[a-z/-]+/([1-9][0-9]{0,8})", name) if isinstance(name, str) else None
+    match = re.fullmatch("([a-z/-]+)/([1-9][0-9]{0,8})", name) if isinstance(name, str) else None
     if match is not None:
-        version(int(match[1]))
+        number = int(match[2])
+        supported = GENESIS_FILE_VERSION if match[1] == "genesis" else 1
+        if number != supported:
+            raise UnsupportedVersion(number, supported=supported)
     return value
 
 

@@ -14,6 +14,7 @@ from typing import Any
 
 from concordat_client import formats
 from concordat_client.encoding import (
+    GENESIS_FILE_VERSION,
     File,
     UnsupportedVersion,
     array,
@@ -119,7 +120,7 @@ class TrustRoot:
     def _load_genesis(self, genesis: bytes) -> None:
         file = _order_members(parse_json(genesis, bytes_max=GENESIS_BYTES_MAX))
         content = members(
-            concordat=literal("genesis/1"),
+            concordat=literal(f"genesis/{GENESIS_FILE_VERSION}"),
             fingerprint=str,
             genesis=from_base64,
             signatures=array(_parse_founder_signature),

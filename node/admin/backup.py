@@ -79,6 +79,7 @@ from node.credentials.pkcs11 import Pkcs11Uri, require_token_choice, select_toke
 from node.errors import (
     BackupDamaged,
     BackupNewer,
+    BackupOlder,
     ConfigInvalid,
     IdentityInvalid,
     SigningUnavailable,
@@ -102,8 +103,8 @@ from node.system.files import (
     write_atomically,
 )
 
-VERSION = 1
-"""Version of the backup format. Later versions are rejected."""
+VERSION = 2
+"""Version of the backup format. Other versions are rejected."""
 
 FILES_BYTES_MAX = 16 * 1024 * 1024
 """Maximum total size of the configuration files. The vault's size is not limited."""
@@ -425,7 +426,7 @@ def read_backup(file: BinaryIO, key: RecoveryKey) -> Backup:
     """Authenticate a backup, and then read all of it.
 
     Raises:
-        BackupInvalid: It is forged, truncated, damaged, too new or encrypted for another key.
+        BackupInvalid: It is forged, truncated, damaged, of another version or for another key.
     """
     return _parse_backup(AuthenticatedFile(file, key))
 
@@ -480,8 +481,9 @@ class _Manifest(_ManifestVersion):
 def _parse_manifest(content: bytes) -> _Manifest:
     try:
         version = msgspec.json.decode(content, type=_ManifestVersion).version
-        if version > VERSION:
-            raise BackupNewer(f"its format version is {version}; this release supports {VERSION}")
+        if version != VERSION:
+            error = BackupNewer if version > VERSION else BackupOlder
+            raise error(f"its format version is {version}; this release supports {VERSION}")
         return msgspec.json.decode(content, type=_Manifest)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         raise BackupDamaged(_NOT_A_BACKUP) from None

@@ -28,7 +28,7 @@ from ledger import store_keys
 from ledger.blocks import BlockHeader, Entry, VoterSets, parse_block_header
 from ledger.checkpoints import Checkpoint
 from ledger.codec import encode
-from ledger.errors import Malformed
+from ledger.errors import Malformed, OlderFormatVersion
 from ledger.genesis import GenesisFile
 from ledger.records import Record, parse_leaf
 from ledger.state_tree import StateTree, changed_keys, unflushed_pages
@@ -128,7 +128,7 @@ class DirtyPages:
         self._flushed_height = height
 
 
-STORE_NAME, STORE_VERSION = b"concordat-store/", 5
+STORE_NAME, STORE_VERSION = b"concordat-store/", 6
 """The version of all of a node's stores: `ledger.store_keys` and the auxiliary formats."""
 
 
@@ -144,8 +144,7 @@ def initial_metadata(
         store_keys.FORMAT_MARK: b"%b%d" % (STORE_NAME, STORE_VERSION),
         store_keys.GENESIS_MARK: genesis.genesis_bytes,
         store_keys.TIP_MARK: tip.to_bytes(),
-        store_keys.VOTERS_MARK: voter_change_height.to_bytes(8, "big")
-        + tip.height.to_bytes(8, "big"),
+        store_keys.VOTERS_MARK: voter_change_height.to_bytes(8, "big"),
     }
 
 
@@ -419,7 +418,7 @@ class Chain:
         for level, tile_index, tile in self._right_edge.extend(block.leaf_hashes):
             puts[store_keys.tile_key(level=level, index=tile_index)] = tile
         puts[store_keys.TIP_MARK] = block.tip.to_bytes()
-        puts[store_keys.VOTERS_MARK] = self.voter_change_height.to_bytes(8, "big") + height
+        puts[store_keys.VOTERS_MARK] = self.voter_change_height.to_bytes(8, "big")
         self._buffer.put_all(puts)
         self._pages.update(block.height, block.pages, block.writes)
 
@@ -463,9 +462,8 @@ class Chain:
 
     def _load_voter_change_height(self) -> int:
         """Return a height above which no block changed the voters, by default the tip's."""
-        mark = self._buffer.get(store_keys.VOTERS_MARK) or b""
-        is_current = mark[8:] == self.tip.height.to_bytes(8, "big")
-        return store_keys.read_number(mark[:8]) if is_current else self.tip.height
+        mark = self._buffer.get(store_keys.VOTERS_MARK)
+        return self.tip.height if mark is None else store_keys.read_number(mark)
 
     def _check_metadata(self) -> None:
         name, _, version = (self._buffer.get(store_keys.FORMAT_MARK) or b"").rpartition(b"/")
@@ -476,10 +474,7 @@ class Chain:
         if int(version) < STORE_VERSION:
             raise StoreCorrupt(
                 f"the store has layout {int(version)}, and this version reads {STORE_VERSION}",
-                remedy=(
-                    "It was written before 0.1.0. Use the version that wrote it, or create a new "
-                    "ledger."
-                ),
+                remedy=OlderFormatVersion.remedy,
             )
         if self._buffer.get(store_keys.GENESIS_MARK) != self._genesis.genesis_bytes:
             raise StoreCorrupt(

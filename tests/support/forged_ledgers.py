@@ -61,7 +61,7 @@ class Branch:
         self.replay = Replay(self.genesis)
         self.values: dict[bytes, bytes] = {
             store_keys.GENESIS_MARK: self.genesis.genesis_bytes,
-            store_keys.FORMAT_MARK: b"concordat-store/5",
+            store_keys.FORMAT_MARK: b"concordat-store/6",
         }
         self.corruptions: list[tuple[str, str]] = []
         self._previous_hash = self.genesis.ledger_id

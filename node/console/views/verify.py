@@ -57,7 +57,7 @@ REASONS = {
     "not-in-ledger": N_("The entry is not in the ledger that the voters signed."),
     "unknown-id": N_("The ledger has no entry with this ID."),
     "not-in-state": N_("The entry is not in the state that the voters signed."),
-    "unsupported-version": N_("The file is newer than this verifier."),
+    "unsupported-version": N_("The file is from another version of Concordat than this verifier."),
     "invalid-genesis": N_("The genesis file is invalid, or too few departments signed it."),
     "missing-founder-signature": N_("{department} did not sign the genesis."),
     "unknown-genesis-signer": N_("The genesis has a signature that is not a founder’s."),

@@ -378,7 +378,7 @@ def forge_backup(
     ("part", "content"),
     [
         ("backup.json", b"[" * 100_000),
-        ("backup.json", b'{"version": 1, "more": ' + b"[" * 100_000),
+        ("backup.json", b'{"version": 2, "more": ' + b"[" * 100_000),
         ("backup.json", b'{"version": 1e999}'),
         ("secret.key", b"00"),
         ("files/node.toml", b"a = " + b"[" * 100_000),
@@ -400,7 +400,7 @@ def test_backup_fails_if_config_references_file_in_key_directory(node_dir: Path)
     assert "Move that file to another directory" in shown
 
 
-def test_version_1_backup_is_readable(project: Path, tmp_path: Path) -> None:
+def test_example_backup_is_readable(project: Path, tmp_path: Path) -> None:
     with (project / "tests" / "vectors" / "housing.backup").open("rb") as file:
         key = RecoveryKey.parse((project / "tests" / "vectors" / "housing.identity").read_text())
         contents = backup.read_backup(file, key)
@@ -419,9 +419,9 @@ def test_backup_from_newer_version_is_rejected(
     node_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as later:
-        later.setattr(backup, "VERSION", 2)
+        later.setattr(backup, "VERSION", 3)
         file = make_backup(node_dir)
-    assert "its format version is 2; this release supports 1" in run_failing(
+    assert "its format version is 3; this release supports 2" in run_failing(
         "backup", "--verify", file
     )
 
