@@ -89,8 +89,6 @@ def check_version() -> str:
             f"The versions disagree. pyproject.toml has {version}, but:{''.join(differing)}\n"
             "Give them all the same version, and commit."
         )
-    if not (ROOT / "tests" / "golden" / version).is_dir():
-        raise ReleaseError(f"{version} has no golden data. Run tests/golden/make.py, and commit.")
     return version
 
 

@@ -97,9 +97,7 @@ class WriteLoad:
 def is_retryable(failure: CommandError) -> bool:
     """Return whether the error is transient: the node is unavailable or the outcome unknown."""
     transient = ("unknown-outcome:", "busy:", "no-leader:")
-    # Version 0.1.0 responds with "out-of-service" to requests still unread at shutdown.
-    unread = ("cannot be reached", "(the node stops)")
-    return failure.message.startswith(transient) or any(part in failure.message for part in unread)
+    return failure.message.startswith(transient) or "cannot be reached" in failure.message
 
 
 def offer(name: str) -> dict[str, Any]:

@@ -1,7 +1,7 @@
-"""Describes the stable interfaces, so that a release's snapshot can be compared with the code.
+"""Describes the public interfaces, so that a recorded snapshot can be compared with the code.
 
 Each part of an interface, such as a format, a route or a command, *offers* a set of facts and
-*requires* a set of inputs. A later version may offer more and require less, but not the reverse.
+*requires* a set of inputs. Offering less or requiring more is a breaking change.
 See docs/reference/compatibility.md.
 """
 

@@ -1,13 +1,13 @@
-"""Generates a version's golden data: the files that its nodes and commands write.
+"""Records the golden data: the files that this version's nodes and commands write.
 
     .venv/bin/python tests/golden/make.py
 
-Every later version must be able to read them (`test_versions.py`). Each release has a directory
-named after its version, which must never change. To redo it before the version is tagged, delete
-the directory and run this again.
+The tests read them to catch accidental changes (`test_current_data.py`). Run this again only for a
+release, or after a deliberate break that the changelog lists. It replaces the files in `current/`.
+The data in `0.1.0/` is never recorded again: it has to be refused (`test_older_data.py`).
 
-`COMMIT` identifies the commit that generated the data, and `interfaces.json` lists its formats,
-routes, commands, settings and error codes (`interfaces.py`). `data.tar.xz` contains:
+`interfaces.json` lists the formats, routes, commands, settings and error codes
+(`interfaces.py`). `data.tar.xz` contains:
 
     health/ housing/   the nodes of two departments that exchanged data; only health is a voter
     housing.backup     a backup of housing's node
@@ -27,7 +27,6 @@ import json
 import os
 import re
 import sqlite3
-import subprocess
 import sys
 import tarfile
 import tempfile
@@ -68,7 +67,7 @@ CASE = "A-17"
 QUERY = {"where": {"id_number": "SYN-0001"}}
 DAY_MS = 86_400_000
 VALIDITY_DAYS = 36_000
-"""Validity of tokens and grants, long enough for later versions to use them."""
+"""Validity of tokens and grants, long enough never to expire in a test."""
 
 EXCLUDED_FILES = re.compile(r"/(node\.log|LOG|LOG\.old|LOCK)$")
 """Log and lock files, which are machine-specific and never read."""
@@ -193,30 +192,12 @@ def filter_tar_member(info: tarfile.TarInfo) -> tarfile.TarInfo | None:
     return None if EXCLUDED_FILES.search(info.name) else info
 
 
-def git(*arguments: str) -> str:
-    """Run Git in this checkout and return its output."""
-    done = subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, text=True, check=True)
-    return done.stdout.strip()
-
-
 def main(arguments: list[str]) -> int:
-    """Write this version's directory. Returns 0 on success, 1 on failure, 2 on misuse."""
+    """Replace the files in `current/`. Returns 0 on success, 2 on misuse."""
     if arguments:
         print(__doc__)
         return 2
-    version_match = re.search(r'^version = "(.+)"$', (ROOT / "pyproject.toml").read_text(), re.M)
-    assert version_match is not None
-    target = HERE / version_match[1]
-    if target.exists():
-        print(
-            f"{target} exists, and the golden data of a release must not change. Raise the "
-            "version in pyproject.toml, or delete the directory if it was never released."
-        )
-        return 1
-    if git("status", "--porcelain", "--untracked-files=no", "--", ".", f":(exclude){target}"):
-        print("Commit first: the golden data records the commit that generated it.")
-        return 1
-    commit = git("rev-parse", "HEAD")
+    target = HERE / "current"
     interfaces = encode_snapshot(take_snapshot())
     with tempfile.TemporaryDirectory(prefix="concordat-golden-") as name:
         folder = Path(name)
@@ -224,11 +205,10 @@ def main(arguments: list[str]) -> int:
         make_every_kind(folder / "every-kind")
         make_proofs(folder)
         make_services(folder / "services")
-        target.mkdir()
+        target.mkdir(exist_ok=True)
         with tarfile.open(target / "data.tar.xz", "w:xz") as archive:
             archive.add(folder, arcname=".", filter=filter_tar_member)
     (target / "interfaces.json").write_text(interfaces, encoding="ascii")
-    (target / "COMMIT").write_text(f"{commit}\n", encoding="ascii")
     size = (target / "data.tar.xz").stat().st_size
     print(f"{target}: {size:,} bytes")
     return 0

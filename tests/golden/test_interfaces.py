@@ -1,24 +1,14 @@
-"""Nothing that a release promised has been removed or changed. See `interfaces.py`."""
+"""No format or interface has been broken by accident. See `interfaces.py`."""
 
 import json
-import subprocess
-import sys
-from pathlib import Path
 from typing import Annotated, Any, Literal
 
 import msgspec
 import pytest
-from support.releases import GOLDEN, VERSIONS, find_revision
-from support.requirements import needs_tool
+from support.golden_data import GOLDEN
 
 from golden.interfaces import Snapshot, describe_struct, find_breaking_changes, take_snapshot
 from ledger.codec import Format
-
-ACCEPTED: dict[str, str] = {}
-"""Reported changes that break no promise, each with the reason.
-
-Examples are a command whose deprecation period has ended, and a class that was only renamed.
-"""
 
 
 @pytest.fixture(scope="module")
@@ -26,11 +16,11 @@ def current() -> Snapshot:
     return take_snapshot()
 
 
-@pytest.mark.parametrize("version", VERSIONS)
-def test_released_interfaces_are_kept(version: str, current: Snapshot) -> None:
-    released = json.loads((GOLDEN / version / "interfaces.json").read_bytes())
-    changes = [each for each in find_breaking_changes(released, current) if each not in ACCEPTED]
-    assert not changes, "\n".join(["See docs/reference/compatibility.md:", *changes])
+def test_recorded_interfaces_are_kept(current: Snapshot) -> None:
+    recorded = json.loads((GOLDEN / "current" / "interfaces.json").read_bytes())
+    changes = list(find_breaking_changes(recorded, current))
+    advice = "If this is deliberate, list it in CHANGELOG.md and run tests/golden/make.py:"
+    assert not changes, "\n".join([advice, *changes])
 
 
 @pytest.mark.parametrize(
@@ -84,26 +74,3 @@ HEIGHT, KINDS, NOTE = ("height", int), ("kinds", tuple[Literal["a", "b"], ...]),
 )
 def test_format_may_only_be_extended(changed: Snapshot, is_breaking: bool) -> None:
     assert any(find_breaking_changes(describe(HEIGHT, KINDS, NOTE), changed)) == is_breaking
-
-
-@pytest.mark.slow
-def test_released_golden_data_is_not_replaced(project: Path) -> None:
-    if f'\nversion = "{VERSIONS[-1]}"' not in (project / "pyproject.toml").read_text("utf-8"):
-        pytest.skip("the current version has no golden data yet")
-    command = [sys.executable, GOLDEN / "make.py"]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert done.returncode == 1 and "must not change" in done.stdout
-
-
-def test_tag_is_preferred_to_the_recorded_commit(tmp_path: Path) -> None:
-    needs_tool("git")
-
-    def git(*arguments: str) -> None:
-        identity = ("-c", "user.name=Test", "-c", "user.email=test@example.org")
-        subprocess.run(["git", *identity, *arguments], cwd=tmp_path, check=True)
-
-    git("init", "--quiet")
-    git("commit", "--quiet", "--allow-empty", "--message", "Release")
-    assert find_revision("0.1.0", tmp_path) is None
-    git("tag", "v0.1.0")
-    assert find_revision("0.1.0", tmp_path) == "refs/tags/v0.1.0"

@@ -1,7 +1,7 @@
 """Rolling upgrade under load, followed by the activation of a new rules version.
 
 The next version is a patched copy of this source with one more rules version, which adds a setting
-and a wire format field. The previous version is the latest release.
+and a wire format field.
 """
 
 from collections.abc import Iterator
@@ -13,7 +13,6 @@ from demo.cluster import Cluster, Department
 from faults.load import WriteLoad, assert_consistent, verify, wait_for
 from support.patched_versions import make_patched_version
 from support.proposals import pass_proposal
-from support.releases import VERSIONS, install
 
 from cli.output import CommandError
 from common import leveldb
@@ -44,20 +43,10 @@ def next_version(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
     )
 
 
-@pytest.fixture(scope="module")
-def previous_version(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
-    """Provide a command prefix that runs the previous version with its own dependencies."""
-    return (install(VERSIONS[-1], tmp_path_factory.mktemp("version-before")),)
-
-
-@pytest.fixture(
-    params=["this version", pytest.param("previous version", marks=pytest.mark.extended)]
-)
-def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]:
-    """Provide four running nodes of the version to upgrade from."""
-    is_this = request.param == "this version"
-    launcher = () if is_this else request.getfixturevalue("previous_version")
-    cluster = Cluster(tmp_path, TITLES, launcher=launcher)
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    """Provide four running nodes of this version."""
+    cluster = Cluster(tmp_path, TITLES)
     try:
         cluster.bootstrap()
         for department in cluster.departments.values():
@@ -128,11 +117,8 @@ def contents(store: Path) -> dict[bytes, bytes]:
         return dict(database.iterator())
 
 
-@pytest.mark.extended
-def test_previous_version_does_not_modify_newer_store(
-    previous_version: tuple[str, ...], tmp_path: Path
-) -> None:
-    cluster = Cluster(tmp_path, {"housing": "Housing Bureau"}, launcher=previous_version)
+def test_node_does_not_modify_newer_store(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, {"housing": "Housing Bureau"})
     cluster.bootstrap()
     housing = cluster["housing"]
     store = housing.folder / "data"

@@ -1,4 +1,4 @@
-"""Backward compatibility with the files of every released version. See `make.py`."""
+"""The code still reads the recorded golden data. See `make.py`."""
 
 import json
 import re
@@ -13,7 +13,7 @@ from demo.cluster import Cluster
 from faults.load import has_converged, verify, wait_for
 from support import event_loop
 from support.browser_verifier import compare
-from support.releases import VERSIONS, unpack_golden
+from support.golden_data import unpack_golden
 from vectors.proof_files import proof_to_json
 
 from audit.evidence.format import check_evidence
@@ -29,11 +29,11 @@ from node.exchange.vault import ConsumerEntry, ProviderEntry, Vault
 UNSUPPORTED_BY_CLIENT = ("bundle.json", "consent.json", "omission.json")
 
 
-@pytest.fixture(scope="module", params=VERSIONS)
-def golden(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Unpack a copy of one version's golden data."""
+@pytest.fixture(scope="module")
+def golden(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Unpack a copy of the golden data."""
     folder = tmp_path_factory.mktemp("golden")
-    unpack_golden(request.param, folder)
+    unpack_golden("current", folder)
     return folder
 
 
