@@ -65,6 +65,11 @@ def find_chart() -> Path | None:
     return min(charts, default=None)
 
 
+def to_semver(version: str) -> str:
+    """Spell a version as Helm requires: 1.2.0.dev0 becomes 1.2.0-dev.0."""
+    return version.replace(".dev", "-dev.")
+
+
 def check_version() -> str:
     """Return the version to release. Raises ReleaseError unless all files and tags agree on it."""
 
@@ -73,21 +78,27 @@ def check_version() -> str:
         return match[1] if match else "no version"
 
     version: str = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"]
-    found = {
-        "client/pyproject.toml": search("client/pyproject.toml", r'^version = "(.+)"'),
-        "the client's pin in pyproject.toml": search("pyproject.toml", r'concordat-client==(.+?)"'),
-        "the first heading of CHANGELOG.md": search("CHANGELOG.md", r"^## (\S+)"),
-    }
+    client = search("client/pyproject.toml", r'^version = "(.+)"')
+    pin = search("pyproject.toml", r'concordat-client==(.+?)"')
+    heading = search("CHANGELOG.md", r"^## (\S+)")
+    checks = [
+        ("client/pyproject.toml", client, version),
+        ("the client's pin in pyproject.toml", pin, version),
+        ("the first heading of CHANGELOG.md", heading, version.partition(".dev")[0]),
+    ]
     if chart := find_chart():
-        for key in ("version", "appVersion"):
-            pattern = rf"^{key}: *[\"']?([^\"'\s]+)"
-            found[f"{key} in {chart}/Chart.yaml"] = search(chart / "Chart.yaml", pattern)
+        for key, expected in (("version", to_semver(version)), ("appVersion", version)):
+            found = search(chart / "Chart.yaml", rf"^{key}: *[\"']?([^\"'\s]+)")
+            checks.append((f"{key} in {chart}/Chart.yaml", found, expected))
     for tag in run("git", "tag", "--list", "--points-at", "HEAD", "v[0-9]*").split():
-        found[f"the tag {tag}"] = tag[1:]
-    if differing := [f"\n  {where} has {each}" for where, each in found.items() if each != version]:
+        checks.append((f"the tag {tag}", tag[1:], version))
+    differing = [
+        f"\n  {where} has {found}" for where, found, expected in checks if found != expected
+    ]
+    if differing:
         raise ReleaseError(
             f"The versions disagree. pyproject.toml has {version}, but:{''.join(differing)}\n"
-            "Give them all the same version, and commit."
+            "Give them all the same version (see docs/internals/releasing.md), and commit."
         )
     return version
 
@@ -143,7 +154,7 @@ def build(work: Path) -> None:
     run(tools / "mkdocs", "build", "--strict", "--site-dir", work / "site", cwd=source)
     archive(work / "site", f"concordat-docs-{version}", dist / f"concordat-docs-{version}.tar.gz")
     if chart := find_chart():
-        archive(source / chart, "concordat", dist / f"concordat-{version}.tgz")
+        archive(source / chart, "concordat", dist / f"concordat-{to_semver(version)}.tgz")
 
     checksums = "".join(
         f"{hashlib.sha256(path.read_bytes()).hexdigest()}  {path.name}\n"

@@ -23,6 +23,8 @@ from support.requirements import needs_tool
 
 ROOT = Path(__file__).resolve().parents[2]
 VERSION = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"]
+CHART_VERSION = VERSION.replace(".dev", "-dev.")
+DEBIAN_VERSION = VERSION.replace(".dev", "~dev")
 GIT = ("git", "-c", "user.name=Test", "-c", "user.email=test@example.org")
 ENVIRONMENT = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
 
@@ -73,7 +75,7 @@ def repository(tmp_path: Path) -> Path:
 def test_dirty_tree_and_differing_versions_are_refused(repository: Path) -> None:
     chart = repository / "docker" / "helm" / "concordat" / "Chart.yaml"
     chart.parent.mkdir(parents=True)
-    chart.write_text(f'version: {VERSION}\nappVersion: "9.0.1"\n')
+    chart.write_text(f'version: {CHART_VERSION}\nappVersion: "9.0.1"\n')
     assert "Commit or remove these changes:\n?? docker/helm/" in run_failing(repository, "build")
     client = repository / "client" / "pyproject.toml"
     client.write_text(client.read_text().replace(f'"{VERSION}"', '"9.0.2"'))
@@ -147,9 +149,9 @@ def test_release_is_complete_and_says_nothing_of_its_machine(dist: Path) -> None
             for name in projects
             for end in (".tar.gz", "-py3-none-any.whl")
         ),
-        *(f"concordat_{VERSION}_{architecture}{end}" for end in (".deb", ".cdx.json")),
+        *(f"concordat_{DEBIAN_VERSION}_{architecture}{end}" for end in (".deb", ".cdx.json")),
         f"concordat-docs-{VERSION}.tar.gz",
-        *([f"concordat-{VERSION}.tgz"] if (ROOT / "docker" / "helm").exists() else []),
+        *([f"concordat-{CHART_VERSION}.tgz"] if (ROOT / "docker" / "helm").exists() else []),
     }
     names: dict[str, set[str]] = {each: set() for each in listed}
     for each in listed:

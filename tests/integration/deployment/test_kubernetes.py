@@ -71,7 +71,8 @@ def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
 def test_chart_has_the_version_of_the_package() -> None:
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    assert chart["version"] == chart["appVersion"] == project["version"]
+    assert chart["appVersion"] == project["version"]
+    assert chart["version"] == project["version"].replace(".dev", "-dev.")
 
 
 @pytest.mark.parametrize(
