@@ -1,7 +1,7 @@
 """Refusal codes for records, with their meanings and remedies.
 
 Every node refuses the same record with the same code, and a refused record never enters the ledger.
-Codes are stable. The messages are for humans and may change.
+Codes are for programs. The messages are for humans and may change.
 """
 
 import unicodedata

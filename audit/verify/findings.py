@@ -1,4 +1,4 @@
-"""Findings of the ledger verifier: their stable codes, meanings and remedies."""
+"""Findings of the ledger verifier: their codes, meanings and remedies."""
 
 from dataclasses import dataclass
 
