@@ -158,6 +158,7 @@ def create_backup(config_path: Path, target: Path) -> Backup:
     Raises:
         ConfigInvalid: The configuration is invalid, or `target` exists and is not a backup.
         IdentityInvalid: The node's keys cannot be loaded.
+        LedgerError: The genesis file is invalid, or from another version.
         StoreInUse: Another backup is in progress.
         StoreMissing: The vault is missing.
         StoreCorrupt: The vault is corrupt.
@@ -167,6 +168,8 @@ def create_backup(config_path: Path, target: Path) -> Backup:
     config = load_config(config_path)
     keys = config.path(config.node.keys)
     identity, key = load_identity(keys), load_backup_key(config)
+    # The files of an older version must not replace its backup under the current version number.
+    load_genesis(config.path(config.node.genesis))
     spool = config.path(config.node.spool)
     check_vault_exists(spool / "vault", keys=keys)
     with _locked_staging_directory(spool) as directory:
@@ -681,12 +684,12 @@ def restore_vault(file: BinaryIO, key: RecoveryKey, config: Config) -> Backup:
         StoreInUse: The node is running.
         Unavailable: A file cannot be written.
     """
+    authenticated = AuthenticatedFile(file, key)
+    backup = _parse_backup(authenticated)
     data = config.path(config.node.data)
     if (data / "CURRENT").exists():
         with suppress(StoreCorrupt):
             LedgerStore(data).close()  # fails if the node is running: it would not see the vault
-    authenticated = AuthenticatedFile(file, key)
-    backup = _parse_backup(authenticated)
     keys, spool = config.path(config.node.keys), config.path(config.node.spool)
     secret, vault = keys / "secret.key", spool / "vault"
     identity = identity_for_vault(backup.secret)

@@ -311,6 +311,8 @@ async def open_store(config: Config, source_address: str | None) -> LedgerStore:
         LedgerError: The genesis file is invalid.
     """
     keys = config.path(config.node.keys)
+    # LevelDB rewrites files when it opens a store, so refuse another version's ledger first.
+    load_genesis(config.path(config.node.genesis))
     store = open_node_store(config.path(config.node.data), keys=keys)
     try:
         if source_address is not None or store.get(store_keys.STATE_SYNC_MARK) is not None:

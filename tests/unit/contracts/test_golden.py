@@ -1,4 +1,4 @@
-"""Tests that the golden ledger has the same hashes in every version and process."""
+"""Tests that the golden ledger has its pinned hashes in every process."""
 
 import os
 import subprocess
