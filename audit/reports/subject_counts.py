@@ -359,7 +359,7 @@ def _has_further_persons(description: Description | None) -> bool:
     """Return whether a dataset's lookups can tag persons whom they do not name."""
     if description is None or description.service is None:
         return bool(description and description.about)
-    return any(operation.response_subjects for operation in description.service.operations)
+    return True  # The error of any operation can quote them.
 
 
 class _Access(NamedTuple):
@@ -397,7 +397,10 @@ def _read_call(request: RequestOpening, description: Description, terms: GrantRe
     refusal = find_mode_refusal(terms, mode)
     if refusal is not None:
         raise QueryRefused(refusal.detail)
-    return _Access(mode, frozenset(call.subjects), bool(operation.response_subjects))
+    # An opening does not show whether the response was an error, which can quote anybody.
+    may_release_errors = all(each.name in request.fields for each in operation.response_fields)
+    has_further_persons = bool(operation.response_subjects) or may_release_errors
+    return _Access(mode, frozenset(call.subjects), has_further_persons)
 
 
 def _read_report(request: RequestOpening, description: Description, _: GrantRequest) -> _Access:

@@ -6,5 +6,6 @@ because it does not trust the consumer's.
 
 `messages` has the types, `calls` the entry points, and `rest` and `soap` the two protocols.
 `xroad`, `multipart`, `headers`, `bodies`, `json` and `xml` read the parts of a message.
+`error_bodies` replaces or searches a service's errors.
 `subrequests` reads a call from a reverse proxy's authorization subrequest.
 """

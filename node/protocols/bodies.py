@@ -138,6 +138,17 @@ def read_whole_body(chunks: Iterator[bytes], bytes_max: int) -> bytes:
     return bytes(data)
 
 
+def parse_json_response(data: bytes, media_type: MediaType) -> Any:
+    """Parse a response body as JSON. Raises InvalidResponse or InvalidJson."""
+    if media_type.charset not in ("utf-8", *_ASCII_SUPERSETS):
+        raise InvalidResponse("the response's charset is not supported")
+    try:
+        text = data.decode(media_type.charset)
+    except UnicodeDecodeError:
+        raise InvalidResponse("the response is not in its declared charset") from None
+    return parse_json(text.removeprefix("\ufeff"), is_request=False)
+
+
 def _decode(data: bytes, media_type: MediaType) -> str:
     # Services disagree on whether the charset counts, so it must make no difference.
     if media_type.charset == "utf-8" or (media_type.charset in _ASCII_SUPERSETS and data.isascii()):

@@ -7,22 +7,31 @@ import unicodedata
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Any
 
+import msgspec
+
 from contracts.catalogue import Dataset, normalize_identifier
 from contracts.exchanges import QUERY_BYTES_MAX
 from contracts.services import Call, Operation, ResponseHead, SubjectLocator, encode_call
-from node.protocols import rest, soap
-from node.protocols.bodies import MediaType, parse_media_type, read_whole_body
+from node.protocols import error_bodies, rest, soap
+from node.protocols.bodies import (
+    get_media_type,
+    parse_json_response,
+    parse_media_type,
+    read_whole_body,
+)
 from node.protocols.headers import (
     check_request_headers,
+    is_precondition,
     select_request_headers,
     select_response_headers,
 )
-from node.protocols.json import InvalidJson, Number, filter_json, find_values, parse_json
+from node.protocols.json import InvalidJson, Number, filter_json, find_values
 from node.protocols.messages import (
     CallRefused,
     HttpRequest,
     InvalidResponse,
     ParsedRequest,
+    ReleasedResponse,
     invalid_call,
 )
 from node.protocols.xml import InvalidXml, XmlDocument
@@ -35,8 +44,6 @@ _UNUSUAL_NUMBER = re.compile(
     r"(?![0-9]+\Z)(?:\+?[0-9][0-9_]*(?:\.[0-9]*)?(?:e[+-]?[0-9]+)?|0x[0-9a-f]+)", re.IGNORECASE
 )
 _EXACT_INTEGER_MAX = 2**53 - 1  # JavaScript rounds larger ones (RFC 7493 §2.2).
-_PROBLEM_PATHS = ("$.type", "$.title", "$.status", "$.detail", "$.instance")  # RFC 9457 §3.1
-_RESPONSE_CHARSETS = ("utf-8", "us-ascii", "iso-8859-1", "windows-1252")
 
 
 def parse_request(dataset: Dataset, request: HttpRequest) -> ParsedRequest:
@@ -90,6 +97,25 @@ def named_subjects(dataset: Dataset, parsed: ParsedRequest, fields: Sequence[str
     return dict.fromkeys(parsed.call.subjects, frozenset([operation.name]).union(*about))
 
 
+def build_forwarded_call(parsed: ParsedRequest, fields: Sequence[str], *, by_consent: bool) -> Call:
+    """Return the call to send to the service.
+
+    A read loses its preconditions if fields are withheld or the grant relies on consent, because a
+    condition on an ETag tests a guess of data that may not be released. A write always keeps them.
+    """
+    operation, call = parsed.operation, parsed.call
+    is_restricted = by_consent or _is_filtered(operation, fields)
+    if operation.effect == "write" or not is_restricted:
+        return call
+    headers = tuple((name, value) for name, value in call.headers if not is_precondition(name))
+    return msgspec.structs.replace(call, headers=headers)
+
+
+def may_tag_others(operation: Operation, status: int) -> bool:
+    """Return whether the receipts of a response may have persons whom the request does not name."""
+    return bool(operation.response_subjects) or status >= 300
+
+
 def build_head(
     operation: Operation,
     status: int,
@@ -121,12 +147,16 @@ def read_response(
     subjects: Subjects,
     *,
     parse_bytes_max: int,
-) -> Iterator[bytes]:
-    """Yield the body to release, and add the persons in it to `subjects`.
+    by_consent: bool = False,
+) -> ReleasedResponse:
+    """Return the response to release, and add the persons in it to `subjects`.
 
     A REST response that has nothing to search or filter streams in constant memory. So do SOAP
     attachments, but an envelope is always parsed and searched, even a fault.
     Persons are found before filtering, so removing an identifier does not hide its person.
+
+    The body of an error or a redirect is replaced if fields are withheld or the grant relies on
+    consent. Otherwise it is searched for persons, or dropped if that is not possible.
 
     Args:
         fields: The result of `Operation.select_fields`.
@@ -134,9 +164,16 @@ def read_response(
         parse_bytes_max: Maximum size of a body that must be parsed.
 
     Raises:
-        InvalidResponse: The body must be searched or filtered, but that is not possible.
+        InvalidResponse: A successful response must be searched or filtered, but cannot be.
     """
     operation = parsed.operation
+    is_restricted = by_consent or _is_filtered(operation, fields)
+    if head.status == 304:  # It has no body, and its headers describe the client's copy.
+        return ReleasedResponse(head, iter(()))
+    if head.status >= 300 and is_restricted:
+        return error_bodies.replace_body(dataset, parsed, head)
+    if head.status >= 300:
+        return _read_error(dataset, operation, fields, head, body, subjects, parse_bytes_max)
     locators = [
         each for each in operation.response_subjects if _get_fields_about(operation, each, fields)
     ]
@@ -146,12 +183,15 @@ def read_response(
         if dataset.service.protocol == "soap":
             content_type = dict(head.headers).get("content-type", "")
             envelope, body = soap.read_response(content_type, body, parse_bytes_max=parse_bytes_max)
-            found = _search_xml(envelope, locators) if envelope else found
+            if envelope and soap.is_fault(envelope) and dataset.subject_field is not None:
+                if is_restricted or not _tag_fault(dataset, operation, fields, envelope, subjects):
+                    return error_bodies.replace_body(dataset, parsed, head)
+            elif envelope:
+                found = _search_xml(envelope, locators)
         elif locators or _is_filtered(operation, fields):
             data = read_whole_body(body, parse_bytes_max)
             if data:
-                inspect = _inspect if head.status < 400 else _inspect_error
-                released, found = inspect(operation, locators, fields, head, data)
+                released, found = _inspect(operation, locators, fields, head, data)
                 body = iter([released])
     except CallRefused as error:
         raise InvalidResponse(error.detail) from None
@@ -161,7 +201,51 @@ def read_response(
         about = _get_fields_about(operation, locator, fields)
         for identifier in filter(None, (_read_found_identifier(dataset, each) for each in values)):
             subjects[identifier] = subjects.get(identifier, about) | about
-    yield from body
+    return ReleasedResponse(head, body)
+
+
+def _read_error(
+    dataset: Dataset,
+    operation: Operation,
+    fields: Sequence[str],
+    head: ResponseHead,
+    body: Iterator[bytes],
+    subjects: Subjects,
+    parse_bytes_max: int,
+) -> ReleasedResponse:
+    """Like `read_response`, for an error of an operation that is granted whole."""
+    if dataset.subject_field is None:
+        return ReleasedResponse(head, body)
+    content_type = dict(head.headers).get("content-type", "")
+    quoted: set[str] = set()
+    try:
+        if get_media_type(content_type) == "multipart/related":
+            envelope, body = soap.read_response(content_type, body, parse_bytes_max=parse_bytes_max)
+            assert envelope is not None, "a multipart message has a root part"
+            quoted = error_bodies.find_persons_in_xml(dataset, operation, envelope)
+        elif data := read_whole_body(body, parse_bytes_max):
+            quoted = error_bodies.find_persons(dataset, operation, content_type, data)
+            body = iter([data])
+    except (CallRefused, InvalidJson, InvalidResponse, InvalidXml):
+        return error_bodies.drop_body(head)
+    for identifier in quoted:
+        subjects.setdefault(identifier, frozenset(fields))
+    return ReleasedResponse(head, body)
+
+
+def _tag_fault(
+    dataset: Dataset,
+    operation: Operation,
+    fields: Sequence[str],
+    envelope: XmlDocument,
+    subjects: Subjects,
+) -> bool:
+    """Add the persons in a fault with a success status. Return False if they cannot be tagged."""
+    others = error_bodies.find_persons_in_xml(dataset, operation, envelope) - subjects.keys()
+    if others and not may_tag_others(operation, status=200):
+        return False
+    subjects.update(dict.fromkeys(others, frozenset(fields)))
+    return True
 
 
 def _inspect(
@@ -180,7 +264,7 @@ def _inspect(
         raise InvalidResponse("the response is partial, or its media type cannot be inspected")
     if syntax == "xml":
         return data, _search_xml(XmlDocument(data, content_type), locators)
-    document = _parse_json_response(data, media_type)
+    document = parse_json_response(data, media_type)
     if is_filtered:
         parts = operation.response_fields
         keep = [each.path for each in parts if each.name in fields]
@@ -188,44 +272,6 @@ def _inspect(
         text = filter_json(document, keep=keep, remove=remove)
         data = _encode_json(text, media_type.charset)
     return data, _search_json(document, locators)
-
-
-def _inspect_error(
-    operation: Operation,
-    locators: Sequence[SubjectLocator],
-    fields: Sequence[str],
-    head: ResponseHead,
-    data: bytes,
-) -> tuple[bytes, list[Sequence[object]]]:
-    """Like `_inspect`, for an error that may quote a record, as the reply to a conflict does.
-
-    Errors have a structure of their own, so one stays unchanged unless it has an ungranted part.
-    """
-    content_type = dict(head.headers).get("content-type", "")
-    found: list[Sequence[object]] = [()] * len(locators)
-    try:
-        media_type = parse_media_type(content_type)
-        if media_type.syntax == "xml":
-            found = _search_xml(XmlDocument(data, content_type), locators)
-        elif media_type.syntax == "json":
-            document = _parse_json_response(data, media_type)
-            found = _search_json(document, locators)
-            own = ("$", *(_PROBLEM_PATHS if media_type.name == "application/problem+json" else ()))
-            withheld = (each.path for each in operation.response_fields if each.name not in fields)
-            remove = [path for path in withheld if path not in own and find_values(document, path)]
-            if remove:
-                text = filter_json(document, keep=["$"], remove=remove)
-                data = _encode_json(text, media_type.charset)
-    except (CallRefused, InvalidResponse, InvalidJson, InvalidXml):
-        pass  # Proxies and frameworks send errors that are not what they claim to be.
-    return data, [list(filter(_is_identifier, values)) for values in found]
-
-
-def _is_identifier(value: object) -> bool:
-    """Tell an identifier from a message in its place, such as "This field is required."."""
-    if isinstance(value, Number):
-        return value.text.isdigit()
-    return isinstance(value, str) and _IDENTIFIER.fullmatch(value.strip()) is not None
 
 
 def _search_json(document: Any, locators: Sequence[SubjectLocator]) -> list[Sequence[object]]:
@@ -240,16 +286,6 @@ def _search_xml(xml: XmlDocument, locators: Sequence[SubjectLocator]) -> list[Se
         xml.find_identifiers(each.expression, strict=False) if each.location == "xml" else []
         for each in locators
     ]
-
-
-def _parse_json_response(data: bytes, media_type: MediaType) -> Any:
-    if media_type.charset not in _RESPONSE_CHARSETS:
-        raise InvalidResponse("the response's charset is not supported")
-    try:
-        text = data.decode(media_type.charset)
-    except UnicodeDecodeError:
-        raise InvalidResponse("the response is not in its declared charset") from None
-    return parse_json(text.removeprefix("\ufeff"), is_request=False)
 
 
 def _encode_json(text: str, charset: str) -> bytes:

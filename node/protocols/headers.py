@@ -19,7 +19,9 @@ _WHOLE_BODY_HEADERS = (
 )
 # Digests and URLs of the complete body reveal something about the parts that were removed.
 _REVEALING = re.compile(r"|".join((*_WHOLE_BODY_HEADERS, "link|content-.*|.*(digest|signature).*")))
-_PARTIAL_OR_CONDITIONAL = re.compile(r"range|if-.*")
+_BODY_METADATA = re.compile(r"content-(?!range).*|.*(digest|signature).*")
+# The lines of a list can be joined without changing its meaning (RFC 9110 §5.3).
+_LISTS = ("accept", "accept-language", "if-match", "if-none-match")
 _METHOD_OVERRIDE = re.compile(r"x[-_](http[-_])?method([-_]override)?")
 # These belong to one connection or to a node, even if an operation declares them.
 _RESERVED = re.compile(
@@ -32,6 +34,16 @@ _RESERVED = re.compile(
 )
 _VALUE = re.compile(r"[\t -~]{0,8192}")
 _RESPONSE_VALUE = re.compile(r"(?![ \t])[\t -~\x80-\xff]{0,8192}(?<![ \t])")
+
+
+def is_precondition(name: str) -> bool:
+    """Return whether a header makes a request conditional (RFC 9110 §13.1, RFC 4918 §10.4)."""
+    return name == "if" or name.startswith("if-")
+
+
+def remove_body_metadata(headers: Headers) -> Headers:
+    """Return a response's headers without those that describe its body."""
+    return tuple((name, value) for name, value in headers if not _BODY_METADATA.fullmatch(name))
 
 
 def check_request_headers(request: HttpRequest) -> None:
@@ -50,6 +62,7 @@ def select_request_headers(
 ) -> Headers:
     """Return the headers to forward, sorted. Raises CallRefused if one of them is ambiguous."""
     allowed = {*_STANDARD_REQUEST, *protocol_headers, *operation.headers}
+    allowed.update(name for name, _ in request.headers if is_precondition(name))
     if not request.body and not operation.request_types:
         # Some services demand the header of every POST. But a charset could change how they decode
         # the URL.
@@ -57,13 +70,12 @@ def select_request_headers(
         if has_parameters or request.method in ("GET", "HEAD"):
             allowed.remove("content-type")
     if operation.effect == "read" and (operation.response_subjects or operation.response_fields):
-        # A fragment cannot be parsed, and a condition on an ETag tests a guess of removed data.
-        allowed = {name for name in allowed if not _PARTIAL_OR_CONDITIONAL.fullmatch(name)}
+        allowed.discard("range")  # A fragment cannot be parsed.
     selected: dict[str, str] = {}
     for name, value in request.headers:
         if name in allowed and not _RESERVED.fullmatch(name):
-            if name in selected and name in ("accept", "accept-language"):
-                value = f"{selected.pop(name)}, {value}"  # Both are lists (RFC 9110 §5.3).
+            if name in selected and name in _LISTS:
+                value = f"{selected.pop(name)}, {value}"
             if name in selected or not _VALUE.fullmatch(value):
                 raise invalid_call(f"give the header {name} once, in at most 8 kB of plain ASCII")
             selected[name] = value.strip()

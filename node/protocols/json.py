@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import cached_property, lru_cache
 from typing import Any, NoReturn
 
@@ -106,6 +106,28 @@ def find_values(document: Any, expression: str) -> list[Any]:
     """Return the values that a query selects, with arrays flattened by one level."""
     selected = (match.obj for match in _select(document, _compile(expression)))
     return [item for each in selected for item in (each if isinstance(each, list) else [each])]
+
+
+def list_selected_members(expression: str) -> list[str]:
+    """Return the last member names in a query, such as `id` for `$.parents[*].id`."""
+    for segment in reversed(_compile(expression).segments):
+        names = [each.name for each in segment.selectors if isinstance(each, NameSelector)]
+        if names:
+            return names
+    return []
+
+
+def iter_members(document: Any) -> Iterator[tuple[str, object]]:
+    """Yield each scalar at any depth, with the name of the innermost member that contains it."""
+    pending = [("", document)]
+    while pending:
+        name, value = pending.pop()
+        if isinstance(value, dict):
+            pending.extend(value.items())
+        elif isinstance(value, list):
+            pending.extend((name, item) for item in value)
+        else:
+            yield name, value
 
 
 def check_shape(document: Any, expression: str) -> None:

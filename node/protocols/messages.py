@@ -1,8 +1,10 @@
 """The requests and responses of service calls, and the errors in reading them."""
 
+from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import NamedTuple
 
-from contracts.services import Call, Operation
+from contracts.services import Call, Operation, ResponseHead
 from node.protocols.xroad import XRoadHeader
 
 
@@ -51,7 +53,7 @@ class ParsedRequest:
     """A request that matches exactly one operation.
 
     Attributes:
-        call: What is committed to and forwarded. It has only the declared headers.
+        call: What is committed to and forwarded. It has only the allowed headers.
         body: The request body, unchanged.
         xroad: The X-Road headers in a SOAP envelope, if it has any.
     """
@@ -60,3 +62,10 @@ class ParsedRequest:
     call: Call
     body: bytes
     xroad: XRoadHeader | None = None
+
+
+class ReleasedResponse(NamedTuple):
+    """What the consumer receives of a service's response."""
+
+    head: ResponseHead
+    body: Iterator[bytes]

@@ -168,6 +168,12 @@ def read_response(
     return envelope, _stream_response(body)
 
 
+def is_fault(envelope: XmlDocument) -> bool:
+    """Return whether a response is a fault, which some services send with the status 200."""
+    _, payload = _split_envelope(envelope.root)
+    return any(get_local_name(each) == "Fault" for each in payload)
+
+
 def set_wsdl_address(wsdl: bytes, url: str) -> bytes:
     """Return a WSDL 1.1 file, in UTF-8, whose SOAP ports have this URL. Raises InvalidXml."""
     root = XmlDocument(wsdl).root

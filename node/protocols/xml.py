@@ -97,6 +97,17 @@ class XmlDocument:
             raise InvalidXml("an identifier is given both with and without a value; remove one")
         return [value for value in values if value]
 
+    def iter_members(self) -> Iterator[tuple[str, str]]:
+        """Yield the local name and the own text of each element and attribute.
+
+        Raises:
+            InvalidXml: The document has references, which separate values from their names.
+        """
+        for element in self._without_namespaces.iter(etree.Element):
+            texts = [element.text, *(child.tail for child in element)]
+            yield get_local_name(element), "".join(filter(None, texts))
+            yield from element.items()
+
     def _select(self, expression: str) -> list[object]:
         try:
             selected = self._without_namespaces.getroottree().xpath(expression)
@@ -121,6 +132,17 @@ class XmlDocument:
                     del element.attrib[name]
                     element.set(local_name, value)
         return root
+
+
+def list_selected_nodes(expression: str) -> list[str]:
+    """Return the last name in each path of an XPath, such as `id` for `//person[1]/@id`."""
+    replaced = 1
+    while replaced:  # Predicates can be nested.
+        expression, replaced = re.subn(r"\[[^\[\]]*\]|text\(\)", "", expression)
+    names = []
+    for path in expression.split("|"):
+        names += re.findall(r"\w[\w.-]*", path)[-1:]
+    return names
 
 
 def get_local_name(element: Element) -> str:

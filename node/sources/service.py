@@ -147,6 +147,10 @@ class ServiceSource(Source):
             failure = SourceQueryFailed if error.may_have_arrived else SourceUnavailable
             raise failure(f"{self.name}: {error}") from None
 
+    def get_fixed_header(self, name: str) -> str | None:
+        """Return the value that replaces a consumer's header, given in lowercase, or None."""
+        return {key.lower(): value for key, value in self._headers.items()}.get(name)
+
     def _build_target(self, call: Call) -> bytes:
         path, _, query = self._url.raw_path.decode().partition("?")
         if call.path:

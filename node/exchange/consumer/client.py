@@ -32,6 +32,7 @@ from node.errors import SigningUnavailable, Unavailable, describe_unavailable
 from node.exchange.consumer.acknowledger import Acknowledger
 from node.exchange.consumer.receipt_verifier import (
     ReceiptVerifier,
+    read_head,
     verify_call,
     verify_file,
     verify_rows,
@@ -401,13 +402,14 @@ class Consumer:
             entry.tag_proofs = header.subjects.proofs
         stored = self._store_entry(attempt, entry)
         await asyncio.sleep(0)  # start the write, so that it overlaps with verification
+        head = None if parsed is None else read_head(request, parsed.operation, result)
         receipt, height, leaf_index = await self._verifier.verify(
-            request, grant, header, timeout_s, parsed
+            request, grant, header, timeout_s, parsed, head
         )
         await stored
-        single_chunk = head = None
-        if parsed is not None:
-            head = verify_call(request, parsed.operation, receipt, result)
+        single_chunk = None
+        if parsed is not None and head is not None:
+            verify_call(parsed.operation, receipt, result)
             if parsed.operation.effect == "write":
                 await self._verifier.verify_outcome(request, grant, header, head, timeout_s)
                 await self._acknowledge_second_receipt(attempt, grant, header, timeout_s)

@@ -69,6 +69,7 @@ class ReceiptVerifier:
         header: ReleaseHeader,
         timeout_s: float,
         call: ParsedRequest | None = None,
+        head: ResponseHead | None = None,
     ) -> tuple[Receipt, int, int]:
         """Verify a release header against the certified receipt (promise P1) and the grant.
 
@@ -77,6 +78,7 @@ class ReceiptVerifier:
         Args:
             call: The request to a service, or None for a table. For a write, the caller must also
                 verify the content with `verify_outcome`.
+            head: The head of the service's response, or None for a table.
 
         Returns:
             The receipt, its block height and its leaf index.
@@ -107,10 +109,10 @@ class ReceiptVerifier:
         terms = grant.request
         dataset = get_dataset(self._node.executed_view(), terms.provider, terms.dataset)
         assert dataset is not None, "the dataset of a grant exists"
-        if call is None:
+        if call is None or head is None:
             expected = _expect_for_query(request, grant, dataset)
         else:
-            expected = _expect_for_call(request, call, dataset)
+            expected = _expect_for_call(request, call, dataset, header, head)
         if header.media_type != expected.media_type:
             raise ExchangeRefused("receipt-mismatch", "the content has another media type")
         if line.mode != expected.mode:
@@ -211,25 +213,38 @@ def _expect_for_query(request: ExchangeRequest, grant: Grant, dataset: Dataset) 
     )
 
 
-def _expect_for_call(request: ExchangeRequest, call: ParsedRequest, dataset: Dataset) -> _Expected:
+def _expect_for_call(
+    request: ExchangeRequest,
+    call: ParsedRequest,
+    dataset: Dataset,
+    header: ReleaseHeader,
+    head: ResponseHead,
+) -> _Expected:
     may_find_others = bool(call.operation.response_subjects)
+    if call.operation.effect == "read" and header.subjects is None:
+        # The tags stay closed if an error quotes further persons. A write has a second receipt.
+        may_find_others = calls.may_tag_others(call.operation, head.status)
     subjects = {} if may_find_others else calls.named_subjects(dataset, call, request.fields)
     return _Expected(CALL_MEDIA_TYPE, classify_call(dataset, call.call), subjects)
 
 
-def verify_call(
-    request: ExchangeRequest, operation: Operation, receipt: Receipt, result: SpooledResult
-) -> ResponseHead:
-    """Verify the result of a call like a file, and return the head of the response.
-
-    Raises:
-        ExchangeRefused: As for `verify_file`, or the head has a header that the operation does not
-            return, such as a cookie.
-    """
+def verify_call(operation: Operation, receipt: Receipt, result: SpooledResult) -> None:
+    """Verify the result of a call like a file. Raises ExchangeRefused, as `verify_file` does."""
     if operation.effect == "write":  # its receipt precedes the response
         _verify_chunk_sizes(result.sizes[1:])
     else:
         verify_file(receipt, result, rows=1, start=1)
+
+
+def read_head(
+    request: ExchangeRequest, operation: Operation, result: SpooledResult
+) -> ResponseHead:
+    """Return the head of a service's response.
+
+    Raises:
+        ExchangeRefused: It is malformed, or has a header that the operation does not return, such
+            as a cookie.
+    """
     try:
         head = RESPONSE_HEAD.decode(result.chunk(0))
         if calls.build_head(operation, head.status, head.headers, request.fields) == head:

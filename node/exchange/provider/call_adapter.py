@@ -24,6 +24,7 @@ class CallAdapter(Adapter):
     """Calls the service, and spools the head of its response and then the body. A call is one row.
 
     Args:
+        by_consent: Whether the grant relies on the consent of the named persons.
         stopping: Interrupts a response of more than one chunk when the node stops.
 
     Attributes:
@@ -39,6 +40,7 @@ class CallAdapter(Adapter):
         dataset: Dataset,
         request: ExchangeRequest,
         parsed: ParsedRequest,
+        by_consent: bool,
         traceparent: str,
         limits: LimitsSection,
         stopping: threading.Event,
@@ -52,6 +54,7 @@ class CallAdapter(Adapter):
         self._source = source
         self._dataset = dataset
         self._fields = request.fields
+        self._by_consent = by_consent
         self._limits = limits
         self._stopping = stopping
         context = {
@@ -81,26 +84,30 @@ class CallAdapter(Adapter):
     def _fetch(self, result: SpooledResult) -> None:
         parsed, writer = self.parsed, FileWriter(result)
         is_write = parsed.operation.effect == "write"
+        call = calls.build_forwarded_call(parsed, self._fields, by_consent=self._by_consent)
         with self._source.call(
-            parsed.call, parsed.body, context=self._context, is_write=is_write
+            call, parsed.body, context=self._context, is_write=is_write
         ) as response:
             self.has_data = True
             self.status = response.status if 200 <= response.status <= 599 else None
             try:
-                self.head = calls.build_head(
+                head = calls.build_head(
                     parsed.operation, response.status, response.headers, self._fields
                 )
-                for data in response.check_released([encode(self.head)]):
-                    result.add(data)
-                body = calls.read_response(
+                self.head, body = calls.read_response(
                     self._dataset,
                     parsed,
                     self._fields,
-                    self.head,
-                    self._enforce_deadline(response.body),
+                    head,
+                    self._enforce_deadline(_translate_errors(response.body)),
                     self._found,
                     parse_bytes_max=self._limits.result_bytes_max,
+                    by_consent=self._by_consent,
                 )
+                if self._found.keys() - self.named:
+                    self.may_find_others = True  # An error can quote anybody.
+                for data in response.check_released([encode(self.head)]):
+                    result.add(data)
                 for data in response.check_released(body):
                     writer.write(data)
             except InvalidResponse as error:
@@ -119,3 +126,11 @@ class CallAdapter(Adapter):
             if is_interrupted or time.monotonic() > deadline_s:
                 raise SourceQueryFailed(f"{self._source.name}: the response took too long")
             yield data
+
+
+def _translate_errors(body: Iterator[bytes]) -> Iterator[bytes]:
+    """Treat a body that cannot be decompressed like one that cannot be parsed."""
+    try:
+        yield from body
+    except SourceDataError as error:
+        raise InvalidResponse(str(error)) from None

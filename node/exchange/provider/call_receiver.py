@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager
 from contracts.access_modes import classify_call, find_mode_refusal
 from contracts.catalogue import Dataset, get_dataset
 from contracts.exchanges import ExchangeRequest
-from contracts.grants import Grant
+from contracts.grants import Grant, needs_consent
 from contracts.services import Call, parse_call
 from ledger.errors import Malformed
 from ledger.quotas import FairQuota
@@ -22,6 +22,7 @@ from node.exchange.provider.call_adapter import CallAdapter
 from node.exchange.provider.response_builder import Denied
 from node.peers.rpc import PeerUnavailable, RpcError, method_name_at, read_response
 from node.protocols.calls import parse_request
+from node.protocols.headers import is_precondition
 from node.protocols.messages import CallRefused, HttpRequest, ParsedRequest
 from node.runtime.node import Node
 from node.sources.base import SourceRegistry
@@ -79,11 +80,13 @@ class CallReceiver:
                 else:
                     parsed = _parse_and_verify(dataset, call, envelope.body)
                 _check_xroad_client(parsed, source, request.consumer)
+                _check_preconditions(parsed, source)
                 yield CallAdapter(
                     source,
                     dataset=dataset,
                     request=request,
                     parsed=parsed,
+                    by_consent=needs_consent(self._node.executed_view(), terms, dataset),
                     traceparent=envelope.traceparent,
                     limits=limits,
                     stopping=self._stopping,
@@ -133,6 +136,16 @@ def _check_xroad_client(parsed: ParsedRequest, source: ServiceSource, consumer: 
     if parsed.xroad and parsed.xroad.client not in source.xroad_clients.get(consumer, ()):
         detail = f"the provider's xroad_clients does not list this X-Road client for {consumer}"
         raise Denied("xroad-client-not-allowed", detail)
+
+
+def _check_preconditions(parsed: ParsedRequest, source: ServiceSource) -> None:
+    """Refuse a write whose precondition would not reach the service, and so lose an update."""
+    if parsed.operation.effect != "write":
+        return
+    for name, value in parsed.call.headers:
+        if is_precondition(name) and source.get_fixed_header(name) not in (None, value):
+            detail = f"the provider's source replaces the header {name}; ask the steward"
+            raise Denied("invalid-call", detail)
 
 
 def _parse_and_verify(dataset: Dataset, call: Call, body: bytes) -> ParsedRequest:

@@ -61,7 +61,7 @@ async def responses_are_unchanged(world: World) -> None:
     large = b'{"id": "SYN-0007", "x": [%s0], "y": "%s"}' % (b"0," * 100_000, b"y" * 2**22)
     await world.http.post(f"{BASE}/queries", content=large, headers={"Content-Type": services.JSON})
     assert world.service.received[-1].body == large
-    for status, content in ((200, b"<script>" * 400_000), (200, b""), (204, b""), (500, b"x")):
+    for status, content in ((200, b"<script>" * 400_000), (200, b""), (204, b""), (500, b"{}")):
         reply = Reply(content, status, {"Content-Type": "text/html", "Concordat-Error": "busy"})
         world.service.respond = lambda _, reply=reply: reply  # type: ignore[misc]
         response = await world.http.get(f"{BASE}{PERSON_PATH}/certificate")

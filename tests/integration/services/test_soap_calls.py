@@ -110,7 +110,7 @@ def test_soap_calls_pass_unchanged_and_refusals_are_faults(tmp_path: Path) -> No
                     headers={"Authorization": f"Bearer {auth[1]}"},
                 )
                 assert '"case-1"' in exchange.text and '"EE1"' in exchange.text
-            service.respond = lambda _: Reply(b"<html>1235</html>", 500)
+            service.respond = lambda _: Reply(b"<html>1235</html>", 200)
             response = await client.post(URL, content=XROAD_REQUEST, headers=XML)
             assert read_fault(response)[2] == "soap:Server.source-invalid-data"
             assert b"1235" not in response.content

@@ -296,7 +296,7 @@ def test_command_prints_counts_and_sets_exit_code(tmp_path: Path) -> None:
     [
         ("get", ["S1"], ["S1"], []),
         ("get", ["S1"], ["S1", "S2"], []),
-        ("move", ["S1"], ["S1", "S2"], ["subjects-outside-query"]),
+        ("move", ["S1"], ["S1", "S2"], []),  # an error can quote S2
         ("get", ["S1", "S2"], ["S1"], ["subjects-omitted"]),
         ("get", [], ["S1"], ["query-not-allowed"]),
         ("find", ["S1"], ["S1"], ["query-not-allowed"]),

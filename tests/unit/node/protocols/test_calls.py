@@ -1,12 +1,20 @@
 """REST responses: their data subjects, their granted parts and their headers."""
 
+import json
 from collections.abc import Iterator
 
 import pytest
 from msgspec.structs import replace
 
 from contracts.services import Operation, ResponseField, ResponseHead, SubjectLocator
-from node.protocols.calls import Subjects, build_head, named_subjects, parse_request, read_response
+from node.protocols.calls import (
+    Subjects,
+    build_forwarded_call,
+    build_head,
+    named_subjects,
+    parse_request,
+    read_response,
+)
 from node.protocols.messages import HttpRequest, InvalidResponse
 from unit.node.protocols.datasets import JSON, build_dataset
 
@@ -41,7 +49,7 @@ def release(
     subjects = named_subjects(DATASET, PARSED, fields)
     chunks = iter([body[:5], body[5:]])
     output = read_response(DATASET, PARSED, fields, head, chunks, subjects, parse_bytes_max=200)
-    return b"".join(output), subjects
+    return b"".join(output.body), subjects
 
 
 @pytest.mark.parametrize(
@@ -97,20 +105,30 @@ def test_malformed_identifier_in_a_response_is_refused(value: bytes) -> None:
         release(b'{"parents": [{"id": %s}]}' % value, ALL)
 
 
-def test_error_response_passes_unchanged() -> None:
-    assert release(b"<h1>", ("get",), "text/html", 404) == (b"<h1>", {"1": {"get"}})
+@pytest.mark.parametrize(
+    ("body", "media_type", "quoted"),
+    [
+        (PERSON.encode(), JSON, {"2", "3"}),
+        (b'[{"a": {"ID": [["04"], 5]}}]', "text/plain", {"4", "5"}),
+        (b'{"id": "QQ 12 C"}', JSON, {"QQ 12 C"}),
+        (b'{"parents": [{"id": ["Is required."]}], "id": null}', JSON, set()),
+        (b'<a xmlns="urn:a" id="4"><b><Id> 5<!-- -->6 </Id></b></a>', "text/xml", {"4", "56"}),
+    ],
+)
+def test_error_is_searched_at_any_depth(body: bytes, media_type: str, quoted: set[str]) -> None:
+    released, subjects = release(body, ALL, media_type, 409)
+    assert (released, set(subjects)) == (body, {"1", *quoted})
 
 
-def test_error_response_that_quotes_a_record_is_filtered_and_searched() -> None:
-    assert release(PERSON.encode(), ("get", "get.names", "get.other"), status=409) == (
-        '{"name":"Zoë","n":[1.10,1E400,-0]}'.encode(),
-        {"1": {"get", "get.names", "get.other"}},
-    )
-    released, subjects = release(PERSON.encode(), ALL, status=409)
-    assert (released, set(subjects)) == (PERSON.encode(), {"1", "2", "3"})
-    for error in (b'{"title": "gone"}', b"{", b'{"parents": [{"id": ["Is required."]}]}'):
-        released, subjects = release(error, ("get", "get.parents"), status=400)
-        assert (released, set(subjects)) == (error, {"1"})
+@pytest.mark.parametrize("body", [b"<h1>", b'"2"', b'{"id": 2, "id": 3}', b"{}" + b" " * 200])
+def test_error_body_that_cannot_be_inspected_is_dropped(body: bytes) -> None:
+    assert release(body, ALL, status=404)[0] == b""
+
+
+def test_error_is_replaced_if_a_field_is_withheld() -> None:
+    released, subjects = release(PERSON.encode(), ("get", "get.parents"), status=409)
+    assert set(json.loads(released)) == {"type", "title", "status", "detail"}
+    assert set(subjects) == {"1"}
     assert build_head(GET, 412, [("ETag", "1")], ("get",)).headers == ()
 
 
@@ -124,7 +142,7 @@ def test_person_without_identifier_is_missed_unless_a_locator_selects_her() -> N
 
     def read(data: bytes) -> list[bytes]:
         pieces = iter([data])
-        return list(read_response(dataset, parsed, ALL, head, pieces, {}, parse_bytes_max=200))
+        return list(read_response(dataset, parsed, ALL, head, pieces, {}, parse_bytes_max=200).body)
 
     assert read(PERSON.encode()) == [PERSON.encode()]
     with pytest.raises(InvalidResponse):
@@ -140,7 +158,7 @@ def test_document_streams_without_being_read_ahead() -> None:
         raise AssertionError("read ahead")
 
     head = ResponseHead(200, (("content-type", "application/pdf"),))
-    assert next(read_response(dataset, parsed, ["pdf"], head, body(), {}, parse_bytes_max=1))
+    assert next(read_response(dataset, parsed, ["pdf"], head, body(), {}, parse_bytes_max=1).body)
 
 
 def test_headers_do_not_reveal_removed_parts() -> None:
@@ -152,4 +170,4 @@ def test_headers_do_not_reveal_removed_parts() -> None:
 
     assert list_released(ALL) == "content-type etag link location x-total"
     assert list_released(("get", "get.other")) == "content-type x-total"
-    assert PARSED.call.headers == ()
+    assert build_forwarded_call(PARSED, ("get", "get.other"), by_consent=False).headers == ()

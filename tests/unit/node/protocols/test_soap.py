@@ -51,7 +51,7 @@ def respond(body: bytes, content_type: str = "text/xml", status: int = 200) -> s
 
 
 def release(
-    body: bytes, content_type: str, status: int, subjects: calls.Subjects
+    body: bytes, content_type: str, status: int, subjects: calls.Subjects, by_consent: bool = False
 ) -> Iterator[bytes]:
     return calls.read_response(
         build_dataset(SERVICE),
@@ -61,7 +61,8 @@ def release(
         (body[offset : offset + 100] for offset in range(0, len(body), 100)),
         subjects,
         parse_bytes_max=4000,
-    )
+        by_consent=by_consent,
+    ).body
 
 
 def attach(envelope: bytes, root_type: str = 'application/xop+xml; type="text/xml"') -> bytes:
@@ -214,6 +215,14 @@ def test_responses_faults_and_root_parts_are_searched() -> None:
 
 
 @pytest.mark.parametrize("status", [200, 500])
+def test_a_fault_is_searched_by_name_or_replaced_under_consent(status: int) -> None:
+    fault = build_envelope('<s:Fault><detail><other SSN="secret"/></detail></s:Fault>')
+    assert respond(fault, status=status) == {"secret"}
+    assert respond(attach(fault), MTOM, status) == {"secret"}
+    replaced = b"".join(release(fault, "text/xml", status, {}, by_consent=True))
+    assert b"soap:Server.withheld" in replaced and b"secret" not in replaced
+
+
 @pytest.mark.parametrize(
     ("body", "content_type"),
     [
@@ -227,10 +236,11 @@ def test_responses_faults_and_root_parts_are_searched() -> None:
     ids=itertools.count(),
 )
 def test_a_response_without_a_readable_envelope_releases_nothing(
-    body: bytes, content_type: str, status: int
+    body: bytes, content_type: str
 ) -> None:
     with pytest.raises(InvalidResponse):
-        next(release(body, content_type, status, {}))
+        next(release(body, content_type, 200, {}))
+    assert not list(release(body, content_type, 500, {}))
 
 
 def test_a_truncated_attachment_fails_the_response() -> None:
