@@ -12,17 +12,20 @@ set -euo pipefail
 root="$(cd "$(dirname "$0")/.." && pwd)"
 package="${PACKAGE:-consensus}"
 case "$package" in
-    consensus) helpers="tests/support/raft_cluster.py tests/paper/test_raft_*.py" ;;
-    ledger) helpers="tests/support/factories.py tests/paper/test_rfc9162_vectors.py" ;;
-    audit) helpers="tests/support/factories.py tests/support/forged_ledgers.py tests/support/leveldb_ledger.py tests/support/bundles.py tests/vectors" ;;
+    consensus) paper_tests="tests/paper/test_raft_*.py" ;;
+    ledger) paper_tests="tests/paper/test_rfc9162_vectors.py" ;;
+    audit) paper_tests="" ;;
     *) echo "unsupported PACKAGE=$package: use consensus, ledger or audit" >&2; exit 2 ;;
 esac
 folder="${MUTANTS:-$(mktemp -d)}"
-mkdir -p "$folder/tests/unit" "$folder/tests/paper"
-rm -rf "${folder:?}/$package" "$folder/tests/unit/$package" "$folder/mutants/tests"
-cp -r "$root/$package" "$folder/"
-cp -r "$root/tests/unit/$package" "$folder/tests/unit/"
-(cd "$root" && cp --parents -r $helpers "$folder/")
+mkdir -p "$folder"
+folder="$(cd "$folder" && pwd)"
+rm -rf "${folder:?}/$package" "$folder/tests" "$folder/mutants/tests"
+# Copy the package, its tests and all shared test code. Other packages come from the checkout.
+cd "$root"
+cp --parents -r "$package" "tests/unit/$package" tests/support tests/vectors $paper_tests "$folder/"
+find tests -name '*.py' ! -name 'test_*.py' ! -name conftest.py \
+    -exec cp --parents -t "$folder" {} +
 only="[]"
 isolation=fork
 if [ "$package" = ledger ]; then
@@ -74,8 +77,9 @@ fi
 cat > "$folder/pyproject.toml" <<TOML
 [tool.pytest.ini_options]
 testpaths = ["tests"]
-pythonpath = [".", "tests"]
+pythonpath = [".", "tests", "$root/examples"]
 timeout = 60
+markers = ["slow", "extended"]
 
 [tool.mutmut]
 source_paths = ["$package"]
