@@ -214,3 +214,18 @@ def test_no_module_imports_a_test_module() -> None:
             for name in test_modules.intersection(re.findall(r"\w+", statement)):
                 violations.append(f"{relative(path)} imports {name}: use a module in tests/support")
     assert violations == []
+
+
+def test_annotations_with_duckdb_classes_are_not_evaluated() -> None:
+    """An evaluated annotation keeps the class alive, which DuckDB reports as a leak at exit.
+
+    Python does not free every function at exit. Hypothesis's garbage collector callback, for
+    example, still refers to the pytest session, and through it to every test.
+    """
+    violations = []
+    for path in source_files(*PACKAGES, "examples", "tests"):
+        source = path.read_text(encoding="utf-8")
+        is_postponed = "from __future__ import annotations" in source
+        if re.search(r"\bDuckDBPy[A-Z]", source) and not is_postponed:
+            violations.append(f"{relative(path)}: add `from __future__ import annotations`")
+    assert violations == []

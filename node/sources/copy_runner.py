@@ -4,6 +4,8 @@ The caller's thread feeds the input, one thread runs the statement and one drain
 closes its end of a pipe when it stops for any reason, which releases the others.
 """
 
+from __future__ import annotations
+
 import fcntl
 import os
 import threading

@@ -1,5 +1,7 @@
 """Options, result type and DuckDB setup shared by the readers of all file formats."""
 
+from __future__ import annotations
+
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal

@@ -9,6 +9,8 @@ A read fails if the file changes during it. A partially written file cannot alwa
 writers must replace the file atomically by renaming.
 """
 
+from __future__ import annotations
+
 import re
 import tempfile
 import threading

@@ -3,6 +3,8 @@
 The keys of all objects are the columns. A missing key is null.
 """
 
+from __future__ import annotations
+
 import codecs
 from pathlib import Path
 

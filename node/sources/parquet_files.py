@@ -1,5 +1,7 @@
 """Opens a Parquet file as a table."""
 
+from __future__ import annotations
+
 import re
 from pathlib import Path
 

@@ -4,6 +4,8 @@ Each cell becomes the string of its value, whatever its display format. A formul
 was saved with it, and an error has its name, such as `#N/A`. Hidden rows are included.
 """
 
+from __future__ import annotations
+
 import json
 import re
 from collections.abc import Iterator, Sequence

@@ -7,6 +7,8 @@ reference filter. Limits count only matching rows. A condition on an invalid col
 not hide the error.
 """
 
+from __future__ import annotations
+
 import csv
 import json
 import sqlite3

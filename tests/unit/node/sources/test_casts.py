@@ -1,5 +1,7 @@
 """Compares the SQL of exports with the Python of lookups, on valid and slightly damaged values."""
 
+from __future__ import annotations
+
 import json
 import operator
 import random
