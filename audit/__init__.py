@@ -3,22 +3,23 @@
 This package shares formats and contracts with the node, but no consensus or storage code. Start
 with `audit.verify.verifier`.
 
+The verifiers, which decide what is valid:
+
     verify/         verifies a whole ledger, from genesis to the newest certificate
+    proofs/         builds and verifies self-contained proofs of single statements
+    evidence/       detects forks and equivocation, and writes evidence files
+    ledger_reader   iterates over a ledger's blocks, records and exchange items
+    notices         the notices of a correction, and who must receive one
+    usage_index     builds and recounts a provider's usage index
+
+The code around them, which they never import:
+
     sources/        reads a ledger from a data directory, a ledger export or a running node
     mirror/         keeps a verified local copy of a ledger, with tables for queries
     monitor/        checks a mirror and its nodes continuously, and stores the findings
-    proofs/         builds and verifies self-contained proofs of single statements
-    evidence/       detects forks and equivocation, and writes evidence files
     reports/        SQL queries, reconciliation, lineage, usage statistics and alerts
     cedar           evaluates Cedar policies deterministically
-    click_types     command-line parameter types that cli and node share
-    csv_text        escapes text in CSV files against formula injection
     export          writes a ledger as static files (C2SP tlog-tiles)
-    files           replaces small files atomically and durably
-    i18n            loads the translations of the report and the console
     id_prefix       resolves abbreviated ids
-    ledger_reader   iterates over a ledger's blocks, records and exchange items
-    notices         the notices of a correction, and who must receive one
     openings        the openings of commitments that a provider discloses to an auditor
-    usage_index     builds and recounts a provider's usage index
 """

@@ -317,8 +317,19 @@ def text_files() -> Iterator[Path]:
 
 def test_cited_files_exist() -> None:
     pages = read("internals/architecture.md") + read("internals/pitfalls.md")
-    cited = set(re.findall(r"`((?:[a-z_]+/)+[a-z_]+\.(?:py|toml))`", pages))
-    assert [name for name in sorted(cited) if not (ROOT / name).is_file()] == []
+    cited = set(re.findall(r"`((?:[a-z_]+/)+(?:[a-z_]+\.(?:py|toml))?)`", pages))
+    features = section(pages, "Where to find a feature")
+    cited |= {f"contracts/{name}" for name in re.findall(r"`([a-z_]+\.py)`", features)}
+    assert [name for name in sorted(cited) if not (ROOT / name).exists()] == []
+
+
+def test_package_diagram_matches_the_import_contract() -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
+    contracts = {each["name"]: each for each in project["tool"]["importlinter"]["contracts"]}
+    node_box = section(read("internals/architecture.md"), "Packages").partition("\n└")[0]
+    rows = re.findall(r"^│.*", node_box, re.M)
+    drawn = [" | ".join(re.findall(r"([a-z]+)(?:/|\.py)", row)) for row in rows]
+    assert drawn == contracts["layers of node"]["layers"]
 
 
 def test_commands_cited_in_remedies_exist() -> None:

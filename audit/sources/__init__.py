@@ -3,5 +3,5 @@
 `directory` reads a stopped node's data directory or a copy of it, and `leveldb_files` verifies that
 directory's files against their checksums. `export_source` reads a ledger export, and `live_source`
 reads a running node over HTTP. `replayed_source` adds the derived keys that those two lack.
-`mirror_source` reads an auditor's mirror. `permissions` decides whether a key file is private.
+`mirror_source` reads an auditor's mirror.
 """

@@ -1,20 +1,20 @@
 """The server-rendered web UI: `/console` for officials, and the public `/verify` and `/my-data`.
 
-Views call the same functions as the API routes in `node.http` and enforce no rules of their own.
+Views call the same `node.handlers` as the API routes, and enforce no rules of their own.
 Start with `app` (routing, error handling, security headers) and `page_context` (what a view gets).
 
 To add a page, write a view module and list its `PAGES` in `views/__init__.py`:
 
-    def _show_grants(ctx: PageContext) -> PageResponse:
-        grants = list_grants(ctx.department, ctx.token, ...)  # the API route's function
-        return ctx.render("grants.html", grants=grants.items)
+    def _show_voters(ctx: PageContext) -> PageResponse:
+        consortium = get_consortium(ctx.department)  # from node.handlers.consortium
+        return ctx.render("voters.html", voters=consortium.voters)
 
-    PAGES = (WebPage("/console/grants", _show_grants, roles=("steward",), menu_label=N_("Grants")),)
+    PAGES = (WebPage("/console/voters", _show_voters, roles=("steward",), menu_label=N_("Voters")),)
 
-Then add `templates/grants.html`:
+Then add `templates/voters.html`:
 
     {% extends "base.html" %}
-    {% block title %}{{ _("Grants") }}{% endblock %}
+    {% block title %}{{ _("Voters") }}{% endblock %}
     {% block content %}<div class="head"><h1>…</h1></div> <section class="part">…{% endblock %}
 
 The path must match `CONSOLE_PATHS` in `node/http/admission.py`. A synchronous view runs in a worker

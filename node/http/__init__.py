@@ -8,6 +8,6 @@ accepted.
 
 Start with `app`, which assembles the FastAPI application. A request passes through `middleware`
 (proxy and response headers), `admission` (authentication and limits) and `authorization` (roles) to
-a handler in `routes`. `schemas` defines request and response bodies, `submit` implements the write
-path, and `problems` lists the errors.
+a function in `routes`. The use cases, the schemas of bodies and the list of errors are in
+`node.handlers`. `exception_handlers` converts errors to responses.
 """
