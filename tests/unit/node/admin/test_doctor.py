@@ -360,7 +360,7 @@ def test_inaccessible_working_directory_falls_back_to_installed_config(
         ("admin.doctor.sources.load_sources", "sources"),
         ("admin.doctor.sources.find_source_errors", "sources"),
         ("admin.doctor.running_node.load_genesis", "node"),
-        ("tasks.health_checks.load_identity", "keys"),
+        ("health.checks.load_identity", "keys"),
     ],
 )
 def test_crashing_check_is_reported_as_failed(
