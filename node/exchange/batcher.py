@@ -358,9 +358,13 @@ def predict_rejections(
         rejection = dry_run(count + 1, total_rows + rows, total_bytes + size_bytes)
         result.append(rejection)
         if rejection is None:
-            count, total_rows, total_bytes = count + 1, total_rows + rows, total_bytes + size_bytes
+            count += 1
+            total_rows += rows
+            total_bytes += size_bytes
         else:
-            last_rejection, rejected_rows, rejected_bytes = rejection, rows, size_bytes
+            last_rejection = rejection
+            rejected_rows = rows
+            rejected_bytes = size_bytes
     return result
 
 

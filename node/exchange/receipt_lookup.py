@@ -204,7 +204,9 @@ def _items_since(
         if record.header.kind not in _ITEM_RECORD_KINDS:
             continue
         attached = reader.get(store_keys.attached_key(LeafIndex(store_keys.read_number(key[1:]))))
-        for line, data in () if attached is None else _lines_with_items(record, attached):
+        if attached is None:
+            continue
+        for line, data in _lines_with_items(record, attached):
             if grant_by_exchange.get(data[EXCHANGE_ID]) == line.grant_id:
                 with contextlib.suppress(Malformed):
                     yield record, parse_item(data)

@@ -70,7 +70,8 @@ def resolve_report(
     Raises:
         ExchangeRefused: The grant does not cover the report, or it does not fit the dataset.
     """
-    terms, mode = grant.request, classify_report(dataset, report)
+    terms = grant.request
+    mode = classify_report(dataset, report)
     fields = tuple(sorted(set(report.fields))) or terms.fields
     if report.fields and dataset.service is not None:
         fields = expand_fields(dataset.service, fields)
@@ -178,11 +179,14 @@ class ReceiptPreparer:
         tags: Mapping[str, bytes] | None,
     ) -> PreparedReceipt:
         """Build a receipt. `tags` is None if the dataset has no subject field."""
-        ledger_id, report = self._node.ledger_id, access.report
+        ledger_id = self._node.ledger_id
+        report = access.report
         request = self.build_request(grant, report, access.exchange_id, access.fields)
-        blinding, subjects_blinding = secrets.token_bytes(32), secrets.token_bytes(32)
+        blinding = secrets.token_bytes(32)
+        subjects_blinding = secrets.token_bytes(32)
         groups: tuple[TagGroup, ...] = ()
-        count, root = 0, NO_SUBJECTS
+        count = 0
+        root = NO_SUBJECTS
         if tags is not None:
             groups = group_tags({tags[name]: fields for name, fields in access.subjects.items()})
             count = round_up_count(len(access.subjects))
@@ -193,8 +197,8 @@ class ReceiptPreparer:
             request=request_commitment(ledger_id, request),
             response=commitment(ledger_id, role="response", blinding=blinding, content=response),
             case=request.case,
-            rows=report.rows and round_up_count(report.rows),
-            size_bytes=report.size_bytes and round_up_bytes(report.size_bytes),
+            rows=round_up_count(report.rows) if report.rows else 0,
+            size_bytes=round_up_bytes(report.size_bytes) if report.size_bytes else 0,
             subjects=count,
             subjects_root=root,
             actor=request.actor,
@@ -224,7 +228,8 @@ class ReceiptPreparer:
 
         The report contains case and official, so their blindings derive from the request's.
         """
-        ledger_id, blinding = self._node.ledger_id, secrets.token_bytes(32)
+        ledger_id = self._node.ledger_id
+        blinding = secrets.token_bytes(32)
 
         def commit(role: Role, content: str) -> bytes:
             derived = hmac.digest(blinding, role.encode(), "sha256")

@@ -53,7 +53,9 @@ def encode_chunks(fields: Sequence[str], rows: Iterable[Row]) -> Iterator[bytes]
         size += row_bytes(row)
         if size >= CHUNK_BYTES:
             yield encode(Chunk(names, tuple(buffered)))
-            buffered, size, is_first_chunk = [], 0, False
+            buffered = []
+            size = 0
+            is_first_chunk = False
     if buffered or is_first_chunk:
         yield encode(Chunk(names, tuple(buffered)))
 
@@ -83,8 +85,11 @@ MEMORY_BYTES = 64 * 1024
 SLOW_CLOSE_BYTES = 16 * 1024 * 1024
 """A larger spool file is closed in a thread, because the system then frees all of its blocks."""
 
-DISK_RESERVE_BYTES, DISK_RESERVE_DIVISOR = 1024**3, 20
-"""Exports leave this much of the spool's disk free, or 1/n of the disk if that is less."""
+DISK_RESERVE_BYTES = 1024**3
+"""Exports leave this much of the spool's disk free."""
+
+DISK_RESERVE_DIVISOR = 20
+"""Exports leave only 1/n of the disk free if that is less than `DISK_RESERVE_BYTES`."""
 
 Owner: TypeAlias = tuple[str] | tuple[str, str]
 """The owner whose quota a result uses, optionally followed by a partition of that quota."""

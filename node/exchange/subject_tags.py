@@ -126,7 +126,10 @@ class TagKeys:
             RpcError: A node that may have the key does not respond, or a new key was not recorded.
         """
         grant = get_grant(self._node.executed_view(), grant_id)
-        if grant is None or (state := grant.get_tag_epoch(epoch)) is None:
+        if grant is None:
+            return None
+        state = grant.get_tag_epoch(epoch)
+        if state is None:
             return None
         seed = await self._fetch_from_peers(SharedKey(public_key, None, grant_id, state.period))
         if seed is None and grant.subjects_epoch == epoch:
@@ -156,13 +159,16 @@ class TagKeys:
             view = self._node.executed_view()
             grant = get_grant(view, grant_id)
             assert grant is not None, "the grant of an exchange exists"
-            epoch, period = grant.subjects_epoch, current
+            epoch = grant.subjects_epoch
+            period = current
             public_key = get_subject_tag_key(view, grant_id, epoch)
             if public_key is not None and not is_key_due(grant, period):
                 period = grant.tag_epochs[-1].period
-                seed = self._vault.get_tag_key(public_key) or await self._fetch_from_peers(
-                    SharedKey(public_key, None, grant_id, period)
-                )
+                seed = self._vault.get_tag_key(public_key)
+                if seed is None:
+                    seed = await self._fetch_from_peers(
+                        SharedKey(public_key, None, grant_id, period)
+                    )
                 if seed is not None:
                     key = TagKey(grant_id, epoch, VrfKey(seed), period)
                     self._cache[grant_id] = key
@@ -233,7 +239,8 @@ class TagKeys:
         """Return the other node's response, or None if it is empty."""
         network = self._node.network
         assert network is not None
-        method, body = self._method_name_at(node_id), encode(shared)
+        method = self._method_name_at(node_id)
+        body = encode(shared)
         return await first_chunk(network.call(node_id, method, body, timeout_s=timeout_s))
 
     def _method_name_at(self, node_id: bytes) -> str:
@@ -298,4 +305,5 @@ class TagVerifier:
             if tag is None:
                 return None
             self._cache[cache_key] = tag
-        return [tag for cache_key in cache_keys if (tag := tags[cache_key]) is not None]
+        ordered = [tags[cache_key] for cache_key in cache_keys]
+        return [tag for tag in ordered if tag is not None]

@@ -301,7 +301,8 @@ class Vault:
         self._scoped = ScopedStore(
             self._store, identity.derive("vault"), corruption_remedy=CORRUPTION_REMEDY
         )
-        self._encrypt, self._decrypt = self._scoped.cipher.encrypt, self._scoped.cipher.decrypt
+        self._encrypt = self._scoped.cipher.encrypt
+        self._decrypt = self._scoped.cipher.decrypt
         if self._store.get(b"v") is None:
             self._store.write({b"v": self._encrypt(b"v", b"")})
         self._unlocked = asyncio.Event()
@@ -373,9 +374,11 @@ class Vault:
     def _update_field_usage(self, pending: PendingEntry) -> FieldUsage:
         """Count an exchange, and record the fields that it is the first to request."""
         grant_id = pending.entry.grant_id
-        usage = (
-            self._field_usage.get(grant_id) or self.get_field_usage(grant_id) or FieldUsage(0, {})
-        )
+        usage = self._field_usage.get(grant_id)
+        if usage is None:
+            usage = self.get_field_usage(grant_id)
+        if usage is None:
+            usage = FieldUsage(0, {})
         first_use = (pending.requested_ms, usage.exchanges)
         first = {**dict.fromkeys(pending.entry.fields, first_use), **usage.first}
         usage = FieldUsage(usage.exchanges + 1, first)
@@ -514,7 +517,8 @@ class Vault:
         """
         computed: dict[bytes, bytes] = {}
         tags: list[SubjectTag] = []
-        scope, public_key = key.scope, key.prover.public_key
+        scope = key.scope
+        public_key = key.prover.public_key
         for identifier in identifiers:
             name = public_key + identifier.encode()
             tag = self._get_tag(scope, name)
@@ -587,7 +591,8 @@ class Vault:
             document_id: Unique within the kind. A document never changes its scope.
             index: Values by which `find_documents` finds it, such as a person's identifiers.
         """
-        terms = [_term(kind, document_id), *(_term(kind, value) for value in index)]
+        terms = [_term(kind, document_id)]
+        terms.extend(_term(kind, value) for value in index)
         stored = {document_id: msgspec.msgpack.encode(_Document(content, index))}
         return self._writer.write(self._scoped.prepare(scope, kind, stored, terms=terms))
 

@@ -105,7 +105,8 @@ def catch_as_failed_check(name: str, checks: list[HealthCheck]) -> Iterator[None
 
 def format_names(names: Sequence[str]) -> str:
     """Join up to `NAMES_MAX` names, followed by the number of remaining ones."""
-    text, more = join_localized(names[:NAMES_MAX]), len(names) - NAMES_MAX
+    text = join_localized(names[:NAMES_MAX])
+    more = len(names) - NAMES_MAX
     return LocalizedText("%(names)s and %(more)s more", names=text, more=more) if more > 0 else text
 
 
@@ -181,7 +182,8 @@ def _check_certificate(config: Config, now_ms: int) -> HealthCheck:
     if expires_ms is None:
         text = LocalizedText("none: applications use plain HTTP, or a proxy terminates TLS")
         return HealthCheck("certificate", "ok", text)
-    name, until = config.http.tls_certificate, format_date(expires_ms)
+    name = config.http.tls_certificate
+    until = format_date(expires_ms)
     remedy = LocalizedText("Renew %(file)s. The node reloads it automatically.", file=name)
     if expires_ms <= now_ms:
         text = LocalizedText(
@@ -205,7 +207,8 @@ def _check_tokens(config: Config, now_ms: int) -> HealthCheck:
     expiring = [token for token in tokens if token.expires_at_ms <= now_ms + EXPIRES_SOON_MS]
     if expiring:
         first = expiring[0]
-        options = [f"--role {first.role}", *(f"--dataset {quote(name)}" for name in first.datasets)]
+        options = [f"--role {first.role}"]
+        options.extend(f"--dataset {quote(name)}" for name in first.datasets)
         if first.application and first.application != first.name:
             options.append(f"--application {quote(first.application)}")
         remedy = LocalizedText(

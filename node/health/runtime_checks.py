@@ -134,7 +134,8 @@ class Health:
         """True if the node is ready and no check has failed. The checks are cached for a second."""
         now_s = asyncio.get_running_loop().time()
         if now_s >= self._cache_expires_s:
-            self._is_healthy, self._cache_expires_s = is_healthy(self.checks), now_s + 1
+            self._is_healthy = is_healthy(self.checks)
+            self._cache_expires_s = now_s + 1
         return self._is_healthy and self.not_ready_reason() is None
 
     async def run(self) -> None:
@@ -142,7 +143,8 @@ class Health:
         await run_periodically(self._check_files, interval_s=FILE_CHECK_INTERVAL_S)
 
     async def _check_files(self) -> None:
-        config, now_ms = self._node.config, self._node.clock.now_ms()
+        config = self._node.config
+        now_ms = self._node.clock.now_ms()
         self._local_checks = await asyncio.to_thread(run_local_checks, config, now_ms=now_ms)
         self.local_stats = await asyncio.to_thread(read_local_stats, config)
         self._installed = await asyncio.to_thread(_installed_version)
@@ -153,7 +155,8 @@ class Health:
 
     async def serve(self, sender: bytes, _: bytes) -> AsyncGenerator[bytes, None]:
         """Handle the `HEALTH_METHOD` RPC."""
-        node, checks = self._node, []
+        node = self._node
+        checks = []
         if sender == node.identity.node_id:
             await self._query_peer_disks()
             checks = self.live_checks()
@@ -190,7 +193,8 @@ class Health:
 
     def live_checks(self) -> list[HealthCheck]:
         """Check the latency, ledger, peers, clocks, version, issuers and alarms."""
-        peers, issuers = self.peers, list_issuer_urls(self._node.config, self._node.view())
+        peers = self.peers
+        issuers = list_issuer_urls(self._node.config, self._node.view())
         return [
             *self._check_latency(),
             self._check_ledger(),
@@ -205,7 +209,11 @@ class Health:
 
     def _check_latency(self) -> list[HealthCheck]:
         node = self._node
-        disks = {name: disk for name in get_args(Store) if (disk := node.syncs.get_slow_disk(name))}
+        disks = {}
+        for name in get_args(Store):
+            disk = node.syncs.get_slow_disk(name)
+            if disk:
+                disks[name] = disk
         return [
             *check_disk_latency(node.config, disks),
             *check_peer_disks(node.config.rpc, self._peer_syncs_ms),
@@ -224,7 +232,8 @@ class Health:
         )
 
     def _check_ledger(self) -> HealthCheck:
-        node, reason = self._node, self.not_ready_reason()
+        node = self._node
+        reason = self.not_ready_reason()
         if reason is not None:
             return HealthCheck("ledger", "failed", *reason)
         key = node.identity.record_key
@@ -281,7 +290,8 @@ class Health:
 
     def _check_version(self) -> HealthCheck:
         """Compare the supported rules version with the scheduled one and with other nodes'."""
-        node, view = self._node, self._node.executed_view()
+        node = self._node
+        view = self._node.executed_view()
         text = LocalizedText(
             "%(version)s, supports rules version %(number)s",
             version=VERSION,
@@ -397,16 +407,17 @@ class Health:
             return NotReadyReason(text, remedy)
         if node.replica.raft.leader is not None:
             return self._missing_signers()
-        return self._missing_peers() or (
-            NotReadyReason(
+        reason = self._missing_peers()
+        if reason is not None:
+            return reason
+        if node.status is ReplicaStatus.CHECKING:
+            return NotReadyReason(
                 LocalizedText(
                     "waiting for the voters to confirm that this node has not lost any state"
                 ),
                 _WAIT_REMEDY,
             )
-            if node.status is ReplicaStatus.CHECKING
-            else _ELECTING
-        )
+        return _ELECTING
 
     def _missing_peers(self) -> NotReadyReason | None:
         """Report missing outbound or inbound connections that prevent an election, if any."""

@@ -44,7 +44,8 @@ class HostResolver:
             f"{entry[0]}%{entry[3]}" if len(entry) == 4 and entry[3] else str(entry[0])
             for entry in found
         ]
-        good, bad = self._last_good.get((host, port)), self._timed_out.get((host, port))
+        good = self._last_good.get((host, port))
+        bad = self._timed_out.get((host, port))
         return sorted(dict.fromkeys(addresses), key=lambda each: (each == bad, each != good))
 
     def record_success(self, host: str, port: int, address: str) -> None:
@@ -191,7 +192,9 @@ class _Transport(httpx2.BaseTransport):
 
     def handle_request(self, request: httpx2.Request) -> httpx2.Response:
         key = self._select_proxy(request.url), SEND_ONCE in request.extensions
-        pool = self._pools.get(key) or self._pools.setdefault(key, self._create_pool(*key))
+        pool = self._pools.get(key)
+        if pool is None:
+            pool = self._pools.setdefault(key, self._create_pool(*key))
         return pool.handle_request(request)
 
     def close(self) -> None:

@@ -170,7 +170,9 @@ class UpstreamClient:
         Raises:
             UpstreamUnavailable: Also while the caller reads the body.
         """
-        extensions = {"target": target} | ({} if is_safe else {SEND_ONCE: True})
+        extensions: dict[str, object] = {"target": target}
+        if not is_safe:
+            extensions[SEND_ONCE] = True
         build = partial(
             httpx2.Request,
             method,
@@ -381,7 +383,8 @@ def _create_http_client(
         context = outgoing.create_ssl_context(ca_file=ca_file, certificate=certificate)
     except OSError as error:
         names = ("ca_file", "certificate_file", "key_file")
-        files = [f"{name} = {file!r}" for name in names if (file := getattr(settings, name))]
+        configured = {name: getattr(settings, name) for name in names}
+        files = [f"{name} = {file!r}" for name, file in configured.items() if file]
         raise ValueError(f"{' or '.join(files)} cannot be used: {error.strerror}") from None
     return outgoing.create_client(headers={}, context=context)
 

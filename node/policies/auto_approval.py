@@ -154,8 +154,10 @@ class AutoApprover:
 
     def _grants_requested_in(self, height: int) -> list[bytes]:
         """Return the ids of grants that a block may request or amend with this provider."""
-        store, provider = self._node.store, encode(self._author.department)
-        last, previous = find_header(store.get, height), find_header(store.get, height - 1)
+        store = self._node.store
+        provider = encode(self._author.department)
+        last = find_header(store.get, height)
+        previous = find_header(store.get, height - 1)
         assert last is not None, "an executed block is stored"
         grant_ids = []
         for index in range(0 if previous is None else previous + 1, last):

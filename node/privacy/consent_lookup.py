@@ -29,25 +29,26 @@ class ConsentLookup:
         Raises:
             Unavailable: The vault cannot be read.
         """
-
-        async def read_active() -> dict[str, ConsentEntry]:
-            found = await in_thread(lambda: {value: self._store.find([value]) for value in values})
-            return {
-                value: entry
-                for value, consents in found.items()
-                for entry in self._store.evaluate(consents, grant)
-                if entry.status == "active"
-            }
-
         values = {index_by_grant(grant, identifier) for identifier in named}
-        active = await read_active()
-        if missing := sorted(values - active.keys()):  # this node may have missed them, or lag
+        active = await self._read_active(grant, values)
+        missing = sorted(values - active.keys())
+        if missing:  # this node may have missed them, or lag
             barrier = self._node.read_barrier(timeout_s=CATCH_UP_S)
             await asyncio.gather(self._store.fetch_from_peers(missing), barrier)
-            active = await read_active()
+            active = await self._read_active(grant, values)
         if not active or len(active) < len(values):
             return None
         # The consumer gets this time, so it must not give away a child's date of birth.
         ends_ms = [entry.stored.valid_until_ms for entry in active.values()]
         until_ms = min(self._node.ledger_clock.now_ms() + DAY_MS, *ends_ms)
         return ConsentSet(tuple(entry.terms.consent_id for entry in active.values()), until_ms)
+
+    async def _read_active(self, grant: Grant, values: Collection[str]) -> dict[str, ConsentEntry]:
+        """Return the active consents that this node has, by index value."""
+        found = await in_thread(lambda: {value: self._store.find([value]) for value in values})
+        active = {}
+        for value, consents in found.items():
+            for entry in self._store.evaluate(consents, grant):
+                if entry.status == "active":
+                    active[value] = entry
+        return active

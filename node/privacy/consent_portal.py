@@ -1,7 +1,6 @@
 """The portal's side of consents: a person gives, lists and withdraws them."""
 
 import secrets
-from itertools import chain
 
 from contracts.consents import ConsentGive, ConsentTerms, ConsentWithdraw
 from contracts.grants import Grant, get_grant
@@ -36,7 +35,8 @@ class ConsentPortal:
     def build_terms(self, grant_id: bytes, *, valid_until_ms: int | None = None) -> ConsentTerms:
         """Return new, single-use terms for a grant. They end with the grant at the latest."""
         grant = require_consent_grant(self._node, grant_id)
-        consent_id, blinding = secrets.token_bytes(32), secrets.token_bytes(32)
+        consent_id = secrets.token_bytes(32)
+        blinding = secrets.token_bytes(32)
         return derive_terms(self._node, grant, consent_id, blinding, valid_until_ms)
 
     def compute_nonce(self, terms: ConsentTerms) -> str:
@@ -77,10 +77,10 @@ class ConsentPortal:
         by_grant: dict[bytes, list[StoredConsent]] = {}
         for stored in await in_thread(self._store.find, values):
             by_grant.setdefault(stored.signed.terms.grant_id, []).append(stored)
-        entries = (
-            self._store.evaluate(group, self._get_grant(key)) for key, group in by_grant.items()
-        )
-        return sorted(chain(*entries), key=lambda entry: -entry.state.given.height)
+        entries: list[ConsentEntry] = []
+        for grant_id, consents in by_grant.items():
+            entries.extend(self._store.evaluate(consents, self._get_grant(grant_id)))
+        return sorted(entries, key=lambda entry: -entry.state.given.height)
 
     async def withdraw(self, person: VerifiedSubject, consent_id: bytes) -> ConsentEntry:
         """Withdraw a consent, and return once that is certified. Idempotent.
@@ -93,13 +93,14 @@ class ConsentPortal:
         entry = entries.pop(consent_id, None)
         if entry is None:
             raise ExchangeRefused("unknown-consent", "this person gave no such consent here")
-        others = [
-            other_id
-            for other_id, other in entries.items()
-            if other.terms.grant_id == entry.terms.grant_id
-            and other.status in ("active", "replaced", "outdated")
-        ]
-        for each in (*(others if entry.state.withdrawn is None else ()), consent_id):
+        ids_to_withdraw = []
+        if entry.state.withdrawn is None:
+            for other_id, other in entries.items():
+                is_same_grant = other.terms.grant_id == entry.terms.grant_id
+                if is_same_grant and other.status in ("active", "replaced", "outdated"):
+                    ids_to_withdraw.append(other_id)
+        ids_to_withdraw.append(consent_id)
+        for each in ids_to_withdraw:
             body = ConsentWithdraw(each)
             await self._certify("consent.withdraw", body, unless="consent-withdrawn")
         return self._store.evaluate([entry.stored], entry.grant)[0]
@@ -108,14 +109,14 @@ class ConsentPortal:
         """Get a record certified. The refusal `unless` means that an equal one came first."""
         record = self._author.build(UnsignedRecord(kind, body, ACTOR)).to_bytes()
         outcome = await self._node.submit(record, wait="certified", timeout_s=TIMEOUT_S)
-        if isinstance(outcome, ports.Rejected) and outcome.code != unless:
-            raise ExchangeRefused(outcome.code, outcome.detail)
-        is_repeated = isinstance(outcome, ports.Rejected)
-        if not (
-            isinstance(outcome, ports.Accepted)
-            or (is_repeated and await self._node.certified_barrier(timeout_s=TIMEOUT_S))
-        ):
-            raise ExchangeRefused("unknown-outcome", f"{kind} is not certified yet")
+        if isinstance(outcome, ports.Accepted):
+            return
+        if isinstance(outcome, ports.Rejected):
+            if outcome.code != unless:
+                raise ExchangeRefused(outcome.code, outcome.detail)
+            if await self._node.certified_barrier(timeout_s=TIMEOUT_S):
+                return
+        raise ExchangeRefused("unknown-outcome", f"{kind} is not certified yet")
 
     def _get_grant(self, grant_id: bytes) -> Grant:
         grant = get_grant(self._node.executed_view(), grant_id)

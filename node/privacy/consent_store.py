@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 from contextlib import suppress
-from itertools import chain, islice
+from itertools import islice
 
 import msgspec
 
@@ -91,17 +91,19 @@ class ConsentStore:
 
     async def fetch_from_peers(self, values: Sequence[str]) -> None:
         """Store the consents that the department's other nodes have, as far as they respond."""
-        department, body = self._department, encode(tuple(values[:FETCHED_MAX]))
+        department = self._department
+        body = encode(tuple(values[:FETCHED_MAX]))
         with suppress(Malformed, RpcError):
-            for response in await call_department(
-                self._node, department, CONSENT_FIND_METHOD, body
-            ):
+            responses = await call_department(self._node, department, CONSENT_FIND_METHOD, body)
+            for response in responses:
                 for stored in FOUND_CONSENTS.decode(response):
                     await self._put(stored)
 
     async def verify(self, signed: SignedConsent) -> tuple[StoredConsent, Grant]:
         """Check that a person signed in for these terms, and that they are the grant's."""
-        terms, view, now_ms = signed.terms, self._node.executed_view(), self._node.clock.now_ms()
+        terms = signed.terms
+        view = self._node.executed_view()
+        now_ms = self._node.clock.now_ms()
         try:
             person = await verify_id_token(
                 view, signed.id_token, self._issuer_keys, portal=signed.portal, now_ms=now_ms
@@ -118,7 +120,9 @@ class ConsentStore:
             raise ExchangeRefused("consent-exists", "the id names another scope of the vault")
         if terms != current:
             raise ExchangeRefused("version-mismatch", "the grant has other terms; request new ones")
-        until_ms = min(terms.valid_until_ms, person.represents_until_ms or terms.valid_until_ms)
+        until_ms = terms.valid_until_ms
+        if person.represents_until_ms:
+            until_ms = min(until_ms, person.represents_until_ms)
         key = msgspec.json.encode(find_signing_key(signed.id_token, self._issuer_keys).as_dict())
         is_represented = person.represents_until_ms is not None
         stored = StoredConsent(signed, key, person.identifiers, is_represented, until_ms, now_ms)
@@ -126,14 +130,16 @@ class ConsentStore:
 
     def evaluate(self, consents: Iterable[StoredConsent], grant: Grant) -> list[ConsentEntry]:
         """Determine the status of one person's consents to a grant. Omits the unrecorded ones."""
-        view, now_ms = self._node.executed_view(), self._node.ledger_clock.now_ms()
-        recorded = [
-            (stored, state)
-            for stored in consents
-            if (state := get_consent(view, stored.signed.terms.consent_id)) is not None
-            and state.terms == stored.signed.terms.commit(self._node.genesis.ledger_id)
-            and (state.given.department, state.grant_id) == (stored.signed.portal, grant.grant_id)
-        ]
+        view = self._node.executed_view()
+        now_ms = self._node.ledger_clock.now_ms()
+        recorded = []
+        for stored in consents:
+            signed = stored.signed
+            state = get_consent(view, signed.terms.consent_id)
+            if state is None or state.terms != signed.terms.commit(self._node.genesis.ledger_id):
+                continue
+            if state.given.department == signed.portal and state.grant_id == grant.grant_id:
+                recorded.append((stored, state))
         latest = max((_rank(state) for _, state in recorded), default=None)
         entries = []
         for stored, state in recorded:
@@ -150,12 +156,15 @@ class ConsentStore:
 
     def find(self, values: Iterable[str]) -> Collection[StoredConsent]:
         """Return the consents with any of the index values. Blocking."""
-        found = chain(*(self._vault.find_documents(DOCUMENT_KIND, value) for value in values))
+        found: list[bytes] = []
+        for value in values:
+            found.extend(self._vault.find_documents(DOCUMENT_KIND, value))
         return [STORED_CONSENT.decode(content) for content in dict.fromkeys(found)]
 
     async def _put(self, stored: StoredConsent) -> bool:
         """Store a consent. Return False if its id was used for another one, or has expired."""
-        terms, department = stored.signed.terms, self._department
+        terms = stored.signed.terms
+        department = self._department
         grant = get_grant(self._node.executed_view(), terms.grant_id)
         if grant is None:  # this node lags behind the one that it was fetched from
             return False
@@ -184,19 +193,22 @@ def find_consent_end_ms(view: View, vault: Vault, consent_id: bytes) -> int | No
     At the provider, that is no earlier than the end of the consents that it replaced. They would
     otherwise count again once it is destroyed.
     """
-    state, content = get_consent(view, consent_id), vault.get_document(DOCUMENT_KIND, consent_id)
-    if state is None or content is None:
-        return None if state is None else state.ended_ms
+    state = get_consent(view, consent_id)
+    content = vault.get_document(DOCUMENT_KIND, consent_id)
+    if state is None:
+        return None
+    if content is None:
+        return state.ended_ms
     stored = STORED_CONSENT.decode(content)
     grant = get_grant(view, state.grant_id)
     assert grant is not None, "grants are never deleted"
-    others = (
-        get_consent(view, STORED_CONSENT.decode(other).signed.terms.consent_id)
-        for identifier in stored.identifiers
-        for other in vault.find_documents(DOCUMENT_KIND, index_by_grant(grant, identifier))
-    )
-    replaced = (other for other in others if other and _rank(other) < _rank(state))
-    return max(each.ended_ms for each in (state, *replaced))
+    end_ms = state.ended_ms
+    for identifier in stored.identifiers:
+        for document in vault.find_documents(DOCUMENT_KIND, index_by_grant(grant, identifier)):
+            other = get_consent(view, STORED_CONSENT.decode(document).signed.terms.consent_id)
+            if other is not None and _rank(other) < _rank(state):
+                end_ms = max(end_ms, other.ended_ms)
+    return end_ms
 
 
 def find_verified_ms(vault: Vault, consent_id: bytes) -> int | None:
@@ -207,7 +219,8 @@ def find_verified_ms(vault: Vault, consent_id: bytes) -> int | None:
 
 def _rank(state: Consent) -> tuple[int, bool, bytes]:
     """Order consents by their latest event. Within a block, withdrawals come last."""
-    return (state.withdrawn or state.given).height, state.withdrawn is not None, state.consent_id
+    latest_event = state.given if state.withdrawn is None else state.withdrawn
+    return latest_event.height, state.withdrawn is not None, state.consent_id
 
 
 def index_by_grant(grant: Grant, identifier: str) -> str:

@@ -27,6 +27,9 @@ def derive_terms(
     request = grant.request
     if until_ms is not None and until_ms <= node.ledger_clock.now_ms():
         raise ExchangeRefused("invalid-validity", f"{format_time(until_ms)} is in the past")
+    valid_until_ms = request.valid_until_ms
+    if until_ms is not None:
+        valid_until_ms = min(valid_until_ms, until_ms)
     return ConsentTerms(
         consent_id=consent_id,
         grant_id=grant.grant_id,
@@ -34,7 +37,7 @@ def derive_terms(
         fields=request.revealed_fields,
         purpose=request.purpose,
         description=request.description,
-        valid_until_ms=min(request.valid_until_ms, until_ms or request.valid_until_ms),
+        valid_until_ms=valid_until_ms,
         blinding=blinding,
     )
 

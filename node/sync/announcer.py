@@ -13,7 +13,8 @@ from node.replica.ports import Rejected
 from node.runtime.node import Node
 
 SUBMIT_TIMEOUT_S = 30.0
-BACKOFF_INITIAL_S, BACKOFF_MAX_S = 10.0, 3_600.0
+BACKOFF_INITIAL_S = 10.0
+BACKOFF_MAX_S = 3_600.0
 
 log = structlog.get_logger("concordat")
 
@@ -23,7 +24,8 @@ async def announce(node: Node, signer: RecordSigner) -> None:
 
     This waits until the node is a member. A refused record is retried with exponential backoff.
     """
-    node_id, backoff_s = node.identity.node_id, BACKOFF_INITIAL_S
+    node_id = node.identity.node_id
+    backoff_s = BACKOFF_INITIAL_S
     async for _ in node.events.heights(0, certified=False):
         view = node.view()
         member = get_node(view, node_id)

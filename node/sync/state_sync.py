@@ -52,8 +52,11 @@ from node.system.periodic import run_periodically
 from node.system.rate_limit import RateLimiter
 from node.system.threads import in_thread
 
-OFFER_METHOD, ROWS_METHOD = "state", "state-rows"
-"""The RPC methods. The first returns a `StateOffer`, and the second takes a `RowsRequest`."""
+OFFER_METHOD = "state"
+"""Name of the RPC that returns a `StateOffer`."""
+
+ROWS_METHOD = "state-rows"
+"""Name of the RPC that takes a `RowsRequest`."""
 
 NO_SOURCE = ""
 """A source address that means: discard the copied state, and execute every block."""
@@ -338,9 +341,8 @@ class _SnapshotClient:
 
         If none does, or with `NO_SOURCE`, the node executes every block from genesis.
         """
-        for address in (
-            () if source_address == NO_SOURCE else self._candidate_addresses(source_address)
-        ):
+        addresses = [] if source_address == NO_SOURCE else self._candidate_addresses(source_address)
+        for address in addresses:
             try:
                 await self._sync_from(address)
             except LedgerError as error:
@@ -362,7 +364,10 @@ class _SnapshotClient:
         } | load_known_addresses(self._config)
         addresses.pop(self._identity.node_id.hex(), None)
         others = sorted(set(addresses.values()) - {first})
-        return ([] if first is None else [first]) + random.sample(others, len(others))
+        candidates = random.sample(others, len(others))
+        if first is not None:
+            candidates.insert(0, first)
+        return candidates
 
     async def _sync_from(self, address: str) -> None:
         """Copy one member's snapshot.
@@ -420,7 +425,8 @@ class _SnapshotClient:
         buffer.on_persisted(batch.number)
 
     async def _request(self, address: str, method: str, body: bytes) -> bytes:
-        ledger_id, node_id = self._genesis.ledger_id, self._identity.node_id
+        ledger_id = self._genesis.ledger_id
+        node_id = self._identity.node_id
         return await call_address(
             address,
             method,

@@ -165,7 +165,9 @@ class DataResponse:
 
     def read_chunk(self, number: int = 0) -> Chunk:
         """Return a decoded chunk of rows, 0 <= number < chunks. For files, use `result.chunk`."""
-        return self.single_chunk or CHUNK.decode(self.result.chunk(number))
+        if self.single_chunk is not None:
+            return self.single_chunk
+        return CHUNK.decode(self.result.chunk(number))
 
     def close(self) -> None:
         """Discard the spooled data."""
@@ -236,9 +238,9 @@ class Consumer:
         if "format" in data_request.query:
             raise ExchangeRefused("query-refused", "to get a file, use POST /v1/exports")
         grant = self.get_grant(data_request.grant_id)
-        attempt = previous or self._create_attempt(
-            data_request, grant, repeatable=persist is not None
-        )
+        attempt = previous
+        if attempt is None:
+            attempt = self._create_attempt(data_request, grant, repeatable=persist is not None)
         transfer = IncomingTransfer(self._create_result(data_request.actor, grant))
         is_retry = previous is not None
         return await self._run(
@@ -385,11 +387,13 @@ class Consumer:
 
         The openings of the receipt are added to `entry`, which is stored in the vault.
         """
-        request, result = attempt.request, transfer.result
+        request = attempt.request
+        result = transfer.result
         await self._vault.ready()
         parsed = call = None
         if isinstance(data_request, CallRequest):
-            parsed, trace = data_request.parsed, data_request.traceparent
+            parsed = data_request.parsed
+            trace = data_request.traceparent
             is_valid = re.match(tracing.TRACEPARENT_PATTERN, trace)
             call = OutgoingCall(parsed.body, trace if is_valid else "")
         header = await self._fetcher.fetch(attempt, grant, transfer, timeout_s, persist, call)
@@ -457,7 +461,8 @@ class Consumer:
 
     def get_grant(self, grant_id: bytes) -> Grant:
         """Return a grant whose consumer is this department, or raise `ExchangeRefused`."""
-        view, department = self._node.executed_view(), self._author.department
+        view = self._node.executed_view()
+        department = self._author.department
         if not may_act_for(view, self._node.identity.node_id, department):
             raise ExchangeRefused(
                 "host-key-not-allowed", f"this node does not currently act for {department}"
@@ -486,7 +491,8 @@ class Consumer:
 
     def check_grant_locally(self, grant_id: bytes, version: int, consents: ConsentSet) -> None:
         """Like `check_grant_valid`, but against this node's state, which may be stale."""
-        view, now_ms = self._node.executed_view(), self._node.ledger_clock.now_ms()
+        view = self._node.executed_view()
+        now_ms = self._node.ledger_clock.now_ms()
         grant = get_grant(view, grant_id)
         assert grant is not None, "the grant of a completed exchange exists"
         refusal = find_grant_refusal(view, grant, time_ms=now_ms)
@@ -541,7 +547,10 @@ class Consumer:
                 if retained.response.result.is_evictable
             )
             owners = {exchange_id: each.owner for exchange_id, each in self._retained.items()}
-            self.drop(next(evictable, None) or select_eviction(owners))
+            evicted_id = next(evictable, None)
+            if evicted_id is None:
+                evicted_id = select_eviction(owners)
+            self.drop(evicted_id)
         self._retained[response.exchange_id] = _RetainedResponse(
             response, actor, self._now() + RETAINED_S
         )
@@ -587,11 +596,14 @@ class Consumer:
         )
         if isinstance(data_request, CallRequest):
             fields = data_request.parsed.operation.select_fields(grant.request.fields)
-            query, id_token = _check_size(encode_call(data_request.parsed.call)), ""
+            query = _check_size(encode_call(data_request.parsed.call))
+            id_token = ""
         else:
             fields = data_request.fields or grant.request.fields
-            query, id_token = encode_query(data_request.query), data_request.id_token
-        case_blinding, actor_blinding = secrets.token_bytes(32), secrets.token_bytes(32)
+            query = encode_query(data_request.query)
+            id_token = data_request.id_token
+        case_blinding = secrets.token_bytes(32)
+        actor_blinding = secrets.token_bytes(32)
         actor = (data_request.official or data_request.actor).encode()
         ledger_id = self._node.ledger_id
         request = ExchangeRequest(

@@ -160,7 +160,8 @@ class ExportJobs:
         assert response is not None, "the job is ready"
         timeout_s = self._node.config.http.wait_timeout_ms / 1000
         barrier_due_s = 0.0
-        first, last = span.start // FILE_CHUNK_BYTES, max(span.stop - 1, 0) // FILE_CHUNK_BYTES
+        first = span.start // FILE_CHUNK_BYTES
+        last = max(span.stop - 1, 0) // FILE_CHUNK_BYTES
         for number in range(first, last + 1):
             try:
                 chunk = await asyncio.to_thread(response.result.chunk, number)
@@ -194,14 +195,16 @@ class ExportJobs:
                 response.grant_id, response.version, response.consents
             )
         except ExchangeRefused as error:
-            job.response, job.failure = None, error
+            job.response = None
+            job.failure = error
             response.close()
 
     async def _run(self, job: ExportJob) -> None:
         """Run the export, then retain the job until it expires. `delete` cancels this task."""
 
         def progress(received_bytes: int, total_bytes: int) -> None:
-            job.received_bytes, job.total_bytes = received_bytes, total_bytes
+            job.received_bytes = received_bytes
+            job.total_bytes = total_bytes
 
         try:
             job.response = await self._consumer.export(job.request, progress=progress)

@@ -162,7 +162,8 @@ class IdempotentExchanges:
         Returns None if the response is corrupt, or if the provider's node restarted and voided the
         receipt.
         """
-        stored, request = entry.response, entry.attempt.request
+        stored = entry.response
+        request = entry.attempt.request
         assert stored is not None, "the entry has a response"
         await self._consumer.check_grant_valid(
             request.grant_id, request.grant_version, stored.consents, timeout_s=timeout_s

@@ -132,10 +132,12 @@ class ReceiptVerifier:
         timeout_s: float,
     ) -> None:
         """Verify a write's response against its certified outcome, or raise ExchangeRefused."""
-        location = header.outcome_record and await wait_until_certified(
-            self._node, header.outcome_record, timeout_s=timeout_s
-        )
-        if not location:
+        location = None
+        if header.outcome_record is not None:
+            location = await wait_until_certified(
+                self._node, header.outcome_record, timeout_s=timeout_s
+            )
+        if location is None:
             raise ExchangeRefused("receipt-missing", "the outcome is not certified at this node")
         record = parse_leaf(read_leaf(self._node.store.get, location.leaf_index)).header
         outcome = CONTRACTS[record.kind].body.decode(bytes(record.body))
@@ -165,7 +167,8 @@ class ReceiptVerifier:
         """Return True if the receipt has exactly the expected data subjects and their fields."""
         subjects = sorted(expected.subjects)
         view = self._node.executed_view()
-        key, proofs = get_subject_tag_key(view, line.grant_id, line.subjects_epoch), header.subjects
+        key = get_subject_tag_key(view, line.grant_id, line.subjects_epoch)
+        proofs = header.subjects
         count = round_up_count(len(subjects))
         if key is None or proofs is None or receipt.subjects != count:
             return False

@@ -256,7 +256,8 @@ class ReleaseFetcher:
             PeerUnavailable: The node does not serve the provider.
             ExchangeRefused: The exchange was refused or failed.
         """
-        network, request = self._node.network, attempt.request
+        network = self._node.network
+        request = attempt.request
         assert network is not None
         failure: Exception | None = None
         method, body = self._build_rpc(request)
@@ -268,7 +269,8 @@ class ReleaseFetcher:
         attempts = 0
         while attempts < RESUMPTIONS_MAX:
             attempts += 1
-            transfer.last_activity_s, received = self._now(), transfer.result.count
+            transfer.last_activity_s = self._now()
+            received = transfer.result.count
             try:
                 name = method_name_at(self._node.executed_view(), node_id, method, provider)
                 with tracing.span("request release", kind="CLIENT"):
@@ -289,9 +291,11 @@ class ReleaseFetcher:
                     raise ExchangeRefused(error.code, error.detail) from None
                 method, body = self._build_rpc(request)  # the request never arrived
             except PeerUnavailable as error:
-                idle_s_max, delay_s_max = timeout_s, RESUME_DELAY_S
+                idle_s_max = timeout_s
+                delay_s_max = RESUME_DELAY_S
                 if transfer.is_long or transfer.kind == "export":
-                    idle_s_max, delay_s_max = LONG_IDLE_S, LONG_RESUME_DELAY_S_MAX
+                    idle_s_max = LONG_IDLE_S
+                    delay_s_max = LONG_RESUME_DELAY_S_MAX
                 if self._now() - transfer.last_activity_s >= idle_s_max:
                     raise ExchangeRefused("provider-unavailable", str(error)) from None
                 failure = error
@@ -305,7 +309,10 @@ class ReleaseFetcher:
     def _get_traceparent(self, request: ExchangeRequest) -> str:
         """Return this node's trace context. If it does not trace, a call has the application's."""
         _, call = self._calls.get(request.exchange_id, (None, None))
-        return tracing.get_traceparent() or ("" if call is None else call.traceparent)
+        traceparent = tracing.get_traceparent()
+        if traceparent:
+            return traceparent
+        return "" if call is None else call.traceparent
 
     def _build_rpc(self, request: ExchangeRequest) -> tuple[str, bytes]:
         """Return the method and the body of the RPC that starts an exchange."""
@@ -317,7 +324,8 @@ class ReleaseFetcher:
 
     async def _close(self, attempt: Attempt, provider: str) -> None:
         """Let the provider discard a transfer, complete or not. If this fails, it expires."""
-        network, node_id = self._node.network, attempt.node_id
+        network = self._node.network
+        node_id = attempt.node_id
         if network is None or node_id is None:
             return
         name = method_name_at(self._node.executed_view(), node_id, "close", provider)

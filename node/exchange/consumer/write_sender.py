@@ -59,7 +59,8 @@ class WriteSender:
             ExchangeRefused: The write was refused or failed, and may be retried with the same key.
         """
         blinding = self.derive_blinding(derive_owner(request.application, request.actor), key)
-        grant, query = self._consumer.get_grant(request.grant_id), encode_call(request.parsed.call)
+        grant = self._consumer.get_grant(request.grant_id)
+        query = encode_call(request.parsed.call)
         call = call_commitment(self._node.ledger_id, grant, blinding=blinding, call=query)
         if blinding in self._running:
             _check_same_call(self._running[blinding], call)
@@ -151,7 +152,8 @@ class WriteSender:
     async def _replay(self, write: WriteState) -> DataResponse | None:
         """Return the stored response, or None if there is none or its grant has ended."""
         name = self._derive_name(write.request.exchange_id)
-        entry, response = await self._store.find(name), None
+        entry = await self._store.find(name)
+        response = None
         if entry is not None and entry.response is not None:
             with suppress(ExchangeRefused):
                 response = await self._exchanges.replay(name, entry, self._timeout_s)

@@ -82,7 +82,8 @@ class CallAdapter(Adapter):
         return 1
 
     def _fetch(self, result: SpooledResult) -> None:
-        parsed, writer = self.parsed, FileWriter(result)
+        parsed = self.parsed
+        writer = FileWriter(result)
         is_write = parsed.operation.effect == "write"
         call = calls.build_forwarded_call(parsed, self._fields, by_consent=self._by_consent)
         with self._source.call(

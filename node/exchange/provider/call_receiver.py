@@ -61,7 +61,8 @@ class CallReceiver:
             Denied: The call is malformed, ambiguous or not covered by the grant.
             RpcError: There is no source, the node is busy, or the body did not arrive.
         """
-        terms, limits = grant.request, self._node.config.limits
+        terms = grant.request
+        limits = self._node.config.limits
         dataset = get_dataset(self._node.executed_view(), terms.provider, terms.dataset)
         assert dataset is not None, "the dataset of an approved grant exists"
         call = _check_call(request, grant, dataset, body_bytes_max=limits.call_body_bytes_max)

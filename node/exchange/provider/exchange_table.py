@@ -16,9 +16,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum
 
-from contracts.exchanges import (
-    Void,
-)
+from contracts.exchanges import Void
 from contracts.limits import round_up_bytes
 from contracts.writes import derive_second_exchange_id
 from ledger.quotas import FairEvictionIndex, FairQuota
@@ -210,7 +208,8 @@ class ExchangeTable:
             self.stop(exchange, reason)
 
     def _retain(self, exchange: ProviderExchange) -> None:
-        prepared, request = exchange.prepared, exchange.prepared.request
+        prepared = exchange.prepared
+        request = exchange.prepared.request
         exchange.state = ExchangeState.RETAINED
         exchange.slots.release(request.consumer)
         if exchange.is_complete:
@@ -244,7 +243,8 @@ class ExchangeTable:
     def _settle(self, exchange: ProviderExchange) -> None:
         """Count the exchange as served if it is complete. Otherwise void its receipt."""
         exchange.settled = True
-        request, gate = exchange.prepared.request, exchange.gate
+        request = exchange.prepared.request
+        gate = exchange.gate
         records = _list_receipts(exchange)
         if exchange.is_complete:
             self.served += 1
@@ -260,7 +260,8 @@ class ExchangeTable:
 
 def _list_receipts(exchange: ProviderExchange) -> dict[bytes, bytes]:
     """Return the record id of each receipt by its exchange id. Only a write can have two."""
-    exchange_id, early = exchange.prepared.request.exchange_id, exchange.prepared.early
+    exchange_id = exchange.prepared.request.exchange_id
+    early = exchange.prepared.early
     records = {exchange_id: exchange.certified.result().record.record_id}
     if early is not None and early.second_record is not None:
         records[derive_second_exchange_id(exchange_id)] = early.second_record

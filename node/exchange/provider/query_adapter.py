@@ -36,7 +36,8 @@ class QueryAdapter(Adapter):
         accessed: Mapping[str, frozenset[str]],
         limits: LimitsSection,
     ) -> None:
-        mode, timeout_s = classify_query(query), limits.source_timeout_ms / 1000
+        mode = classify_query(query)
+        timeout_s = limits.source_timeout_ms / 1000
         super().__init__(media_type=ROWS_MEDIA_TYPE, mode=mode, timeout_s=timeout_s)
         self._source = source
         self._field_names = tuple(field.name for field in fields)
@@ -52,7 +53,8 @@ class QueryAdapter(Adapter):
     @tracing.traced("query source")
     def fetch(self, result: SpooledResult) -> int:
         """Spool the rows, collect their subjects, and return the number of rows. Blocking."""
-        collector, limits = self._collector, self._limits
+        collector = self._collector
+        limits = self._limits
         limit_rows = partial(
             RowLimiter, rows_max=limits.result_rows_max, bytes_max=limits.result_bytes_max
         )

@@ -155,7 +155,8 @@ class ReceiptCertifier:
     def _handle_outcome(self, exchange: ProviderExchange, outcome: Outcome) -> None:
         if self._resubmit_as_refusal(exchange, outcome):
             return
-        prepared, request = exchange.prepared, exchange.prepared.request
+        prepared = exchange.prepared
+        request = exchange.prepared.request
         is_rejected = isinstance(outcome, ports.Rejected)
         self._reservations.settle(prepared.grant, prepared.exact_amount, refund=is_rejected)
         self._reservations.end(request.grant_id, has_receipt=isinstance(outcome, CertifiedItem))

@@ -83,10 +83,12 @@ class ReportChecker:
     ) -> asyncio.Future[Outcome]:
         """Authorize an exchange, reserve it against the grant's limits, and queue its receipt."""
         grant, dataset = self._preparer.get_usable_grant(grant_id)
-        limits, now_ms = grant.request.limits, self._node.ledger_clock.now_ms()
+        limits = grant.request.limits
+        now_ms = self._node.ledger_clock.now_ms()
         self._check_terms(grant, report, time_ms=now_ms)
         access = resolve_report(grant, dataset, report, exchange_id)
-        amount, charged = Counts(0, report.rows, report.size_bytes), Counts()
+        amount = Counts(0, report.rows, report.size_bytes)
+        charged = Counts()
         raise_if_refused(self._reservations.begin(grant, time_ms=now_ms))
         try:
             raise_if_refused(self._reservations.charge(grant, amount))

@@ -50,7 +50,9 @@ class Reservations:
         Raises:
             Unavailable: The vault cannot be read.
         """
-        account = self._accounts.get(grant.grant_id) or _Account(grant.exchanges)
+        account = self._accounts.get(grant.grant_id)
+        if account is None:
+            account = _Account(grant.exchanges)
         reserved = Counts(max(0, account.exchanges - grant.exchanges) + 1)
         # This refusal gets no receipt, so it must not depend on responses that have none yet.
         settled = self._get_charged(grant).minus(account.unsettled)

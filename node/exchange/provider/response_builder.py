@@ -265,7 +265,8 @@ class ResponseBuilder:
         # bound the number of these refusals, and each is small enough to stay in memory.
         self._export_refusals = Spool(Path(), bytes_max=sys.maxsize)
         self._limits = node.config.limits
-        self._short_pool, self._long_pool = SourcePool(), SourcePool()
+        self._short_pool = SourcePool()
+        self._long_pool = SourcePool()
         self._export_pool = SourcePool(EXPORT_THREADS_MAX)
         self._call_pool = SourcePool(CALL_THREADS_MAX)
         self._unresponsive: set[str] = set()  # datasets whose latest read failed or timed out
@@ -287,7 +288,8 @@ class ResponseBuilder:
             self._node.executed_view(), grant.request.provider, grant.request.dataset
         )
         assert dataset is not None, "the dataset of an approved grant exists"
-        adapter = adapter or await self._create_adapter(request, grant, dataset)
+        if adapter is None:
+            adapter = await self._create_adapter(request, grant, dataset)
         if not needs_consent(self._node.executed_view(), grant.request, dataset):
             return await self._read(request, grant, dataset, adapter)
         try:
@@ -311,7 +313,9 @@ class ResponseBuilder:
         pool, spool = self._select_resources(adapter)
         result = spool.begin(owner=(request.consumer,))
         timeout_s = adapter.timeout_s + 1.0
-        metrics, name, started_s = self._node.metrics, dataset.offer.name, time.monotonic()
+        metrics = self._node.metrics
+        name = dataset.offer.name
+        started_s = time.monotonic()
         future = pool.read(
             partial(self._run_job, request, grant, job, key, result),
             consumer=request.consumer,
@@ -344,7 +348,8 @@ class ResponseBuilder:
             result.discard()  # makes room for the refusal
             no_subjects = None if key is None else _Subjects(key)
             subjects = job.subjects or no_subjects
-            mode, media_type = adapter.mode, adapter.media_type
+            mode = adapter.mode
+            media_type = adapter.media_type
             return self._prepare_refusal(request, grant, mode, media_type, failure, subjects)
         finally:
             finished_s = job.finished_s or time.monotonic()
@@ -408,7 +413,9 @@ class ResponseBuilder:
         denied = Denied(refusal.code, refusal.detail)
         if prepared.early is not None:
             return replace(prepared, denied=denied)
-        request, grant, mode = prepared.request, prepared.grant, prepared.terms.mode
+        request = prepared.request
+        grant = prepared.grant
+        mode = prepared.terms.mode
         return self._prepare_refusal(
             request, grant, mode, prepared.media_type, denied, prepared.subjects
         )
@@ -474,7 +481,8 @@ class ResponseBuilder:
             SubjectLimitExceeded: The response has more data subjects than the grant allows.
         """
         job.started_s = time.monotonic()
-        adapter, named = job.adapter, job.adapter.named
+        adapter = job.adapter
+        named = job.adapter.named
         if key is not None and named:
             self._vault.check_subject_limit(key, named, grant.request.limits.subjects_max)
         if adapter.must_finish and not job.claim.acquire(blocking=False):
@@ -511,7 +519,8 @@ class ResponseBuilder:
             raise TimeoutError
         if key is None:
             return
-        adapter, subjects_max = job.adapter, grant.request.limits.subjects_max
+        adapter = job.adapter
+        subjects_max = grant.request.limits.subjects_max
         identifiers = tuple(sorted(adapter.subjects))
         fields = [adapter.subjects[identifier] for identifier in identifiers]
         tag = partial(self._vault.tag_subjects, key, subjects_max=subjects_max)
@@ -544,8 +553,10 @@ class ResponseBuilder:
             amount: The rounded amounts for the receipt.
             subjects: None if the dataset has no subject field.
         """
-        blinding, subjects_blinding = secrets.token_bytes(32), secrets.token_bytes(32)
-        tagged, epoch = ((), 0) if subjects is None else (subjects.tagged, subjects.key.epoch)
+        blinding = secrets.token_bytes(32)
+        subjects_blinding = secrets.token_bytes(32)
+        tagged = () if subjects is None else subjects.tagged
+        epoch = 0 if subjects is None else subjects.key.epoch
         period = period_of(self._node.view(), self._node.ledger_clock.now_ms())
         groups = group_tags({subject.tag: fields for subject, fields in tagged})
         subjects_opening = None if subjects is None else (subjects_blinding, groups)
@@ -605,7 +616,8 @@ class ResponseBuilder:
             subjects_opening: The blinding and the tags, if the dataset has a subject field.
         """
         ledger_id = self._node.ledger_id
-        subject_count, root = 0, NO_SUBJECTS
+        subject_count = 0
+        root = NO_SUBJECTS
         if subjects_opening is not None:
             subjects_blinding, groups = subjects_opening
             subject_count = round_up_count(sum(len(group.tags) for group in groups))

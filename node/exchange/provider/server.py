@@ -286,7 +286,8 @@ class Provider:
         if self._tasks.is_stopping:
             raise RpcError(STOPPING.code, STOPPING.detail)
         signed, request = self._authorizer.parse(sender, body)
-        consumer, is_export = request.consumer, call is None and is_export_query(request.query)
+        consumer = request.consumer
+        is_export = call is None and is_export_query(request.query)
         slots = self._table.export_slots if is_export else self._table.slots
         if not slots.acquire(consumer):
             raise RpcError("busy", f"too many exchanges for {consumer} are in progress")
@@ -353,7 +354,8 @@ class Provider:
             body: The exchange id.
         """
         speaks_for_consumer = partial(self._authorizer.speaks_for, sender)
-        preparation, exchange = self._starting.get(body), self._table.get(body)
+        preparation = self._starting.get(body)
+        exchange = self._table.get(body)
         if preparation is not None and speaks_for_consumer(preparation.request.consumer):
             preparation.is_closed = preparation.is_export
         if (
@@ -370,7 +372,8 @@ class Provider:
         Otherwise a consumer could infer from the grant's limits what was read for it, without a
         trace on the ledger.
         """
-        request, exchange_id = preparation.request, preparation.request.exchange_id
+        request = preparation.request
+        exchange_id = preparation.request.exchange_id
 
         def unregister(task: asyncio.Task[ProviderExchange]) -> None:
             self._starting.pop(exchange_id, None)
@@ -385,10 +388,12 @@ class Provider:
 
     async def _prepare(self, preparation: _Preparation) -> ProviderExchange:
         """Run the pipeline up to the submission of the receipt. On failure, free the slot."""
-        request, prepared = preparation.request, None
+        request = preparation.request
+        prepared = None
         try:
             # Batches of receipts do not wait for an export.
-            with nullcontext() if preparation.is_export else self._certifier.expect_receipt():
+            batching = nullcontext() if preparation.is_export else self._certifier.expect_receipt()
+            with batching:
                 authorized = await self._authorizer.authorize(request)
                 tracing.set_attributes(describe_grant(authorized))
                 prepared = await self._fetch_within_limits(preparation, authorized)
@@ -411,7 +416,8 @@ class Provider:
         self, preparation: _Preparation, authorized: Grant
     ) -> PreparedResponse:
         """Read the data and charge its amounts. Excess data becomes a refusal with a receipt."""
-        request, clock = preparation.request, self._node.ledger_clock
+        request = preparation.request
+        clock = self._node.ledger_clock
         try:
             refusal = self._reservations.begin(
                 self._reload_grant(authorized), time_ms=clock.now_ms()
@@ -423,10 +429,11 @@ class Provider:
         try:
             if preparation.call is not None:
                 prepared = await self._call(preparation, preparation.call, authorized)
-            else:
+            elif preparation.is_export:
                 read = self._builder.prepare(request, authorized)
-                is_export = preparation.is_export
-                prepared = await (self._supervise(read, preparation) if is_export else read)
+                prepared = await self._supervise(read, preparation)
+            else:
+                prepared = await self._builder.prepare(request, authorized)
             refusal = self._reservations.charge(prepared.grant, prepared.exact_amount)
             if refusal is not None:
                 prepared = self._builder.replace_with_refusal(prepared, refusal)
@@ -500,7 +507,8 @@ class Provider:
         start_ms = self._clock.monotonic_ms()
         if await self._node.read_barrier(timeout_s=CATCH_UP_S) is None:
             return False
-        previous, request = exchange.gate, exchange.prepared.request
+        previous = exchange.gate
+        request = exchange.prepared.request
         is_final = previous.stopped is not None and not previous.stopped.is_window_expiry
         if is_final or exchange.state is ExchangeState.ENDED:
             return True
@@ -520,26 +528,28 @@ class Provider:
         The larger chunks of a long transfer are read ahead in a thread, one at a time.
         """
         receipt = await wait_for_receipt(exchange)
-        prepared, result = exchange.prepared, exchange.prepared.result
+        prepared = exchange.prepared
+        result = exchange.prepared.result
         header = encode(
             ReleaseHeader(
-                receipt.record.record_id,
-                exchange.item,
-                prepared.blinding,
-                prepared.media_type,
-                result.size_bytes,
-                tuple(result.hashes),
-                prepared.subject_proofs,
-                prepared.row_count,
-                None if prepared.early is None else prepared.early.outcome_record,
-                None if prepared.early is None else prepared.early.second_record,
-                exchange.gate.consents,
+                receipt_record=receipt.record.record_id,
+                item=exchange.item,
+                response_blinding=prepared.blinding,
+                media_type=prepared.media_type,
+                size_bytes=result.size_bytes,
+                hashes=tuple(result.hashes),
+                subjects=prepared.subject_proofs,
+                rows=prepared.row_count,
+                outcome_record=None if prepared.early is None else prepared.early.outcome_record,
+                second_record=None if prepared.early is None else prepared.early.second_record,
+                consents=exchange.gate.consents,
             )
         )
         step = result.count if result.is_small else 1
         for number in range(start, max(start + 1, result.count), step):
             numbers = range(number, min(number + step, result.count))
-            part = _Part(numbers, (header,) if number == start else ())
+            prefix = (header,) if number == start else ()
+            part = _Part(numbers, prefix)
             if exchange.is_long and numbers:
                 part.chunk = await self._read_ahead(exchange, number)
             yield partial(self._pass_gate, exchange, part)
@@ -567,12 +577,18 @@ class Provider:
         Raises:
             RpcError: The gate refuses.
         """
-        result, gate = exchange.prepared.result, exchange.gate
-        chunks, size_bytes = part.prefix, 0
-        for number in part.numbers if gate.stopped is None else ():
-            chunk = part.chunk or result.chunk(number)
-            chunks = (*chunks, chunk)
-            size_bytes += 0 if number < exchange.sent else len(chunk)  # each chunk counts once
+        result = exchange.prepared.result
+        gate = exchange.gate
+        chunks = part.prefix
+        size_bytes = 0
+        if gate.stopped is None:
+            for number in part.numbers:
+                chunk = part.chunk
+                if not chunk:
+                    chunk = result.chunk(number)
+                chunks = (*chunks, chunk)
+                if number >= exchange.sent:  # each chunk counts once
+                    size_bytes += len(chunk)
         reason = gate.admit(size_bytes, self._clock.context(), self.revocations.pending)
         may_renew = exchange.is_long and exchange.state is ExchangeState.OPEN
         part.needs_window = may_renew and reason is not None and reason.is_window_expiry

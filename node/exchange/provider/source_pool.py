@@ -82,7 +82,8 @@ class SourcePool:
         """
         loop = asyncio.get_running_loop()
         done: asyncio.Future[Result] = loop.create_future()
-        now_s, work = loop.time(), partial(copy_context().run, work)
+        now_s = loop.time()
+        work = partial(copy_context().run, work)
         with self._lock:
             queue = self._queues.setdefault(_QueueKey(consumer, source), deque())
             queue.append(_QueuedRead(work, done, now_s, now_s + timeout_s))

@@ -2,16 +2,10 @@
 
 import asyncio
 
-from contracts.exchanges import (
-    Void,
-)
+from contracts.exchanges import Void
 from ledger.codec import encode
 from node.credentials.record_signer import VALID_MS, RecordSigner
-from node.exchange.batcher import (
-    TRANSIENT_REJECTIONS,
-    Batcher,
-    CertifiedItem,
-)
+from node.exchange.batcher import TRANSIENT_REJECTIONS, Batcher, CertifiedItem
 from node.exchange.provider.authorizer import CATCH_UP_S
 from node.exchange.receipt_lookup import plan_recovery
 from node.exchange.task_set import TaskSet
@@ -77,7 +71,8 @@ class VoidRecorder:
             if self._tasks.is_stopping:
                 return
         while unfinished and not self._tasks.is_stopping:
-            height, expired = self._node.events.height, self._node.tip().time_ms > expiry_ms
+            height = self._node.events.height
+            expired = self._node.tip().time_ms > expiry_ms
             plan = await asyncio.to_thread(
                 plan_recovery, self._node.store, unfinished, department=self._department
             )

@@ -132,7 +132,8 @@ class WriteExecutor:
         try:
             await self._certify_request(write)
             response = await self._send(write, prepared, adapter, deadline_ms)
-            prepared.blinding, prepared.denied = response.blinding, response.denied
+            prepared.blinding = response.blinding
+            prepared.denied = response.denied
             if adapter.subjects != named.subjects:
                 early.second_record = await self._certify_second_receipt(response)
             self._check_still_granted(request)
@@ -143,7 +144,8 @@ class WriteExecutor:
     def _build_request(
         self, request: ExchangeRequest, grant: Grant, adapter: CallAdapter
     ) -> WriteRequest:
-        blinding, ledger_id = request.request_blinding, self._node.ledger_id
+        blinding = request.request_blinding
+        ledger_id = self._node.ledger_id
         return WriteRequest(
             write_id=derive_write_id(blinding),
             grant_id=request.grant_id,
@@ -165,7 +167,8 @@ class WriteExecutor:
         refusal = self._reservations.charge(prepared.grant, ONE_ROW)
         if refusal is not None:
             raise Denied(refusal.code, refusal.detail)
-        prepared.row_count, receipt = 0, None
+        prepared.row_count = 0
+        receipt = None
         try:
             receipt = await self._certifier.certify(prepared)
         finally:
@@ -235,7 +238,8 @@ class WriteExecutor:
 
     async def _retry_outcome(self, outcome: WriteOutcome) -> None:
         """Certify an outcome, unless its request has one already or never reaches the ledger."""
-        request, expiry_ms = outcome.request, self._clock.monotonic_ms() + VALID_MS
+        request = outcome.request
+        expiry_ms = self._clock.monotonic_ms() + VALID_MS
         while not self._tasks.is_stopping:
             if await self._node.read_barrier(timeout_s=CATCH_UP_S) is not None:
                 write = get_write(self._node.executed_view(), request.consumer, request.write_id)

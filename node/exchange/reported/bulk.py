@@ -275,7 +275,10 @@ class BulkImporter(ABC):
         end_s = now_s() + TIME_SLICE_S
         batch = _Batch()
         try:
-            while reader.next_part.done() and (part := reader.next_part.result()) is not None:
+            while reader.next_part.done():
+                part = reader.next_part.result()
+                if part is None:
+                    break
                 result.received += len(part)
                 remaining = await self._fill_batch(part, batch, result)
                 while remaining:
@@ -460,7 +463,8 @@ class BulkImporter(ABC):
                 "the voters did not respond in time; resend the stream"
             ) from None
         last = find_header(self._node.store.get, min(height, events.certified_height))
-        start, stop = self._journal.next_leaf(self._side), 0 if last is None else last + 1
+        start = self._journal.next_leaf(self._side)
+        stop = 0 if last is None else last + 1
         while start < stop:
             start_s = time.monotonic()
             step_stop = min(start + SCAN_STEP_LEAVES, stop)
@@ -481,12 +485,12 @@ class BulkImporter(ABC):
         store = self._node.store
         own_marker = encode(self._kind) + encode(self._author.department)
         gateway_marker = own_marker + encode(ACTOR)  # gateway records need no parsing
-        for key, leaf in store.scan(
-            *(store_keys.leaf_key(LeafIndex(leaf_index)) for leaf_index in (start, stop))
-        ):
-            parsed = (
-                parse_any_leaf(leaf) if own_marker in leaf and gateway_marker not in leaf else None
-            )
+        start_key = store_keys.leaf_key(LeafIndex(start))
+        stop_key = store_keys.leaf_key(LeafIndex(stop))
+        for key, leaf in store.scan(start_key, stop_key):
+            if own_marker not in leaf or gateway_marker in leaf:
+                continue
+            parsed = parse_any_leaf(leaf)
             if not isinstance(parsed, RecordLeaf):
                 continue
             record = record_of_leaf(parsed, leaf)
@@ -526,7 +530,9 @@ class BulkImporter(ABC):
         for grant_id, part in _group_by_grant(entries).items():
             root = root_of(leaves[start : start + len(part)])
             start += len(part)
-            rows, size_bytes = map(sum, zip(*map(_amounts, part), strict=True))
+            amounts = [_amounts(item) for item in part]
+            rows = sum(item_rows for item_rows, _ in amounts)
+            size_bytes = sum(item_bytes for _, item_bytes in amounts)
             if max(rows, size_bytes) > TOTAL_MAX:  # too large to encode
                 return Refusal("invalid-lines", "too many rows or bytes")
             lines.append(
@@ -620,22 +626,25 @@ class AcknowledgementImporter(BulkImporter):
         The grant's receipt lines are indexed on demand, so each certified line is read only once.
         """
         list_id = hash_key(receipts_list(grant_id))
-        store, certified_height = self._node.store, self._node.events.certified_height
+        store = self._node.store
+        certified_height = self._node.events.certified_height
         number = self._journal.indexed_line_count(grant_id)
         found = self._journal.get_acknowledgement(grant_id, exchange_id)
         while found is None:
             line = store.get(store_keys.list_item_key(list_id, number=number))
             if line is None:
                 break
-            record_id, number = line[:32], number + 1
+            record_id = line[:32]
+            number += 1
             location = find_record(store.get, record_id)
             assert location is not None, "a listed receipt is on the ledger"
             attached = store.get(store_keys.attached_key(location.leaf_index))
+            parsed = () if attached is None else _parse_valid_items(attached)
             items = {
                 item.exchange_id: Acknowledgement(
                     item.exchange_id, record_id, item.request, item.response
                 )
-                for item in (() if attached is None else _parse_valid_items(attached))
+                for item in parsed
                 if isinstance(item, Receipt)
             }
             if location.height <= certified_height:
@@ -650,7 +659,8 @@ def _parse_if_intact(record_id: bytes, raw: bytes) -> Record | None:
         record = parse_record(raw)
     except Malformed:
         return None
-    declared, attached = record.header.attached, record.attached
+    declared = record.header.attached
+    attached = record.attached
     if record.record_id != record_id or declared is None or attached is None:
         return None
     return record if attachment_error(declared, attached) is None else None

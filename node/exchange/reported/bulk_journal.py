@@ -217,13 +217,17 @@ class _BloomFilter:
 
     def add(self, exchange_ids: Sequence[bytes]) -> None:
         """Add exchange ids."""
-        words, masks, index_mask = self._words, self._masks, len(self._words) - 1
+        words = self._words
+        masks = self._masks
+        index_mask = len(self._words) - 1
         for value in _hash_values(exchange_ids):
             words[value & index_mask] |= masks[value >> 48]
 
     def candidates(self, exchange_ids: Sequence[bytes]) -> list[bytes]:
         """Return the ids that may have been added. There are no false negatives."""
-        words, masks, index_mask = self._words, self._masks, len(self._words) - 1
+        words = self._words
+        masks = self._masks
+        index_mask = len(self._words) - 1
         return [
             exchange_id
             for exchange_id, value in zip(exchange_ids, _hash_values(exchange_ids), strict=True)
