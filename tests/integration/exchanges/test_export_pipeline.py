@@ -316,7 +316,7 @@ def test_file_that_is_not_what_was_requested_is_rejected_despite_matching_receip
                 "node.exchange.provider.export_adapter.FILE_MEDIA_TYPES", {"csv": "text/html"}
             )
             assert "media type" in (await refusal_of(pair)).detail
-        monkeypatch.setattr("node.exchange.messages.FILE_CHUNK_BYTES", 16)
+        monkeypatch.setattr("node.exchange.spool.FILE_CHUNK_BYTES", 16)
         assert "wrong size" in (await refusal_of(pair)).detail
         query = {"all": True, "format": "csv"}
         request = DataRequest(pair.grant_id, PURPOSE, "case", query, None, "tester")
