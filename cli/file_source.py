@@ -140,7 +140,8 @@ class FileSourcePlan(SourcePlan):
     def find_errors(self, fields: Sequence[SourceField]) -> dict[str, str]:
         """Read the whole file, and return the first error of each field that has one."""
         with command_errors(), open_source(self.settings, self.config.base) as source:
-            return source.sample(fields, rows=2**53, timeout_s=CHECK_TIMEOUT_S)
+            mismatches = source.sample(fields, rows=2**53, timeout_s=CHECK_TIMEOUT_S)
+        return {name: mismatch.message for name, mismatch in mismatches.items()}
 
     def find_spelling_problems(self, field: SourceField) -> list[str]:
         """Describe the spellings of sampled identifiers that a lookup would miss."""
