@@ -274,7 +274,7 @@ def _genesis_vectors() -> Iterator[Vector]:
         inner = format_name.removesuffix(" file")
         for name, reason, changes in (
             ("fingerprint", "the fingerprint does not match", wrong),
-            ("format", "an unknown format name", {"concordat": f"{inner}/2"}),
+            ("format", "an unknown format name", {"concordat": f"{inner}/99"}),
             ("extra-field", "an extra field", {"note": ""}),
             ("base64", "a field is not base64", {inner: "*"}),
         ):
