@@ -30,7 +30,7 @@ from ledger.codec import Decoder, Format, encode
 from ledger.errors import BadSignature
 from ledger.signatures import verify
 from ledger.statements import notice_confirmation_statement
-from ledger.types import Hash, Natural, PublicKey, Signature
+from ledger.types import DataText, Hash, Natural, PublicKey, Signature
 
 NoticeState = Literal["pending", "confirmed", "key-revoked", "retired"]
 """What the ledger and a confirmation prove about a notice (`get_notice_state`)."""
@@ -45,7 +45,7 @@ class NoticeSubject(Format, frozen=True):
     """
 
     kind: RequestKind
-    identifiers: Annotated[tuple[str, ...], Meta(min_length=1)]
+    identifiers: Annotated[tuple[DataText, ...], Meta(min_length=1)]
     fields: Annotated[tuple[FieldName, ...], Meta(max_length=FIELDS_MAX)]
 
 
@@ -107,7 +107,7 @@ class Access(NamedTuple):
 
     grant_id: bytes
     access_id: bytes
-    identifier: str
+    identifier: DataText
     time_ms: int
     fields: tuple[str, ...]
 

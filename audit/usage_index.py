@@ -85,7 +85,7 @@ from ledger.store_keys import (
     read_number,
 )
 from ledger.tree import EMPTY_LIST
-from ledger.types import HASH_BYTES, Hash, Identifier, Natural
+from ledger.types import HASH_BYTES, DataText, Hash, Identifier, Natural
 from ledger.vrf import PROOF_BYTES, VrfKey
 
 SUBJECTS_MAX = 1_000_000
@@ -479,7 +479,7 @@ class VerifiableAccessLog(Format, frozen=True):
 
     until_ms: Natural
     covered: AccessListProof
-    identifiers: Annotated[tuple[str, ...], Meta(min_length=1)]
+    identifiers: Annotated[tuple[DataText, ...], Meta(min_length=1)]
     accesses: tuple[tuple[SubjectAccessProof, ...], ...]
     terms: tuple[bytes, ...] = ()
 

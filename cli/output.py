@@ -196,7 +196,10 @@ class Output:
             writer = csv.writer(stream)
             if columns:
                 writer.writerow(map(format_csv_cell, columns))
-            writer.writerows(map(format_csv_cell, row) for row in rows)
+            is_terminal = stream.isatty()
+            for row in rows:
+                cells = map(format_csv_cell, row)
+                writer.writerow(map(escape_control_characters, cells) if is_terminal else cells)
 
     @contextmanager
     def _open(self) -> Iterator[io.TextIOWrapper]:

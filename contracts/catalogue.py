@@ -20,7 +20,7 @@ from msgspec import Meta
 from contracts.calendars import DAY_MS
 from contracts.services import Service
 from contracts.state import View, dataset_key, read
-from ledger.codec import MARKS_MAX, Decoder, Format, has_long_marks
+from ledger.codec import Decoder, Format, has_long_marks
 from ledger.records import DOCUMENT_BYTES_MAX
 from ledger.translations import TextTranslations, Translations, check_order
 from ledger.types import Hash, Identifier, Natural
@@ -87,13 +87,22 @@ _TO_UPPERCASE = str.maketrans(string.ascii_lowercase, string.ascii_uppercase)
 _TO_LOWERCASE = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 
 
+def normalize_text(text: str, form: Literal["NFC", "NFD", "NFKD"] = "NFC") -> str:
+    """Return the form in which a value is compared. The value itself is released unchanged.
+
+    Text with a long run of combining marks stays as it is, because sorting them takes O(n²) time.
+    """
+    return text if has_long_marks(text) else unicodedata.normalize(form, text)
+
+
 def normalize_identifier(identifier: str, normalization: Normalization) -> str:
     """Return the spelling of an identifier that is compared and tagged.
 
-    Applies to source rows, queries and sign-in tokens alike. Only the letters A to Z change case,
-    so the result depends on neither a locale nor a Unicode version. `unpad` removes the leading
-    zeros of an identifier that consists of the digits 0 to 9.
+    Applies to source rows, queries and sign-in tokens alike. The identifier is first put in NFC.
+    Only the letters A to Z change case, so the result does not depend on a locale. `unpad` removes
+    the leading zeros of an identifier that consists of the digits 0 to 9.
     """
+    identifier = normalize_text(identifier)
     if "trim" in normalization:
         identifier = identifier.strip(TRIMMED_CHARACTERS)
     if "unpad" in normalization and re.fullmatch("[0-9]+", identifier):
@@ -361,7 +370,7 @@ class SourceField(NamedTuple):
 
     def to_identifier(self, value: Value) -> str:
         """Return the identifier that is tagged for a canonical value of this subject field."""
-        return normalize_identifier(str(value), ("unpad",)) if self.is_unpadded else str(value)
+        return normalize_identifier(str(value), ("unpad",) if self.is_unpadded else ())
 
 
 def source_fields(dataset: Dataset | Description) -> tuple[SourceField, ...]:
@@ -385,7 +394,8 @@ class Condition(NamedTuple):
     """One condition of a query. Conditions are combined with AND.
 
     Attributes:
-        value: A tuple if the operator is `in`, otherwise a single value.
+        value: A tuple if the operator is `in`, otherwise a single value. Text is in the form of
+            `normalize_text`.
     """
 
     field: SourceField
@@ -551,6 +561,8 @@ def _parse_value(field: SourceField, value: object) -> Value:
         raise QueryRefused(
             f"{field.name} is {field.type}; {literal} is not{_type_hint(field, value)}"
         )
+    if isinstance(value, str):
+        value = normalize_text(value)
     try:
         return canonicalize(field, cast("str | int | bool", value))
     except ValueError as error:
@@ -569,7 +581,7 @@ def _type_hint(field: SourceField, value: object) -> str:
 def canonicalize(field: SourceField, value: str | int | bool) -> str | int | bool:
     """Return the canonical form of a field value.
 
-    - text: NFC, without NUL or surrogates. Identifiers are normalized as declared.
+    - text: unchanged, unless it is an identifier with a declared normalization.
     - integer: signed, 64 bits.
     - decimal: as given but without an exponent, with at most DECIMAL_DIGITS_MAX digits on either
       side of the point.
@@ -585,12 +597,12 @@ def canonicalize(field: SourceField, value: str | int | bool) -> str | int | boo
         if not -(2**63) <= value < 2**63:
             raise ValueError("the integer has more than 64 bits")
         return value
-    if re.search("[\x00\ud800-\udfff]", value):
-        raise ValueError("the text contains NUL or a lone surrogate")
-    if has_long_marks(value):
-        raise ValueError(f"the text has more than {MARKS_MAX} consecutive combining marks")
+    if re.search("[\ud800-\udfff]", value):
+        raise ValueError("the text contains a lone surrogate")
     if field.type == "text":
-        return normalize_identifier(unicodedata.normalize("NFC", value), field.normalization)
+        return normalize_identifier(value, field.normalization) if field.normalization else value
+    if "\0" in value:  # Python's parser of timestamps would ignore it
+        raise ValueError(f"a {field.type} cannot contain NUL")
     try:
         native = to_native(field, value)
     except (ValueError, ArithmeticError):

@@ -29,9 +29,10 @@ from contracts.catalogue import (
     Operator,
     SourceField,
     canonicalize,
+    normalize_text,
     to_native,
 )
-from ledger.codec import Format
+from ledger.codec import Format, text_error
 
 ROW_CONDITIONS_MAX = 8
 """Maximum number of conditions in a row filter."""
@@ -176,12 +177,14 @@ def _too_large() -> InvalidRowFilter:
 
 def _parse_value(field: SourceField, text: str) -> str | int | bool:
     """Return the value that `text` denotes, as a query would hold it."""
+    text = normalize_text(text)
     with suppress(ValueError):
         if field.type == "boolean" and text in ("true", "false"):
             return text == "true"
         if field.type == "integer" and INTEGER.fullmatch(text):
             return canonicalize(field, int(text))
-        if field.type not in ("boolean", "integer"):
+        # Unlike a query, a filter is on the ledger.
+        if field.type not in ("boolean", "integer") and text_error(text) is None:
             return canonicalize(field, text)
     raise InvalidRowFilter("value", field=field.name, example=_EXAMPLES[field.type])
 

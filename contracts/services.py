@@ -15,7 +15,7 @@ from msgspec import Meta
 
 from ledger.codec import Format
 from ledger.errors import Malformed
-from ledger.types import Hash, Natural
+from ledger.types import DataText, Hash, Natural
 
 OPERATIONS_MAX = 256
 """Maximum number of operations in a service."""
@@ -180,7 +180,7 @@ class ResponseHead(Format, frozen=True):
     """
 
     status: Annotated[int, Meta(ge=200, le=599)]
-    headers: Annotated[tuple[tuple[str, str], ...], Meta(max_length=64)]
+    headers: Annotated[tuple[tuple[DataText, DataText], ...], Meta(max_length=64)]
 
 
 def get_operation_name(field: str) -> str:

@@ -21,7 +21,7 @@ from contracts.refusals import Refusal
 from contracts.state import Context, View, read, subject_request_key, subject_requests_list
 from contracts.usage_index import get_index
 from ledger.codec import Decoder, Format
-from ledger.types import Hash, Identifier, Natural
+from ledger.types import DataText, Hash, Identifier, Natural
 
 RequestKind = Literal["explanation", "access", "rectification", "erasure", "objection"]
 Outcome = Literal["fulfilled", "rejected"]
@@ -78,7 +78,7 @@ class RequestContent(Format, frozen=True):
     draft: RequestDraft
     origin: Origin
     sender: str
-    identifiers: Annotated[tuple[str, ...], Meta(max_length=IDENTIFIERS_MAX)]
+    identifiers: Annotated[tuple[DataText, ...], Meta(max_length=IDENTIFIERS_MAX)]
     is_represented: bool
     access_commitment: Hash | None
     created_ms: Natural

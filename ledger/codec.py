@@ -39,6 +39,8 @@ from ledger.quotas import GenerationalCache
 #         disagree on whether a string is valid.
 # Rule 3. No control characters except line feed and tab, so that what is printed is what was
 #         signed.
+#
+# They do not apply to `ledger.types.DataText`, which never reaches the ledger.
 
 # Inclusive ranges of code points assigned in Unicode 15.0, 15.1 and 16.0 (UCD DerivedAge.txt).
 # Python 3.11 does not know them. Later versions up to 3.14 do, and must reject them too.
@@ -368,6 +370,8 @@ def _build_validator(info: inspect.Type) -> _Validator | None:
     created.
     """
     match info:
+        case inspect.Metadata(extra={"is_data": True}):
+            return None
         case inspect.StrType(pattern=pattern):
             return None if _is_plain(pattern) else text_error
         case inspect.StructType():
@@ -375,6 +379,8 @@ def _build_validator(info: inspect.Type) -> _Validator | None:
             return _struct_validator([(name, find) for name, find in parts if find is not None])
         case inspect.VarTupleType():
             return _tuple_validator(_build_validator(info.item_type))
+        case inspect.TupleType() if not any(map(_build_validator, info.item_types)):
+            return None
         case (
             inspect.IntType()
             | inspect.BytesType()

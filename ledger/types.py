@@ -40,3 +40,6 @@ Positive: TypeAlias = Annotated[int, Meta(ge=1, le=2**63 - 1)]
 
 Identifier: TypeAlias = Annotated[str, Meta(pattern=r"\A[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?\Z")]
 """A machine-readable short name (slug)."""
+
+DataText: TypeAlias = Annotated[str, Meta(extra={"is_data": True})]
+"""Any Unicode text from a department's data. The string rules do not apply; no record has it."""

@@ -32,6 +32,7 @@ TYPES = {
     "NodeId": "ledger.types",
     "Signature": "ledger.types",
     "Identifier": "ledger.types",
+    "DataText": "ledger.types",
     "LanguageTag": "ledger.translations",
     "Translations": "ledger.translations",
     "TextTranslations": "ledger.translations",
@@ -247,6 +248,8 @@ def _evaluate(expression: ast.expr, module: ModuleType) -> Any:
 
 def _add_constraints(description: str, meta: msgspec.Meta) -> str:
     """Add a pattern, a value range or a length range to a type's description."""
+    if meta.extra:
+        return description
     if meta.pattern is not None:
         pattern = meta.pattern.removeprefix(r"\A").removesuffix(r"\Z")
         return f"{description} {code(pattern)}"

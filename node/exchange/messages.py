@@ -15,7 +15,7 @@ from contracts.catalogue import VALUES_MAX
 from contracts.consents import NO_CONSENTS, ConsentSet
 from contracts.services import ResponseHead
 from ledger.codec import Decoder, Format
-from ledger.types import Hash, Natural
+from ledger.types import DataText, Hash, Natural
 from ledger.vrf import PROOF_BYTES
 from node.peers.frames import REQUEST_BYTES_MAX
 from node.system.tracing import TRACEPARENT_PATTERN
@@ -50,7 +50,7 @@ KEEP_ALIVE = b""
 
 RELEASE_HEADER_BYTES_MAX = 8_192 + 34 * CHUNKS_MAX + (PROOF_BYTES + 34) * VALUES_MAX
 
-Value = str | int | bool | None
+Value = DataText | int | bool | None
 Row = tuple[Value, ...]
 
 

@@ -25,7 +25,7 @@ from contracts.consents import Consent, ConsentTerms
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
 from contracts.grants import Grant
 from ledger.codec import Decoder, Format
-from ledger.types import Identifier, Natural
+from ledger.types import DataText, Identifier, Natural
 
 CONSENT_STORE_METHOD = "consent-store"
 """Name of the RPC that takes a `SignedConsent` and responds once it is verified and on disk."""
@@ -66,7 +66,7 @@ class StoredConsent(Format, frozen=True):
 
     signed: SignedConsent
     issuer_key: bytes
-    identifiers: tuple[str, ...]
+    identifiers: tuple[DataText, ...]
     by_representative: bool
     valid_until_ms: Natural
     verified_ms: Natural
@@ -98,5 +98,5 @@ FOUND_CONSENTS: Decoder[tuple[StoredConsent, ...]] = Decoder(
     tuple[StoredConsent, ...], what="consents", bytes_max=1024 * 1024
 )
 INDEX_VALUES: Decoder[tuple[str, ...]] = Decoder(
-    tuple[str, ...], what="request", bytes_max=256 * 1024
+    tuple[DataText, ...], what="request", bytes_max=256 * 1024
 )

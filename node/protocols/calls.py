@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from contracts.catalogue import Dataset, normalize_identifier
+from contracts.catalogue import Dataset, normalize_identifier, normalize_text
 from contracts.exchanges import QUERY_BYTES_MAX
 from contracts.services import Call, Operation, ResponseHead, SubjectLocator, encode_call
 from node.protocols import error_bodies, rest, soap
@@ -316,6 +316,7 @@ def _read_named_identifier(dataset: Dataset, value: object) -> str:
         identifier = normalize_identifier(value, dataset.normalization)
         if (
             _IDENTIFIER.fullmatch(identifier)
+            and normalize_text(value) == value
             and unicodedata.is_normalized("NFKC", identifier)
             and not _UNUSUAL_NUMBER.fullmatch(identifier)
         ):

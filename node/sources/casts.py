@@ -14,7 +14,13 @@ from decimal import Decimal
 from functools import cache
 from string import ascii_lowercase, ascii_uppercase
 
-from contracts.catalogue import DECIMAL_DIGITS_MAX, TRIMMED_CHARACTERS, Condition, SourceField
+from contracts.catalogue import (
+    DECIMAL_DIGITS_MAX,
+    TRIMMED_CHARACTERS,
+    Condition,
+    SourceField,
+    normalize_text,
+)
 from ledger.codec import MARKS_MAX
 from node.sources.coercion import BOOLEANS, NUMBER_PATTERN, ROUNDED_DIGITS, SCIENTIFIC_PATTERN
 from node.sources.file_filters import INTEGER_TYPES
@@ -113,6 +119,10 @@ def build_match(condition: Condition, cast: Cast) -> str:
     operands = condition.value if condition.operator == "in" else (condition.value,)
     if not operands:
         return "false"
+    value = cast.value
+    if kind == "text":
+        value = _let("t", value, _normalize_text("t"))
+        operands = tuple(map(normalize_text, operands))
     if kind == "timestamp":
         tests = " OR ".join(_compare_timestamp(operator, each) for each in operands)
         match = _let("v", f"{{utc: {cast.value}, has_zone: {cast.has_zone}}}", tests)
@@ -120,9 +130,9 @@ def build_match(condition: Condition, cast: Cast) -> str:
         tests = " OR ".join(_compare_decimal(operator, Decimal(each)) for each in operands)
         match = _let("v", _let("n", cast.value, _DECIMAL_KEY), tests)
     elif operator == "=":
-        match = f"{cast.value} IN ({_list(map(str, operands))})"
+        match = f"{value} IN ({_list(map(str, operands))})"
     else:
-        match = f"{cast.value} {operator} {quote_literal(str(operands[0]))}"
+        match = f"{value} {operator} {quote_literal(str(operands[0]))}"
     return f"coalesce({match}, if({cast.is_null}, false, NULL))"
 
 
@@ -183,12 +193,7 @@ def _from_string(field: SourceField, raw: str, notation: Notation | None) -> str
 
 
 def _to_text(field: SourceField, raw: str, *, may_be_rounded: bool) -> str:
-    has_long_marks = f"if(strlen({raw}) > {2 * MARKS_MAX}, {_has_long_marks(raw)}, false)"
-    value = (
-        f"CASE WHEN contains({raw}, chr(0)) THEN NULL "
-        f"WHEN strlen({raw}) = length({raw}) THEN {raw} "
-        f"WHEN NOT {has_long_marks} THEN nfc_normalize({raw}) END"
-    )
+    value = _normalize_text(raw) if field.normalization else raw
     if may_be_rounded:
         value = f"if({_is_rounded(raw)}, NULL, {value})"
     if not field.normalization:
@@ -204,6 +209,18 @@ def _to_text(field: SourceField, raw: str, *, may_be_rounded: bool) -> str:
         usual = f"lower({raw})"
         value = f"translate({value}, '{ascii_uppercase}', '{ascii_lowercase}')"
     return f"if(regexp_full_match({raw}, '[-/.0-9A-Za-z]+'), {usual}, {value})"
+
+
+def _normalize_text(raw: str) -> str:
+    """Translate `normalize_text`."""
+    has_long_marks = f"if(strlen({raw}) > {2 * MARKS_MAX}, {_has_long_marks(raw)}, false)"
+    # `nfc_normalize` stops at a NUL.
+    parts = f"[nfc_normalize(part) FOR part IN string_split({raw}, chr(0))]"
+    return (
+        f"CASE WHEN strlen({raw}) = length({raw}) OR {has_long_marks} THEN {raw} "
+        f"WHEN contains({raw}, chr(0)) THEN array_to_string({parts}, chr(0)) "
+        f"ELSE nfc_normalize({raw}) END"
+    )
 
 
 def _has_long_marks(raw: str) -> str:

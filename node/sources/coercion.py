@@ -30,7 +30,9 @@ from contracts.catalogue import (
     SourceField,
     Value,
     canonicalize,
+    normalize_text,
 )
+from ledger.codec import has_long_marks
 from node.sources import locale_formats
 from node.sources.locale_formats import Notation
 
@@ -240,7 +242,7 @@ def _build_matcher(condition: Condition) -> Matcher:
                 for operand in timestamps
             )
         )
-    comparable = Decimal if field.type == "decimal" else _identity
+    comparable = _COMPARISON_KEYS.get(field.type, _identity)
     if operator in ("=", "in"):
         accepted = frozenset(comparable(operand) for operand in operands)
         return lambda value: value is not None and comparable(value) in accepted
@@ -252,6 +254,7 @@ def _identity(value: Any) -> Any:
     return value
 
 
+_COMPARISON_KEYS: Mapping[str, Callable[[Any], Any]] = {"decimal": Decimal, "text": normalize_text}
 _COMPARISONS = {"=": eq, "in": eq, "<": lt, "<=": le, ">": gt, ">=": ge}
 
 
@@ -302,7 +305,8 @@ def unicode_variants(texts: Iterable[str]) -> tuple[list[str], bool]:
     complete = True
     budget = VARIANT_CHARACTERS_MAX
     for text in texts:
-        if text.isascii() and not _ASCII_WITH_VARIANTS.intersection(text):
+        is_plain = text.isascii() and not _ASCII_WITH_VARIANTS.intersection(text)
+        if is_plain or has_long_marks(text):
             variants.append(text)
             continue
         limit = max(1, min(VARIANTS_MAX, budget // len(text)))

@@ -428,6 +428,11 @@ def push_down(
     """
     operator = condition.operator
     values = condition.value if operator == "in" else (condition.value,)
+    if dialect == "postgresql" and any("\0" in str(value) for value in values):
+        # PostgreSQL can neither store nor receive a NUL.
+        if operator not in ("=", "in"):
+            return None
+        values = tuple(value for value in values if "\0" not in value)
     match condition.field.type:
         case "text" if kind in _INTEGERS and operator in ("=", "in"):
             if not all(re.fullmatch("-?[0-9]{1,18}", value) for value in values):

@@ -85,7 +85,8 @@ UNSUPPORTED_TYPES = {
 
 def quote_literal(text: object) -> str:
     """Return a DuckDB string literal, for text that cannot be bound as a parameter."""
-    return "'" + str(text).replace("'", "''") + "'"
+    parts = ["'" + part.replace("'", "''") + "'" for part in str(text).split("\0")]
+    return parts[0] if len(parts) == 1 else f"({' || chr(0) || '.join(parts)})"
 
 
 def create_database(path: Path) -> duckdb.DuckDBPyConnection:

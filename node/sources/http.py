@@ -24,7 +24,14 @@ from typing import Any
 import httpx2
 
 from contracts.access_modes import named_identifiers, naming_conditions
-from contracts.catalogue import Condition, FieldType, Query, QueryRefused, SourceField
+from contracts.catalogue import (
+    Condition,
+    FieldType,
+    Query,
+    QueryRefused,
+    SourceField,
+    normalize_text,
+)
 from node.outbound.http import Outgoing
 from node.outbound.upstream import UpstreamClient, UpstreamSettings, UpstreamUnavailable, read_body
 from node.sources.base import (
@@ -450,7 +457,7 @@ def _fold(field: SourceField, value: object) -> object:
     """Remove the differences that database collations ignore: case, accents and padding."""
     if field.type == "decimal":
         return Decimal(str(value))
-    decomposed = unicodedata.normalize("NFKD", str(value).strip().casefold())
+    decomposed = normalize_text(normalize_text(str(value)).strip().casefold(), "NFKD")
     return "".join(letter for letter in decomposed if not unicodedata.combining(letter))
 
 

@@ -7,7 +7,6 @@ meaning of a request is never sent.
 import json
 import math
 import re
-import unicodedata
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import product
@@ -16,7 +15,7 @@ from urllib.parse import parse_qsl, quote, urlencode, urlsplit
 
 import httpx2
 
-from contracts.catalogue import Condition, Operator, QueryRefused
+from contracts.catalogue import Condition, Operator, QueryRefused, normalize_text
 from node.outbound.upstream import parse_url
 
 REQUESTS_MAX = 1_000
@@ -234,7 +233,7 @@ def _write_postgrest(condition: Condition) -> str:
 
 def _add_decomposed(values: Sequence[Any]) -> tuple[Any, ...]:
     """Add the NFD form of each text, because queries are in NFC and upstreams may store either."""
-    decomposed = [unicodedata.normalize("NFD", each) for each in values if isinstance(each, str)]
+    decomposed = [normalize_text(each, "NFD") for each in values if isinstance(each, str)]
     return tuple(dict.fromkeys([*values, *decomposed]))
 
 

@@ -86,7 +86,8 @@ const listGrantIds = (log) => log.covered.items.map((item) => hex(item.slice(0, 
 /** Applies a dataset's normalization, like `contracts.catalogue.normalize_identifier`. */
 function normalizeIdentifier(identifier, steps) {
   const padding = /^[ \t\n\r\u00a0\u3000]+|[ \t\n\r\u00a0\u3000]+$/g;
-  const text = steps.includes("trim") ? identifier.replace(padding, "") : identifier;
+  const composed = identifier.normalize("NFC");
+  const text = steps.includes("trim") ? composed.replace(padding, "") : composed;
   if (steps.includes("unpad") && /^[0-9]+$/.test(text)) return text.replace(/^0+/, "") || "0";
   if (steps.includes("uppercase")) return text.replace(/[a-z]/g, (letter) => letter.toUpperCase());
   return steps.includes("lowercase") ? text.replace(/[A-Z]/g, (letter) => letter.toLowerCase()) : text;

@@ -2,7 +2,7 @@
 
 import csv
 import json
-from io import StringIO
+from io import BytesIO, StringIO
 from pathlib import Path
 
 import click
@@ -195,3 +195,13 @@ def test_only_a_long_step_reports_progress_without_a_terminal(
         monkeypatch.setattr(output, "PROGRESS_INTERVAL_S", 0)
         update(1_000)
     assert capsys.readouterr() == ("", "leaves: 1,000 of 2,000\n")
+
+
+def test_csv_escapes_control_characters_only_on_a_terminal() -> None:
+    class Terminal(BytesIO):
+        def isatty(self) -> bool:
+            return True
+
+    for file, expected in ((Terminal(), rb"a\x1b[2J"), (BytesIO(), b"a\x1b[2J")):
+        Output("csv", file).rows("", ["name"], [["a\x1b[2J"]])
+        assert expected in file.getvalue()

@@ -33,7 +33,7 @@ FIELDS = [
         (b'{"where": {"fee": "1e1000"}}', "expected a decimal"),
         (b'{"where": {"fee": {"in": ["1", "0e1000"]}}}', "expected a decimal"),
         (b'{"where": {"fee": {"<": "1e-1001"}}}', "expected a decimal"),
-        (b'{"where": {"id_number": "a\\u0000"}}', "NUL"),
+        (b'{"where": {"born": "2026-01-01\\u0000"}}', "NUL"),
         (b'{"limit": 0}', "limit is not"),
         (b'{"limit": true}', "limit is not"),
         (b'{"all": true, "offset": 0}', "offset is not supported.*request an export"),

@@ -31,7 +31,14 @@ import xlsxwriter
 from sqlalchemy import create_engine
 from support.databases import mariadb, postgres
 
-from contracts.catalogue import Condition, Operator, Query, QueryRefused, SourceField
+from contracts.catalogue import (
+    Condition,
+    Operator,
+    Query,
+    QueryRefused,
+    SourceField,
+    normalize_text,
+)
 from node.drafting.datasets import read_cells
 from node.drafting.field_types import infer_value_type
 from node.sources.base import NO_NOTATIONS, Notations, Source, SourceDataError
@@ -175,8 +182,9 @@ def assert_values_found(source: Source, field: SourceField, shown: Sequence[Any]
     """Assert that each value finds its rows with each operator, and return the number of checks."""
     count = 0
     for value in {each for each in shown if each is not None}:
+        operand = normalize_text(value) if field.type == "text" else value  # as in `parse_query`
         for operator in OPERATORS:
-            wanted = (value,) if operator == "in" else value
+            wanted = (operand,) if operator == "in" else operand
             query = Query((Condition(field, operator, wanted),))
             found = read(source, field, query)
             case = f"{source.name}: {field.name} as {field.type} {operator} {value!r}"

@@ -68,6 +68,7 @@ CELLS = {
     "text": [
         *("a", " Ab1\u3000", "e\u0301", "é", "ß ıi\u0307", "\u212a", "a\0", "1.23457E+11", "1E+5"),
         *("a" + "\u0301" * 30, "a" + "\u0301" * 31, "한\u1112\u1161", "it's", "\u2003x"),
+        *("e\u0301\0e\u0301", "a\r\nb", "\U0002ebf0\uf900"),
     ],
     "integer": NUMBERS,
     "decimal": NUMBERS,
@@ -151,7 +152,7 @@ def test_strings_are_read_as_lookups_read_them(
     actual = dict(zip(cells, cast_cells(database, notations, field, cells), strict=True))
     expected = {cell: convert(notations, field, cell) for cell in cells}
     assert {c: (actual[c], expected[c]) for c in cells if actual[c] != expected[c]} == {}
-    assert INVALID in expected.values()
+    assert INVALID in expected.values() or field.type == "text"
 
 
 @pytest.mark.parametrize("field_type", ["integer", "decimal", "boolean"])

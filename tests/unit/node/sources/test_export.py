@@ -8,7 +8,7 @@ import sys
 import threading
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, closing, nullcontext
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from itertools import chain, repeat
@@ -21,7 +21,7 @@ from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 from support.requirements import needs_file
 
-from contracts.catalogue import Condition, Query, QueryRefused, SourceField
+from contracts.catalogue import Condition, Query, QueryRefused, SourceField, parse_query
 from node.sources.base import Column, Notations, Row, Source, SourceDataError, SourceUnavailable
 from node.sources.casts import TIMESTAMPTZ
 from node.sources.export import ExportCancelled, FileFormat, write_export
@@ -385,3 +385,25 @@ def test_pandas_polars_and_duckdb_open_both_formats(tmp_path: Path) -> None:
     tables = json.loads(result.stdout)
     tables += [duckdb.sql(f"SELECT COLUMNS(*)::VARCHAR FROM '{path}'").fetchall() for path in paths]
     assert [parse(table, FIELDS) for table in tables] == [parse(rows, FIELDS)] * 6
+
+
+@pytest.mark.parametrize("kind", ["csv", "json"])
+def test_text_is_released_unchanged_and_compared_in_nfc(tmp_path: Path, kind: Any) -> None:
+    texts = ["a\r\nb\rc", "e\u0301\0e\u0301", "e\u0301", "\U0002ebf0\uf900", "a" + "\u0301" * 40]
+    rows: list[Row] = [(text,) for text in texts]
+    path = tmp_path / f"names.{kind}"
+    with path.open("w", encoding="utf-8", newline="") as file:
+        if kind == "csv":
+            csv.writer(file).writerows([("name",), *rows])
+        else:
+            json.dump([{"name": text} for text in texts], file)
+    with closing(FileSource("names", path=path, file_format=kind)) as source:
+        for text in texts:
+            query = parse_query(json.dumps({"where": {"name": text}}).encode(), [NAME])
+            found = source.read(fields=[NAME], query=query, rows_max=9, bytes_max=999, timeout_s=60)
+            assert found.rows == ((text,),)
+            content = export(source, [NAME], conditions=query.conditions)
+            assert read_back(tmp_path, content, [NAME])[1] == Counter(found.rows)
+    for file_format in FORMATS:
+        content = export(FakeSource(rows), [NAME], file_format)
+        assert read_back(tmp_path, content, [NAME])[1] == Counter(rows)

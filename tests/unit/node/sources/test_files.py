@@ -83,7 +83,7 @@ def test_query_value_invalid_for_its_type_is_rejected(content: object) -> None:
 
 def test_canonically_equivalent_strings_match() -> None:
     [(_, passes)] = checks_of(parsed({"where": {"name": "e\u0301"}}))
-    assert passes("\u00e9")
+    assert passes("\u00e9") and passes("e\u0301")
 
 
 def test_sql_injection_is_treated_as_value(tmp_path: Path) -> None:
@@ -322,7 +322,6 @@ def test_directory_name_is_not_treated_as_hive_partition(tmp_path: Path) -> None
         (NUMBER, "1.5"),
         (AMOUNT, "abc"),
         (DAY, "not a day"),
-        (TEXT, "a\0b"),
         (TEXT, '"open'),
     ],
 )

@@ -1,0 +1,60 @@
+"""Row values arrive as the source has them, although the ledger would refuse them as text."""
+
+import sqlite3
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+
+from concordat_client import AsyncClient
+from support.node_pair import Pair, run
+from support.pair_servers import add_token, serve
+from support.services import PURPOSE
+
+from audit.proofs.verify import check_proof
+
+TEXTS = (
+    "Flat 2\r\n3 Sample Lane",
+    "张\U0002ebf0\uffff",
+    "a\0b\x1b[2J\x85",
+    "Rene\u0301 \uf900",
+    "a" + "\u0301" * 40,
+)
+ROWS = [[f"SYN-{text}", text] for text in TEXTS]
+
+
+def replace_residents(folder: Path) -> None:
+    with closing(sqlite3.connect(folder / "registry" / "residents.db")) as database, database:
+        database.execute("DELETE FROM residents")
+        database.executemany("INSERT INTO residents (id_number, name) VALUES (?, ?)", ROWS)
+
+
+def test_any_text_is_found_returned_replayed_and_proven(tmp_path: Path) -> None:
+    async def scenario(pair: Pair) -> None:
+        token, genesis = add_token(pair), tmp_path / "registry" / "genesis.json"
+        async with (
+            serve(pair, token) as http,
+            AsyncClient(str(http.base_url), token, genesis=genesis) as client,
+        ):
+            exchange = partial(
+                client.exchange,
+                pair.grant_id.hex(),
+                purpose=PURPOSE,
+                case="case",
+                fields=["id_number", "name"],
+            )
+            for row in ROWS:
+                for where in ({"id_number": row[0]}, {"name": row[1]}):
+                    result = await exchange(query={"where": where})
+                    assert list(map(list, result.rows)) == [row]
+
+            query = {"where": {"id_number": {"in": [row[0] for row in ROWS]}}}
+            first = await exchange(query=query, idempotency_key="once")
+            replayed = await exchange(query=query, idempotency_key="once")
+            assert replayed.exchange_id == first.exchange_id
+            assert sorted(map(list, replayed.rows)) == sorted(ROWS)
+
+            await client.save_bundle(replayed, tmp_path / "bundle.json")
+        bundle = check_proof((tmp_path / "bundle.json").read_bytes(), pair.consumer.node.genesis)
+        assert bundle.facts["content"] == "matches"
+
+    run(tmp_path, scenario, prepare=replace_residents)
