@@ -6,9 +6,17 @@ from fnmatch import fnmatchcase
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 
+from contracts.catalogue import Dataset, normalize_identifier
 from contracts.services import Operation
-from node.protocols.json import RequestObject, parse_json
-from node.protocols.messages import InvalidResponse, invalid_call
+from node.protocols.json import (
+    Number,
+    RequestObject,
+    parse_json,
+)
+from node.protocols.messages import (
+    InvalidResponse,
+    invalid_call,
+)
 from node.protocols.xml import XmlDocument
 
 _WORD = r"[\w!#$%&'*+.^`|~-]+"
@@ -200,3 +208,12 @@ def _read_multipart(data: bytes, media_type: MediaType) -> Iterator[tuple[str, o
         is_text &= part_type.charset in ("utf-8", *_ASCII_SUPERSETS)
         value = content[:-2].decode(errors="replace") if is_text else ...
         yield disposition.parameters["name"], value
+
+
+def read_found_identifier(dataset: Dataset, value: object) -> str:
+    """Normalize an identifier in a response, or return "" for none. Raises InvalidResponse."""
+    if isinstance(value, Number) and value.text.removeprefix("-").isdigit():
+        value = value.text
+    if not isinstance(value, str | None) or not (value or "").strip().isprintable():
+        raise InvalidResponse("an identifier in the response is neither text nor an integer")
+    return normalize_identifier(value, dataset.normalization) if value and value.strip() else ""

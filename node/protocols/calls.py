@@ -17,6 +17,7 @@ from node.protocols.bodies import (
     get_media_type,
     parse_json_response,
     parse_media_type,
+    read_found_identifier,
     read_whole_body,
 )
 from node.protocols.headers import (
@@ -111,9 +112,13 @@ def build_forwarded_call(parsed: ParsedRequest, fields: Sequence[str], *, by_con
     return msgspec.structs.replace(call, headers=headers)
 
 
-def may_tag_others(operation: Operation, status: int) -> bool:
+def may_tag_others(
+    operation: Operation, fields: Sequence[str], status: int, *, by_consent: bool
+) -> bool:
     """Return whether the receipts of a response may have persons whom the request does not name."""
-    return bool(operation.response_subjects) or status >= 300
+    is_restricted = by_consent or _is_filtered(operation, fields)
+    releases_error_body = status >= 300 and status != 304 and not is_restricted
+    return bool(operation.response_subjects) or releases_error_body
 
 
 def build_head(
@@ -199,7 +204,7 @@ def read_response(
         raise InvalidResponse(str(error)) from None
     for locator, values in zip(locators, found, strict=True):
         about = _get_fields_about(operation, locator, fields)
-        for identifier in filter(None, (_read_found_identifier(dataset, each) for each in values)):
+        for identifier in filter(None, (read_found_identifier(dataset, each) for each in values)):
             subjects[identifier] = subjects.get(identifier, about) | about
     return ReleasedResponse(head, body)
 
@@ -242,7 +247,7 @@ def _tag_fault(
 ) -> bool:
     """Add the persons in a fault with a success status. Return False if they cannot be tagged."""
     others = error_bodies.find_persons_in_xml(dataset, operation, envelope) - subjects.keys()
-    if others and not may_tag_others(operation, status=200):
+    if others and not operation.response_subjects:
         return False
     subjects.update(dict.fromkeys(others, frozenset(fields)))
     return True
@@ -325,11 +330,3 @@ def _read_named_identifier(dataset: Dataset, value: object) -> str:
         "write each identifier of a person as one string without spaces, commas or wildcards, and "
         "a numeric one in plain digits; omit it instead of sending null or an empty value"
     )
-
-
-def _read_found_identifier(dataset: Dataset, value: object) -> str:
-    if isinstance(value, Number) and value.text.removeprefix("-").isdigit():
-        value = value.text
-    if not isinstance(value, str | None) or not (value or "").strip().isprintable():
-        raise InvalidResponse("an identifier in the response is neither text nor an integer")
-    return normalize_identifier(value, dataset.normalization) if value and value.strip() else ""

@@ -9,12 +9,13 @@ import re
 from collections.abc import Iterable
 from http.client import responses
 
-from contracts.catalogue import Dataset, normalize_identifier
+from contracts.catalogue import Dataset
 from contracts.services import Operation, ResponseHead
 from node.protocols import soap
 from node.protocols.bodies import (
     parse_json_response,
     parse_media_type,
+    read_found_identifier,
 )
 from node.protocols.headers import remove_body_metadata
 from node.protocols.json import (
@@ -31,6 +32,9 @@ _WITHHELD = (
     "The service's own message was withheld, because it could contain data that the grant does "
     "not cover. Ask the provider about the exchange in the header Concordat-Exchange."
 )
+_KEPT_HEADERS = ("allow", "retry-after")
+"""The headers that a replaced error keeps. Any other could repeat what its body said."""
+
 _LOWERCASE_WORD = re.compile(r"\s[a-z]{2}")
 
 
@@ -51,8 +55,9 @@ def replace_body(dataset: Dataset, parsed: ParsedRequest, head: ResponseHead) ->
         }
         body = json.dumps(problem).encode()
     headers = [("content-type", content_type)]
-    for name, value in remove_body_metadata(head.headers):
-        if name not in ("content-range", "etag", "last-modified"):
+    for name, value in head.headers:
+        is_redirect_target = name == "location" and head.status < 400
+        if name in _KEPT_HEADERS or is_redirect_target:
             headers.append((name, value))
     return ReleasedResponse(ResponseHead(head.status, tuple(headers)), iter([body]))
 
@@ -84,7 +89,7 @@ def find_persons(
 
 
 def find_persons_in_xml(dataset: Dataset, operation: Operation, xml: XmlDocument) -> set[str]:
-    """Like `find_persons`, for a parsed document. Raises InvalidXml."""
+    """Like `find_persons`, for a parsed document. Raises InvalidResponse or InvalidXml."""
     values = _select_by_name(dataset, xml.iter_members())
     for locator in operation.response_subjects:
         if locator.location == "xml":
@@ -95,7 +100,7 @@ def find_persons_in_xml(dataset: Dataset, operation: Operation, xml: XmlDocument
 def _select_by_name(dataset: Dataset, members: Iterable[tuple[str, object]]) -> list[object]:
     """Return the values whose name any operation of the service uses for an identifier."""
     assert dataset.service is not None and dataset.subject_field is not None
-    names = {dataset.subject_field}
+    names: set[str] = set()
     for operation in dataset.service.operations:
         for locator in (*operation.request_subjects, *operation.response_subjects):
             if locator.location == "json":
@@ -105,18 +110,28 @@ def _select_by_name(dataset: Dataset, members: Iterable[tuple[str, object]]) -> 
             else:
                 names.add(locator.expression)
     folded = set(map(fold_name, names))
-    return [value for name, value in members if fold_name(name) in folded]
+    subject_field = fold_name(dataset.subject_field)
+    values = []
+    for name, value in members:
+        # The subject field may have a name, such as `person`, that the service gives to a record.
+        is_subject = fold_name(name) == subject_field and isinstance(value, str | Number)
+        if is_subject or fold_name(name) in folded:
+            values.append(value)
+    return values
 
 
 def _read_identifiers(dataset: Dataset, values: Iterable[object]) -> set[str]:
+    """Normalize identifiers. Raises InvalidResponse if a value could name an unknown person."""
     identifiers = set()
     for value in values:
-        text = value.text if isinstance(value, Number) else value
-        if isinstance(text, str) and _is_identifier(text.strip()):
-            identifiers.add(normalize_identifier(text.strip(), dataset.normalization))
+        if isinstance(value, bool) or _is_message(value):
+            continue
+        stripped = value.strip() if isinstance(value, str) else value
+        if identifier := read_found_identifier(dataset, stripped):
+            identifiers.add(identifier)
     return identifiers
 
 
-def _is_identifier(text: str) -> bool:
-    """Tell an identifier from a message in its place, such as "This field is required."."""
-    return bool(text) and text.isprintable() and not _LOWERCASE_WORD.search(text)
+def _is_message(value: object) -> bool:
+    """Recognize a message in an identifier's place, such as "This field is required."."""
+    return isinstance(value, str) and _LOWERCASE_WORD.search(value.strip()) is not None

@@ -118,11 +118,12 @@ def list_selected_members(expression: str) -> list[str]:
 
 
 def iter_members(document: Any) -> Iterator[tuple[str, object]]:
-    """Yield each scalar at any depth, with the name of the innermost member that contains it."""
+    """Yield each scalar and object at any depth, with the name of its innermost member."""
     pending = [("", document)]
     while pending:
         name, value = pending.pop()
         if isinstance(value, dict):
+            yield name, value
             pending.extend(value.items())
         elif isinstance(value, list):
             pending.extend((name, item) for item in value)

@@ -97,8 +97,10 @@ class XmlDocument:
             raise InvalidXml("an identifier is given both with and without a value; remove one")
         return [value for value in values if value]
 
-    def iter_members(self) -> Iterator[tuple[str, str]]:
+    def iter_members(self) -> Iterator[tuple[str, object]]:
         """Yield the local name and the own text of each element and attribute.
+
+        An element with children is also yielded with the list of them.
 
         Raises:
             InvalidXml: The document has references, which separate values from their names.
@@ -107,6 +109,8 @@ class XmlDocument:
             texts = [element.text, *(child.tail for child in element)]
             yield get_local_name(element), "".join(filter(None, texts))
             yield from element.items()
+            if children := element.findall("*"):
+                yield get_local_name(element), children
 
     def _select(self, expression: str) -> list[object]:
         try:

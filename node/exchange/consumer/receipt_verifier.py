@@ -20,7 +20,7 @@ from contracts.exchanges import (
     response_commitment,
     subjects_root,
 )
-from contracts.grants import Grant, get_subject_tag_key
+from contracts.grants import Grant, get_subject_tag_key, needs_consent
 from contracts.limits import round_up_bytes, round_up_count
 from contracts.registry import CONTRACTS
 from contracts.services import CALL_MEDIA_TYPE, Operation, ResponseHead
@@ -112,7 +112,8 @@ class ReceiptVerifier:
         if call is None or head is None:
             expected = _expect_for_query(request, grant, dataset)
         else:
-            expected = _expect_for_call(request, call, dataset, header, head)
+            by_consent = needs_consent(self._node.executed_view(), terms, dataset)
+            expected = _expect_for_call(request, call, dataset, header, head, by_consent=by_consent)
         if header.media_type != expected.media_type:
             raise ExchangeRefused("receipt-mismatch", "the content has another media type")
         if line.mode != expected.mode:
@@ -222,11 +223,15 @@ def _expect_for_call(
     dataset: Dataset,
     header: ReleaseHeader,
     head: ResponseHead,
+    *,
+    by_consent: bool,
 ) -> _Expected:
     may_find_others = bool(call.operation.response_subjects)
     if call.operation.effect == "read" and header.subjects is None:
         # The tags stay closed if an error quotes further persons. A write has a second receipt.
-        may_find_others = calls.may_tag_others(call.operation, head.status)
+        may_find_others = calls.may_tag_others(
+            call.operation, request.fields, head.status, by_consent=by_consent
+        )
     subjects = {} if may_find_others else calls.named_subjects(dataset, call, request.fields)
     return _Expected(CALL_MEDIA_TYPE, classify_call(dataset, call.call), subjects)
 

@@ -11,7 +11,7 @@ from support.exchange_ledger import TAG_KEY, number, request_grant
 from support.factories import START_MS
 from support.mirrors import mirror_branch
 from support.mutations import find_misleading_mutations
-from support.service_operations import GET_FIELDS, PERSONS
+from support.service_operations import FIND, GET, GET_FIELDS, MOVE, describe
 
 from audit.openings import (
     OPENING_BYTES_MAX,
@@ -22,7 +22,7 @@ from audit.reports.subject_counts import Recount, recount
 from cli.main import main
 from contracts.catalogue import RETENTION_DEFAULT_MS
 from contracts.retention import RetentionExpire, period_end_ms, period_of
-from contracts.services import Call, encode_call
+from contracts.services import Call, ResponseField, encode_call
 from contracts.subjects import SubjectsKey
 from ledger import store_keys
 from ledger.codec import encode
@@ -297,6 +297,7 @@ def test_command_prints_counts_and_sets_exit_code(tmp_path: Path) -> None:
         ("get", ["S1"], ["S1"], []),
         ("get", ["S1"], ["S1", "S2"], []),
         ("move", ["S1"], ["S1", "S2"], []),  # an error can quote S2
+        ("filtered", ["S1"], ["S1", "S2"], ["subjects-outside-query"]),  # its errors are replaced
         ("get", ["S1", "S2"], ["S1"], ["subjects-omitted"]),
         ("get", [], ["S1"], ["query-not-allowed"]),
         ("find", ["S1"], ["S1"], ["query-not-allowed"]),
@@ -306,13 +307,19 @@ def test_service_calls_are_checked_like_queries(
     operation: str, named: list[str], tagged: list[str], codes: list[str]
 ) -> None:
     provider = Provider(subjects_max=5)
-    book, document = provider.book, encode(PERSONS)
+    filtered = msgspec.structs.replace(
+        MOVE,
+        name="filtered",
+        path="/moves",
+        response_fields=(ResponseField("filtered.other", "$"),),
+    )
+    book, document = provider.book, encode(describe(GET, FIND, MOVE, filtered))
     book.branch.block(
         book.consortium.record("health", "dataset.publish", offer("persons"), document=document)
     )
     terms = request_grant(subjects_max=5)
     terms = msgspec.structs.replace(
-        terms, dataset="persons", fields=(*GET_FIELDS, "move"), modes=("lookup",)
+        terms, dataset="persons", fields=("filtered", *GET_FIELDS, "move"), modes=("lookup",)
     )
     book.asked = book.record("housing", "grant.request", terms, ())
     book.branch.block(book.asked)

@@ -11,6 +11,7 @@ from node.protocols.calls import (
     Subjects,
     build_forwarded_call,
     build_head,
+    may_tag_others,
     named_subjects,
     parse_request,
     read_response,
@@ -120,7 +121,18 @@ def test_error_is_searched_at_any_depth(body: bytes, media_type: str, quoted: se
     assert (released, set(subjects)) == (body, {"1", *quoted})
 
 
-@pytest.mark.parametrize("body", [b"<h1>", b'"2"', b'{"id": 2, "id": 3}', b"{}" + b" " * 200])
+@pytest.mark.parametrize(
+    "body",
+    [
+        b"<h1>",
+        b'"2"',
+        b'{"id": 2, "id": 3}',
+        b"{}" + b" " * 200,
+        b'{"a": {"id": {"value": 2}}}',
+        b'{"id": 2.0}',
+        b'{"id": "2\\u200e"}',
+    ],
+)
 def test_error_body_that_cannot_be_inspected_is_dropped(body: bytes) -> None:
     assert release(body, ALL, status=404)[0] == b""
 
@@ -130,6 +142,36 @@ def test_error_is_replaced_if_a_field_is_withheld() -> None:
     assert set(json.loads(released)) == {"type", "title", "status", "detail"}
     assert set(subjects) == {"1"}
     assert build_head(GET, 412, [("ETag", "1")], ("get",)).headers == ()
+
+
+def test_xml_error_with_a_structured_identifier_is_dropped() -> None:
+    assert release(b"<a><id><value>2</value></id></a>", ALL, "text/xml", 409)[0] == b""
+
+
+def test_replaced_error_loses_the_headers_that_could_repeat_its_body() -> None:
+    dataset = build_dataset(GET)
+    parsed = parse_request(dataset, HttpRequest("GET", "/persons/1", "", (), b""))
+    headers = (("location", "/persons/2"), ("retry-after", "1"), ("x-error", "diagnosis"))
+    released = read_response(
+        dataset,
+        parsed,
+        ALL,
+        ResponseHead(409, headers),
+        iter(()),
+        {},
+        parse_bytes_max=200,
+        by_consent=True,
+    )
+    assert [name for name, _ in released.head.headers] == ["content-type", "retry-after"]
+
+
+def test_only_a_released_error_body_can_add_persons_to_a_receipt() -> None:
+    operation = replace(GET, response_subjects=())
+    assert may_tag_others(operation, ALL, 404, by_consent=False)
+    assert not may_tag_others(operation, ALL, 200, by_consent=False)
+    assert not may_tag_others(operation, ALL, 304, by_consent=False)
+    assert not may_tag_others(operation, ALL, 404, by_consent=True)
+    assert not may_tag_others(operation, ("get",), 404, by_consent=False)
 
 
 def test_person_without_identifier_is_missed_unless_a_locator_selects_her() -> None:
