@@ -2,7 +2,7 @@
 
 import re
 
-_FORMULA = re.compile(r"[\t\r\n]|\s*[-=+@\uff0d\uff1d\uff0b\uff20]")
+_FORMULA = re.compile(r"[\t\r\n]|[\s\x00-\x1f]*[-=+@\uff0d\uff1d\uff0b\uff20]")
 _LOSSY_NUMBER = re.compile(r"0\d+|\d{12,}|\d+[eE]\d+")
 """Strings that Excel reads as numbers, and then rounds or strips of leading zeros."""
 

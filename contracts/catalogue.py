@@ -108,8 +108,10 @@ def normalize_identifier(identifier: str, normalization: Normalization) -> str:
     if "unpad" in normalization and re.fullmatch("[0-9]+", identifier):
         return identifier.lstrip("0") or "0"
     if "uppercase" in normalization:
-        return identifier.translate(_TO_UPPERCASE)
-    return identifier.translate(_TO_LOWERCASE) if "lowercase" in normalization else identifier
+        identifier = identifier.translate(_TO_UPPERCASE)
+    elif "lowercase" in normalization:
+        identifier = identifier.translate(_TO_LOWERCASE)
+    return normalize_text(identifier)  # A letter can combine with a mark in only one of its cases.
 
 
 class Field(Format, frozen=True):

@@ -208,6 +208,7 @@ def _to_text(field: SourceField, raw: str, *, may_be_rounded: bool) -> str:
     elif "lowercase" in field.normalization:
         usual = f"lower({raw})"
         value = f"translate({value}, '{ascii_uppercase}', '{ascii_lowercase}')"
+    value = _let("cased", value, _normalize_text("cased"))
     return f"if(regexp_full_match({raw}, '[-/.0-9A-Za-z]+'), {usual}, {value})"
 
 

@@ -87,10 +87,11 @@ const listGrantIds = (log) => log.covered.items.map((item) => hex(item.slice(0, 
 function normalizeIdentifier(identifier, steps) {
   const padding = /^[ \t\n\r\u00a0\u3000]+|[ \t\n\r\u00a0\u3000]+$/g;
   const composed = identifier.normalize("NFC");
-  const text = steps.includes("trim") ? composed.replace(padding, "") : composed;
+  let text = steps.includes("trim") ? composed.replace(padding, "") : composed;
   if (steps.includes("unpad") && /^[0-9]+$/.test(text)) return text.replace(/^0+/, "") || "0";
-  if (steps.includes("uppercase")) return text.replace(/[a-z]/g, (letter) => letter.toUpperCase());
-  return steps.includes("lowercase") ? text.replace(/[A-Z]/g, (letter) => letter.toLowerCase()) : text;
+  if (steps.includes("uppercase")) text = text.replace(/[a-z]/g, (letter) => letter.toUpperCase());
+  else if (steps.includes("lowercase")) text = text.replace(/[A-Z]/g, (letter) => letter.toLowerCase());
+  return text.normalize("NFC");
 }
 
 /** Yields to the event loop every 40 ms, because each tag takes a few ms to verify. */

@@ -83,3 +83,9 @@ def test_type_of_filtered_field_is_fixed_until_the_grant_ends(scenario: Scenario
         assert scenario.codes(write(scenario, "change")) == ["incompatible-change"]
         scenario.accept(scenario.decide(PROVIDER, "revoke", grant_id))
     scenario.accept(write(scenario, "change"))
+
+
+def test_identifier_is_in_nfc_after_its_case_has_changed() -> None:
+    """Otherwise its tag, which is derived from the NFC form, would not be in the access log."""
+    assert normalize_identifier("i\u0307-1", ("uppercase",)) == "\u0130-1"
+    assert normalize_identifier("J\u030c-1", ("lowercase",)) == "\u01f0-1"
