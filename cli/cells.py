@@ -8,7 +8,7 @@ from numbers import Number
 from typing import Any
 
 from common.csv_text import escape_csv_text
-from common.times import format_rfc3339
+from ledger.timestamps import format_rfc3339
 
 UNIX_MS_MIN = 10**12
 """Millisecond values from this one (September 2001) up are timestamps; smaller ones durations."""

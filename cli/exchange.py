@@ -11,7 +11,8 @@ from cli.lazy_group import LazyCommands
 from cli.output import CommandError, ExitCode, Output, console, output_options, print_table
 from cli.write_options import DryRunOption, exit_with_dry_run
 from contracts.catalogue import INTEGER
-from contracts.refusals import format_count, format_time
+from contracts.refusals import format_count
+from ledger.timestamps import format_time
 
 
 @click.group(

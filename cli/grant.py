@@ -35,8 +35,8 @@ from cli.output import (
 from cli.write_options import Writer, write_command
 from contracts.access_modes import ALL_MODES
 from contracts.calendars import DAY_MS
-from contracts.refusals import format_time
 from contracts.row_filters import InvalidRowFilter, parse_row_condition
+from ledger.timestamps import format_time
 
 VersionOption = click.option(
     "--version",

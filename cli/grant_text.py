@@ -7,8 +7,9 @@ import msgspec
 from audit.proofs.certified_view import format_term
 from cli.output import ROUNDING_NOTE, console, format_value, print_summary
 from contracts.calendars import DAY_MS
-from contracts.refusals import format_count, format_time
+from contracts.refusals import format_count
 from contracts.row_filters import RowFilter, format_row_filter
+from ledger.timestamps import format_time
 
 HOUR_MS = 3_600_000
 

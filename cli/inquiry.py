@@ -8,7 +8,7 @@ from audit.id_prefix import normalize_id
 from cli.client import connect, node_options
 from cli.output import Output, TimestampType, console, output_options, print_table
 from cli.write_options import Writer, write_command
-from contracts.refusals import format_time
+from ledger.timestamps import format_time
 
 
 @click.group()

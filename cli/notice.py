@@ -4,7 +4,7 @@ import click
 
 from cli.client import connect, node_options
 from cli.output import Output, console, output_options, print_table
-from contracts.refusals import format_time
+from ledger.timestamps import format_time
 
 
 @click.group()

@@ -23,7 +23,8 @@ from rich.text import Text
 
 from cli.cells import flatten, format_csv_cell, format_times, is_timestamp, to_json
 from cli.files import open_output_file
-from contracts.refusals import escape_control_characters, format_time
+from contracts.refusals import escape_control_characters
+from ledger.timestamps import format_time
 
 WIDTH_MAX = 1_000
 """Maximum table width in characters when the output is not a terminal."""

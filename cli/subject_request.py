@@ -9,8 +9,8 @@ from audit.id_prefix import normalize_id
 from cli.client import connect, node_options
 from cli.output import Output, format_option, output_options, print_fields, print_table
 from cli.proof_files import save_proof
-from contracts.refusals import format_time
 from contracts.subject_requests import RequestKind
+from ledger.timestamps import format_time
 
 _PATH = "/v1/subject-requests"
 

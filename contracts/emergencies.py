@@ -40,9 +40,10 @@ from contracts.grants import (
     get_grant,
     needs_consent,
 )
-from contracts.refusals import Refusal, format_time
+from contracts.refusals import Refusal
 from contracts.state import Context, View, emergencies_key, emergencies_list
 from ledger.codec import Decoder, Format, encode
+from ledger.timestamps import format_time
 from ledger.types import Hash, Natural
 
 UNREVIEWED_MAX = 16

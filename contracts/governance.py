@@ -21,7 +21,7 @@ from msgspec import Meta
 
 from contracts.consortium import DEPARTMENTS_MAX, get_active_departments, get_setting
 from contracts.membership import ACTIONS, Action, RemoveCoApprover, execute_action
-from contracts.refusals import Refusal, format_time
+from contracts.refusals import Refusal
 from contracts.state import (
     PROPOSALS_LIST,
     Context,
@@ -31,6 +31,7 @@ from contracts.state import (
     proposal_key,
 )
 from ledger.codec import Decoder, Format, encode
+from ledger.timestamps import format_time
 from ledger.types import Hash, Identifier, Natural
 
 OPEN_PROPOSALS_MAX = 16

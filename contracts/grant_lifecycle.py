@@ -38,7 +38,7 @@ from contracts.grants import (
     put_grant,
 )
 from contracts.limits import Limits
-from contracts.refusals import Refusal, format_time
+from contracts.refusals import Refusal
 from contracts.row_filters import InvalidRowFilter, find_row_filter_error, normalize_row_filter
 from contracts.services import get_operation_name
 from contracts.state import (
@@ -51,6 +51,7 @@ from contracts.state import (
 )
 from contracts.vocabularies import check_terms
 from ledger.codec import encode
+from ledger.timestamps import format_time
 
 
 def current_event(context: Context) -> GrantEvent:

@@ -36,11 +36,12 @@ from contracts.catalogue import (
 )
 from contracts.consortium import check_department_active, is_retired
 from contracts.limits import Counts, Limits
-from contracts.refusals import Refusal, format_time
+from contracts.refusals import Refusal
 from contracts.row_filters import RowFilter
 from contracts.state import Context, View, grant_key, read, setting_key, subjects_key
 from contracts.vocabularies import TermName, is_consent
 from ledger.codec import Decoder, Format
+from ledger.timestamps import format_time
 from ledger.tree import EMPTY_LIST, ListHead, checked_head
 from ledger.types import Hash, Identifier, Natural
 

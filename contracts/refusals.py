@@ -6,7 +6,6 @@ Codes are for programs. The messages are for humans and may change.
 
 import unicodedata
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
 
 from contracts.catalogue import QueryRefused
 
@@ -33,18 +32,6 @@ class Refusal:
 
     def __post_init__(self) -> None:
         assert self.code in REFUSALS, f"{self.code} is not in the table of refusals"
-
-
-def format_time(time_ms: int) -> str:
-    """Format Unix milliseconds for display, for example as 2027-01-31 09:30:00 UTC.
-
-    Timestamps after the year 9999 are shown as a number.
-    """
-    try:
-        timestamp = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=time_ms)
-    except OverflowError:
-        return f"{time_ms} ms"
-    return f"{timestamp:%Y-%m-%d %H:%M:%S} UTC"
 
 
 def format_count(count: int, noun: str) -> str:

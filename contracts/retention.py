@@ -30,7 +30,7 @@ from contracts.consortium import (
 )
 from contracts.grant_lifecycle import current_event, update_grant
 from contracts.grants import Expiry, Grant, GrantDecision, LegalHold, get_grant
-from contracts.refusals import Refusal, format_time
+from contracts.refusals import Refusal
 from contracts.state import (
     Context,
     View,
@@ -41,6 +41,7 @@ from contracts.state import (
     recounter_key,
 )
 from ledger.codec import Decoder, Format
+from ledger.timestamps import format_time
 from ledger.types import Hash, Natural, NodeId
 
 RETENTION_INTERVALS_MIN = 3

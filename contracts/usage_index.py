@@ -43,7 +43,7 @@ from contracts.consortium import (
 )
 from contracts.grant_lifecycle import current_event
 from contracts.grants import Grant, GrantEvent
-from contracts.refusals import Refusal, format_time
+from contracts.refusals import Refusal
 from contracts.state import (
     INDEXES_LIST,
     Context,
@@ -56,6 +56,7 @@ from contracts.state import (
 )
 from contracts.vocabularies import TermName
 from ledger.codec import Decoder, Format, encode
+from ledger.timestamps import format_time
 from ledger.tree import ListHead
 from ledger.types import HASH_BYTES, Hash, Identifier, Natural
 

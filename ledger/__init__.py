@@ -21,6 +21,7 @@ package, so an auditor can use it on its own.
 | verifiable random function                   | `vrf`                                             |
 | bounded cache, fair quotas                   | `quotas`                                          |
 | line endings and encodings of text files     | `text_files`                                      |
+| formatting of timestamps                     | `timestamps`                                      |
 | errors for invalid input                     | `errors`                                          |
 
 `docs/reference/formats.md` specifies the formats, and `docs/reference/format-fields.md` lists their

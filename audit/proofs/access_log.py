@@ -20,10 +20,10 @@ from audit.usage_index import ACCESS_LOG, IndexedAccess, VerifiableAccessLog
 from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET
 from contracts.grants import Grant, get_grant
-from contracts.refusals import format_time
 from contracts.row_filters import RowCondition, format_row_filter
 from contracts.state import View, latest_index_key
 from contracts.usage_index import get_index
+from ledger.timestamps import format_time
 from ledger.types import HASH_BYTES
 
 _Facts = dict[str, Any]

@@ -17,12 +17,13 @@ from audit.proofs.format import BundleStatement, InvalidProof, ItemPart, OpenedR
 from contracts.catalogue import get_dataset
 from contracts.exchanges import Receipt, Role, response_commitment, verify_opening
 from contracts.grants import Grant, GrantRequest
-from contracts.refusals import escape_control_characters, format_time
+from contracts.refusals import escape_control_characters
 from contracts.registry import CONTRACTS
 from contracts.services import CALL_MEDIA_TYPE
 from contracts.state import dataset_key
 from ledger.codec import encode
 from ledger.records import Record
+from ledger.timestamps import format_time
 from ledger.tree import leaf_hash, matches_head
 
 ContentReader = Callable[[str], Iterable[bytes]]

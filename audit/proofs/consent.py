@@ -7,10 +7,11 @@ file identifies the person. `client/concordat_client/browser/verify.js` derives 
 from audit.proofs.certified_view import CertifiedView, Description, format_term
 from audit.proofs.format import ConsentStatement, InvalidProof
 from contracts.consents import ConsentTerms, get_consent
-from contracts.refusals import escape_control_characters, format_time
+from contracts.refusals import escape_control_characters
 from contracts.state import consent_key
 from ledger.codec import Decoder
 from ledger.records import HEADER_BYTES_MAX
+from ledger.timestamps import format_time
 
 _TERMS: Decoder[ConsentTerms] = Decoder(
     ConsentTerms, what="consent terms", bytes_max=HEADER_BYTES_MAX

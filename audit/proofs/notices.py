@@ -26,10 +26,10 @@ from audit.proofs.format import InvalidProof, ListedNotice, NoticesStatement
 from audit.usage_index import ACCESS_LOG
 from contracts.exchanges import commitment
 from contracts.grants import get_grant
-from contracts.refusals import format_time
 from contracts.state import department_key, record_key_key, subject_request_key
 from contracts.subject_requests import RequestContent, SubjectRequestState, get_subject_request
 from ledger.codec import Decoder
+from ledger.timestamps import format_time
 from ledger.tree import hashes_of
 
 _CONTENT = Decoder[RequestContent](RequestContent, what="request", bytes_max=128 * 1024)

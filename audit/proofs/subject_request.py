@@ -2,9 +2,9 @@
 
 from audit.proofs.certified_view import CertifiedView, Description
 from audit.proofs.format import InvalidProof, SubjectRequestStatement
-from contracts.refusals import format_time
 from contracts.state import subject_request_key
 from contracts.subject_requests import parse_subject_request
+from ledger.timestamps import format_time
 
 
 def verify_subject_request(

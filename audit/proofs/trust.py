@@ -23,7 +23,6 @@ from audit.proofs.format import (
     decode_canonical_json,
 )
 from contracts.consortium import check_genesis, parse_node
-from contracts.refusals import format_time
 from contracts.state import node_key
 from ledger.anchors import Anchor
 from ledger.blocks import BlockHeader, VoterSets, parse_block_header
@@ -38,6 +37,7 @@ from ledger.errors import CertificateRefused, LedgerError, ProofMismatch
 from ledger.genesis import GenesisFile
 from ledger.proofs import check_consistency, check_inclusion
 from ledger.state_tree import NeighbourLeaf, StateProof, check_absence, check_presence
+from ledger.timestamps import format_time
 from ledger.tree import hashes_of, leaf_hash
 from ledger.types import LeafIndex, NodeId, TreeSize
 

@@ -59,7 +59,7 @@ from audit.proofs.trust import TrustRoot, UnconfirmedProof
 from contracts.catalogue import get_dataset
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, parse_item
 from contracts.grants import Grant, find_grant_usability_refusal
-from contracts.refusals import format_count, format_time
+from contracts.refusals import format_count
 from contracts.row_filters import format_row_filter
 from contracts.state import (
     INDEXES_LIST,
@@ -79,6 +79,7 @@ from ledger.codec import Decoder
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile
 from ledger.records import HEADER_BYTES_MAX, Record, parse_leaf
+from ledger.timestamps import format_time
 from ledger.tlog_proofs import parse_tlog_proof
 from ledger.tree import matches_head
 

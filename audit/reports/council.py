@@ -14,10 +14,10 @@ from audit.monitor import list_findings
 from audit.reports.metrics import Figure, Totals, compute_figures
 from audit.reports.queries import NAMED_QUERIES
 from common.i18n import N_, Language
-from common.times import to_datetime
 from common.workbook import Value
 from contracts.refusals import REFUSALS, escape_control_characters
 from contracts.vocabularies import term_title
+from ledger.timestamps import to_datetime
 from ledger.translations import Translations
 
 Record = dict[str, Any]

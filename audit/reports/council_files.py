@@ -14,10 +14,10 @@ from audit.reports.metrics import QUALITY_LABELS, Unit
 from audit.reports.queries import NAMED_QUERIES
 from common.charts import Cell, render_heatmap, render_time_series
 from common.i18n import LOCALES, Language, load_translations
-from common.times import format_rfc3339, to_datetime
 from common.workbook import Sheet, Value, render_workbook
 from contracts.calendars import DAY_MS
 from contracts.refusals import escape_control_characters
+from ledger.timestamps import format_rfc3339, to_datetime
 
 PRINTED_ROWS_MAX = 40
 """Rows of a table on the page. The workbook has all rows."""

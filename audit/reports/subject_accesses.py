@@ -18,10 +18,10 @@ from audit.mirror import Mirror
 from audit.usage_index import ACCESS_LOG, SubjectAccesses, VerifiableAccessLog, read_access
 from contracts.catalogue import parse_dataset
 from contracts.grants import Grant, get_subject_tag_key, parse_grant
-from contracts.refusals import format_time
 from contracts.usage_index import get_index, get_latest_index, is_disclosed
 from ledger.errors import LedgerError, ProofMismatch
 from ledger.store_keys import find_record, prefix_end, state_key
+from ledger.timestamps import format_time
 from ledger.types import HASH_BYTES
 
 Evidence = Literal["proven", "stated", "everybody"]

@@ -34,7 +34,6 @@ from audit.verify.segment_reader import verify_segments
 from audit.verify.segments import Leaf, SegmentSubmitter, parse_verified_leaves, verify_inline
 from audit.verify.spill import ScratchStore, ScratchTable
 from contracts.consortium import check_genesis, get_node, next_config_change
-from contracts.refusals import format_time
 from contracts.state_machine import Candidate, parse_tip, successor_tip, tip_after
 from contracts.successor_ledger import check_predecessor_end
 from ledger import store_keys
@@ -46,6 +45,7 @@ from ledger.genesis import GenesisFile
 from ledger.records import Record
 from ledger.state_tree import unflushed_pages
 from ledger.store_keys import prefix_end
+from ledger.timestamps import format_time
 from ledger.types import Height
 
 FINDINGS_MAX = 1_000

@@ -28,10 +28,10 @@ from cli.output import ROUNDING_NOTE, CommandError, ExitCode, Output, console, o
 from cli.proof_files import GenesisOption, VotersOption, read_genesis, write_new_file
 from common.click_types import ExistingFile
 from common.text_files import read_text_file
-from contracts.refusals import format_time
 from ledger.anchors import Anchor
 from ledger.genesis import GenesisFile
 from ledger.signatures import self_test
+from ledger.timestamps import format_time
 from ledger.tlog_proofs import FIRST_LINE
 
 

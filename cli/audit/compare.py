@@ -165,7 +165,7 @@ def _open_targets(
             if genesis is not None:
                 check_ledger(target, ledger_id, genesis)
         except SourceUnreadable as error:
-            message = f"cannot use {target}: {error}"
+            message = f"target {len(ledgers) + 1}: {error}"
             raise CommandError(message, error.remedy, code=error.code) from None
         ledgers.append(ledger)
         ids.add(ledger_id)

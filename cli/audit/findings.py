@@ -14,7 +14,7 @@ from audit.reports.clock_skew import SKEW_TOLERANCE_MS
 from audit.reports.reconciliation import GRACE_MS
 from cli.audit.mirror_options import describe_status, mirror_option, status_json
 from cli.output import CommandError, ExitCode, Output, output_options, print_summary
-from contracts.refusals import format_time
+from ledger.timestamps import format_time
 
 
 @click.command("findings")

@@ -6,7 +6,7 @@ from typing import Any
 import click
 
 from audit.mirror import MirrorStatus
-from contracts.refusals import format_time
+from ledger.timestamps import format_time
 
 mirror_option = click.option(
     "--mirror",

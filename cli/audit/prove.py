@@ -29,10 +29,10 @@ from cli.client import (
 from cli.output import CommandError, Output, console, format_option
 from cli.proof_files import check_path_is_free, read_genesis, write_new_file
 from common.click_types import ExistingFile
-from contracts.refusals import format_time
 from ledger.genesis import GenesisFile
 from ledger.records import parse_leaf
 from ledger.signatures import self_test
+from ledger.timestamps import format_time
 
 KINDS = {
     "bundle": (("EXCHANGE_ID",), "who released what to whom, when and why"),

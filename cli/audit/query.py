@@ -16,7 +16,7 @@ from audit.reports.queries import ALL_TIME, NAMED_QUERIES, NamedQuery
 from audit.reports.tables import SCHEMA
 from cli.audit.mirror_options import describe_status, mirror_option, status_json
 from cli.output import CommandError, Output, TimestampType, output_options
-from contracts.refusals import format_time
+from ledger.timestamps import format_time
 
 PARAMETER_DEFAULTS = {"from_ms": ALL_TIME[0], "to_ms": ALL_TIME[1]}
 """Default parameter values of named queries."""

@@ -10,7 +10,7 @@ from cli.audit.mirror_options import describe_status, mirror_option, status_json
 from cli.files import open_output_file
 from cli.output import Output, TimestampType, console, format_option
 from common.i18n import LOCALES
-from common.times import LATEST_MS
+from ledger.timestamps import LATEST_MS
 
 
 @click.command()

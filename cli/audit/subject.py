@@ -21,7 +21,7 @@ from cli.output import (
     output_options,
     print_summary,
 )
-from contracts.refusals import format_time
+from ledger.timestamps import format_time
 
 LEGEND = (
     "Evidence: proven = in the provider's usage index; stated = only the provider's word; "

@@ -13,7 +13,7 @@ from cli.output import CommandError, Output, console, output_options, print_fiel
 from cli.write_options import Writer, governance_command, write_command
 from common.click_types import ExistingFile
 from common.text_files import read_text_file
-from contracts.refusals import format_time
+from ledger.timestamps import format_time
 
 ReasonOption = click.option("--reason", required=True, help="The reason; visible to all members.")
 

@@ -42,10 +42,9 @@ from msgspec import Meta
 
 from audit.sources.leveldb_files import delete_unreferenced_tables, read_live_files
 from common.files import copy_owner
-from common.times import TIMESTAMP_MAX_S
 from contracts.consortium import genesis_state
-from contracts.refusals import format_time
 from ledger.genesis import EnrolmentFile, GenesisFile
+from ledger.timestamps import LATEST_MS, format_time
 from node.admin.age import MAGIC
 from node.admin.backup_key import (
     BACKUP_KEY_FILE,
@@ -476,7 +475,7 @@ class _ManifestVersion(msgspec.Struct):
 class _Manifest(_ManifestVersion):
     department: str
     node_id: Annotated[str, Meta(pattern="^[0-9a-f]{64}$")]
-    made_ms: Annotated[int, Meta(ge=0, le=TIMESTAMP_MAX_S * 1000)]
+    made_ms: Annotated[int, Meta(ge=0, le=LATEST_MS)]
     config: str
     pkcs11: str | None = None
 

@@ -24,11 +24,11 @@ from starlette.responses import HTMLResponse, PlainTextResponse, RedirectRespons
 from starlette.routing import Route, Router
 from starlette.types import Receive, Scope, Send
 
-from common.times import format_date
 from contracts.consortium import get_node
 from contracts.services import get_operation_name
 from contracts.vocabularies import get_current_terms
 from ledger.checkpoints import Certificate
+from ledger.timestamps import format_date
 from node.console import csrf, login, post_redirect, tables
 from node.console.confirmation import ConfirmationRequired
 from node.console.field_labels import describe_modes

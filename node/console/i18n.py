@@ -13,11 +13,11 @@ from babel.numbers import format_decimal
 from markupsafe import Markup
 
 from common.i18n import LOCALES, N_, Language
-from common.times import LATEST_MS, to_datetime
 from contracts.catalogue import Dataset
 from contracts.limits import Hours, Limits
 from contracts.refusals import REFUSALS
 from contracts.row_filters import RowFilter
+from ledger.timestamps import LATEST_MS, to_datetime
 from node.errors import LocalizedText
 from node.exchange.error_codes import FAILURES
 

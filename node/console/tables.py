@@ -9,8 +9,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from common.i18n import N_
-from common.times import LATEST_MS, format_rfc3339
 from common.workbook import Sheet, render_csv
+from ledger.timestamps import LATEST_MS, format_rfc3339
 from node.console.page_context import PageContext, PageResponse, file_response
 from node.errors import LocalizedText
 from node.handlers.problems import Problem

@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from common.times import to_datetime
 from common.workbook import XLSX, Sheet, render_csv, render_workbook
+from ledger.timestamps import to_datetime
 
 
 @dataclass(frozen=True, slots=True)

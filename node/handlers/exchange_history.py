@@ -10,8 +10,8 @@ from ledger.records import parse_leaf
 from ledger.store_keys import find_record, read_leaf
 from node.credentials.tokens import Token
 from node.exchange.vault import ConsumerEntry
+from node.handlers.access_logging import log_data_access
 from node.handlers.context import DepartmentContext
-from node.handlers.data_access import log_data_access
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.pagination import PAGE_ROWS_MAX
 from node.handlers.problems import Problem, explain_failure

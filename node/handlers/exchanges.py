@@ -15,7 +15,7 @@ from node.exchange.request_query import parse_request_query
 from node.exchange.spool import ResultDiscarded
 from node.handlers.consent_url import exchange_problem
 from node.handlers.context import DepartmentContext
-from node.handlers.identifiers import resolve_id
+from node.handlers.id_resolution import resolve_id
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import DryRunResult, ExchangeRequestBody, ExchangeResult
 from node.handlers.scope import check_is_table, check_may_use

@@ -8,7 +8,7 @@ from node.exchange.consumer.export_jobs import ExportJob, UnknownExport
 from node.exchange.consumer.idempotency import IdempotencyConflict, derive_owner
 from node.exchange.errors import ExchangeRefused
 from node.handlers.context import DepartmentContext
-from node.handlers.identifiers import resolve_id
+from node.handlers.id_resolution import resolve_id
 from node.handlers.problems import Problem, explain_failure, refusal_problem
 from node.handlers.schemas.exports import ExportFile, ExportRequestBody, ExportView
 from node.handlers.scope import check_is_table, check_may_use

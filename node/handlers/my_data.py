@@ -25,13 +25,14 @@ from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset, parse_dataset
 from contracts.consortium import get_member, get_setting
 from contracts.exchanges import Receipt
 from contracts.grants import Grant, find_grant_refusal, get_grant, get_subject_tag_key
-from contracts.refusals import REFUSALS, format_time
+from contracts.refusals import REFUSALS
 from contracts.retention import get_holds
 from contracts.usage_index import get_index, get_latest_index
 from contracts.vocabularies import is_consent
 from ledger import store_keys
 from ledger.codec import encode
 from ledger.errors import LedgerError
+from ledger.timestamps import format_time
 from ledger.types import HASH_BYTES
 from node.credentials.tokens import Token
 from node.exchange.consumer.client import DataRequest, DataResponse

@@ -5,8 +5,8 @@ from anyio.to_thread import run_sync
 from audit.proofs.build import Unprovable
 from contracts.subject_requests import SubjectRequestState, get_subject_request
 from node.credentials.tokens import Token
+from node.handlers.access_logging import log_data_access
 from node.handlers.context import DepartmentContext
-from node.handlers.data_access import log_data_access
 from node.handlers.my_data import authenticate_person, fetch_provider_log
 from node.handlers.pagination import decode_cursor, encode_cursor
 from node.handlers.problems import Problem

@@ -9,7 +9,7 @@ from contracts.state import consumer_grants_list
 from ledger import store_keys
 from node.credentials.tokens import Token
 from node.handlers.context import DepartmentContext
-from node.handlers.identifiers import resolve_id
+from node.handlers.id_resolution import resolve_id
 from node.handlers.ledger_reads import iter_latest_items
 from node.handlers.problems import Problem
 from node.handlers.scope import check_may_use, check_scope, may_see_grant

@@ -5,8 +5,8 @@ from collections.abc import Sequence
 
 from audit.usage_index import SubjectAccesses
 from node.credentials.tokens import Token
+from node.handlers.access_logging import log_data_access
 from node.handlers.context import DepartmentContext
-from node.handlers.data_access import log_data_access
 from node.handlers.problems import Problem
 from node.sources.base import SourceUnavailable
 from node.system.threads import in_thread

@@ -9,8 +9,8 @@ from contracts.catalogue import get_dataset
 from contracts.subject_requests import Outcome, RequestDraft, SubjectRequestState
 from ledger.errors import Malformed
 from node.credentials.tokens import Token
+from node.handlers.access_logging import log_data_access
 from node.handlers.context import DepartmentContext
-from node.handlers.data_access import log_data_access
 from node.handlers.exchange_history import load_exchange
 from node.handlers.my_data import authenticate_person
 from node.handlers.problems import PROBLEMS, Problem

@@ -24,9 +24,9 @@ from typing import Literal, get_args
 
 from cryptography import x509
 
-from common.times import format_date
 from contracts.calendars import DAY_MS
 from ledger.errors import LedgerError
+from ledger.timestamps import format_date
 from node.config import Config
 from node.credentials.identity import load_genesis, load_identity, read_disabled_marker
 from node.credentials.tls_certificate import create_tls_context, tls_files

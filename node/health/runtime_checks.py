@@ -13,10 +13,10 @@ import msgspec
 import structlog
 from msgspec import Meta
 
-from common.times import TIMESTAMP_MAX_S
 from contracts import consortium
 from contracts.consortium import RULES_SUPPORTED, get_next_rules, get_supported_rules
 from ledger.checkpoints import signatures_needed
+from ledger.timestamps import LATEST_MS
 from ledger.types import NodeId
 from node.errors import LocalizedText, join_localized
 from node.health.checks import (
@@ -89,7 +89,7 @@ class HealthResponse(msgspec.Struct, frozen=True, omit_defaults=True):
         slow_sync_ms: Duration of the ledger store's syncs if its disk is slow, and otherwise 0.
     """
 
-    time_ms: Annotated[int, Meta(ge=0, le=TIMESTAMP_MAX_S * 1000)]
+    time_ms: Annotated[int, Meta(ge=0, le=LATEST_MS)]
     checks: list[HealthCheck]
     slow_sync_ms: Annotated[int, Meta(ge=0, le=SYNC_MS_MAX)] = 0
 

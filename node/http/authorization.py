@@ -10,7 +10,7 @@ from fastapi import Depends, Path, Request
 
 from node.credentials.tokens import Token
 from node.handlers.context import DepartmentContext
-from node.handlers.identifiers import resolve_id
+from node.handlers.id_resolution import resolve_id
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import ShortId
 from node.roles import READER_ROLES, ROLES

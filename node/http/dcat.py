@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from rdflib import DCAT, DCTERMS, FOAF, RDF, SKOS, XSD, BNode, Graph, Literal, URIRef
 from rdflib.graph import _TripleType
 
-from common.times import format_rfc3339
 from contracts.catalogue import Dataset, Description
+from ledger.timestamps import format_rfc3339
 
 _VERSION = URIRef("http://www.w3.org/ns/dcat#version")  # new in DCAT 3
 _RIGHTS = "http://publications.europa.eu/resource/authority/access-right"

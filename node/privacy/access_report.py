@@ -11,8 +11,8 @@ from audit.usage_index import ACCESS_LOG, SubjectAccesses, get_line_terms, read_
 from common.i18n import Language
 from common.workbook import Sheet
 from contracts.grants import Grant
-from contracts.refusals import format_time
 from contracts.usage_index import AccessTerms, is_disclosed
+from ledger.timestamps import format_time
 from node.privacy.grant_descriptions import (
     describe_retention,
     describe_term,

@@ -2,7 +2,8 @@
 
 from contracts.consents import ConsentTerms, get_consent_grant
 from contracts.grants import Grant
-from contracts.refusals import Refusal, format_time
+from contracts.refusals import Refusal
+from ledger.timestamps import format_time
 from node.exchange.errors import ExchangeRefused
 from node.runtime.node import Node
 

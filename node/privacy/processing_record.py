@@ -11,7 +11,7 @@ from common.i18n import Language
 from common.workbook import Sheet
 from contracts.catalogue import Dataset
 from contracts.grants import Grant
-from contracts.refusals import format_time
+from ledger.timestamps import format_time
 from node.privacy.grant_descriptions import (
     describe_retention,
     describe_term,

@@ -50,7 +50,6 @@ from contracts.consortium import (
 )
 from contracts.exchanges import Receipt
 from contracts.grants import get_grant
-from contracts.refusals import format_time
 from contracts.state import View
 from contracts.usage_index import (
     IndexState,
@@ -67,6 +66,7 @@ from ledger.blocks import block_hash, parse_block_header
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import LedgerError, Malformed
 from ledger.store_keys import Get, find_header, find_record, read_leaf
+from ledger.timestamps import format_time
 from ledger.types import HASH_BYTES
 from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.errors import Unavailable

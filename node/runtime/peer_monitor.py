@@ -6,7 +6,7 @@ from statistics import median_low
 import structlog
 
 from contracts.consortium import get_node
-from contracts.refusals import format_time
+from ledger.timestamps import format_time
 from ledger.types import NodeId
 from node.errors import LocalizedText
 from node.peers import DialFailure, Peer

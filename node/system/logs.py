@@ -20,7 +20,7 @@ from typing import Any, Literal, TextIO
 
 import structlog
 
-from common.times import format_rfc3339
+from ledger.timestamps import format_rfc3339
 
 BUFFER_BYTES_MAX = 1024 * 1024
 """Size of each stream's buffer. Lines that do not fit are dropped."""

@@ -228,7 +228,7 @@ def test_verifier_accepts_exactly_the_samples_that_are_mutated_for_it(
 def test_every_file_format_is_mutated() -> None:
     sources = [
         path
-        for package in ("audit", "cli", "client", "contracts", "ledger", "node")
+        for package in ("audit", "cli", "client", "common", "contracts", "ledger", "node")
         for suffix in ("py", "js")
         for path in (PROJECT / package).rglob(f"*.{suffix}")
     ]

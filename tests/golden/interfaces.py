@@ -83,7 +83,7 @@ def find_breaking_changes(released: Snapshot, current: Snapshot) -> Iterator[str
 
 
 def _formats() -> Iterator[Entry]:
-    for package in ("ledger", "consensus", "contracts", "audit", "node"):
+    for package in ("ledger", "consensus", "contracts", "common", "audit", "node"):
         for module in pkgutil.walk_packages(import_module(package).__path__, f"{package}."):
             if module.name.startswith(TRANSIENT_MODULES) or module.name.endswith("__main__"):
                 continue

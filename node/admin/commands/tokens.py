@@ -7,9 +7,8 @@ from typing import Any
 
 import click
 
-from common.times import format_rfc3339
 from contracts.calendars import DAY_MS
-from contracts.refusals import format_time
+from ledger.timestamps import format_rfc3339, format_time
 from node.admin.commands.options import config_option, format_option, handle_errors
 from node.config import load_config
 from node.credentials.tokens import TokenStore

@@ -16,9 +16,9 @@ from typing import NamedTuple
 import httpx2
 from cryptography import x509
 
-from common.times import format_date
 from ledger.checkpoints import Checkpoint, origin
 from ledger.notes import Note, NoteSignature
+from ledger.timestamps import format_date
 from ledger.witnesses import AddCheckpoint
 from node.admin.doctor.identity_providers import check_identity_providers
 from node.config import Config

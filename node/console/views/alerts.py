@@ -38,7 +38,7 @@ from node.console.views.grant_request import COMMENT_MAX
 from node.console.views.grants import STATUSES, is_lagging
 from node.errors import LocalizedText, StatsNotReady
 from node.handlers.alerts import find_alerts
-from node.handlers.identifiers import resolve_id
+from node.handlers.id_resolution import resolve_id
 from node.handlers.inquiries import open_inquiry, reply_to_inquiry
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem

@@ -20,7 +20,7 @@ from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.tables import Cell, Table
 from node.errors import LocalizedText
 from node.handlers.consortium import cast_ballot, get_consortium, proposal_view
-from node.handlers.identifiers import resolve_id
+from node.handlers.id_resolution import resolve_id
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
 from node.handlers.schemas.consortium import MemberView, ProposalView, VoteBody

@@ -53,7 +53,7 @@ from node.console.views.partial_approval import (
 from node.exchange.batcher import ACTOR as GATEWAY
 from node.handlers.context import DepartmentContext
 from node.handlers.grants import approve_grant, build_partial_approval, get_requested_terms
-from node.handlers.identifiers import resolve_id
+from node.handlers.id_resolution import resolve_id
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
 from node.handlers.serializers import retention_view

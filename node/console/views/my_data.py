@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from common.times import format_date
 from contracts.calendars import DAY_MS
 from contracts.catalogue import Description
+from ledger.timestamps import format_date
 from node.console.field_labels import list_meanings, load_description
 from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, file_response
 from node.console.subject_sessions import (

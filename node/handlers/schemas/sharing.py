@@ -50,7 +50,7 @@ _HEX32, _HEX64, _SHORT, _NAME, _TERM, _FIELD, _DAY, _OFFSET, _TAG, *_ = PATTERN_
 Hex32 = Annotated[str, Field(pattern=_HEX32)]
 Hex64 = Annotated[str, Field(pattern=_HEX64)]
 ShortId = Annotated[str, Field(pattern=_SHORT)]
-"""An ID or a prefix of one (`node.handlers.identifiers`)."""
+"""An ID or a prefix of one (`node.handlers.id_resolution`)."""
 
 Name = Annotated[str, Field(pattern=_NAME)]
 TermName = Annotated[str, Field(pattern=_TERM)]

@@ -18,7 +18,7 @@ from node.credentials.tokens import Token
 from node.handlers import datasets, service_files
 from node.handlers.catalogue_search import QUERY_LENGTH_MAX, is_internal, match_dataset
 from node.handlers.context import DepartmentContext
-from node.handlers.identifiers import check_departments
+from node.handlers.id_resolution import check_departments
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.pagination import paginate
 from node.handlers.problems import Problem

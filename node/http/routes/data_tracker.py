@@ -10,9 +10,9 @@ from typing import Annotated
 from fastapi import APIRouter, Header, Query
 from pydantic import AwareDatetime, BaseModel
 
-from common.times import to_datetime
 from contracts.exchanges import ID_TOKEN_LENGTH_MAX
 from contracts.row_filters import format_row_filter
+from ledger.timestamps import to_datetime
 from node.handlers import my_data
 from node.handlers.problems import Problem
 from node.handlers.schemas.my_data import ENTRIES_MAX, AccessLogEntry, AccessLogRequest, GrantNotice

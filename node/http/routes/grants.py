@@ -11,7 +11,7 @@ from ledger import store_keys
 from ledger.store_keys import find_record, hash_key, read_leaf
 from node.handlers import grants
 from node.handlers.context import DepartmentContext
-from node.handlers.identifiers import check_departments
+from node.handlers.id_resolution import check_departments
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.pagination import paginate
 from node.handlers.schemas.sharing import (

@@ -10,9 +10,9 @@ from starlette.responses import StreamingResponse
 
 from node.credentials.tokens import Token
 from node.exchange.openings import export_openings
+from node.handlers.access_logging import log_data_access
 from node.handlers.context import DepartmentContext
-from node.handlers.data_access import log_data_access
-from node.handlers.identifiers import resolve_id
+from node.handlers.id_resolution import resolve_id
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import ShortId

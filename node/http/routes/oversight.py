@@ -11,7 +11,7 @@ from ledger import store_keys
 from ledger.store_keys import hash_key
 from node.handlers import inquiries
 from node.handlers.alerts import find_alerts
-from node.handlers.identifiers import resolve_id
+from node.handlers.id_resolution import resolve_id
 from node.handlers.ledger_reads import open_snapshot
 from node.handlers.pagination import paginate
 from node.handlers.schemas.oversight import (

@@ -10,7 +10,7 @@ from ledger.codec import encode
 from ledger.records import RecordLeaf, parse_leaf
 from ledger.store_keys import find_header, find_record, read_leaf
 from ledger.types import Height, LeafIndex
-from node.handlers.identifiers import check_departments
+from node.handlers.id_resolution import check_departments
 from node.handlers.ledger_reads import check_leaf_backfilled, height_of_leaf, open_snapshot
 from node.handlers.pagination import paginate
 from node.handlers.problems import Problem

@@ -6,7 +6,7 @@ from fastapi import APIRouter
 from pydantic import BaseModel, Field
 
 from audit.usage_index import UnindexedAccess
-from node.handlers.data_access import contains_identifier
+from node.handlers.access_logging import contains_identifier
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import RequestModel
 from node.handlers.scope import check_unscoped

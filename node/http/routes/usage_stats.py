@@ -9,7 +9,7 @@ from audit.reports.queries import ALL_TIME
 from audit.reports.usage_stats import GrantUsage, Usage, UsageBucket
 from node.errors import StatsNotReady
 from node.handlers.context import DepartmentContext
-from node.handlers.identifiers import check_departments
+from node.handlers.id_resolution import check_departments
 from node.handlers.problems import Problem
 from node.handlers.schemas.sharing import Name
 from node.handlers.scope import check_unscoped

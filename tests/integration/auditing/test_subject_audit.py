@@ -20,7 +20,7 @@ from cli.output import ExitCode
 from node.admin.dev import YEAR_MS
 from node.exchange.consumer.client import DataRequest
 from node.exchange.vault import ProviderEntry
-from node.handlers import data_access
+from node.handlers import access_logging
 from node.handlers.problems import Problem
 from node.privacy import usage_index
 
@@ -62,7 +62,7 @@ async def check_route(pair: Pair, url: str, auditor: str, hers: list[str]) -> No
         assert (await ask(scoped, identifier=ADA, reason="why")).status_code == 403
         for reason in ({}, {"reason": " "}, {"reason": f"about {ADA}"}):
             assert (await ask(auditor, identifier=ADA, **reason)).status_code == 422
-        with patch.object(data_access, "write", side_effect=Problem("no-leader", "halted")):
+        with patch.object(access_logging, "write", side_effect=Problem("no-leader", "halted")):
             assert "access-not-logged" in (await ask(auditor, identifier=ADA, reason="why")).text
         response = await ask(auditor, identifier=ADA, reason="complaint 6")
     shown = response.content + base64.b64decode(response.json()["log"])

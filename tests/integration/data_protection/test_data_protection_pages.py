@@ -19,7 +19,7 @@ from node.admin.dev import YEAR_MS, _submit
 from node.console.grant_cache import GrantCache
 from node.console.notifications import Notifier
 from node.exchange.consumer.client import DataRequest
-from node.handlers import data_access
+from node.handlers import access_logging
 from node.handlers.problems import Problem
 from node.privacy import usage_index
 
@@ -74,7 +74,7 @@ async def check_decision(visit: ConsoleClient, monkeypatch: pytest.MonkeyPatch) 
         raise Problem("no-leader", "halted")
 
     with monkeypatch.context() as patch:
-        patch.setattr(data_access, "write", halt)
+        patch.setattr(access_logging, "write", halt)
         unlogged = (await visit(path, open="")).text
     assert "access-not-logged" in unlogged and ADA not in unlogged
     page = (await visit(path, open="")).text

@@ -29,9 +29,9 @@ from audit.proofs.format import (
 from audit.proofs.trust import TrustRoot
 from audit.proofs.verify import check_proof, check_tlog_proof
 from contracts.grants import GrantApprove
-from contracts.refusals import format_time
 from contracts.state import consumer_grants_list, dataset_key, department_key, grant_key
 from ledger.notes import Note, NoteSignature
+from ledger.timestamps import format_time
 from ledger.tlog_proofs import TlogProof, parse_tlog_proof
 
 PROOF_REMEDY = (

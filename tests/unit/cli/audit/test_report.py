@@ -19,10 +19,10 @@ from audit.monitor import MonitorFinding
 from audit.reports.council import HEADINGS, SECTIONS
 from audit.reports.queries import NAMED_QUERIES
 from cli.main import main
-from common.times import to_datetime
 from contracts.exchanges import Denial, DenialLine, Denials
 from ledger.attachments import items_root
 from ledger.codec import encode
+from ledger.timestamps import to_datetime
 
 HOSTILE = "=1+1<script>alert(1)</script>\u202e"
 DAY_MS = 86_400_000

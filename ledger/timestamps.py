@@ -1,15 +1,9 @@
-"""Converts and formats timestamps, which are Unix milliseconds, in UTC.
-
-The form for messages is `contracts.refusals.format_time`, because refusals contain it too.
-"""
+"""Converts and formats timestamps, which are Unix milliseconds, in UTC."""
 
 from datetime import UTC, datetime, timedelta
 
 LATEST_MS = 253_370_764_800_000
 """A time in the year 9999, the last that Python and Excel support. Later times are clamped."""
-
-TIMESTAMP_MAX_S = 253_402_300_799
-"""Unix time of the end of the year 9999, the latest date that can be formatted."""
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -35,3 +29,15 @@ def format_rfc3339(time_ms: int, *, timespec: str = "seconds") -> str:
     except OverflowError:
         return f"{time_ms} ms"
     return timestamp.isoformat(timespec=timespec).replace("+00:00", "Z")
+
+
+def format_time(time_ms: int) -> str:
+    """Format Unix milliseconds for display, for example as 2027-01-31 09:30:00 UTC.
+
+    Timestamps after the year 9999 are shown as a number.
+    """
+    try:
+        timestamp = _EPOCH + timedelta(milliseconds=time_ms)
+    except OverflowError:
+        return f"{time_ms} ms"
+    return f"{timestamp:%Y-%m-%d %H:%M:%S} UTC"

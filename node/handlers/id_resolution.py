@@ -1,4 +1,4 @@
-"""Resolves the identifiers that users enter: abbreviated IDs and department names."""
+"""Expands the abbreviated IDs that users enter, and validates department names."""
 
 import re
 

@@ -1,6 +1,6 @@
 """Formatting of timestamps."""
 
-from common.times import format_date, format_rfc3339
+from ledger.timestamps import format_date, format_rfc3339
 
 
 def test_timestamp_is_truncated_to_the_precision() -> None:
