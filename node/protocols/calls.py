@@ -112,11 +112,31 @@ def build_forwarded_call(parsed: ParsedRequest, fields: Sequence[str], *, by_con
     return msgspec.structs.replace(call, headers=headers)
 
 
+def grant_withholds_errors(
+    dataset: Dataset, operation: Operation, granted: Collection[str], *, by_consent: bool
+) -> bool:
+    """Return whether a grant replaces an operation's errors, even if its response is not filtered.
+
+    Nothing can be withheld from an operation without response fields, such as one that returns 204.
+    Its errors are therefore replaced if the grant withholds a field of any other operation.
+
+    Args:
+        granted: The grant's fields, of all operations.
+    """
+    assert dataset.service is not None
+    if by_consent:
+        return True
+    if operation.response_fields:
+        return False
+    operations = [each for each in dataset.service.operations if each.name in granted]
+    return any(_is_filtered(each, granted) for each in operations)
+
+
 def may_tag_others(
-    operation: Operation, fields: Sequence[str], status: int, *, by_consent: bool
+    operation: Operation, fields: Sequence[str], status: int, *, withhold_errors: bool
 ) -> bool:
     """Return whether the receipts of a response may have persons whom the request does not name."""
-    is_restricted = by_consent or _is_filtered(operation, fields)
+    is_restricted = withhold_errors or _is_filtered(operation, fields)
     releases_error_body = status >= 300 and status != 304 and not is_restricted
     return bool(operation.response_subjects) or releases_error_body
 
@@ -152,7 +172,7 @@ def read_response(
     subjects: Subjects,
     *,
     parse_bytes_max: int,
-    by_consent: bool = False,
+    withhold_errors: bool = False,
 ) -> ReleasedResponse:
     """Return the response to release, and add the persons in it to `subjects`.
 
@@ -160,19 +180,20 @@ def read_response(
     attachments, but an envelope is always parsed and searched, even a fault.
     Persons are found before filtering, so removing an identifier does not hide its person.
 
-    The body of an error or a redirect is replaced if fields are withheld or the grant relies on
-    consent. Otherwise it is searched for persons, or dropped if that is not possible.
+    The body of an error or a redirect is replaced if fields are withheld or `withhold_errors` is
+    set. Otherwise it is searched for persons, or dropped if that is not possible.
 
     Args:
         fields: The result of `Operation.select_fields`.
         body: The service's body, without any content coding.
         parse_bytes_max: Maximum size of a body that must be parsed.
+        withhold_errors: The result of `grant_withholds_errors`.
 
     Raises:
         InvalidResponse: A successful response must be searched or filtered, but cannot be.
     """
     operation = parsed.operation
-    is_restricted = by_consent or _is_filtered(operation, fields)
+    is_restricted = withhold_errors or _is_filtered(operation, fields)
     if head.status == 304:  # It has no body, and its headers describe the client's copy.
         return ReleasedResponse(head, iter(()))
     if head.status >= 300 and is_restricted:

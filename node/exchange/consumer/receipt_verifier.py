@@ -113,7 +113,12 @@ class ReceiptVerifier:
             expected = _expect_for_query(request, grant, dataset)
         else:
             by_consent = needs_consent(self._node.executed_view(), terms, dataset)
-            expected = _expect_for_call(request, call, dataset, header, head, by_consent=by_consent)
+            withhold_errors = calls.grant_withholds_errors(
+                dataset, call.operation, terms.fields, by_consent=by_consent
+            )
+            expected = _expect_for_call(
+                request, call, dataset, header, head, withhold_errors=withhold_errors
+            )
         if header.media_type != expected.media_type:
             raise ExchangeRefused("receipt-mismatch", "the content has another media type")
         if line.mode != expected.mode:
@@ -224,13 +229,13 @@ def _expect_for_call(
     header: ReleaseHeader,
     head: ResponseHead,
     *,
-    by_consent: bool,
+    withhold_errors: bool,
 ) -> _Expected:
     may_find_others = bool(call.operation.response_subjects)
     if call.operation.effect == "read" and header.subjects is None:
         # The tags stay closed if an error quotes further persons. A write has a second receipt.
         may_find_others = calls.may_tag_others(
-            call.operation, request.fields, head.status, by_consent=by_consent
+            call.operation, request.fields, head.status, withhold_errors=withhold_errors
         )
     subjects = {} if may_find_others else calls.named_subjects(dataset, call, request.fields)
     return _Expected(CALL_MEDIA_TYPE, classify_call(dataset, call.call), subjects)

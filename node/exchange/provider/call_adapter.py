@@ -24,6 +24,7 @@ class CallAdapter(Adapter):
     """Calls the service, and spools the head of its response and then the body. A call is one row.
 
     Args:
+        granted: The grant's fields, of all operations.
         by_consent: Whether the grant relies on the consent of the named persons.
         stopping: Interrupts a response of more than one chunk when the node stops.
 
@@ -40,6 +41,7 @@ class CallAdapter(Adapter):
         dataset: Dataset,
         request: ExchangeRequest,
         parsed: ParsedRequest,
+        granted: tuple[str, ...],
         by_consent: bool,
         traceparent: str,
         limits: LimitsSection,
@@ -55,6 +57,9 @@ class CallAdapter(Adapter):
         self._dataset = dataset
         self._fields = request.fields
         self._by_consent = by_consent
+        self._withhold_errors = calls.grant_withholds_errors(
+            dataset, parsed.operation, granted, by_consent=by_consent
+        )
         self._limits = limits
         self._stopping = stopping
         context = {
@@ -103,7 +108,7 @@ class CallAdapter(Adapter):
                     self._enforce_deadline(_translate_errors(response.body)),
                     self._found,
                     parse_bytes_max=self._limits.result_bytes_max,
-                    by_consent=self._by_consent,
+                    withhold_errors=self._withhold_errors,
                 )
                 if self._found.keys() - self.named:
                     self.may_find_others = True  # An error can quote anybody.

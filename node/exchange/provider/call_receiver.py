@@ -87,6 +87,7 @@ class CallReceiver:
                     dataset=dataset,
                     request=request,
                     parsed=parsed,
+                    granted=terms.fields,
                     by_consent=needs_consent(self._node.executed_view(), terms, dataset),
                     traceparent=envelope.traceparent,
                     limits=limits,

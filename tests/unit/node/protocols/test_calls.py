@@ -11,6 +11,7 @@ from node.protocols.calls import (
     Subjects,
     build_forwarded_call,
     build_head,
+    grant_withholds_errors,
     may_tag_others,
     named_subjects,
     parse_request,
@@ -160,18 +161,26 @@ def test_replaced_error_loses_the_headers_that_could_repeat_its_body() -> None:
         iter(()),
         {},
         parse_bytes_max=200,
-        by_consent=True,
+        withhold_errors=True,
     )
     assert [name for name, _ in released.head.headers] == ["content-type", "retry-after"]
 
 
 def test_only_a_released_error_body_can_add_persons_to_a_receipt() -> None:
     operation = replace(GET, response_subjects=())
-    assert may_tag_others(operation, ALL, 404, by_consent=False)
-    assert not may_tag_others(operation, ALL, 200, by_consent=False)
-    assert not may_tag_others(operation, ALL, 304, by_consent=False)
-    assert not may_tag_others(operation, ALL, 404, by_consent=True)
-    assert not may_tag_others(operation, ("get",), 404, by_consent=False)
+    assert may_tag_others(operation, ALL, 404, withhold_errors=False)
+    assert not may_tag_others(operation, ALL, 200, withhold_errors=False)
+    assert not may_tag_others(operation, ALL, 304, withhold_errors=False)
+    assert not may_tag_others(operation, ALL, 404, withhold_errors=True)
+    assert not may_tag_others(operation, ("get",), 404, withhold_errors=False)
+
+
+def test_operation_without_response_fields_cannot_quote_what_another_withholds() -> None:
+    patch = replace(GET, name="patch", method="PATCH", response_fields=(), response_subjects=())
+    dataset = build_dataset(GET, patch)
+    assert grant_withholds_errors(dataset, patch, ("get", "patch"), by_consent=False)
+    assert not grant_withholds_errors(dataset, patch, (*ALL, "patch"), by_consent=False)
+    assert not grant_withholds_errors(dataset, patch, ("patch",), by_consent=False)
 
 
 def test_person_without_identifier_is_missed_unless_a_locator_selects_her() -> None:

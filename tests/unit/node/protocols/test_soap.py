@@ -61,7 +61,7 @@ def release(
         (body[offset : offset + 100] for offset in range(0, len(body), 100)),
         subjects,
         parse_bytes_max=4000,
-        by_consent=by_consent,
+        withhold_errors=by_consent,
     ).body
 
 
