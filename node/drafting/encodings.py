@@ -76,7 +76,8 @@ def find_encodings(path: Path) -> dict[str, str]:
     for mark, encoding in _BYTE_ORDER_MARKS.items():
         if start.startswith(mark):
             return {encoding: ""}
-    if b"\0" in start:  # in UTF-16, every delimiter and line break has one
+    # In UTF-16, every delimiter and line break has a NUL. Fewer are stray characters in values.
+    if b"\0" in start and start.count(b"\0") >= start.count(b"\n"):
         is_little_endian = start[1::2].count(0) > start[::2].count(0)
         return {"utf-16-le" if is_little_endian else "utf-16-be": ""}
     sample = _read_sample(path)

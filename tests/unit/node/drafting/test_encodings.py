@@ -57,3 +57,9 @@ def test_right_encoding_is_offered_for_a_tiny_sample(
     tmp_path: Path, text: str, encoding: str
 ) -> None:
     assert text in decode_all(tmp_path, text, encoding)
+
+
+def test_nul_in_a_value_does_not_suggest_utf_16(tmp_path: Path) -> None:
+    path = tmp_path / "names.csv"
+    path.write_bytes(b"id,name\n1,a\0b\n2,Bob\n")
+    assert list(find_encodings(path)) == ["utf-8"]
