@@ -745,3 +745,18 @@ def test_http_with_identical_pages() -> None:
         source = http_source(url)
         assert read(source, SourceField("state", "text"), Query()) == ["open"] * 3 * PAGE_ROWS
         source.close()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("server", [postgres, mariadb])
+def test_control_characters_and_new_code_points_are_found_unchanged(server: Any) -> None:
+    values = ["a", "a\r\nb", "a\nb", "\x1b[0m", "a\u0308", "张\U0002ebf0"]
+    if server is mariadb:  # PostgreSQL cannot store a NUL, but can be asked for one.
+        values.append("a\0b")
+    field = SourceField("c0", "text")
+    with server() as url:
+        create_table(url, {"text": values})
+        with closing(SqlSource("database", url=url, table="t")) as source:
+            for value in {*values, "a\0b"}:
+                query = Query((Condition(field, "=", normalize_text(value)),))
+                assert read(source, field, query) == [each for each in values if each == value]
