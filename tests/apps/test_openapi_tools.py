@@ -54,7 +54,7 @@ def run(
 
 def write_openapi(node: DevConsortium, folder: Path) -> dict[str, str]:
     """Write `openapi.json` and return the environment variables that an application needs."""
-    described = httpx2.get(f"{node.url}/v1/openapi.json", trust_env=False)
+    described = httpx2.get(f"{node.url}/v1/openapi.json", trust_env=False, timeout=60)
     (folder / "openapi.json").write_bytes(described.content)
     return {"URL": node.url, "TOKEN": node.token, "GRANT": node.grant_id, "PURPOSE": PURPOSE}
 
