@@ -14,12 +14,10 @@ A usage index omits exactly the receipts that expired before its cutoff (`get_ex
 contract can expire a receipt, so a provider cannot hide an access by claiming that it has expired.
 """
 
-from datetime import date, timedelta
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from contracts.calendars import DAY_MS
 from contracts.catalogue import Dataset, get_dataset
 from contracts.consortium import (
     get_active_nodes,
@@ -30,6 +28,7 @@ from contracts.consortium import (
 )
 from contracts.grant_lifecycle import current_event, update_grant
 from contracts.grants import Expiry, Grant, GrantDecision, LegalHold, get_grant
+from contracts.periods import period_end_ms, period_of
 from contracts.refusals import Refusal
 from contracts.state import (
     Context,
@@ -50,8 +49,6 @@ RETENTION_INTERVALS_MIN = 3
 SHORTENINGS_MAX = 16
 """Maximum number of earlier retentions that a dataset remembers separately."""
 
-_CYCLE_DAYS, _CYCLE_QUARTERS = 146_097, 1_600  # the Gregorian calendar repeats every 400 years
-_UNIX_EPOCH = date(1970, 1, 1)
 
 _EXPIRY: Decoder[Expiry] = Decoder(Expiry, what="expiry", bytes_max=1024)
 
@@ -88,24 +85,6 @@ class Custodian(NamedTuple):
 
     department: str
     node_id: NodeId
-
-
-def period_of(view: View, time_ms: int) -> int:
-    """Return the number of the period that contains a Unix time, counted from 1970."""
-    if period_ms := get_setting(view, "retention-period-ms"):
-        return time_ms // period_ms
-    cycles, days = divmod(time_ms // DAY_MS, _CYCLE_DAYS)
-    day = _UNIX_EPOCH + timedelta(days)
-    return cycles * _CYCLE_QUARTERS + (day.year - _UNIX_EPOCH.year) * 4 + (day.month - 1) // 3
-
-
-def period_end_ms(view: View, period: int) -> int:
-    """Return the Unix time at which a period ends and the next one starts."""
-    if period_ms := get_setting(view, "retention-period-ms"):
-        return (period + 1) * period_ms
-    cycles, quarters = divmod(period + 1, _CYCLE_QUARTERS)
-    day = date(_UNIX_EPOCH.year + quarters // 4, quarters % 4 * 3 + 1, 1)
-    return (cycles * _CYCLE_DAYS + (day - _UNIX_EPOCH).days) * DAY_MS
 
 
 def retention_min_ms(view: View) -> int:

@@ -20,8 +20,9 @@ import msgspec
 
 from contracts.grant_lifecycle import update_grant
 from contracts.grants import Grant, TagEpoch, get_grant
+from contracts.periods import period_end_ms, period_of
 from contracts.refusals import Refusal
-from contracts.retention import is_expired, period_end_ms, period_of
+from contracts.retention import is_expired
 from contracts.state import Context, subjects_key
 from ledger.codec import Format
 from ledger.errors import BadKey

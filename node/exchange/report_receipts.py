@@ -27,8 +27,8 @@ from contracts.exchanges import (
 )
 from contracts.grants import Grant, find_grant_usability_refusal, get_grant
 from contracts.limits import round_up_bytes, round_up_count
+from contracts.periods import period_of
 from contracts.reports import Report, classify_report, encode_report, list_subjects
-from contracts.retention import period_of
 from contracts.services import expand_fields
 from node.exchange.batcher import ReceiptTerms
 from node.exchange.errors import ExchangeRefused, raise_if_refused

@@ -22,7 +22,7 @@ from cachetools import LRUCache
 
 from contracts.consortium import get_member, get_serving_department
 from contracts.grants import Grant, get_grant, get_subject_tag_key
-from contracts.retention import period_of
+from contracts.periods import period_of
 from contracts.subjects import SubjectsKey, is_key_due, verify_tag_proof
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed

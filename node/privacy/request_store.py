@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from contracts.calendars import DAY_MS
 from contracts.consortium import is_retired, may_act_for
 from contracts.grants import get_grant
-from contracts.retention import period_of
+from contracts.periods import period_of
 from contracts.state import subject_requests_list
 from contracts.subject_requests import (
     RequestContent,

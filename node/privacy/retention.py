@@ -12,6 +12,7 @@ from audit.usage_index import iter_state_list
 from contracts.catalogue import RETENTION_DEFAULT_MS
 from contracts.consortium import get_setting, is_retired
 from contracts.grants import Grant, get_grant
+from contracts.periods import period_end_ms
 from contracts.retention import (
     Custodian,
     RetentionDestroyed,
@@ -22,7 +23,6 @@ from contracts.retention import (
     get_latest_expiry_ms,
     has_recounted,
     is_expired,
-    period_end_ms,
 )
 from contracts.state import INDEXES_LIST, View
 from contracts.subject_requests import get_subject_request

@@ -30,8 +30,9 @@ from contracts.catalogue import (
 )
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, group_tags, subjects_root
 from contracts.grants import GrantApprove, get_grant
+from contracts.periods import period_end_ms, period_of
 from contracts.registry import CONTRACTS
-from contracts.retention import RetentionExpire, period_end_ms, period_of
+from contracts.retention import RetentionExpire
 from contracts.row_filters import RowCondition
 from contracts.subjects import SubjectsKey, subject_tag
 from contracts.usage_index import COVERED_GRANTS_KEY, SubjectsIndex, SubjectsRecount

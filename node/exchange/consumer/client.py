@@ -22,8 +22,8 @@ from contracts.consents import NO_CONSENTS, ConsentSet, find_consent_refusal
 from contracts.consortium import may_act_for
 from contracts.exchanges import QUERY_BYTES_MAX, ROWS_MEDIA_TYPE, ExchangeRequest, commitment
 from contracts.grants import Grant, find_grant_refusal, get_grant
+from contracts.periods import period_of
 from contracts.refusals import Refusal
-from contracts.retention import period_of
 from contracts.services import ResponseHead, encode_call
 from contracts.writes import derive_second_exchange_id
 from ledger.quotas import FairQuota, select_eviction

@@ -10,7 +10,7 @@ from typing import Literal
 
 import structlog
 
-from contracts.retention import period_of
+from contracts.periods import period_of
 from contracts.services import encode_call
 from contracts.writes import (
     Outcome,

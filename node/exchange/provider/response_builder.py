@@ -44,8 +44,8 @@ from contracts.exchanges import (
 )
 from contracts.grants import Grant, needs_consent
 from contracts.limits import EXCHANGE_USAGE_MIN, Counts, round_up_bytes, round_up_count
+from contracts.periods import period_of
 from contracts.refusals import Refusal
-from contracts.retention import period_of
 from contracts.row_filters import InvalidRowFilter, to_query_conditions
 from contracts.services import CALL_MEDIA_TYPE
 from node.errors import Unavailable, describe_unavailable

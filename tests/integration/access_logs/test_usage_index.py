@@ -31,7 +31,7 @@ from audit.usage_index import (
 )
 from contracts.exchanges import Receipt, group_tags, subjects_root
 from contracts.grants import Grant, get_grant
-from contracts.retention import period_of
+from contracts.periods import period_of
 from contracts.subjects import subject_tag
 from node.config import load_config
 from node.exchange.vault import ProviderEntry

@@ -10,8 +10,9 @@ from contracts.grants import GrantApprove, GrantDefer
 from contracts.inquiries import InquiryReply
 from contracts.keys import NodeMove
 from contracts.membership import SuspendDepartment, UpgradeRules
+from contracts.periods import period_end_ms
 from contracts.policies import PolicyWithdraw
-from contracts.retention import RetentionExpire, period_end_ms
+from contracts.retention import RetentionExpire
 from contracts.usage_index import SubjectsIndex, SubjectsRecount
 from unit.contracts.builders import (
     add_confirmed_emergency,

@@ -2,13 +2,8 @@
 
 from contracts.consortium import get_member
 from contracts.grants import GrantDecision
-from contracts.retention import (
-    RetentionDestroyed,
-    RetentionExpire,
-    get_due_ms,
-    period_end_ms,
-    period_of,
-)
+from contracts.periods import period_end_ms, period_of
+from contracts.retention import RetentionDestroyed, RetentionExpire, get_due_ms
 from contracts.subjects import SubjectsKey
 from ledger.records import Record
 from unit.contracts.harness import (

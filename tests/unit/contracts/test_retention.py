@@ -6,13 +6,8 @@ import pytest
 
 from contracts.catalogue import RETENTION_DEFAULT_MS
 from contracts.membership import RetireDepartment, SuspendDepartment
-from contracts.retention import (
-    get_due_ms,
-    is_expired,
-    list_unconfirmed_custodians,
-    period_end_ms,
-    period_of,
-)
+from contracts.periods import period_end_ms, period_of
+from contracts.retention import get_due_ms, is_expired, list_unconfirmed_custodians
 from unit.contracts.governance_harness import GovernanceScenario
 from unit.contracts.harness import CONSUMER, DAY_MS, PROVIDER, Scenario, description, offer
 from unit.contracts.refused_by_retention import (

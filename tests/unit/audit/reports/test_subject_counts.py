@@ -21,7 +21,8 @@ from audit.openings import (
 from audit.reports.subject_counts import Recount, recount
 from cli.main import main
 from contracts.catalogue import RETENTION_DEFAULT_MS
-from contracts.retention import RetentionExpire, period_end_ms, period_of
+from contracts.periods import period_end_ms, period_of
+from contracts.retention import RetentionExpire
 from contracts.services import Call, ResponseField, encode_call
 from contracts.subjects import SubjectsKey
 from ledger import store_keys
