@@ -5,8 +5,9 @@ unreachable. Results are limited to the datasets of the user's token. The functi
 but `get_status` raise `StatsNotReady` while the statistics are unavailable.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Literal
 
 from audit.reports.anomalies import HOUR_MS
@@ -189,12 +190,38 @@ def get_breakdown(
     Groups without requests or decisions in the period and the one before are omitted. There is no
     comparison with a period that began before the first grant was requested.
     """
-    stats, scope, before = get_usage_stats(ctx), ctx.token.datasets, period.previous
     dimensions = (by,) if isinstance(by, str) else by
-    current = stats.totals(selection, scope, period.since_ms, period.until_ms, by=dimensions)
+    return get_breakdowns(ctx, selection, period, groupings=[dimensions])[0]
+
+
+def get_breakdowns(
+    ctx: PageContext,
+    selection: Selection,
+    period: Period,
+    *,
+    groupings: Sequence[Sequence[Dimension]],
+) -> list[list[BreakdownRow]]:
+    """Return the result of `get_breakdown` for each grouping, reading the period only once."""
+    stats, before = get_usage_stats(ctx), period.previous
+    query = partial(stats.breakdowns, selection, ctx.token.datasets, groupings=groupings)
+    current = query(period.since_ms, period.until_ms)
     previous = None
     if stats.has_history(before.since_ms):
-        previous = stats.totals(selection, scope, before.since_ms, before.until_ms, by=dimensions)
+        previous = query(before.since_ms, before.until_ms)
+    return [
+        _compare_groups(
+            selection, dimensions, current[index], previous[index] if previous else None
+        )
+        for index, dimensions in enumerate(groupings)
+    ]
+
+
+def _compare_groups(
+    selection: Selection,
+    dimensions: Sequence[Dimension],
+    current: dict[tuple[str, ...], Totals],
+    previous: dict[tuple[str, ...], Totals] | None,
+) -> list[BreakdownRow]:
     rows = []
     for key in dict.fromkeys([*current, *(previous or ())]):
         totals = current.get(key, Totals())

@@ -4,6 +4,10 @@ The database is derived entirely from the ledger, so it is not backed up, and it
 missing, corrupt, or of another schema version or ledger. Counts are retained per minute for two
 days, per hour for forty days, and per day indefinitely.
 
+Two kinds of pre-aggregated totals keep long periods cheap. Rollups sum each grant over several
+days, so that any period is covered by a few buckets (`cover_period`). The `daily_` tables sum each
+day over many grants, so that a chart reads one row per day.
+
 A `line` is a row of the `lines` table: one grant with its consumer, provider and dataset. A grant
 is `in_key_figures` unless it is an emergency or serves My data.
 """
@@ -11,13 +15,15 @@ is `in_key_figures` unless it is an emergency or serves My data.
 import sqlite3
 from pathlib import Path
 
+from audit.reports.anomalies import HOUR_MS
 from audit.reports.metrics import TOTAL_NAMES
 from audit.reports.usage_stats import (
     COUNTER_NAMES,
     Usage,
 )
+from contracts.calendars import DAY_MS, MINUTE_MS
 
-SCHEMA_VERSION = 10
+SCHEMA_VERSION = 11
 """The schema version. A database with another version is rebuilt."""
 
 MINUTELY_RETENTION_MINUTES = 2 * 1_440
@@ -29,6 +35,17 @@ NO_USAGE = Usage()
 
 MINUTES, DAYS, HOURS = 0, 1, 2
 """Values of the `span` column. `at` is the number of the minute, local day or hour since 1970."""
+
+ROLLUPS = (4, 16, 64, 256)
+"""Further values of `span`: buckets of that many days. `at` is the local day divided by `span`."""
+
+SPAN_MS = {MINUTES: MINUTE_MS, HOURS: HOUR_MS, DAYS: DAY_MS} | {
+    days: days * DAY_MS for days in ROLLUPS
+}
+"""The length of each span's buckets in milliseconds, shortest first."""
+
+ANY = "*"
+"""Stands for all departments or datasets in a key of the `daily_` tables."""
 
 MAX_COLUMN = "people_max"
 """The only count that is aggregated as a maximum. All others are sums."""
@@ -64,6 +81,14 @@ CREATE TABLE counts (
     span, at, line, {", ".join(COUNTER_NAMES)},
     PRIMARY KEY (span, at, line)) WITHOUT ROWID;
 
+CREATE TABLE daily_requests (
+    party, dataset, at, {", ".join(TOTAL_NAMES)},
+    PRIMARY KEY (party, dataset, at)) WITHOUT ROWID;
+
+CREATE TABLE daily_counts (
+    provider, consumer, at, {", ".join(COUNTER_NAMES)},
+    PRIMARY KEY (provider, consumer, at)) WITHOUT ROWID;
+
 CREATE TABLE exports (time_ms, grant_id, exports, rows);
 CREATE INDEX export_times ON exports (time_ms);
 
@@ -71,6 +96,31 @@ CREATE TABLE codes (
     span, at, line, code, number,
     PRIMARY KEY (span, at, line, code)) WITHOUT ROWID;
 """
+
+
+def cover_period(span: int, first: int, stop: int, offset_ms: int) -> list[tuple[int, int, int]]:
+    """Return the fewest buckets that cover exactly the buckets `[first, stop)` of a span.
+
+    Args:
+        offset_ms: The offset of local time from UTC, a whole number of minutes.
+
+    Returns:
+        Disjoint ranges `(span, first, stop)`, at most two per span. Some may be empty.
+    """
+    longer = next((each for each in SPAN_MS if SPAN_MS[each] > SPAN_MS[span]), None)
+    if longer is None:
+        return [(span, first, stop)]
+    ratio = SPAN_MS[longer] // SPAN_MS[span]
+    shift = offset_ms // MINUTE_MS if span == MINUTES else 0  # only minutes are numbered in UTC
+    inner_first = (first + shift + ratio - 1) // ratio
+    inner_stop = (stop + shift) // ratio
+    if inner_first >= inner_stop:
+        return [(span, first, stop)]
+    return [
+        (span, first, inner_first * ratio - shift),
+        *cover_period(longer, inner_first, inner_stop, offset_ms),
+        (span, inner_stop * ratio - shift, stop),
+    ]
 
 
 def open_database(path: Path, ledger_id: bytes, offset_ms: int) -> sqlite3.Connection:

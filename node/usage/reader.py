@@ -13,7 +13,6 @@ from audit.reports.anomalies import (
     BASELINE_WEEKS,
     DAY_HOURS,
     DENIED_MIN,
-    HOUR_MS,
     MISSING_MIN,
     PEOPLE_MIN,
     RATE_MIN,
@@ -38,6 +37,7 @@ from contracts.calendars import DAY_MS, MINUTE_MS
 from ledger.quotas import select_fairly
 from node.errors import StatsNotReady
 from node.usage.database import (
+    ANY,
     DAYS,
     HOURLY_RETENTION_MINUTES,
     HOURS,
@@ -45,6 +45,8 @@ from node.usage.database import (
     MINUTELY_RETENTION_MINUTES,
     MINUTES,
     NO_USAGE,
+    SPAN_MS,
+    cover_period,
 )
 
 ROWS_MAX = 2_000
@@ -56,8 +58,6 @@ cannot crowd out the others.
 
 ALERT_CANDIDATES_MAX = 1_000
 """Maximum grants per day that are evaluated for alerts, divided fairly among providers."""
-
-_SPAN_MS = {DAYS: DAY_MS, HOURS: HOUR_MS, MINUTES: MINUTE_MS}
 
 _RETENTION_MS = {
     HOURS: HOURLY_RETENTION_MINUTES * MINUTE_MS,
@@ -74,22 +74,29 @@ _SUM_OF = {
 
 _SUMS = ", ".join(_SUM_OF.values())
 
-_FILTER = (
-    "JOIN lines USING (line) WHERE span = :span AND at >= :first AND at < :stop "
-    "AND (:provider IS NULL OR provider = :provider) "
-    "AND (:consumer IS NULL OR consumer = :consumer)"
-)
+# CROSS JOIN makes SQLite look up each range of `cover_period` instead of scanning the table.
+_COVER = "json_each(:cover) AS ranges CROSS JOIN"
+_IN_RANGES = """span = json_extract(ranges.value, '$[0]')
+    AND at >= json_extract(ranges.value, '$[1]') AND at < json_extract(ranges.value, '$[2]')"""
+
+_BETWEEN_PARTIES = f":provider IN ('{ANY}', provider) AND :consumer IN ('{ANY}', consumer)"
 _SELECT_SUMMARY = f"""
-    SELECT line, grant_id, consumer, provider, dataset, {_SUMS} FROM counts {_FILTER}
+    SELECT line, grant_id, consumer, provider, dataset, {_SUMS}
+    FROM {_COVER} counts CROSS JOIN lines USING (line) WHERE {_IN_RANGES} AND {_BETWEEN_PARTIES}
     GROUP BY line
     ORDER BY row_number() OVER (PARTITION BY provider ORDER BY total(exchanges) DESC, line)
     LIMIT :limit"""  # noqa: S608 - only constants
 _SELECT_CODES = f"""
-    SELECT line, code, CAST(total(number) AS INTEGER) AS number FROM codes {_FILTER}
-        AND line IN (SELECT value FROM json_each(:lines))
+    SELECT line, code, CAST(total(number) AS INTEGER) AS number FROM {_COVER} codes
+    WHERE {_IN_RANGES} AND line IN (SELECT value FROM json_each(:lines))
     GROUP BY line, code ORDER BY number DESC, code"""  # noqa: S608 - only constants
-_SELECT_TIMESERIES = f"""
-    SELECT at, {_SUMS} FROM counts {_FILTER}
+_SELECT_MINUTELY_COUNTS = f"""
+    SELECT at, {_SUMS} FROM counts JOIN lines USING (line)
+    WHERE span = {MINUTES} AND at >= :first AND at < :stop AND {_BETWEEN_PARTIES}
+    GROUP BY at ORDER BY at"""  # noqa: S608 - only constants
+_SELECT_DAILY_COUNTS = f"""
+    SELECT at, {_SUMS} FROM daily_counts
+    WHERE provider = :provider AND consumer = :consumer AND at >= :first AND at < :stop
     GROUP BY at ORDER BY at"""  # noqa: S608 - only constants
 
 _SELECTED = """
@@ -97,30 +104,55 @@ _SELECTED = """
     AND (:dataset IS NULL OR dataset = :dataset)
     AND (:party IS NULL OR :party IN (consumer, provider))
     AND (:scope = '[]' OR dataset IN (SELECT value FROM json_each(:scope)))"""
-_SELECT_TOTALS = """
-    WITH events AS (
-        SELECT at, grant_id, application AS named, served, denied, failed,
-            timed, response_ms, decisions, decision_ms
-        FROM requests WHERE span = :span AND at >= :first AND at < :stop
-        UNION ALL
-        SELECT (time_ms + :shift_ms) / :span_ms, grant_id, :unknown, 0, 0, 0, 0, 0, 1,
-            time_ms - requested_ms
-        FROM decisions JOIN grants USING (grant_id)
-        WHERE time_ms >= :first * :span_ms - :shift_ms AND time_ms < :stop * :span_ms - :shift_ms
-            AND status != 'requested' AND in_key_figures),
-    resolved AS (
-        SELECT *, (at - :first) / :step AS point, CASE WHEN named != :unknown THEN named
-            WHEN instr(applications, ',') THEN '' ELSE applications END AS name
-        FROM events JOIN grants USING (grant_id))
-    SELECT total(served) AS ranking, total(denied), total(failed),
-        total(timed * NOT has_external_delivery),
-        total(response_ms * NOT has_external_delivery),
-        total(decisions), total(decision_ms), {keys}
-    FROM (SELECT *, consumer || '/' || name AS application FROM resolved)
-    WHERE (:application IS NULL OR name = :application) AND {selected}
-    GROUP BY {keys}
+_TOTALS = ", ".join(f"total({name}) AS {name}" for name in TOTAL_NAMES)
+_APPLICATION_NAME = """
+    CASE WHEN application != :unknown THEN application
+        WHEN instr(applications, ',') THEN '' ELSE applications END"""
+_SELECTED_REQUESTS = f"{_SELECTED} AND (:application IS NULL OR {_APPLICATION_NAME} = :application)"
+_SELECT_DECISIONS = """
+    SELECT (time_ms + :shift_ms) / :span_ms AS at, grant_id, :unknown AS application,
+        0 AS served, 0 AS denied, 0 AS failed, 0 AS timed, 0 AS response_ms,
+        1 AS decisions, time_ms - requested_ms AS decision_ms
+    FROM decisions JOIN grants USING (grant_id)
+    WHERE time_ms >= :first * :span_ms - :shift_ms AND time_ms < :stop * :span_ms - :shift_ms
+        AND status != 'requested' AND in_key_figures"""
+_CREATE_GRANT_TOTALS = f"""
+    CREATE TEMP TABLE grant_totals AS
+    SELECT grant_id, consumer, provider, dataset, purpose,
+        consumer || '/' || {_APPLICATION_NAME} AS application, {", ".join(TOTAL_NAMES)}
+    FROM (
+        SELECT NULL, grant_id, application, {_TOTALS} FROM {_COVER} requests WHERE {_IN_RANGES}
+        GROUP BY grant_id, application
+        UNION ALL {_SELECT_DECISIONS})
+    CROSS JOIN grants USING (grant_id)
+    WHERE {_SELECTED_REQUESTS}"""  # noqa: S608 - only constants
+_SELECT_GROUPS = """
+    SELECT {totals}, {keys} FROM grant_totals GROUP BY {keys}
     ORDER BY row_number() OVER (PARTITION BY min(provider) ORDER BY total(served) DESC, {keys}),
-        ranking DESC, {keys} LIMIT :limit"""
+        total(served) DESC, {keys} LIMIT ?"""
+
+# The sources of a series. Each returns the totals per `at`.
+_SELECT_RECENT_REQUESTS = f"""
+    SELECT at, {_TOTALS} FROM requests CROSS JOIN grants USING (grant_id)
+    WHERE span = :span AND at >= :first AND at < :stop AND {_SELECTED_REQUESTS}
+    GROUP BY at"""  # noqa: S608 - only constants
+_SELECT_DAILY_REQUESTS = f"""
+    SELECT at, {_TOTALS} FROM daily_requests
+    WHERE party = coalesce(:party, '{ANY}') AND dataset IN (SELECT value FROM json_each(:datasets))
+        AND at >= :first AND at < :stop
+    GROUP BY at"""  # noqa: S608 - only constants
+_SELECT_DAILY_REQUESTS_OF_GRANTS = f"""
+    SELECT at, {_TOTALS} FROM grants CROSS JOIN requests USING (grant_id)
+    WHERE span = {DAYS} AND at IN (SELECT value FROM json_each(:days)) AND {_SELECTED_REQUESTS}
+    GROUP BY at"""  # noqa: S608 - only constants
+_SELECT_SERIES = f"""
+    SELECT (at - :first) / :step AS point, {_TOTALS} FROM (
+        {{source}}
+        UNION ALL
+        SELECT at, {_TOTALS} FROM ({_SELECT_DECISIONS}) CROSS JOIN grants USING (grant_id)
+        WHERE {_SELECTED_REQUESTS} GROUP BY at)
+    GROUP BY point"""  # noqa: S608 - only constants
+
 _APPROVED = f"""
     status = 'approved' AND until_ms > :now_ms AND from_ms <= :now_ms AND {_SELECTED}
     AND (:application IS NULL OR instr(',' || applications || ',', ',' || :application || ','))"""
@@ -216,7 +248,7 @@ class FailingService(NamedTuple):
 
 
 class UsageStatsReader:
-    """Queries the usage statistics. Thread-safe. Each query blocks for a few milliseconds.
+    """Queries the usage statistics. Blocking and thread-safe.
 
     Queries raise `StatsNotReady` until the database exists. Times are Unix milliseconds. A period
     `[since_ms, until_ms)` is rounded outwards to whole minutes if it lies within the last two days,
@@ -244,9 +276,9 @@ class UsageStatsReader:
 
         The result has at most `ROWS_MAX` rows, and omits grants without any activity.
         """
-        filters = {"provider": provider, "consumer": consumer}
+        filters = {"provider": provider or ANY, "consumer": consumer or ANY}
         with self._read_transaction() as db:
-            parameters = filters | _period_parameters(db, since_ms, until_ms)
+            parameters = filters | _cover_parameters(db, _period_parameters(db, since_ms, until_ms))
             rows = db.execute(_SELECT_SUMMARY, {**parameters, "limit": ROWS_MAX}).fetchall()
             lines = json.dumps([row[0] for row in rows])
             codes: dict[int, dict[str, int]] = {}
@@ -273,15 +305,15 @@ class UsageStatsReader:
         consumer: str | None = None,
     ) -> tuple[UsageBucket, ...]:
         """Return the counts per minute or per day in order, omitting those without activity."""
-        filters = {"provider": provider, "consumer": consumer}
+        filters = {"provider": provider or ANY, "consumer": consumer or ANY}
         with self._read_transaction() as db:
             parameters = filters | _period_parameters(db, since_ms, until_ms)
             (offset_ms,) = db.execute("SELECT utc_offset_ms FROM progress").fetchone()
-            rows = db.execute(_SELECT_TIMESERIES, parameters).fetchall()
-        if parameters["span"] == MINUTES:
-            length_ms, shift_ms = MINUTE_MS, 0
-        else:
-            length_ms, shift_ms = DAY_MS, offset_ms
+            if parameters["span"] == MINUTES:
+                query, length_ms, shift_ms = _SELECT_MINUTELY_COUNTS, MINUTE_MS, 0
+            else:
+                query, length_ms, shift_ms = _SELECT_DAILY_COUNTS, DAY_MS, offset_ms
+            rows = db.execute(query, parameters).fetchall()
         return tuple(UsageBucket(at * length_ms - shift_ms, Usage(*counts)) for at, *counts in rows)
 
     def newest_grants(self, after: str, *, limit: int) -> list[str]:
@@ -313,10 +345,23 @@ class UsageStatsReader:
         Args:
             scope: The datasets to which the result is limited, or empty for all.
         """
+        return self.breakdowns(selection, scope, since_ms, until_ms, groupings=[by])[0]
+
+    def breakdowns(
+        self,
+        selection: Selection,
+        scope: Sequence[str],
+        since_ms: int,
+        until_ms: int,
+        *,
+        groupings: Sequence[Sequence[Dimension]],
+    ) -> list[dict[tuple[str, ...], Totals]]:
+        """Return the result of `totals` for each grouping, reading the period only once."""
         with self._read_transaction() as db:
-            parameters = _filter_parameters(selection, scope)
-            parameters |= _bucket_parameters(db, since_ms, until_ms, step_ms=DAY_MS)
-            return _query_totals(db, by, parameters)
+            buckets = _bucket_parameters(db, since_ms, until_ms, step_ms=DAY_MS)
+            parameters = _filter_parameters(selection, scope) | buckets
+            db.execute(_CREATE_GRANT_TOTALS, parameters | _cover_parameters(db, buckets))
+            return [_query_groups(db, keys) for keys in groupings]
 
     def series(
         self,
@@ -333,13 +378,13 @@ class UsageStatsReader:
         """
         with self._read_transaction() as db:
             buckets = _bucket_parameters(db, since_ms, until_ms, step_ms=step_ms)
-            totals = _query_totals(db, ["point"], _filter_parameters(selection, scope) | buckets)
+            totals = _query_series(db, selection, scope, buckets)
         span_ms = buckets["span_ms"]
         starts = range(buckets["first"], buckets["stop"], buckets["step"])
         intervals = {}
         for point, at in enumerate(starts):
             start_ms = at * span_ms - buckets["shift_ms"]
-            intervals[start_ms] = totals.get((str(point),), Totals())
+            intervals[start_ms] = totals.get(point, Totals())
         return buckets["step"] * span_ms, intervals
 
     def has_history(self, since_ms: int) -> bool:
@@ -469,16 +514,18 @@ def _bucket_parameters(
     is_ongoing = until_ms > time_ms
     bounds = (since_ms,) if is_ongoing else (since_ms, until_ms)
     retained = [
-        span for span in _SPAN_MS if span == DAYS or since_ms >= time_ms - _RETENTION_MS[span]
+        span
+        for span in (DAYS, HOURS, MINUTES)
+        if span == DAYS or since_ms >= time_ms - _RETENTION_MS[span]
     ]
 
     def fits(span_ms: int) -> bool:
         is_aligned = all((bound_ms + offset_ms) % span_ms == 0 for bound_ms in bounds)
         return is_aligned and span_ms <= step_ms
 
-    fitting = [span for span in retained if fits(_SPAN_MS[span])]
+    fitting = [span for span in retained if fits(SPAN_MS[span])]
     span = fitting[0] if fitting else retained[-1]
-    span_ms = _SPAN_MS[span]
+    span_ms = SPAN_MS[span]
     shift_ms = 0 if span == MINUTES else offset_ms
     round_up_ms = span_ms - 1 if is_ongoing else 0
     return {
@@ -491,18 +538,50 @@ def _bucket_parameters(
     }
 
 
-def _query_totals(
-    db: sqlite3.Connection, keys: Sequence[str], parameters: dict[str, object]
-) -> dict[tuple[str, ...], Totals]:
+def _cover_parameters(db: sqlite3.Connection, buckets: dict[str, int]) -> dict[str, str]:
+    (offset_ms,) = db.execute("SELECT utc_offset_ms FROM progress").fetchone()
+    ranges = cover_period(buckets["span"], buckets["first"], buckets["stop"], offset_ms)
+    return {"cover": json.dumps(ranges)}
+
+
+def _query_groups(db: sqlite3.Connection, keys: Sequence[str]) -> dict[tuple[str, ...], Totals]:
     columns = [*keys, "''"]  # the constant keeps GROUP BY valid if there are no keys
-    query = _SELECT_TOTALS.format(keys=", ".join(columns), selected=_SELECTED)
+    query = _SELECT_GROUPS.format(keys=", ".join(columns), totals=_TOTALS)
     count = len(TOTAL_NAMES)
-    totals = {}
-    for row in db.execute(query, parameters):
-        group = tuple(map(str, row[count:-1]))
-        values = [max(0, int(value)) for value in row[:count]]
-        totals[group] = Totals(*values)
-    return totals
+    return {row[count:-1]: _parse_totals(row[:count]) for row in db.execute(query, (ROWS_MAX,))}
+
+
+def _query_series(
+    db: sqlite3.Connection, selection: Selection, scope: Sequence[str], buckets: dict[str, int]
+) -> dict[int, Totals]:
+    """Return the totals by interval number, from the smallest table that has the selection."""
+    parameters = _filter_parameters(selection, scope) | buckets
+    if buckets["span"] != DAYS:
+        source = _SELECT_RECENT_REQUESTS
+    elif (datasets := _find_daily_datasets(selection, scope)) is not None:
+        source = _SELECT_DAILY_REQUESTS
+        parameters["datasets"] = json.dumps(datasets)
+    else:
+        source = _SELECT_DAILY_REQUESTS_OF_GRANTS
+        parameters["days"] = json.dumps(list(range(buckets["first"], buckets["stop"])))
+    rows = db.execute(_SELECT_SERIES.format(source=source), parameters)
+    return {point: _parse_totals(values) for point, *values in rows}
+
+
+def _find_daily_datasets(selection: Selection, scope: Sequence[str]) -> Sequence[str] | None:
+    """Return a selection's `dataset` keys in `daily_requests`, or None if it has no rows there."""
+    if selection == Selection():
+        return scope or [ANY]
+    if selection == Selection(party=selection.party) and not scope:
+        return [ANY]
+    dataset = selection.dataset
+    if dataset and selection == Selection(provider=dataset.partition("/")[0], dataset=dataset):
+        return [dataset] if not scope or dataset in scope else []
+    return None
+
+
+def _parse_totals(values: Sequence[float]) -> Totals:
+    return Totals(*(max(0, int(value)) for value in values))
 
 
 def _query_purposes(

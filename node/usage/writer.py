@@ -8,7 +8,7 @@ its position in one transaction, so a restart resumes at the right block.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import astuple
+from dataclasses import astuple, replace
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -30,7 +30,6 @@ from audit.reports.usage_stats import (
     OTHER_CODE,
     GrantNames,
     PendingCounts,
-    Usage,
     UsageCounter,
     day_of,
 )
@@ -55,13 +54,14 @@ from ledger.types import LeafIndex
 from node.replica.ports import StoreReader
 from node.storage.leveldb import LedgerStore, StateView
 from node.usage.database import (
+    ANY,
     DAYS,
     HOURLY_RETENTION_MINUTES,
     HOURS,
     MAX_COLUMN,
     MINUTELY_RETENTION_MINUTES,
     MINUTES,
-    NO_USAGE,
+    ROLLUPS,
     open_database,
 )
 
@@ -84,21 +84,31 @@ _COUNT_PLACEHOLDERS = ", ".join("?" for _ in COUNTER_NAMES)
 _SUM_UPDATES = ", ".join(
     f"{name} = {name} + excluded.{name}" for name in COUNTER_NAMES if name != MAX_COLUMN
 )
-_ADD_COUNTS = f"""
-    INSERT INTO counts VALUES (?, ?, ?, {_COUNT_PLACEHOLDERS}) ON CONFLICT DO UPDATE SET
-        {MAX_COLUMN} = max({MAX_COLUMN}, excluded.{MAX_COLUMN}),
-        {_SUM_UPDATES}"""  # noqa: S608 - only constants
-_ADD_REQUESTS = """
-    INSERT INTO requests VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT DO UPDATE SET
+_UPSERT_COUNTS = f"""
+    VALUES (?, ?, ?, {_COUNT_PLACEHOLDERS}) ON CONFLICT DO UPDATE SET
+        {MAX_COLUMN} = max({MAX_COLUMN}, excluded.{MAX_COLUMN}), {_SUM_UPDATES}"""
+_ADD_COUNTS = f"INSERT INTO counts {_UPSERT_COUNTS}"
+_ADD_DAILY_COUNTS = f"INSERT INTO daily_counts {_UPSERT_COUNTS}"
+_UPDATE_REQUESTS = """
+    ON CONFLICT DO UPDATE SET
         served = served + excluded.served, denied = denied + excluded.denied,
         failed = failed + excluded.failed, timed = timed + excluded.timed,
         response_ms = response_ms + excluded.response_ms"""
+_ADD_REQUESTS = f"""
+    INSERT INTO requests VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
+    {_UPDATE_REQUESTS}"""  # noqa: S608 - only constants
+_ADD_DAILY_REQUESTS = f"""
+    INSERT INTO daily_requests VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
+    {_UPDATE_REQUESTS}"""  # noqa: S608 - only constants
+_SELECT_GRANT = (
+    "SELECT consumer, provider, dataset, has_external_delivery FROM grants WHERE grant_id = ?"
+)
 _ADD_FAULT = (
     "INSERT INTO faults VALUES (?1, ?2, ?2, ?3) ON CONFLICT DO UPDATE SET last_ms = ?2, code = ?3"
 )
 _SELECT_DAILY_EXPORTS = """
     SELECT max(time_ms), grant_id, sum(exports), CAST(total(rows) AS INTEGER) FROM exports
-    WHERE time_ms < ? GROUP BY grant_id, (time_ms + ?) / ?"""
+    WHERE time_ms >= ? AND time_ms < ? GROUP BY grant_id, (time_ms + ?) / ?"""
 _ADD_EXPORTS = "INSERT INTO exports VALUES (?, ?, ?, ?)"
 _PUT_GRANT = "INSERT OR REPLACE INTO grants VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 _ADD_PURPOSE = (
@@ -123,14 +133,14 @@ class UsageStatsWriter:
         db = open_database(path, ledger_id, offset_ms)
         self._db = db
         self._offset_ms = offset_ms
-        self._merged_until_ms = 0
         self._line_ids: LRUCache[GrantNames, int] = LRUCache(CACHE_ENTRIES_MAX)
         self._grants: LRUCache[bytes, GrantNames] = LRUCache(CACHE_ENTRIES_MAX)
         self._fields: LRUCache[tuple[bytes, int], tuple[str, ...]] = LRUCache(CACHE_ENTRIES_MAX)
         self._receipts: ReceiptCache = LRUCache(RECEIPTS_MAX)
         self._codes: dict[str, set[str]] = {}
         for provider, code in db.execute(
-            "SELECT DISTINCT provider, code FROM codes JOIN lines USING (line)"
+            "SELECT DISTINCT provider, code FROM codes JOIN lines USING (line) WHERE span = ?",
+            (ROLLUPS[-1],),
         ):
             self._codes.setdefault(provider, set()).add(code)
 
@@ -146,7 +156,8 @@ class UsageStatsWriter:
         Returns:
             The last counted height, and whether more blocks can be counted immediately.
         """
-        height, first = self._db.execute("SELECT height, next_leaf FROM progress").fetchone()
+        progress = self._db.execute("SELECT height, next_leaf, time_ms FROM progress")
+        height, first, counted_ms = progress.fetchone()
         if certified_height <= height:
             return height, False
         last = find_header(store.get, certified_height)
@@ -169,9 +180,10 @@ class UsageStatsWriter:
             return height, False
         with self._db:
             self._db.execute("BEGIN")
+            self._db.executemany(_PUT_GRANT, filter(None, changed))
             self._store_requests(requests.counts, newest_ms // MINUTE_MS)
             self._store_counts(counted, newest_ms // MINUTE_MS)
-            self._db.executemany(_PUT_GRANT, filter(None, changed))
+            self._merge_old_exports(counted_ms, last_header.time_ms)
             self._db.execute(
                 "UPDATE progress SET height = ?, next_leaf = ?, time_ms = ?",
                 (
@@ -184,9 +196,19 @@ class UsageStatsWriter:
 
     def _store_requests(self, counts: RequestCounts, newest_minute: int) -> None:
         for (minute, grant_id, application), totals in counts.totals.items():
-            values = [min(value, COUNT_MAX) for value in astuple(totals)]
+            grant = self._db.execute(_SELECT_GRANT, (grant_id.hex(),)).fetchone()
+            if grant is None:
+                continue
+            consumer, provider, dataset, has_external_delivery = grant
+            counted = replace(totals, timed=0, response_ms=0) if has_external_delivery else totals
+            values = [min(value, COUNT_MAX) for value in astuple(counted)]
             for bucket in self._buckets(minute, newest_minute):
                 self._db.execute(_ADD_REQUESTS, (*bucket, grant_id.hex(), application, *values))
+            day = day_of(minute, self._offset_ms)
+            # A set, because a department may use its own data.
+            subsets = {(ANY, ANY), (consumer, ANY), (provider, ANY), (ANY, dataset)}
+            for subset in subsets:
+                self._db.execute(_ADD_DAILY_REQUESTS, (*subset, day, *values))
         for dataset, time_ms, code in counts.health:
             if code is None:
                 self._db.execute("DELETE FROM faults WHERE dataset = ?", (dataset,))
@@ -199,26 +221,20 @@ class UsageStatsWriter:
 
     def _store_counts(self, counted: PendingCounts, newest_minute: int) -> None:
         """Add counts to the tables, and delete those that are past their retention."""
-        totals: dict[tuple[int, int, int], Usage] = {}
-        codes: dict[tuple[int, int, int, str], int] = {}
         for (minute, grant), usage in counted.usage.items():
-            for span, at in self._buckets(minute, newest_minute):
-                key = (span, at, self._get_line_id(grant))
-                totals[key] = totals.get(key, NO_USAGE).plus(usage)
-        for (minute, grant, reported), number in counted.codes.items():
-            code = self._bounded_code(grant.provider, reported)
-            for span, at in self._buckets(minute, newest_minute):
-                code_key = (span, at, self._get_line_id(grant), code)
-                codes[code_key] = codes.get(code_key, 0) + number
-        for key, usage in totals.items():
+            line, day = self._get_line_id(grant), day_of(minute, self._offset_ms)
             values = [min(count, COUNT_MAX) for count in usage.values()]
-            self._db.execute(_ADD_COUNTS, (*key, *values))
-        for code_key, number in codes.items():
-            self._db.execute(_ADD_CODE, (*code_key, min(number, COUNT_MAX)))
+            for bucket in self._buckets(minute, newest_minute):
+                self._db.execute(_ADD_COUNTS, (*bucket, line, *values))
+            for subset in product((grant.provider, ANY), (grant.consumer, ANY)):
+                self._db.execute(_ADD_DAILY_COUNTS, (*subset, day, *values))
+        for (minute, grant, reported), number in counted.codes.items():
+            line, code = self._get_line_id(grant), self._bounded_code(grant.provider, reported)
+            for bucket in self._buckets(minute, newest_minute):
+                self._db.execute(_ADD_CODE, (*bucket, line, code, min(number, COUNT_MAX)))
         for (grant, *terms), times in counted.purposes.items():
             self._db.execute(_ADD_PURPOSE, (self._get_line_id(grant), *terms, *times))
         self._db.executemany(_ADD_EXPORTS, counted.exports)
-        self._merge_old_exports(newest_minute)
         oldest = {
             MINUTES: newest_minute - MINUTELY_RETENTION_MINUTES,
             HOURS: self._hour(newest_minute - HOURLY_RETENTION_MINUTES),
@@ -228,20 +244,21 @@ class UsageStatsWriter:
             self._db.execute("DELETE FROM codes WHERE span = ? AND at < ?", (span, at))
             self._db.execute("DELETE FROM requests WHERE span = ? AND at < ?", (span, at))
 
-    def _merge_old_exports(self, newest_minute: int) -> None:
-        """Once a day, reduce the exports past the hourly retention to one row per grant and day."""
-        day = day_of(newest_minute - HOURLY_RETENTION_MINUTES, self._offset_ms)
-        until_ms = day * DAY_MS - self._offset_ms
-        if until_ms > self._merged_until_ms:
-            parameters = (until_ms, self._offset_ms, DAY_MS)
-            daily = self._db.execute(_SELECT_DAILY_EXPORTS, parameters).fetchall()
-            self._db.execute("DELETE FROM exports WHERE time_ms < ?", (until_ms,))
-            self._db.executemany(_ADD_EXPORTS, daily)
-            self._merged_until_ms = until_ms
+    def _merge_old_exports(self, before_ms: int, after_ms: int) -> None:
+        """Keep one row per grant for each day that left the hourly retention between two times."""
+        bounds_ms = []
+        for time_ms in (before_ms, after_ms):
+            day = day_of(time_ms // MINUTE_MS - HOURLY_RETENTION_MINUTES, self._offset_ms)
+            bounds_ms.append(day * DAY_MS - self._offset_ms)
+        parameters = (*bounds_ms, self._offset_ms, DAY_MS)
+        daily = self._db.execute(_SELECT_DAILY_EXPORTS, parameters).fetchall()
+        self._db.execute("DELETE FROM exports WHERE time_ms >= ? AND time_ms < ?", bounds_ms)
+        self._db.executemany(_ADD_EXPORTS, daily)
 
     def _buckets(self, minute: int, newest_minute: int) -> list[tuple[int, int]]:
         """Return the `(span, at)` buckets that contain a minute and are still retained."""
-        spans = [(DAYS, day_of(minute, self._offset_ms))]
+        day = day_of(minute, self._offset_ms)
+        spans = [(DAYS, day), *((days, day // days) for days in ROLLUPS)]
         if minute >= newest_minute - HOURLY_RETENTION_MINUTES:
             spans.append((HOURS, self._hour(minute)))
         if minute >= newest_minute - MINUTELY_RETENTION_MINUTES:

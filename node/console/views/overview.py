@@ -27,9 +27,9 @@ def _show_overview(ctx: PageContext) -> PageResponse:
     status = dashboard.get_status(ctx, everything)
     figures = dashboard.get_figures(ctx, everything, period)
     series = dashboard.get_series(ctx, everything, period)
-    datasets = dashboard.get_breakdown(ctx, everything, period, by="dataset")
-    consumers = dashboard.get_breakdown(ctx, everything, period, by="consumer")
-    pairs = dashboard.get_breakdown(ctx, everything, period, by=("dataset", "consumer"))
+    datasets, consumers, pairs = dashboard.get_breakdowns(
+        ctx, everything, period, groupings=[["dataset"], ["consumer"], ["dataset", "consumer"]]
+    )
     with open_snapshot(ctx.department) as view:
         cells = CellBuilder(ctx, view, period.query)
         tables = [

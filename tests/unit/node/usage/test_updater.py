@@ -235,10 +235,11 @@ def test_throttled_cache_recomputes_only_after_cooldown(
 def test_old_exports_are_merged_by_day_and_keep_their_totals(ledger: UsageLedger) -> None:
     grant_id, *_ = ledger.grants
     reader = ledger.count()
-    days = [START_MS // DAY_MS - age for age in (60, 50, 1)]
+    days = [START_MS // DAY_MS - age for age in (39, 30, 1)]
     rows = [(day * DAY_MS + offset, grant_id.hex(), 2, 10) for day in days for offset in (1, 2, 3)]
     with closing(sqlite3.connect(ledger.path)) as db, db:
         db.executemany("INSERT INTO exports VALUES (?, ?, ?, ?)", rows)
+    ledger.advance_clock(20 * DAY_MS)
     ledger.exchange(grant_id)
     ledger.count()
     with closing(sqlite3.connect(ledger.path)) as db:
