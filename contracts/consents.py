@@ -25,7 +25,7 @@ from contracts.grants import (
 )
 from contracts.issuers import get_portal_departments
 from contracts.refusals import Refusal
-from contracts.state import Context, View, consent_key, read
+from contracts.state import WITHDRAWALS_LIST, Context, View, consent_key, read
 from contracts.vocabularies import TermName
 from ledger.codec import Decoder, Format, encode
 from ledger.types import Hash, Natural
@@ -181,4 +181,5 @@ def withdraw(context: Context, body: ConsentWithdraw) -> Refusal | None:
         consent, withdrawn=current_event(context), withdrawal_record=context.record_id
     )
     context.state.put_value(consent_key(body.consent_id), withdrawn)
+    context.state.append(WITHDRAWALS_LIST, [body.consent_id])
     return None

@@ -44,6 +44,7 @@ length or cannot contain a slash, so keys are unambiguous. Values are `ledger.co
 | `list/grants/` publisher `/` dataset            | ListHead of grant ids                   |
 | `list/held/` consumer `/` publisher `/` dataset | ListHead of grant ids                   |
 | `list/emergencies`                              | ListHead of grant ids                   |
+| `list/withdrawals`                              | ListHead of withdrawn consents' ids     |
 | `list/indexes`                                  | ListHead of providers with an index     |
 | `list/questions`                                | ListHead of inquiry ids                 |
 | `list/questions/` department                    | ListHead of the inquiries it opened     |
@@ -79,6 +80,7 @@ TARGET_VOTERS = b"roster/target"
 ISSUERS = b"roster/issuers"
 PROPOSALS_LIST = b"list/proposals"
 INDEXES_LIST = b"list/indexes"
+WITHDRAWALS_LIST = b"list/withdrawals"
 NEXT_RULES = b"rules/next"
 
 
