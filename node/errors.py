@@ -40,6 +40,14 @@ class StoreBehind(NodeError):
     )
 
 
+class VaultTooOld(NodeError):
+    """The vault has a format that this version no longer reads."""
+
+    remedy = (
+        "There is no migration. Use the version of Concordat that wrote it, or create a new node."
+    )
+
+
 class StoreInUse(NodeError):
     """Another process has locked the data directory."""
 

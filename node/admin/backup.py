@@ -8,7 +8,7 @@
 |                | pseudonym and member files in the spool                                      |
 | `outside/PATH` | those of the above that are outside the configuration's directory            |
 | `vault/NAME`   | a point-in-time snapshot of the vault's LevelDB                              |
-| `vault/scopes/…` | the keys of the vault's scopes, and their index                            |
+| `vault/keyring/…` | the keys of the vault's scopes, and their index                           |
 
 A backup is a tar archive followed by a MAC and encrypted with age (`node.admin.backup_key`).
 Nothing in it is parsed before the MAC is verified. It never contains signing keys, so a restored
@@ -88,8 +88,9 @@ from node.errors import (
 from node.exchange.vault import Vault, check_vault_exists
 from node.health.checks import BACKUP_FILE
 from node.replica.errors import StoreCorrupt
+from node.storage.erasable_table import copy_buckets, is_bucket
 from node.storage.leveldb import LedgerStore
-from node.storage.scoped_store import SCOPES_DIRECTORY, is_scope_file
+from node.storage.scoped_store import KEYRING_DIRECTORY
 from node.storage.torn_write import truncate_torn_writes
 from node.sync.block_sync import MEMBERS_FILE
 from node.system.files import (
@@ -195,7 +196,7 @@ def create_backup(config_path: Path, target: Path) -> Backup:
         )
         remove_temporary_files(target)
         with atomic_writer(target, mode=0o600) as file:
-            _write_archive(file, backup, vault, _iter_scope_files(spool / "vault"), key)
+            _write_archive(file, backup, vault, _iter_keyring_files(spool / "vault"), key)
     with suppress(Unavailable):  # the backup itself has succeeded
         write_atomically(spool / BACKUP_FILE, str(backup.created_ms).encode(), mode=0o600)
     return backup
@@ -218,7 +219,7 @@ def _write_archive(
     file: BinaryIO,
     backup: Backup,
     vault: Iterable[Path],
-    scope_files: Iterable[tuple[str, bytes]],
+    keyring_files: Iterable[tuple[str, bytes]],
     key: BackupKey,
 ) -> None:
     manifest = {
@@ -238,7 +239,7 @@ def _write_archive(
         seal_stream(file, key) as stream,
         tarfile.open(fileobj=stream, mode="w|") as archive,
     ):
-        for name, content in chain(members.items(), scope_files):
+        for name, content in chain(members.items(), keyring_files):
             archive.addfile(_tar_header(name, len(content), backup), BytesIO(content))
         for path in vault:
             with path.open("rb") as table:
@@ -246,11 +247,10 @@ def _write_archive(
                 archive.addfile(_tar_header(_VAULT_PREFIX + path.name, size, backup), table)
 
 
-def _iter_scope_files(vault: Path) -> Iterator[tuple[str, bytes]]:
-    """Yield the archive name and the content of each key and index file of the vault's scopes."""
-    for path in filter(is_scope_file, (vault / SCOPES_DIRECTORY).glob("*")):
-        with suppress(FileNotFoundError):
-            yield f"{_VAULT_PREFIX}{SCOPES_DIRECTORY}/{path.name}", path.read_bytes()
+def _iter_keyring_files(vault: Path) -> Iterator[tuple[str, bytes]]:
+    """Yield the archive name and the content of each file of the vault's keyring."""
+    for name, content in copy_buckets(vault / KEYRING_DIRECTORY):
+        yield f"{_VAULT_PREFIX}{KEYRING_DIRECTORY}/{name}", content
 
 
 def _tar_header(name: str, size: int, backup: Backup) -> tarfile.TarInfo:
@@ -414,6 +414,8 @@ def _verify_vault(vault: Path, identity: Identity, *, is_copy: bool = False) -> 
         opened.check_secret()
         if is_copy:
             opened.mark_as_copy()
+        else:
+            opened.erase_orphans()
     finally:
         opened.close()
         if not is_copy:  # a copy links to the node's own tables, whose owner must not change
@@ -541,8 +543,8 @@ def _is_expected_member(member: tarfile.TarInfo) -> bool:
         return False
     directory, _, name = member.name.partition("/")
     if directory == "vault":
-        if name == f"{SCOPES_DIRECTORY}/{Path(name).name}":
-            return is_scope_file(Path(name))
+        if name == f"{KEYRING_DIRECTORY}/{Path(name).name}":
+            return is_bucket(Path(name))
         return "/" not in name and _is_leveldb_file(Path(name))
     if directory in ("files", "outside"):
         is_normalized = os.path.normpath(name) == name and "\0" not in name

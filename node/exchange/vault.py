@@ -25,6 +25,7 @@ node's secret unless marked as plaintext. H() is a hash that is keyed with that 
 | `w` exchange id       | marker of a provider's write: its outcome if the node crashes |
 | `u` exchange id       | plaintext: grant id and height of an unfinished exchange      |
 | `e` record id         | plaintext: grant id and record of a pending revocation        |
+| `j` job               | plaintext: the `Progress` of a background job                 |
 | `v`                   | empty: verifies the node's secret                             |
 | `r`                   | plaintext: marks a copy, whose scopes may have expired since  |
 """
@@ -50,11 +51,11 @@ from ledger.codec import encode
 from ledger.records import Record, parse_record
 from ledger.vrf import VrfKey
 from node.credentials.identity import Identity
-from node.errors import StoreMissing
+from node.errors import StoreMissing, VaultTooOld
 from node.storage.group_commit import GroupCommitWriter
 from node.storage.kv_store import KeyValueStore, SyncTimer
+from node.storage.scope_schedule import Scope as Scope
 from node.storage.scoped_store import Cipher, ScopedStore
-from node.storage.scoped_store import Scope as Scope
 from node.system.alarms import Alarms
 from node.system.files import write_atomically
 
@@ -65,6 +66,13 @@ class UnfinishedExchange:
 
     grant_id: bytes
     since_height: int
+
+
+class Progress(NamedTuple):
+    """How many items of a list on the ledger a job has seen, and which of them need more work."""
+
+    seen_count: int = 0
+    unfinished: tuple[bytes, ...] = ()
 
 
 UNLOCK_TIMEOUT_S = 10.0
@@ -226,7 +234,7 @@ class FieldUsage(NamedTuple):
     first: Mapping[str, tuple[int, int]]
 
 
-CACHED_GRANTS_MAX = 2_000
+CACHED_GRANTS_MAX = 4_096
 """Maximum number of grants whose field usage, or whose charged amounts, are cached in memory."""
 
 
@@ -258,7 +266,11 @@ def open_vault(
 
 
 def check_vault_exists(path: Path, *, keys: Path) -> None:
-    """Raise `StoreMissing` if a vault was created but its directory no longer exists."""
+    """Raise `StoreMissing` if a vault was created but its directory no longer exists.
+
+    Raises `VaultTooOld` if the directory contains a vault of an earlier format.
+    """
+    _check_format(path)
     if (keys / MARKER_FILE).exists() and not path.is_dir():
         raise StoreMissing(
             f"{path} is missing; it contains the openings of this node's receipts",
@@ -271,12 +283,21 @@ def check_vault_exists(path: Path, *, keys: Path) -> None:
         )
 
 
+def _check_format(path: Path) -> None:
+    with suppress(OSError):  # opening the vault reports it
+        if (path / "scopes").exists():
+            raise VaultTooOld(f"an older version of Concordat wrote the vault in {path}")
+
+
 class Vault:
     """Stores exchange openings, subject tags and their keys, and documents about people.
 
     The `put_*` and `begin` methods use group commit. They return a future that is done once the
     write is on disk, or raises `Unavailable` if nothing was stored. A destroyed scope reads as
     empty, and writes to it are discarded. Any other scope without its key raises `StoreCorrupt`.
+
+    Attributes:
+        schedule: The scopes in the order in which they may fall due.
     """
 
     def __init__(
@@ -292,7 +313,9 @@ class Vault:
             StoreInUse: Another process has it open.
             StoreCorrupt: The database is corrupt.
             Unavailable: The disk cannot be accessed.
+            VaultTooOld: It has an earlier format. Nothing was changed.
         """
+        _check_format(path)
         self._identity = identity
         self._subject_count_lock = threading.Lock()
         self._store = KeyValueStore(
@@ -301,6 +324,7 @@ class Vault:
         self._scoped = ScopedStore(
             self._store, identity.derive("vault"), corruption_remedy=CORRUPTION_REMEDY
         )
+        self.schedule = self._scoped.schedule
         self._encrypt = self._scoped.cipher.encrypt
         self._decrypt = self._scoped.cipher.decrypt
         if self._store.get(b"v") is None:
@@ -470,6 +494,10 @@ class Vault:
             {b"r": b""}, [key for prefix in (b"u", b"w", b"e") for key in self._store.keys(prefix)]
         )
 
+    def erase_orphans(self) -> None:
+        """Erase the keys and search terms that a backup has without their data. Blocking."""
+        self._scoped.erase_orphans()
+
     def get(self, exchange_id: bytes) -> Entry | None:
         """Return the entry of an exchange, or None if there is none or it has expired."""
         scope = self.get_scope(exchange_id)
@@ -616,9 +644,19 @@ class Vault:
             for stored in self._scoped.values(scope, kind):
                 yield _DOCUMENT.decode(stored).content
 
-    def scopes(self) -> list[Scope]:
-        """Return the scopes that are in use and not yet destroyed. Blocking."""
-        return self._scoped.scopes()
+    def is_used(self, scope: Scope) -> bool:
+        """Return True if the scope has been written to, and is not yet completely destroyed."""
+        return self._scoped.is_used(scope)
+
+    def get_progress(self, job: bytes) -> Progress:
+        """Return how far a job has followed a list on the ledger. Blocking."""
+        stored = self._store.get(b"j" + job)
+        return Progress() if stored is None else msgspec.msgpack.decode(stored, type=Progress)
+
+    def put_progress(self, job: bytes, progress: Progress) -> None:
+        """Save a job's progress. A restored backup rewinds it with the job's results. Blocking."""
+        if progress != self.get_progress(job):
+            self._store.write({b"j" + job: msgspec.msgpack.encode(progress)})
 
     def get_scope(self, exchange_id: bytes) -> Scope | None:
         """Return the scope of an exchange, even a destroyed one, or None if it has no entry."""

@@ -194,21 +194,27 @@ def find_consent_end_ms(view: View, vault: Vault, consent_id: bytes) -> int | No
     otherwise count again once it is destroyed.
     """
     state = get_consent(view, consent_id)
-    content = vault.get_document(DOCUMENT_KIND, consent_id)
     if state is None:
         return None
+    related = list_related_consents(view, vault, state)
+    replaced = [other for other in related if _rank(other) < _rank(state)]
+    return max(each.ended_ms for each in (state, *replaced))
+
+
+def list_related_consents(view: View, vault: Vault, state: Consent) -> list[Consent]:
+    """List the recorded consents that a provider has of the same person and grant. Blocking."""
+    content = vault.get_document(DOCUMENT_KIND, state.consent_id)
     if content is None:
-        return state.ended_ms
-    stored = STORED_CONSENT.decode(content)
+        return []
     grant = get_grant(view, state.grant_id)
     assert grant is not None, "grants are never deleted"
-    end_ms = state.ended_ms
-    for identifier in stored.identifiers:
+    related = []
+    for identifier in STORED_CONSENT.decode(content).identifiers:
         for document in vault.find_documents(DOCUMENT_KIND, index_by_grant(grant, identifier)):
             other = get_consent(view, STORED_CONSENT.decode(document).signed.terms.consent_id)
-            if other is not None and _rank(other) < _rank(state):
-                end_ms = max(end_ms, other.ended_ms)
-    return end_ms
+            if other is not None:
+                related.append(other)
+    return related
 
 
 def find_verified_ms(vault: Vault, consent_id: bytes) -> int | None:

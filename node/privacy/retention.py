@@ -1,38 +1,30 @@
 """Expires the periods that are due, and destroys what has expired (`contracts.retention`).
 
-Each sweep compares the vault's scopes and the usage indexes with the certified state, and keeps no
-state of its own. It therefore also completes an interrupted destruction, and destroys whatever a
+Each sweep compares the scopes that may be due (`node.privacy.vault_sweeper`) and the usage indexes
+with the certified state. It also completes an interrupted destruction, and destroys whatever a
 restored backup brought back. A node sweeps at startup and then periodically, in a thread.
 A restored vault stays locked until a sweep has seen the current ledger.
 """
 
+import asyncio
 from collections.abc import Callable, Sequence
 
 from audit.usage_index import iter_state_list
-from contracts.catalogue import RETENTION_DEFAULT_MS
 from contracts.consortium import get_setting, is_retired
-from contracts.grants import Grant, get_grant
-from contracts.periods import period_end_ms
 from contracts.retention import (
     Custodian,
     RetentionDestroyed,
-    RetentionExpire,
     get_destroyed_until_ms,
-    get_due_ms,
-    get_holds,
     get_latest_expiry_ms,
     has_recounted,
-    is_expired,
 )
-from contracts.state import INDEXES_LIST, View
-from contracts.subject_requests import get_subject_request
+from contracts.state import INDEXES_LIST
 from ledger.codec import Format
 from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.exchange.batcher import ACTOR, TIMEOUT_S
-from node.exchange.vault import Scope, Vault
-from node.privacy.consent_store import find_consent_end_ms, find_verified_ms
-from node.privacy.request_store import UNRECORDED_MS, find_submitted_ms
+from node.exchange.vault import Vault
 from node.privacy.usage_index import UsageIndexer
+from node.privacy.vault_sweeper import VaultSweeper
 from node.replica import ports
 from node.runtime.node import Node, OutcomeUnknown
 from node.system.periodic import run_periodically
@@ -43,6 +35,9 @@ INTERVAL_S = 3_600.0
 
 RETRY_S = 1.0
 """Time until the next sweep if this one recorded an expiry, or found no certified block."""
+
+BATCH_RECORDS = 100
+"""Number of expiries that are submitted together, and so wait for the same certificate."""
 
 BARRIER_S = 3.0
 """Timeout of one attempt to confirm that a node with a restored vault has caught up."""
@@ -70,6 +65,27 @@ class RetentionEnforcer:
         self._indexer = indexer
         self._clear_caches = clear_caches
         self._are_caches_stale = False
+        self._sweeper = VaultSweeper(
+            node, author.department, vault, on_destroy=self._mark_caches_stale
+        )
+        self._sweep_lock = asyncio.Lock()
+        self._on_time_until_ms = 0
+
+    def find_overdue_since_ms(self) -> int | None:
+        """Return the Unix time since which the oldest destruction is due, or None. Blocking.
+
+        It reads the ledger and the vault's schedule, so it is also true while sweeps fail or hang.
+        That takes one read per grant and a bounded number for requests and consents.
+
+        A period under a legal hold is not due. If a released hold or a new setting moves a due date
+        into the past, it counts from the previous call or sweep. An expired period counts from its
+        expiry. A healthy node lags by up to `INTERVAL_S`, and a provider also waits for its index.
+        """
+        now_ms = self._node.clock.now_ms()
+        due_ms = self._sweeper.find_earliest_due_ms(now_ms)
+        since_ms = now_ms if due_ms is None else min(now_ms, max(due_ms, self._on_time_until_ms))
+        self._on_time_until_ms = since_ms
+        return None if due_ms is None else since_ms
 
     async def run(self) -> None:
         """Call `poll` now and then periodically."""
@@ -83,10 +99,14 @@ class RetentionEnforcer:
         if not settled_ms:
             return RETRY_S
         statement = await in_thread(self._prepare_statement, settled_ms)
-        expiries = await in_thread(self._sweep_vault, settled_ms)
-        if self._vault.is_locked:
-            self._vault.unlock()
-            expiries = await in_thread(self._sweep_vault, settled_ms)  # now also the consents
+        horizon_ms = self._indexer.get_horizon_ms(self._author.department)
+        async with self._sweep_lock:
+            expiries = await self._sweeper.sweep_periods(settled_ms, lambda _period: horizon_ms)
+            await self._sweeper.sweep_documents(settled_ms)
+            if self._vault.is_locked:
+                self._vault.unlock()
+                await self._sweeper.sweep_documents(settled_ms)  # now also the consents
+        await in_thread(self.find_overdue_since_ms)  # notes until when everything was on time
         if self._are_caches_stale:
             self._are_caches_stale = False
             for clear in self._clear_caches:
@@ -97,13 +117,14 @@ class RetentionEnforcer:
         if is_retired(view, self._author.department):
             return interval_s  # it can record nothing, so the other party expires its grants
         if statement is not None:
-            await self._submit("retention.destroyed", statement)
-        for body in expiries:
-            outcome = await self._submit("retention.expire", body)
-            if isinstance(outcome, OutcomeUnknown):
-                break
-            if isinstance(outcome, ports.Accepted):
+            await self._submit("retention.destroyed", [statement])
+        for start in range(0, len(expiries), BATCH_RECORDS):
+            batch = expiries[start : start + BATCH_RECORDS]
+            outcomes = await self._submit("retention.expire", batch)
+            if any(isinstance(each, ports.Accepted) for each in outcomes):
                 interval_s = RETRY_S
+            if any(isinstance(each, OutcomeUnknown) for each in outcomes):
+                break
         return interval_s
 
     def _prepare_statement(self, settled_ms: int) -> RetentionDestroyed | None:
@@ -119,60 +140,16 @@ class RetentionEnforcer:
         is_new = any(expired_ms[name] < until_ms for name in pending)
         return RetentionDestroyed(custodian.node_id, until_ms) if is_new else None
 
-    def _sweep_vault(self, settled_ms: int) -> list[RetentionExpire]:
-        """Destroy the expired scopes, and return the expiries that are due. Blocking."""
-        department = self._author.department
-        due: dict[bytes, RetentionExpire] = {}
-        horizon_ms = self._indexer.get_horizon_ms(department)
-        for scope in sorted(self._vault.scopes()):
-            view = self._node.view()
-            grant = get_grant(view, scope.owner)
-            if grant is None or department not in (grant.request.provider, grant.consumer):
-                if _has_lapsed(view, self._vault, scope, settled_ms):
-                    self._destroy(scope)
-                continue
-            # Recounters need the provider's openings for as long as its latest index covers them.
-            is_indexed = grant.request.provider == department and grant.subjects_epoch
-            before_ms = horizon_ms if is_indexed else settled_ms
-            if is_expired(view, grant, scope.period, before_ms=before_ms):
-                self._destroy(scope)
-            elif _is_due(view, grant, scope.period, settled_ms):
-                until_ms = period_end_ms(view, scope.period)
-                due[scope.owner] = RetentionExpire(scope.owner, scope.period, until_ms)
-        return list(due.values())
-
-    def _destroy(self, scope: Scope) -> None:
-        self._vault.destroy(scope)
+    def _mark_caches_stale(self) -> None:
         self._are_caches_stale = True
 
-    async def _submit(self, kind: str, body: Format) -> object:
-        """Submit a record, and return the outcome.
+    async def _submit(self, kind: str, bodies: Sequence[Format]) -> Sequence[object]:
+        """Submit records together, and return their outcomes.
 
         A rejection needs no handling: another node was first, or the next sweep tries again.
         """
-        record = self._author.build(UnsignedRecord(kind, body, ACTOR)).to_bytes()
-        return await self._node.submit(record, wait="certified", timeout_s=TIMEOUT_S)
-
-
-def _is_due(view: View, grant: Grant, period: int, time_ms: int) -> bool:
-    if is_expired(view, grant, period) or get_holds(view, grant):
-        return False
-    return get_due_ms(view, grant, period) <= time_ms
-
-
-def _has_lapsed(view: View, vault: Vault, scope: Scope, time_ms: int) -> bool:
-    """Return True if a scope that belongs to none of the department's grants is past retention."""
-    grant = get_grant(view, scope.owner)
-    if grant is not None and is_expired(view, grant, scope.period, before_ms=time_ms):
-        return True  # a portal stores the access that a person's request is about
-    if scope.period:  # of requests that were refused because the grant is unknown or another's
-        return period_end_ms(view, scope.period) + RETENTION_DEFAULT_MS <= time_ms
-    if (request := get_subject_request(view, scope.owner)) is not None:
-        is_abandoned = request.decision is None and is_retired(view, request.body.addressee)
-        ended_ms = request.deadline_ms if is_abandoned else request.ended_ms
-    elif vault.is_locked:  # the other cases read the vault, so they wait until it is unlocked
-        return False
-    elif (ended_ms := find_consent_end_ms(view, vault, scope.owner)) is None:  # never recorded
-        stored_ms = find_submitted_ms(vault, scope.owner) or find_verified_ms(vault, scope.owner)
-        return stored_ms is not None and stored_ms + UNRECORDED_MS <= time_ms
-    return ended_ms is not None and ended_ms + get_setting(view, "request-retention-ms") <= time_ms
+        records = []
+        for body in bodies:
+            records.append(self._author.build(UnsignedRecord(kind, body, ACTOR)))
+            await asyncio.sleep(0)  # a hardware token signs slowly
+        return await self._node.submit_all(records, wait="certified", timeout_s=TIMEOUT_S)

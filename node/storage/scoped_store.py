@@ -1,9 +1,10 @@
 """Encrypted storage that can be erased one scope at a time (cryptographic erasure, NIST SP 800-88).
 
 Deleting from LevelDB does not erase: old keys and values stay in its files until some later
-compaction. Each scope therefore has a random key in a file of its own. The key encrypts the scope's
-values (ChaCha20-Poly1305, RFC 8439) and hashes its names (HMAC-SHA256, written H() below). Once
-that file is overwritten, what remains in LevelDB can be neither read nor tested against a guess.
+compaction. Each scope therefore has a random key in the *keyring*, an `ErasableTable`. The key
+encrypts the scope's values (ChaCha20-Poly1305, RFC 8439) and hashes its names (HMAC-SHA256, written
+H() below). Once it is overwritten, what remains in LevelDB can be neither read nor tested against a
+guess.
 
 | LevelDB key                     | value                                   |
 |---------------------------------|-----------------------------------------|
@@ -12,23 +13,25 @@ that file is overwritten, what remains in LevelDB can be neither read nor tested
 | `s` scope, table                | empty: the same, ordered by scope       |
 | `z` scope                       | empty: tombstone of a destroyed scope   |
 
-| file in `scopes/`    | content                                                                |
-|----------------------|------------------------------------------------------------------------|
-| `OWNER-PERIOD.key`   | the scope's key, encrypted under the node's secret                     |
-| `00.index`…`ff.index`| pairs of a hashed search term and a scope that has values for the term |
+| a keyring row starts with | then  | and ends with                                      |
+|---------------------------|-------|----------------------------------------------------|
+| hash of the scope, `k`    | scope | the scope's key, encrypted under the node's secret |
+| hash of a search term     | scope | the scope's position among those with the term     |
+| hash of the scope, `t`    | scope | hash of a search term: a back reference            |
 
-The index finds a term's scopes without trying every key. Its hashes depend only on the node's
-secret, so it is kept outside LevelDB, in files that are rewritten when a scope is destroyed.
+Search terms find their scopes without trying every key. Their hashes depend only on the node's
+secret, so they must be erased too. A scope is on the schedule (`node.storage.scope_schedule`) for
+as long as it has any row, and a back reference exists for as long as its term's row. Whatever a
+crash leaves can therefore be found and destroyed.
 """
 
 import hmac
-import os
-import re
 import secrets
+import struct
 import threading
 from collections.abc import Iterable, Iterator, Mapping
+from hashlib import sha256
 from itertools import islice
-from pathlib import Path
 from typing import NamedTuple, Self
 
 from cachetools import LRUCache
@@ -37,40 +40,35 @@ from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
 from node.errors import VaultLocked
 from node.replica.errors import StoreCorrupt
+from node.storage.erasable_table import ErasableTable
 from node.storage.kv_store import PAGE_KEYS, KeyValueStore
-from node.system.files import make_private_directory, unavailable, write_atomically
+from node.storage.scope_schedule import SCOPE_BYTES, ScopeSchedule, schedule_key
+from node.storage.scope_schedule import Scope as Scope
 
-SCOPES_DIRECTORY = "scopes"
-"""Name of the directory of key and index files, inside the LevelDB directory."""
+KEYRING_DIRECTORY = "keyring"
+"""Name of the keyring's directory, inside the LevelDB directory."""
 
-CACHED_KEYS_MAX = 4_096
-"""Maximum number of scope keys that are cached in memory."""
+CACHED_KEYS_MAX = 32_768
+"""Maximum number of scope keys in memory: enough for three years of 2,500 grants."""
 
 _NONCE_BYTES = 12
 _HASH_BYTES = 16
-_SCOPE_BYTES = 40
-_PAIR_BYTES = _HASH_BYTES + _SCOPE_BYTES
+_ROW = struct.Struct("16s40s72p")
+_KEY, _BACK_REFERENCE = b"k", b"t"
 
 
-class Scope(NamedTuple):
-    """The unit of destruction.
-
-    Attributes:
-        owner: The 32-byte id of a grant, a data subject's request or a consent.
-        period: A grant's retention period, or 0 for other owners.
-    """
-
-    owner: bytes
-    period: int
+class _Row(NamedTuple):
+    digest: bytes
+    scope: Scope
+    payload: bytes
 
     def to_bytes(self) -> bytes:
-        """Return the 40-byte encoding."""
-        return self.owner + self.period.to_bytes(8, "big")
+        return _ROW.pack(self.digest, self.scope.to_bytes(), self.payload)
 
     @classmethod
     def from_bytes(cls, encoded: bytes) -> Self:
-        """Parse bytes that start with the result of `to_bytes`."""
-        return cls(encoded[:32], int.from_bytes(encoded[32:_SCOPE_BYTES], "big"))
+        digest, scope, payload = _ROW.unpack(encoded)
+        return cls(digest, Scope.from_bytes(scope), payload)
 
 
 class Cipher:
@@ -107,19 +105,20 @@ class ScopedStore:
     """Stores values by scope, table and name in a `KeyValueStore`. Thread-safe.
 
     A destroyed scope reads as empty. Writes to it are discarded, as if they had come just before
-    its destruction. Any other scope whose key file is missing or damaged raises `StoreCorrupt`.
-    Only `write`, `destroy` and the constructor sync the disk: `write` saves a new key before the
-    first values that depend on it.
+    its destruction. Any other scope whose key is missing or damaged raises `StoreCorrupt`.
+    `prepare` and reads never sync the disk: `write` saves a new key before the first values that
+    depend on it.
 
     Attributes:
         cipher: The cipher of the node's secret, for values that belong to no scope.
-        is_locked: While it is set, loading a key file raises `VaultLocked`.
+        is_locked: While it is set, loading a key raises `VaultLocked`.
+        schedule: Lists every scope that is in use, until it is completely destroyed.
     """
 
     def __init__(self, store: KeyValueStore, secret: bytes, *, corruption_remedy: str) -> None:
-        """Open the scopes of `store`, and erase the temporary files that a crash left."""
         self._store = store
-        self._directory = store.path / SCOPES_DIRECTORY
+        self._keyring = ErasableTable(store.path / KEYRING_DIRECTORY)
+        self.schedule = ScopeSchedule(store)
         self._remedy = corruption_remedy
         self._corruption = (
             f"an entry in {store.path} is corrupt or encrypted under another key",
@@ -128,13 +127,10 @@ class ScopedStore:
         self.cipher = Cipher(secret, self._corruption)
         self.is_locked = False
         self._ciphers: LRUCache[Scope, Cipher] = LRUCache(CACHED_KEYS_MAX)
-        self._unsaved_keys: dict[Scope, bytes] = {}
-        self._unsaved_pairs: set[bytes] = set()
+        self._unsaved_keys: dict[Scope, bytes] = {}  # encrypted
+        self._unsaved_terms: set[tuple[bytes, Scope]] = set()
         self._memory_lock = threading.Lock()  # never held during a sync: the event loop takes it
-        self._files_lock = threading.Lock()
-        make_private_directory(self._directory)
-        for temporary in self._directory.glob(".*"):
-            _erase(temporary)
+        self._keyring_lock = threading.Lock()
 
     def prepare(
         self,
@@ -147,13 +143,13 @@ class ScopedStore:
         """Encrypt values by name, and return the puts to pass to `write`.
 
         Args:
-            terms: Search terms for `locate`. Each one that is new to the scope costs a file write.
+            terms: Search terms for `locate`. Each one costs a sync.
         """
         cipher = self.get_cipher(scope, create=True)
         if cipher is None:
             return {}
         with self._memory_lock:
-            self._unsaved_pairs |= {self.cipher.hash(term) + scope.to_bytes() for term in terms}
+            self._unsaved_terms |= {(self.cipher.hash(term), scope) for term in terms}
         puts = dict.fromkeys(_markers(scope, table), b"")
         for name, content in values.items():
             store_key = _value_key(cipher, scope, table, name)
@@ -162,9 +158,9 @@ class ScopedStore:
 
     def write(self, puts: Mapping[bytes, bytes], deletes: Iterable[bytes] = ()) -> None:
         """Save new keys and search terms, then write like `KeyValueStore.write`. Blocking."""
-        if self._unsaved_keys or self._unsaved_pairs:
-            with self._files_lock:
-                self._save_files()
+        if self._unsaved_keys or self._unsaved_terms:
+            with self._keyring_lock:
+                self._save_rows()
         self._store.write(puts, deletes)
 
     def store_key(self, scope: Scope, table: str, name: bytes) -> bytes | None:
@@ -191,19 +187,17 @@ class ScopedStore:
 
     def locate(self, term: bytes) -> list[Scope]:
         """Return the scopes that were written with a search term, oldest first."""
-        digest = self.cipher.hash(term)
-        _, *matches = _read(self._index_path(digest)).split(digest)
-        return [Scope.from_bytes(match) for match in matches]
+        rows = sorted(self._find_rows(self.cipher.hash(term)), key=lambda row: row.payload)
+        return [row.scope for row in rows]
 
-    def scopes(self, table: str | None = None) -> list[Scope]:
-        """Return the scopes that have a key, or those that have values in a table. Blocking."""
-        prefix = b"s" if table is None else _table_prefix(table)
-        found = {Scope.from_bytes(key[len(prefix) :]) for key in self._store.keys(prefix)}
-        if table is None:
-            paths = filter(is_scope_file, self._directory.glob("*.key"))
-            names = (path.stem.split("-") for path in paths)
-            found |= {Scope(bytes.fromhex(owner), int(period)) for owner, period in names}
-        return sorted(found)
+    def scopes(self, table: str) -> list[Scope]:
+        """Return the scopes that have values in a table, in order. Blocking."""
+        prefix = _table_prefix(table)
+        return [Scope.from_bytes(key[len(prefix) :]) for key in self._store.keys(prefix)]
+
+    def is_used(self, scope: Scope) -> bool:
+        """Return True if the scope has been written to, and is not yet completely destroyed."""
+        return any(self._store.keys(b"s" + scope.to_bytes(), page_keys=1))
 
     def is_destroyed(self, scope: Scope) -> bool:
         """Return True if the scope has been destroyed."""
@@ -212,27 +206,42 @@ class ScopedStore:
     def destroy(self, scope: Scope) -> None:
         """Destroy a scope irreversibly, even if it is still unused. Idempotent. Blocking.
 
-        The tombstone is the commit point. The scope stays in `scopes` until the last step, so an
-        interrupted destruction is found and repeated.
+        The tombstone is the commit point. The scope stays on the schedule until the last step, so
+        an interrupted destruction is found and repeated.
         """
         encoded = scope.to_bytes()
-        with self._files_lock:
-            self._store.write({b"z" + encoded: b"", b"s" + encoded: b""})
+        with self._keyring_lock:
+            self._store.write({b"z" + encoded: b"", **dict.fromkeys(_markers(scope, ""), b"")})
             with self._memory_lock:
                 self._ciphers.pop(scope, None)
                 self._unsaved_keys.pop(scope, None)
-            _erase(self._key_path(scope))
-            for path in self._directory.glob("*.index"):
-                if encoded in (content := _read(path)):
-                    starts = range(0, len(content), _PAIR_BYTES)
-                    pairs = (content[start : start + _PAIR_BYTES] for start in starts)
-                    kept = b"".join(pair for pair in pairs if not pair.endswith(encoded))
-                    write_atomically(path, kept, mode=0o600)
+            references = self._find_rows(_hash_scope(scope, _BACK_REFERENCE))
+            self._keyring.erase(row.payload + encoded for row in references)
+            self._keyring.erase(_hash_scope(scope, kind) for kind in (_KEY, _BACK_REFERENCE))
         store_keys = self._store.keys(b"d" + encoded)
         while page := list(islice(store_keys, PAGE_KEYS)):
             self._store.write({}, page)
-        tables = [key[1 + _SCOPE_BYTES :].decode() for key in self._store.keys(b"s" + encoded)]
+        tables = [key[1 + SCOPE_BYTES :].decode() for key in self._store.keys(b"s" + encoded)]
         self._store.write({}, [key for table in tables for key in _markers(scope, table)])
+
+    def erase_orphans(self) -> None:
+        """Erase the rows of a restored keyring that `destroy` would never reach. Blocking.
+
+        A backup copies the keyring after LevelDB and bucket by bucket. It may have some of the rows
+        that were added or erased in the meantime. This reads the whole keyring.
+        """
+        with self._keyring_lock:
+            rows = self._keyring.scan()
+            self._keyring.erase(row for row in rows if self._is_orphan(_Row.from_bytes(row)))
+
+    def _is_orphan(self, row: _Row) -> bool:
+        key_digest = _hash_scope(row.scope, _KEY)
+        reference = _Row(_hash_scope(row.scope, _BACK_REFERENCE), row.scope, row.digest)
+        if not self.is_used(row.scope):
+            return True
+        if row.digest in (key_digest, reference.digest):
+            return False
+        return not (self._keyring.find(key_digest) and self._keyring.find(reference.to_bytes()))
 
     def is_saved(self, scope: Scope) -> bool:
         """Return True if the scope has a key, and that is on disk."""
@@ -242,7 +251,8 @@ class ScopedStore:
         """Return a scope's cipher, or None if it is destroyed, or unused and `create` is false."""
         with self._memory_lock:
             cipher = self._ciphers.get(scope)
-            if cipher is None and (key := self._load_key(scope, create=create)) is not None:
+            if cipher is None and (stored := self._load_key(scope, create=create)) is not None:
+                key = self.cipher.decrypt(scope.to_bytes(), stored)
                 cipher = self._ciphers[scope] = Cipher(key, self._corruption)
             return cipher
 
@@ -251,74 +261,60 @@ class ScopedStore:
             return None
         if scope in self._unsaved_keys:
             return self._unsaved_keys[scope]
-        path = self._key_path(scope)
-        if stored := _read(path):
+        if rows := self._find_rows(_hash_scope(scope, _KEY)):
             if self.is_locked:
                 raise VaultLocked("the node was restored from a backup and is still catching up")
-            return self.cipher.decrypt(scope.to_bytes(), stored)
-        if any(self._store.keys(b"s" + scope.to_bytes())):
-            raise StoreCorrupt(f"the key file {path} is missing", remedy=self._remedy)
-        return self._unsaved_keys.setdefault(scope, secrets.token_bytes(32)) if create else None
+            return rows[0].payload
+        if self.is_used(scope):
+            name = f"{scope.owner.hex()}-{scope.period}"
+            message = f"the key {name} is missing from {self._keyring.directory}"
+            raise StoreCorrupt(message, remedy=self._remedy)
+        if create:
+            key = secrets.token_bytes(32)
+            self._unsaved_keys[scope] = self.cipher.encrypt(scope.to_bytes(), key)
+        return self._unsaved_keys.get(scope)
 
-    def _save_files(self) -> None:
+    def _save_rows(self) -> None:
         with self._memory_lock:
-            keys, pairs = dict(self._unsaved_keys), set(self._unsaved_pairs)
-        for scope, key in keys.items():
-            stored = self.cipher.encrypt(scope.to_bytes(), key)
-            if not self._key_path(scope).exists():  # replacing it would leave a copy on the disk
-                write_atomically(self._key_path(scope), stored, mode=0o600)
-        for pair in pairs:
-            path, scope = self._index_path(pair), Scope.from_bytes(pair[_HASH_BYTES:])
-            if pair not in (content := _read(path)) and not self.is_destroyed(scope):
-                write_atomically(path, content + pair, mode=0o600)
+            keys, terms = dict(self._unsaved_keys), set(self._unsaved_terms)
+        live_terms = [(digest, scope) for digest, scope in terms if not self.is_destroyed(scope)]
+        rows = [_Row(_hash_scope(scope, _KEY), scope, key) for scope, key in keys.items()]
+        for digest, scope in live_terms:
+            rows.append(_Row(_hash_scope(scope, _BACK_REFERENCE), scope, digest))
+        if keys:
+            self._store.write({schedule_key(scope): b"" for scope in keys})
+        self._keyring.add(row.to_bytes() for row in rows)
+        self._keyring.add(self._build_term_row(*term).to_bytes() for term in live_terms)
         with self._memory_lock:
-            self._unsaved_pairs -= pairs
+            self._unsaved_terms -= terms
             for scope in keys:
                 del self._unsaved_keys[scope]
 
-    def _key_path(self, scope: Scope) -> Path:
-        return self._directory / f"{scope.owner.hex()}-{scope.period}.key"
+    def _build_term_row(self, digest: bytes, scope: Scope) -> _Row:
+        positions = {
+            row.scope: int.from_bytes(row.payload, "big") for row in self._find_rows(digest)
+        }
+        position = positions.get(scope, max(positions.values(), default=0) + 1)
+        return _Row(digest, scope, position.to_bytes(8, "big"))
 
-    def _index_path(self, digest: bytes) -> Path:
-        return self._directory / f"{digest[0]:02x}.index"
+    def _find_rows(self, digest: bytes) -> list[_Row]:
+        return [_Row.from_bytes(row) for row in self._keyring.find(digest)]
 
 
-def is_scope_file(path: Path) -> bool:
-    """Return True if a file is named like a key file or an index file."""
-    return re.fullmatch(r"[0-9a-f]{64}-[0-9]{1,19}\.key|[0-9a-f]{2}\.index", path.name) is not None
+def _hash_scope(scope: Scope, kind: bytes) -> bytes:
+    """Return the hash of a scope's rows of one kind. Both kinds share buckets, to save syncs."""
+    return sha256(scope.to_bytes()).digest()[: _HASH_BYTES - 1] + kind
 
 
 def _table_prefix(table: str) -> bytes:
     return b"t" + table.encode() + b"\0"
 
 
-def _markers(scope: Scope, table: str) -> tuple[bytes, bytes]:
-    return b"s" + scope.to_bytes() + table.encode(), _table_prefix(table) + scope.to_bytes()
+def _markers(scope: Scope, table: str) -> tuple[bytes, ...]:
+    encoded = scope.to_bytes()
+    return b"s" + encoded + table.encode(), _table_prefix(table) + encoded, schedule_key(scope)
 
 
 def _value_key(cipher: Cipher, scope: Scope, table: str, name: bytes) -> bytes:
     table_hash = cipher.hash(table.encode())
     return b"d" + scope.to_bytes() + table_hash + cipher.hash(table_hash + name)
-
-
-def _read(path: Path) -> bytes:
-    try:
-        return path.read_bytes()
-    except FileNotFoundError:
-        return b""
-    except OSError as error:
-        raise unavailable(error, path) from None
-
-
-def _erase(path: Path) -> None:
-    """Overwrite a file in place and remove it, if it exists."""
-    try:
-        with path.open("r+b") as file:
-            file.write(bytes(path.stat().st_size))
-            file.flush()
-            os.fsync(file.fileno())
-        path.unlink()
-    except FileNotFoundError:
-        pass
-    except OSError as error:
-        raise unavailable(error, path) from None

@@ -1,5 +1,6 @@
 """Reads a node's files like an examiner who has all of its keys, including deleted LevelDB data."""
 
+import struct
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -14,6 +15,7 @@ from audit.sources.leveldb_files import (
     log_records,
 )
 from node.credentials.identity import Identity
+from node.exchange.vault import Vault
 from node.replica.errors import StoreCorrupt
 from node.storage.scoped_store import Cipher, Scope
 
@@ -34,11 +36,10 @@ def recover(directory: Path, identity: Identity, *, guesses: tuple[bytes, ...] =
     for path in filter(Path.is_file, directory.rglob("*")):
         with suppress(FileNotFoundError):
             found.append(data := path.read_bytes())
-            if path.parent.name == "scopes" and path.suffix == ".key":
-                owner, period = path.stem.split("-")
-                location = Scope(bytes.fromhex(owner), int(period)).to_bytes()
-                with suppress(StoreCorrupt):  # it is being overwritten
-                    ciphers.append(Cipher(node_cipher.decrypt(location, data), _CORRUPTION))
+            if path.suffix == ".bucket":
+                for _, scope, payload in struct.iter_unpack("16s40s72p", data):
+                    with suppress(StoreCorrupt):  # the row is not a key
+                        ciphers.append(Cipher(node_cipher.decrypt(scope, payload), _CORRUPTION))
             elif path.suffix == ".log":
                 entries += _iter_log_entries(data)
             elif path.suffix == ".ldb":
@@ -55,6 +56,12 @@ def recover(directory: Path, identity: Identity, *, guesses: tuple[bytes, ...] =
         if any(cipher.hash(cipher.hash(b"case") + guess) in content for cipher in ciphers)
     )
     return content + b"".join(b"guessed " + guess for guess in confirmed)
+
+
+def list_scopes(vault: Vault) -> list[Scope]:
+    """Return the scopes of which an open vault has anything, without consulting its schedule."""
+    in_keyring = {Scope.from_bytes(row[16:]) for row in vault._scoped._keyring.scan()}
+    return sorted(in_keyring | {Scope.from_bytes(key[1:]) for key in vault._store.keys(b"s")})
 
 
 def _iter_log_entries(data: bytes) -> Iterator[tuple[bytes, bytes]]:

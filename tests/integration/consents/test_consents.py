@@ -4,7 +4,6 @@ import asyncio
 import time
 from contextlib import AsyncExitStack
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -38,7 +37,6 @@ from node.privacy.consent_store import find_consent_end_ms
 from node.privacy.consents import CONSENT_STORE_METHOD, SignedConsent
 from node.privacy.department_rpc import call_department
 from node.privacy.request_store import UNRECORDED_MS
-from node.privacy.retention import _has_lapsed
 from node.server.wiring import run_node
 
 
@@ -108,13 +106,15 @@ async def check_portal_cannot_forge_consent(pair: Pair, grant_id: bytes) -> None
         await store(seen, BEN, nonce)
     assert not await is_released(pair, grant_id, CLEO), "it is not on the ledger"
     view, vault = pair.provider.node.view(), pair.provider.vault
-    lapses = partial(_has_lapsed, view, vault, Scope(seen.consent_id, 0))
+    sweeper, scope = pair.provider.retention._sweeper, Scope(seen.consent_id, 0)
     now_ms = pair.provider.node.clock.now_ms()
-    assert lapses(now_ms + UNRECORDED_MS) and not lapses(now_ms)
+    _, due_ms = sweeper._find_dates(view, scope)
+    assert due_ms is not None and now_ms < due_ms <= now_ms + UNRECORDED_MS
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(vault._scoped, "is_locked", True)
-        vault._scoped._ciphers.pop(Scope(seen.consent_id, 0))
-        assert not lapses(now_ms), "the sweep that unlocks a restored vault must not fail on it"
+        vault._scoped._ciphers.pop(scope)
+        await sweeper.sweep_documents(now_ms)
+        assert vault.is_used(scope), "the sweep that unlocks a restored vault must not fail on it"
     swapped = ConsentGive(seen.consent_id, grant_id, longer.commit(portal.node.genesis.ledger_id))
     await _submit(portal, "consent.give", swapped, None)
     assert not await is_released(pair, grant_id, CLEO), "the ledger has other terms"

@@ -9,7 +9,7 @@ import pytest
 from faults.load import verify
 from support import event_loop, id_tokens
 from support.consents import BY_CONSENT, give, withdraw
-from support.forensics import recover
+from support.forensics import list_scopes, recover
 from support.grants import grant_seen_by
 from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case, run
 from support.residents import ADA, BEN, EVE
@@ -117,7 +117,7 @@ def test_no_file_links_an_expired_receipt_to_a_person(
             and not list_unconfirmed_custodians(provider.node.view(), grant)
             for grant in (grant_seen_by(provider, each) for each in released)
         ) or any(
-            scope.owner in released for each in parties(pair) for scope in each.vault.scopes()
+            scope.owner in released for each in parties(pair) for scope in list_scopes(each.vault)
         ):
             await advance(pair, held_id)
         assert search(provider, expiring) | search(consumer, expiring) == set()
@@ -166,7 +166,9 @@ def test_requests_and_consents_are_destroyed_only_after_they_have_ended(tmp_path
         assert (await steward(path, outcome="rejected", reply="its reply"))["status"] == "rejected"
         await withdraw(pair.consumer, consent_id, "SYN-WITHDRAWN")
         ended = {bytes.fromhex(request["request_id"]), consent_id}
-        while any(scope.owner in ended for each in parties(pair) for scope in each.vault.scopes()):
+        while any(
+            scope.owner in ended for each in parties(pair) for scope in list_scopes(each.vault)
+        ):
             await advance(pair, pair.grant_id)
         for department in parties(pair):
             assert search(department, decided | withdrawn | standing) == standing

@@ -117,7 +117,8 @@ def test_backup_contains_everything_except_signing_keys(node_dir: Path, tmp_path
     everything = b"".join(contents.files.values()) + contents.secret.hex().encode()
     assert [key for key in keys if key.encode() in everything] == [contents.secret.hex()]
     key_files = [name for name in names if name.endswith(".key")]
-    assert key_files == ["secret.key", f"vault/scopes/{bytes(32).hex()}-1.key"]
+    assert key_files == ["secret.key"]
+    assert sum(name.startswith("vault/keyring/") for name in names) == 1
 
     new = tmp_path / "new"
     shown = run_ok("restore", file, new)

@@ -7,8 +7,8 @@ import pytest
 
 from contracts.subjects import subject_tag, tag_proof
 from ledger.vrf import VrfKey
-from node.credentials.identity import create_identity
-from node.errors import StoreInUse, StoreMissing, Unavailable
+from node.credentials.identity import create_identity, identity_for_vault
+from node.errors import StoreInUse, StoreMissing, Unavailable, VaultTooOld
 from node.exchange.vault import (
     ConsumerEntry,
     Entry,
@@ -217,3 +217,10 @@ def test_search_spans_periods_and_expired_exchange_ids_stay_used(tmp_path: Path)
     assert vault.get(second) is None and vault.has_entry(second) and vault.has_expired(second)
     assert not vault.has_expired(first)
     vault.close()
+
+
+def test_vault_with_key_files_is_refused_and_left_untouched(tmp_path: Path) -> None:
+    (tmp_path / "scopes").mkdir()
+    with pytest.raises(VaultTooOld, match="older version"):
+        Vault(tmp_path, identity_for_vault(bytes(32)))
+    assert list(tmp_path.rglob("*")) == [tmp_path / "scopes"]

@@ -1,7 +1,9 @@
 """`node.storage.scoped_store`: keys are durable, and a destroyed scope cannot be recovered."""
 
+import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -11,6 +13,7 @@ from node.credentials.identity import identity_for_vault
 from node.errors import Unavailable
 from node.replica.errors import StoreCorrupt
 from node.storage import scoped_store
+from node.storage.erasable_table import ErasableTable
 from node.storage.kv_store import KeyValueStore
 from node.storage.scoped_store import Scope, ScopedStore
 
@@ -22,6 +25,26 @@ OLD, NEW = Scope(b"g" * 32, 1), Scope(b"g" * 32, 2)
 def open_store(path: Path) -> Iterator[ScopedStore]:
     with closing(KeyValueStore(path, corruption_remedy="")) as store:
         yield ScopedStore(store, IDENTITY.derive("vault"), corruption_remedy="")
+
+
+def list_scheduled(store: ScopedStore) -> list[Scope]:
+    [oldest] = store.schedule.iter_oldest_periods()
+    return [oldest, *filter(None, [store.schedule.get_next_period(oldest)])]
+
+
+def list_keyring_scopes(path: Path) -> set[Scope]:
+    return {Scope.from_bytes(row[16:]) for row in ErasableTable(path / "keyring").scan()}
+
+
+def crash_at_row(patch: pytest.MonkeyPatch, number: int) -> None:
+    write, numbers = ErasableTable._write, count()
+
+    def write_or_crash(table: ErasableTable, name: str, offset: int, row: bytes) -> None:
+        if next(numbers) == number:
+            raise Unavailable("power loss")
+        write(table, name, offset, row)
+
+    patch.setattr(ErasableTable, "_write", write_or_crash)
 
 
 @pytest.fixture
@@ -43,7 +66,7 @@ def test_destroyed_scope_leaves_nothing_to_test_a_guess_against(path: Path) -> N
         store.destroy(OLD)
         after = recover(path, IDENTITY, guesses=(b"A-17",))
         assert not any(trace in after for trace in traces) and b"about B-18" in after
-        assert store.locate(b"shared") == store.scopes() == store.scopes("case") == [NEW]
+        assert store.locate(b"shared") == list_scheduled(store) == store.scopes("case") == [NEW]
 
 
 def test_late_write_does_not_recreate_a_destroyed_scope(path: Path) -> None:
@@ -55,30 +78,55 @@ def test_late_write_does_not_recreate_a_destroyed_scope(path: Path) -> None:
         store.write(queued | store.prepare(OLD, "case", {b"A-17": b"late value"}))
         assert store.get(OLD, "case", b"A-17") is store.get(unused, "case", b"C-19") is None
         assert store.is_destroyed(OLD) and store.locate(b"C-19") == []
-    assert b"late value" not in recover(path, IDENTITY) and len([*path.glob("scopes/*.key")]) == 1
+    assert b"late value" not in recover(path, IDENTITY) and list_keyring_scopes(path) == {NEW}
 
 
+@pytest.mark.parametrize("row", range(5))
 def test_interrupted_destruction_reads_as_expired_and_is_repeated(
-    path: Path, monkeypatch: pytest.MonkeyPatch
+    path: Path, monkeypatch: pytest.MonkeyPatch, row: int
 ) -> None:
-    def crash(key_file: Path) -> None:
-        key_file.write_bytes(bytes(7))
-        raise Unavailable("power loss")
-
     with open_store(path) as store, monkeypatch.context() as patched, pytest.raises(Unavailable):
-        patched.setattr(scoped_store, "_erase", crash)
+        crash_at_row(patched, row)
         store.destroy(OLD)
     with open_store(path) as store:
-        assert store.get(OLD, "case", b"A-17") is None and store.scopes() == [OLD, NEW]
+        assert store.get(OLD, "case", b"A-17") is None and list_scheduled(store) == [OLD, NEW]
         store.destroy(OLD)
-        assert store.scopes() == [NEW] and store.locate(b"A-17") == []
+        assert list_scheduled(store) == [NEW] and store.locate(b"A-17") == []
+    assert list_keyring_scopes(path) == {NEW}
 
 
 def test_missing_key_of_a_live_scope_is_an_error_and_is_not_replaced(path: Path) -> None:
-    next(path.glob("scopes/*-1.key")).unlink()
+    ErasableTable(path / "keyring").erase([scoped_store._hash_scope(OLD, b"k")])
     with open_store(path) as store:
         with pytest.raises(StoreCorrupt, match="is missing"):
             store.get(OLD, "case", b"A-17")
         with pytest.raises(StoreCorrupt, match="is missing"):
             store.prepare(OLD, "case", {})
         assert store.get(NEW, "case", b"B-18") == b"about B-18"
+
+
+@pytest.mark.parametrize("row", range(5))
+def test_rows_of_an_interrupted_write_are_scheduled_and_destroyed(
+    path: Path, monkeypatch: pytest.MonkeyPatch, row: int
+) -> None:
+    scope = Scope(b"h" * 32, 1)
+    with open_store(path) as store, monkeypatch.context() as patched, pytest.raises(Unavailable):
+        crash_at_row(patched, row)
+        store.write(store.prepare(scope, "case", {}, terms=[b"C-19", b"shared"]))
+    with open_store(path) as store:
+        assert scope in store.schedule.iter_oldest_periods()
+        store.destroy(scope)
+    assert list_keyring_scopes(path) == {OLD, NEW}
+
+
+def test_rows_that_were_added_during_a_backup_do_not_survive_its_restoration(path: Path) -> None:
+    copy = shutil.copytree(path, path.with_name("copy"))
+    with open_store(path) as store:
+        for scope in (OLD, Scope(b"h" * 32, 1)):
+            store.write(store.prepare(scope, "case", {}, terms=[b"late"]))
+        ErasableTable(copy / "keyring").add(store._keyring.find(store.cipher.hash(b"late")))
+    with open_store(copy) as store:
+        assert len(store.locate(b"late")) == 2
+        store.erase_orphans()
+        assert store.locate(b"late") == [] and store.locate(b"shared") == [OLD, NEW]
+        assert store.get(OLD, "case", b"A-17") == b"about A-17"
