@@ -1,6 +1,6 @@
 """A city of 46 departments with three weeks of data sharing. Three departments run a node.
 
-The backdated history is written directly to the nodes' stores (`bench.prefill`) before they start.
+The backdated history is written directly to the nodes' stores before they start.
 """
 
 import os
@@ -14,9 +14,8 @@ from pathlib import Path
 from demo.cluster import Cluster, Department
 from support.in_process_cluster import bootstrap_cluster
 from support.lines import summarize
+from support.offline_ledger import Block, RecordSigner, extend
 
-from bench.cluster import RecordSigner
-from bench.prefill import Block, extend
 from cli.output import CommandError
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.exchanges import (

@@ -1,90 +1,25 @@
 """A benchmark cluster of real node processes on loopback."""
 
-import itertools
-import os
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
 
-import msgspec
 from demo.cluster import Cluster
 from support.in_process_cluster import bootstrap_cluster
+from support.offline_ledger import RecordSigner
 
 from bench.flames import FlameGraphSampler
 from bench.http_client import Connection
 from bench.machine import Usage, usage
 from bench.settings import Settings
 from bench.traffic import sent_bytes
-from ledger.attachments import attach_document, attach_items
-from ledger.codec import encode
 from ledger.genesis import Setting
-from ledger.records import Record, RecordHeader, assemble_record
-from ledger.signatures import Signer
-from ledger.statements import record_statement
-from node.credentials.identity import read_key_file
 
 NAMES = ("housing", "tourism", "transport", "health", "schools", "taxes", "police")
 DAY_MS = 86_400_000
-
-
-class RecordSigner:
-    """Signs records with the departments' record keys, as an application with its own key would.
-
-    `folders` maps each department to its node's directory.
-    """
-
-    def __init__(self, ledger_id: bytes, folders: Mapping[str, Path]) -> None:
-        self.names = tuple(folders)
-        self._ledger_id = ledger_id
-        self._numbers = itertools.count()
-        self._signers = {
-            name: Signer(read_key_file(folder / "keys" / "record.key"))
-            for name, folder in folders.items()
-        }
-
-    def record(
-        self,
-        department: str,
-        kind: str,
-        body: Any,
-        items: tuple[bytes, ...] = (),
-        *,
-        document: bytes | None = None,
-        now_ms: int | None = None,
-    ) -> bytes:
-        """Build a signed record.
-
-        `items` or `document` becomes the attachment. `now_ms` is the creation time in Unix
-        milliseconds and defaults to the current time.
-        """
-        attached = data = None
-        if items:
-            attached, data = attach_items(items)
-        elif document is not None:
-            attached, data = attach_document(document)
-        now_ms = now_ms or time.time_ns() // 1_000_000
-        signer = self._signers[department]
-        header = RecordHeader(
-            version=1,
-            ledger_id=self._ledger_id,
-            kind=kind,
-            department=department,
-            actor="bench",
-            key=signer.public_key,
-            created_ms=now_ms,
-            valid_until_ms=now_ms + 3_600_000,
-            nonce=os.urandom(8) + next(self._numbers).to_bytes(8, "big"),
-            body=msgspec.Raw(encode(body)),
-            attached=attached,
-        )
-        signature = signer.sign(record_statement(self._ledger_id, encode(header)))
-        record: Record = assemble_record(header, signature, attached=data)
-        return record.to_bytes()
 
 
 class BenchCluster:

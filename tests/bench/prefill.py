@@ -1,28 +1,22 @@
 """Quickly extends the ledger of stopped nodes by writing to their stores.
 
 Submitting ten million signed records takes an hour, because every node verifies every signature.
-Here, worker processes sign the records and one process executes them into one store with the normal
-ledger code, as in block sync. The other nodes get hard links to the same LevelDB tables, which are
-immutable. All nodes then cosign the final checkpoint and resume from it.
+Here, worker processes sign the records and one process executes them (`support.offline_ledger`).
 """
 
 import os
-import shutil
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ProcessPoolExecutor
-from contextlib import closing
-from hashlib import sha256
 from itertools import cycle
 from multiprocessing import get_context
 from pathlib import Path
 
-from audit.sources.leveldb_files import delete_unreferenced_tables
-from bench.cluster import BenchCluster, RecordSigner
+from support.offline_ledger import SETTINGS, RecordSigner, extend
+
+from bench.cluster import BenchCluster
 from bench.records import build_grant_request
-from consensus import HardState, LogPosition
-from consensus.ready import PendingWrite
 from contracts.exchanges import (
     Acknowledgement,
     Acknowledgements,
@@ -31,25 +25,9 @@ from contracts.exchanges import (
     Receipts,
     SummaryLine,
 )
-from contracts.state_machine import Candidate
-from ledger import store_keys
 from ledger.attachments import items_root
-from ledger.blocks import Entry
-from ledger.checkpoints import Certificate, Checkpoint, Cosignature, cosignature_message
 from ledger.codec import encode
 from ledger.records import parse_record
-from ledger.tree import leaf_hash
-from ledger.types import Height
-from node.credentials.identity import load_genesis, load_identity
-from node.replica.chain import Chain
-from node.replica.nonce_filter import LOAD_BATCH_SIZE, NonceFilter
-from node.replica.raft import RaftLog
-from node.replica.settings import ReplicaSettings
-from node.replica.write_buffer import WriteBuffer
-from node.storage import nonce_filter_file
-from node.storage.leveldb import LedgerStore
-
-SETTINGS = ReplicaSettings()
 
 BLOCKS_AHEAD = 8
 """Maximum number of blocks being signed or waiting for execution."""
@@ -58,15 +36,6 @@ BLOCK_EXCHANGES = 2_000
 
 GRANT_TERMS = (1, "dpv:ResearchAndDevelopment", "dpv:LegalObligation")
 """Version, purpose and legal basis of the grants from `bulk.create_grant`."""
-
-TABLE_SUFFIXES = (".ldb", ".sst")
-
-NODE_LOCAL_PREFIXES = (store_keys.ENTRY, store_keys.OWN_SIGNATURE, store_keys.PROMISE)
-"""Key prefixes that are specific to one node or become stale when the ledger is extended."""
-
-
-Block = tuple[int, Sequence[bytes]]
-"""A block's timestamp in Unix milliseconds, and its signed records."""
 
 RecordFactory = Callable[[RecordSigner, int], Iterable[bytes]]
 """Builds a given number of signed records. Called in worker processes."""
@@ -123,102 +92,6 @@ def _extend_cluster(cluster: BenchCluster, blocks: Iterable[Sequence[bytes]]) ->
         tuple(cluster.folders.values()), ((time.time_ns() // 1_000_000, each) for each in blocks)
     )
     cluster.cluster.start()
-
-
-def extend(folders: Sequence[Path], blocks: Iterable[Block]) -> None:
-    """Append blocks to the ledger of nodes that are stopped or have never run.
-
-    `folders` are the node directories, which must include a quorum of voters.
-    """
-    first, *others = folders
-    with closing(LedgerStore(first / "data")) as store:
-        _extend(store, folders, blocks)
-    for folder in others:
-        _copy_store(first / "data", folder / "data")
-        if (first / "data.nonces").exists():
-            shutil.copy2(first / "data.nonces", folder)
-        # The watermark counts the batches of the replaced store.
-        (folder / "keys" / "watermark").unlink(missing_ok=True)
-
-
-def _extend(store: LedgerStore, folders: Sequence[Path], blocks: Iterable[Block]) -> None:
-    buffer = WriteBuffer(store, last_batch_number=store.batch_number)
-    nonces = NonceFilter(store, size_bytes=SETTINGS.nonce_filter_bytes)
-    genesis = load_genesis(folders[0] / "genesis.json")
-    chain = Chain(genesis, buffer, nonces=nonces, dirty_pages_max=SETTINGS.dirty_pages_max)
-    for _ in range(0, chain.tip.tree_size + 1, LOAD_BATCH_SIZE):
-        nonces.load()
-    for time_ms, raw_records in blocks:
-        _execute(chain, time_ms, raw_records)
-        _write(store, buffer)
-    _certify_tip(chain, store, buffer, folders)
-    _write(store, buffer)
-    nonce_filter_file.save(store, nonces)
-
-
-def _execute(chain: Chain, time_ms: int, raw_records: Sequence[bytes]) -> None:
-    records = [parse_record(raw) for raw in raw_records]
-    appended = chain.execute(
-        term=chain.tip.term,
-        entry_hash=_entry_hash(chain.tip.height + 1),
-        entry=Entry(time_ms, None, tuple(raw_records)),
-        candidates=[
-            Candidate(record, "", signature_valid=True, leaf_hash=leaf_hash(record.leaf_bytes))
-            for record in records
-        ],
-    )
-    if appended.block.refused:
-        raise RuntimeError(f"refused: {appended.block.refused[0]}")
-
-
-def _entry_hash(height: int) -> bytes:
-    """Return a placeholder hash for a Raft entry that was never proposed."""
-    return sha256(b"grown %d" % height).digest()
-
-
-def _write(store: LedgerStore, buffer: WriteBuffer) -> None:
-    batch = buffer.take_batch(term=0, vote=None, signed_height=0)
-    store.write(batch)
-    buffer.on_persisted(batch.number)
-
-
-def _certify_tip(
-    chain: Chain, store: LedgerStore, buffer: WriteBuffer, folders: Sequence[Path]
-) -> None:
-    """Certify the ledger's tip with every node's key and start the Raft log after it."""
-    checkpoint = chain.checkpoint()
-    height = Height(checkpoint.height)
-    for kind in NODE_LOCAL_PREFIXES:
-        for key, _ in store.scan(kind, bytes([kind[0] + 1])):
-            buffer.delete(key)
-    signatures = [_cosignature(folder / "keys", checkpoint) for folder in folders]
-    certificate = Certificate.of(checkpoint, signatures)
-    buffer.put(store_keys.certificate_key(height), certificate.to_bytes())
-    buffer.put(store_keys.SIGNED_MARK, height.to_bytes(8, "big"))
-    log = RaftLog(buffer, store, ledger_id=checkpoint.ledger_id)
-    start = LogPosition(height, chain.tip.term, _entry_hash(height))
-    hard_state = HardState(log.hard_state().term, None, height)
-    log.write(PendingWrite(hard_state, start, (), last_index=height))
-
-
-def _cosignature(keys: Path, checkpoint: Checkpoint) -> Cosignature:
-    identity = load_identity(keys)
-    now_s = int(time.time())
-    signature = identity.sign_checkpoint(cosignature_message(checkpoint, now_s))
-    return Cosignature(identity.node_id, now_s, signature)
-
-
-def _copy_store(source: Path, target: Path) -> None:
-    """Replace a node's store with a copy of another's."""
-    shutil.rmtree(target, ignore_errors=True)
-    shutil.copytree(source, target, copy_function=_link_table, ignore=lambda *_: ["LOCK"])
-    # Closing a store during compaction leaves an unreferenced table. LevelDB would reuse its number
-    # and overwrite the file shared with the other nodes.
-    delete_unreferenced_tables(target)
-
-
-def _link_table(source: str, target: str) -> None:
-    (os.link if source.endswith(TABLE_SUFFIXES) else shutil.copy2)(source, target)
 
 
 # Signing in worker processes.

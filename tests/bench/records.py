@@ -8,8 +8,10 @@ import asyncio
 from collections import deque
 from pathlib import Path
 
+from support.offline_ledger import RecordSigner
+
 from bench import limit
-from bench.cluster import DAY_MS, BenchCluster, RecordSigner, run_cluster
+from bench.cluster import DAY_MS, BenchCluster, run_cluster
 from bench.driver import drive
 from bench.http_client import Connection
 from bench.machine import Primitives
