@@ -275,24 +275,44 @@ def output_options(command: Callable[..., Any]) -> Callable[..., Any]:
 def progress_bar(description: str, total: int | None = None) -> Iterator[Callable[..., None]]:
     """Show a step's progress on standard error: a bar on a terminal, otherwise occasional lines.
 
+    If the total is known, both estimate the time left. A new description starts a new estimate.
+
     Yields:
         A function `update(completed, total=None, description=None)`. None keeps the last value.
     """
     is_terminal = error_console.is_terminal
-    printed_s = time.monotonic()
+    printed_s = started_s = time.monotonic()
+    first: int | None = None  # a resumed step does not start at 0
     bar = Progress(console=error_console, transient=True, redirect_stdout=False)
     task_id = bar.add_task(description, total=total)
 
     def update(completed: int, total: int | None = None, description: str | None = None) -> None:
-        nonlocal printed_s
+        nonlocal printed_s, started_s, first
+        now_s, task = time.monotonic(), bar.tasks[0]
+        if first is None or description not in (None, task.description):
+            started_s, first = now_s, completed
+            bar.reset(task_id, completed=completed)
         bar.update(task_id, completed=completed, total=total, description=description)
-        if not is_terminal and time.monotonic() - printed_s >= PROGRESS_INTERVAL_S:
-            printed_s, task = time.monotonic(), bar.tasks[0]
-            of_total = f" of {task.total:,}" if task.total else ""
-            error_console.print(f"{task.description}: {completed:,}{of_total}")
+        if is_terminal or now_s - printed_s < PROGRESS_INTERVAL_S:
+            return
+        printed_s = now_s
+        line = f"{task.description}: {completed:,}"
+        if task.total:
+            line += f" of {task.total:,}"
+            if first < completed < task.total:
+                left_s = (now_s - started_s) * (task.total - completed) / (completed - first)
+                line += f", about {_format_duration(left_s)} left"
+        error_console.print(line)
 
     with bar if is_terminal else nullcontext():
         yield update
+
+
+def _format_duration(duration_s: float) -> str:
+    if duration_s < 60:
+        return f"{max(1, round(duration_s))} s"
+    hours, minutes = divmod(round(duration_s / 60), 60)
+    return f"{hours} h {minutes} min" if hours else f"{minutes} min"
 
 
 ROUNDED_FIELDS = frozenset({"rows", "rows_at_most", "people_at_most", "size_bytes", "subjects"})

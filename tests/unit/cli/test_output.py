@@ -4,6 +4,7 @@ import csv
 import json
 from io import BytesIO, StringIO
 from pathlib import Path
+from types import SimpleNamespace
 
 import click
 import pytest
@@ -190,11 +191,15 @@ def test_error_after_a_result_does_not_add_a_second_json_value() -> None:
 def test_only_a_long_step_reports_progress_without_a_terminal(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    times_s = iter([0, 1, 601, 602, 622])
+    monkeypatch.setattr(output, "time", SimpleNamespace(monotonic=lambda: next(times_s)))
     with progress_bar("leaves", 2_000) as update:
-        update(1)
-        monkeypatch.setattr(output, "PROGRESS_INTERVAL_S", 0)
+        update(900)
         update(1_000)
-    assert capsys.readouterr() == ("", "leaves: 1,000 of 2,000\n")
+        update(0, 30, "rows")
+        update(10)
+    lines = "leaves: 1,000 of 2,000, about 1 h 40 min left\nrows: 10 of 30, about 40 s left\n"
+    assert capsys.readouterr() == ("", lines)
 
 
 def test_csv_escapes_control_characters_only_on_a_terminal() -> None:
