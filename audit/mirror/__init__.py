@@ -8,6 +8,7 @@
 
 A sync verifies new blocks into a copy of the store that shares its immutable files, and commits by
 replacing mirror.json. Until then nothing has changed, wherever the sync fails or is killed. The
+copy is saved in steps, and the next sync continues with it, but no other command reads it. The
 tables are a cache of the store, and are brought up to date before they are read.
 """
 

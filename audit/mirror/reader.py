@@ -12,6 +12,7 @@ from audit.sources.mirror_source import (
     MirrorDamaged,
     MirrorError,
     MirrorSource,
+    ProgressCallback,
     lock_mirror,
     read_status,
 )
@@ -23,7 +24,8 @@ from ledger.genesis import GenesisFile, parse_genesis_file
 class Mirror:
     """An open mirror. Its parts are opened on first use, which may raise MirrorError."""
 
-    def __init__(self, path: Path, resources: ExitStack) -> None:
+    def __init__(self, path: Path, resources: ExitStack, progress: ProgressCallback) -> None:
+        self.report_progress = progress
         self.path = path
         self.status = read_status(path)
         self.genesis = read_mirror_genesis(path, self.status.ledger_id)
@@ -31,11 +33,15 @@ class Mirror:
 
     @classmethod
     @contextmanager
-    def open(cls, path: Path) -> Iterator["Mirror"]:
-        """Open a mirror, after waiting for any other command that uses it. Raises MirrorError."""
+    def open(cls, path: Path, progress: ProgressCallback = lambda *_: None) -> Iterator["Mirror"]:
+        """Open a mirror, after waiting for any other command that uses it. Raises MirrorError.
+
+        Args:
+            progress: Called while the tables or the findings catch up with the ledger.
+        """
         read_status(path)  # leave no lock file in a directory that is not a mirror
         with lock_mirror(path), ExitStack() as resources:
-            yield cls(path, resources)
+            yield cls(path, resources, progress)
 
     @cached_property
     def ledger(self) -> LedgerSource:
@@ -45,7 +51,8 @@ class Mirror:
     @cached_property
     def database(self) -> Database:
         """The read-only tables, as of the block in `status`."""
-        database = self._resources.enter_context(open_tables(self.path, self.status))
+        database = open_tables(self.path, self.status, self.report_progress)
+        self._resources.enter_context(database)
         if (path := self.path / REQUESTED_FIELDS_FILE).exists():
             try:
                 database.attach_requested_fields(path)

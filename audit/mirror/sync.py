@@ -3,8 +3,8 @@
 import re
 import shutil
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from hashlib import sha256
 from itertools import islice
@@ -17,6 +17,7 @@ from audit.evidence.forks import KeyValueReader, TruncatedLedger
 from audit.mirror.reader import read_mirror_genesis
 from audit.mirror.tables import STAMP_FILE, are_tables_current, update_tables
 from audit.sources.directory import copy_store
+from audit.sources.live_source import LiveSource
 from audit.sources.loader import is_live, open_ledger
 from audit.sources.mirror_source import (
     GENERATION_KEY,
@@ -25,12 +26,13 @@ from audit.sources.mirror_source import (
     MirrorError,
     MirrorSource,
     MirrorStatus,
+    ProgressCallback,
     lock_mirror,
     read_status,
 )
 from audit.sources.spill_store import LevelDbScratchStore
 from audit.verify.findings import Finding
-from audit.verify.resume import MISSING_ATTACHMENT, PROGRESS_KEY, Progress, contains_checkpoint
+from audit.verify.resume import MISSING_ATTACHMENT, contains_checkpoint, read_progress
 from audit.verify.verifier import LedgerSource, Report, SourceUnreadable, Verifier
 from audit.verify.workers import LocalWorkerPool
 from common import leveldb
@@ -56,8 +58,11 @@ RETRIED_ATTACHMENTS_MAX = 100_000
 EVIDENCE_LEAVES_MAX = 100_000
 """Maximum number of a rejected source's leaves that are kept."""
 
-ProgressCallback = Callable[[str, int, int | None], None]
-"""Receives the name of a step, the number of leaves done, and their total if it is known."""
+STEP_LEAVES = 20_000
+"""Number of leaves that are downloaded, verified and saved at a time."""
+
+_TEMPORARY_STORE = "ledger.tmp"
+"""The name of a store while it is copied or deleted, so that no sync resumes from a part of it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +107,8 @@ def sync_mirror(
     retry_now: bool = False,
 ) -> SyncResult:
     """Verify the certified blocks that `source` has beyond the mirror in `path`, and add them.
+
+    The call continues the work of an interrupted sync, if `source` has the same blocks.
 
     Args:
         source: A node's URL, or the path of a ledger export, a data directory or another mirror.
@@ -149,16 +156,16 @@ class _Sync:
         self._status, self._genesis = _load(path, genesis)
         self._height = self._status.height if self._status else 0
         self._size = self._status.tree_size if self._status else 0
+        self._next_store = path / f"ledger-{self._status.generation + 1 if self._status else 1}"
+        self._step_start = self._size
 
     def run(self, token: str | None, *, retry_now: bool) -> SyncResult:
         missing = self._list_missing_attachments(retry_now=retry_now)
         with open_ledger(
             self._location,
             token,
-            first=max(0, self._size - 1),
-            earlier=missing,
+            on_demand=True,
             check_files=False,  # signatures and hashes cover all that is read
-            progress=lambda done: self._progress("Downloading", done, None),
         ) as source:
             if is_live(self._location):
                 self._token_digest = digest_token(token)
@@ -170,10 +177,12 @@ class _Sync:
         assert result.status is not None
         if not are_tables_current(self._path, result.status):
             with MirrorSource(self._path, result.status) as ledger:
-                self._update_tables(result.status, ledger)
+                update_tables(self._path, result.status, ledger, self._progress)
         return result
 
     def _update(self, source: LedgerSource, missing: Sequence[int]) -> SyncResult:
+        for index in missing:
+            _fetch(source, index, index + 1)
         certificate = self._find_newest_certificate(source)
         if certificate.height > self._height:
             return self._extend(source, certificate.checkpoint, missing)
@@ -190,8 +199,9 @@ class _Sync:
                 synced_ms=self._now_ms,
             )
         if any(source.get(store_keys.attached_key(LeafIndex(index))) for index in missing):
-            with self._open_next_store() as store:
-                status = self._commit(store, status, self._add_attachments(store, source, missing))
+            with self._open_next_store(resume=False) as store:
+                self._add_attachments(store, source, missing)
+                status = self._commit(store, status)
         elif status != self._status:
             replace_file(self._path / STATUS_FILE, status.to_json())
         return SyncResult(status, is_older=is_older)
@@ -206,8 +216,7 @@ class _Sync:
             except Malformed as error:
                 location = f"certificate {int.from_bytes(key[1:], 'big')}"
                 raise _Rejected(Finding("certificate-invalid", location, str(error))) from None
-            last_leaf = store_keys.leaf_key(LeafIndex(max(0, newest.tree_size - 1)))
-            if newest.height <= self._height or source.get(last_leaf) is not None:
+            if newest.height <= self._height or _read_last_leaf(source, newest.tree_size):
                 break
         if newest is None or not newest.height or source.get(store_keys.BACKFILL_MARK) is not None:
             raise MirrorError(
@@ -231,8 +240,8 @@ class _Sync:
 
     def _extend(self, source: LedgerSource, end: Checkpoint, missing: Sequence[int]) -> SyncResult:
         certified = TruncatedLedger(source, end)
-        with self._open_next_store() as store:
-            report = self._verify(certified, store, end)
+        with self._open_next_store(resume=self._can_resume(source, end)) as store:
+            report = self._verify(source, store, end)
             first = store_keys.certificate_key(Height(self._height + 1))
             store.write(dict(certified.scan(first, prefix_end(store_keys.CERTIFICATE))))
             previous = self._status
@@ -248,31 +257,46 @@ class _Sync:
                 source=self._location,
                 token_digest=self._token_digest,
                 synced_ms=self._now_ms,
-                missing_attachments=report.missing_attachments
-                + (previous.missing_attachments if previous else 0),
                 retried_ms=previous.retried_ms if previous and not missing else self._now_ms,
             )
-            status = self._commit(store, status, self._add_attachments(store, source, missing))
+            self._add_attachments(store, source, missing)
+            status = self._commit(store, status)
         return SyncResult(status, status.height - self._height, anchor=report.anchor)
+
+    def _can_resume(self, source: LedgerSource, end: Checkpoint) -> bool:
+        """Return whether an interrupted sync has left blocks that the source has too.
+
+        No certificate vouches for those blocks yet, so a source that differs is not a finding.
+        """
+        if not (self._next_store / "CURRENT").is_file():
+            return False
+        with suppress(leveldb.Error), LevelDbScratchStore(self._next_store) as store:
+            size = _get_verified_size(store)
+            return (
+                self._size < size <= end.tree_size
+                and store.get(store_keys.GENESIS_MARK) == self._genesis.genesis_bytes
+                and _read_last_leaf(source, size) == _read_last_leaf(store, size)
+            )
+        return False
 
     def _verify(self, source: LedgerSource, store: LevelDbScratchStore, end: Checkpoint) -> Report:
         """Verify the new blocks into `store`, or raise _Rejected."""
-        if self._size:
-            key = store_keys.leaf_key(LeafIndex(self._size - 1))
-            if source.get(key) != store.get(key):
-                raise _fork_at(self._height)
+        size = self._step_start = _get_verified_size(store)
+        if size and _read_last_leaf(source, size) != _read_last_leaf(store, size):
+            raise _fork_at(self._height)
+        self._progress("Verifying", size, end.tree_size)
         with LocalWorkerPool() as workers:
-            report = Verifier(
+            verifier = Verifier(
                 self._genesis,
-                source,
+                TruncatedLedger(source, end),
                 submit=workers,
                 trusted_checkpoint=self._anchor.checkpoint if self._anchor else None,
                 scratch=store,
                 incremental=True,
-                progress=lambda _, done: self._progress(
-                    "Verifying", done - self._size, end.tree_size - self._size
-                ),
-            ).run()
+                certified_height=self._height,
+                progress=lambda _, done: self._progress("Verifying", done, end.tree_size),
+            )
+            report = self._run_steps(verifier, source, end.tree_size)
         if not report.is_valid:
             raise _Rejected(*report.findings)
         if report.certified != end:
@@ -285,6 +309,21 @@ class _Sync:
                 "Use a current node or ledger export.",
             )
         return report
+
+    def _run_steps(self, verifier: Verifier, source: LedgerSource, tree_size: int) -> Report:
+        """Download, verify and save `STEP_LEAVES` at a time, and then verify the certificates."""
+        stop = self._step_start
+        while True:
+            stop = min(stop + STEP_LEAVES, tree_size)
+            _fetch(source, self._step_start, stop)
+            if stop == tree_size or _read_last_leaf(source, stop) is None:
+                return verifier.run()
+            verified_size = verifier.advance(stop)
+            if not verifier.report.is_valid:
+                return verifier.report
+            if isinstance(source, LiveSource):
+                source.discard(self._step_start, verified_size)
+            self._step_start = verified_size
 
     def _list_missing_attachments(self, *, retry_now: bool) -> list[int]:
         """Return the leaf indexes of the withheld attachments to ask for in this sync."""
@@ -300,59 +339,53 @@ class _Sync:
 
     def _add_attachments(
         self, store: LevelDbScratchStore, source: LedgerSource, missing: Sequence[int]
-    ) -> int:
-        """Store those of the missing attachments that the source has, and return their number."""
-        count = 0
+    ) -> None:
+        """Store those of the missing attachments that the source has."""
         for index in missing:
             key = store_keys.attached_key(LeafIndex(index))
             if (attached := source.get(key)) is not None:
                 record = parse_leaf(read_leaf(store.get, index))
                 if (problem := find_attachment_error(record, attached)) is not None:
                     raise _Rejected(Finding("attachment-mismatch", f"leaf {index}", problem))
-                store.delete(MISSING_ATTACHMENT + key[1:])
                 store.write({key: attached})
-                count += 1
-        return count
+                store.delete(MISSING_ATTACHMENT + key[1:])
 
     @contextmanager
-    def _open_next_store(self) -> Iterator[LevelDbScratchStore]:
-        """Open a copy of the store, and afterwards keep only the one that the status names."""
-        current = self._status
-        directory = self._path / f"ledger-{current.generation + 1 if current else 1}"
-        _remove_unused_stores(self._path)
-        try:
-            directory.mkdir()
-            if current is not None:
-                MirrorSource(self._path, current).close()  # raises if the store is damaged
-                copy_store(self._path / current.store_name, directory)
-            with LevelDbScratchStore(directory) as store:
-                yield store
-        finally:
+    def _open_next_store(self, *, resume: bool) -> Iterator[LevelDbScratchStore]:
+        """Open a copy of the store. If the sync is only interrupted, the copy is kept."""
+        if not resume:
             _remove_unused_stores(self._path)
+            copy = self._path / _TEMPORARY_STORE
+            copy.mkdir()
+            if self._status is not None:
+                MirrorSource(self._path, self._status).close()  # raises if the store is damaged
+                copy_store(self._path / self._status.store_name, copy)
+            copy.rename(self._next_store)
+        try:
+            with LevelDbScratchStore(self._next_store) as store:
+                yield store
+        except (_Rejected, SourceUnconfirmed, leveldb.CorruptionError):
+            _remove_unused_stores(self._path)
+            raise
+        _remove_unused_stores(self._path)
 
-    def _commit(
-        self, store: LevelDbScratchStore, status: MirrorStatus, added_attachments: int
-    ) -> MirrorStatus:
+    def _commit(self, store: LevelDbScratchStore, status: MirrorStatus) -> MirrorStatus:
         """Make the store from `_open_next_store` the mirror's, and update the tables."""
+        previous = self._status
         status = replace(
             status,
-            generation=self._status.generation + 1 if self._status else 1,
-            missing_attachments=status.missing_attachments - added_attachments,
+            generation=previous.generation + 1 if previous else 1,
+            missing_attachments=_count_missing(store, status.tree_size),
         )
         store.write({GENERATION_KEY: status.store_name.encode()})
-        if self._status is None:
+        if previous is None:
             replace_file(self._path / "genesis.json", self._genesis.to_json())
-        if self._status is None or added_attachments:  # these change the rows of earlier blocks
+        # Attachments that have arrived change the rows of earlier blocks.
+        if previous is None or _count_missing(store, self._size) < previous.missing_attachments:
             (self._path / STAMP_FILE).unlink(missing_ok=True)
         replace_file(self._path / STATUS_FILE, status.to_json())
-        self._update_tables(status, store)
+        update_tables(self._path, status, store, self._progress)
         return status
-
-    def _update_tables(self, status: MirrorStatus, ledger: KeyValueReader) -> None:
-        total = status.tree_size
-        update_tables(
-            self._path, status, ledger, lambda done: self._progress("Updating tables", done, total)
-        )
 
     def _keep_evidence(self, source: LedgerSource, findings: Sequence[Finding]) -> Path:
         """Save what a rejected source served, once for each source and kind of finding."""
@@ -367,7 +400,10 @@ class _Sync:
             with MirrorSource(self._path, self._status) as ledger:
                 own = ledger.get(store_keys.certificate_key(Height(self._height)))
             replace_file(directory / f"mirror-{self._height}.certificate", own or b"")
-        first = max(0, self._size - 1)
+        first = max(0, self._step_start - 1)
+        if findings[0].code == "ledger-forked":  # it can be found before anything is downloaded
+            with suppress(SourceUnreadable):
+                _fetch(source, first, first + STEP_LEAVES)
         with (directory / "entries.msgpack").open("wb") as file:
             for to_key in (store_keys.leaf_key, store_keys.attached_key):
                 start, stop = (to_key(LeafIndex(first + n)) for n in (0, EVIDENCE_LEAVES_MAX))
@@ -396,20 +432,45 @@ def _load(path: Path, genesis: GenesisFile | None) -> tuple[MirrorStatus | None,
     return status, read_mirror_genesis(path, status.ledger_id)
 
 
+def _fetch(source: KeyValueReader, start: int, stop: int) -> None:
+    if isinstance(source, LiveSource):
+        source.fetch(start, stop)
+
+
+def _read_last_leaf(source: KeyValueReader, tree_size: int) -> bytes | None:
+    """Return the last leaf of a tree. If it is a block header, it commits to all other leaves."""
+    index = max(0, tree_size - 1)
+    _fetch(source, index, index + 1)
+    return source.get(store_keys.leaf_key(LeafIndex(index)))
+
+
+def _get_verified_size(store: LevelDbScratchStore) -> int:
+    progress = read_progress(store.get)
+    return 0 if progress is None else progress.replay.tip.tree_size
+
+
+def _count_missing(store: LevelDbScratchStore, tree_size: int) -> int:
+    """Return the number of withheld attachments among the first `tree_size` leaves."""
+    stop = MISSING_ATTACHMENT + tree_size.to_bytes(8, "big")
+    return sum(1 for _ in store.scan(MISSING_ATTACHMENT, stop))
+
+
 def _list_stores(path: Path) -> list[Path]:
     return [entry for entry in path.iterdir() if re.fullmatch("ledger-[0-9]+", entry.name)]
 
 
 def _remove_unused_stores(path: Path) -> None:
     current = read_status(path).store_name if (path / STATUS_FILE).exists() else None
+    shutil.rmtree(path / _TEMPORARY_STORE, ignore_errors=True)
     for store in _list_stores(path):
         if store.name != current:
-            shutil.rmtree(store)
+            shutil.rmtree(store.rename(path / _TEMPORARY_STORE))
 
 
 def _drop_certificate(store: LevelDbScratchStore, height: int) -> None:
     """Like a node, keep only each day's last certificate and those of voter changes."""
-    progress = msgspec.msgpack.decode(store.get(PROGRESS_KEY) or b"", type=Progress)
+    progress = read_progress(store.get)
+    assert progress is not None, "the audit had no finding"
     if height not in progress.voter_heights:
         store.delete(store_keys.certificate_key(Height(height)))
 

@@ -1,11 +1,12 @@
 """Keeps a mirror's DuckDB tables up to date with its verified leaves.
 
 Rows of new records are appended, and the tables that describe the current state are replaced. A
-stamp file records what the database covers. It is absent during an update, and names the database
-file's size and modification time, so an interrupted update or any other write leads to a rebuild.
+stamp file records what the database covers. It names the database file's size and modification
+time, so any other write leads to a rebuild. During an update it names neither. Rows are then added
+in transactions, so an interrupted update continues after the last record in the database.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
@@ -14,9 +15,9 @@ import duckdb
 import msgspec
 
 from audit.evidence.forks import KeyValueReader
-from audit.reports.database import Database
+from audit.reports.database import Database, QueryError
 from audit.reports.tables import BUFFERED_ROWS_MAX, SCHEMA, STATE_PREFIXES, Tables, TableWriter
-from audit.sources.mirror_source import MirrorSource, MirrorStatus
+from audit.sources.mirror_source import MirrorSource, MirrorStatus, ProgressCallback
 from audit.verify.segment_reader import verify_segments, with_attachment
 from audit.verify.segments import parse_verified_leaves, verify_inline
 from common.files import replace_file
@@ -40,20 +41,21 @@ _EARLIER_RECORDS = """
 
 class _Stamp(msgspec.Struct, frozen=True):
     tree_size: int
+    is_complete: bool
     fingerprint: str
 
 
-def open_tables(path: Path, status: MirrorStatus) -> Database:
+def open_tables(path: Path, status: MirrorStatus, progress: ProgressCallback) -> Database:
     """Open a mirror's tables for reading, after updating or rebuilding them if necessary."""
-    if _count_covered_leaves(path, status) != status.tree_size:
+    if not are_tables_current(path, status):
         with MirrorSource(path, status) as ledger:
-            update_tables(path, status, ledger)
+            update_tables(path, status, ledger, progress)
     try:
         database = Database(path=path / DATABASE_FILE, limits=_READ_LIMITS, read_only=True)
     except duckdb.IOException:
         (path / STAMP_FILE).unlink()
         with MirrorSource(path, status) as ledger:
-            update_tables(path, status, ledger)
+            update_tables(path, status, ledger, progress)
         database = Database(path=path / DATABASE_FILE, limits=_READ_LIMITS, read_only=True)
     database.set_time(status.time_ms)
     return database
@@ -61,57 +63,92 @@ def open_tables(path: Path, status: MirrorStatus) -> Database:
 
 def are_tables_current(path: Path, status: MirrorStatus) -> bool:
     """Return whether the tables cover exactly the mirror's blocks, without opening them."""
-    return _count_covered_leaves(path, status) == status.tree_size
+    stamp = _read_stamp(path, status)
+    return stamp is not None and stamp.is_complete and stamp.tree_size == status.tree_size
 
 
 def update_tables(
-    path: Path,
+    path: Path, status: MirrorStatus, ledger: KeyValueReader, progress: ProgressCallback
+) -> None:
+    """Add the blocks that the tables lack."""
+    first = _find_next_leaf(path, status)
+    if not first:
+        for name in (STAMP_FILE, DATABASE_FILE, f"{DATABASE_FILE}.wal"):
+            (path / name).unlink(missing_ok=True)
+    _write_stamp(path, status, is_complete=False)
+    try:
+        with Database(path=path / DATABASE_FILE, limits=_WRITE_LIMITS) as database:
+            _add_rows(database, status, ledger, first, progress)
+    except QueryError:  # the file may be damaged
+        (path / STAMP_FILE).unlink()
+        raise
+    _write_stamp(path, status, is_complete=True)
+
+
+def _add_rows(
+    database: Database,
     status: MirrorStatus,
     ledger: KeyValueReader,
-    progress: Callable[[int], None] = lambda leaves: None,
+    first: int,
+    progress: ProgressCallback,
 ) -> None:
-    """Add the blocks that the tables lack. `progress` receives the number of leaves covered."""
-    first = _count_covered_leaves(path, status)
-    (path / STAMP_FILE).unlink(missing_ok=True)
-    if not first:
-        for name in (DATABASE_FILE, f"{DATABASE_FILE}.wal"):
-            (path / name).unlink(missing_ok=True)
     tables = Tables(status.ledger_id, status.height, status.tree_size, status.time_ms, status.root)
     writer = TableWriter(tables)
-    with Database(path=path / DATABASE_FILE, limits=_WRITE_LIMITS) as database:
-        for index, height in database.query(_EARLIER_RECORDS).rows:
-            writer.add_record(_read_header(ledger, height), index, _read_record(ledger, index))
-            tables.flush(lambda rows: None)
-        for header, index, record in _read_records(ledger, first):
-            writer.add_record(header, index, record)
-            if tables.row_count() > BUFFERED_ROWS_MAX:
-                tables.flush(database.insert)
-                progress(index)
-        tables.flush(database.insert)
-        writer.add_state(_read_state(ledger))
-        for name, rows in tables.rows.items():
-            if rows or name == "translations":  # the only state table that can become empty
-                database.query(f"TRUNCATE {name}")
-        tables.flush(database.insert)
-        database.query("CHECKPOINT")
-    stamp = _Stamp(status.tree_size, _compute_fingerprint(path, status))
-    replace_file(path / STAMP_FILE, msgspec.json.encode(stamp))
+    for index, height in database.query(_EARLIER_RECORDS).rows:
+        writer.add_record(_read_header(ledger, height), index, _read_record(ledger, index))
+        tables.flush(lambda rows: None)
+    progress("Updating tables", first, status.tree_size)
+    for header, index, record in _read_records(ledger, first):
+        writer.add_record(header, index, record)
+        if tables.row_count() > BUFFERED_ROWS_MAX:
+            tables.flush(database.insert)
+            progress("Updating tables", index, status.tree_size)
+    tables.flush(database.insert)
+    writer.add_state(_read_state(ledger))
+    for name, rows in tables.rows.items():
+        if rows or name == "translations":  # the only state table that can become empty
+            database.query(f"TRUNCATE {name}")
+    tables.flush(database.insert)
+    database.query("CHECKPOINT")
 
 
-def _count_covered_leaves(path: Path, status: MirrorStatus) -> int:
-    """Return the number of leaves that the tables cover, or 0 if they must be rebuilt."""
-    with suppress(FileNotFoundError, msgspec.MsgspecError, UnicodeError):
-        stamp = msgspec.json.decode((path / STAMP_FILE).read_bytes(), type=_Stamp)
-        is_intact = stamp.fingerprint == _compute_fingerprint(path, status, stamp.tree_size)
-        if is_intact and stamp.tree_size <= status.tree_size:
-            return stamp.tree_size
+def _find_next_leaf(path: Path, status: MirrorStatus) -> int:
+    """Return the index of the first leaf that the tables lack, or 0 if they must be rebuilt."""
+    stamp = _read_stamp(path, status)
+    if stamp is None:
+        return 0
+    if stamp.is_complete:
+        return stamp.tree_size
+    with (
+        suppress(duckdb.Error, QueryError),
+        Database(path=path / DATABASE_FILE, limits=_WRITE_LIMITS) as database,
+    ):
+        [(index,)] = database.query("SELECT coalesce(max(leaf_index) + 1, 0) FROM records").rows
+        return int(index)
     return 0
 
 
-def _compute_fingerprint(path: Path, status: MirrorStatus, tree_size: int | None = None) -> str:
-    file = (path / DATABASE_FILE).stat()
-    covered = (status.ledger_id, tree_size or status.tree_size)
-    return sha256(repr((SCHEMA, covered, file.st_size, file.st_mtime_ns)).encode()).hexdigest()
+def _read_stamp(path: Path, status: MirrorStatus) -> _Stamp | None:
+    """Return the stamp, or None if it does not match the database file and the mirror."""
+    with suppress(FileNotFoundError, msgspec.MsgspecError, UnicodeError):
+        stamp = msgspec.json.decode((path / STAMP_FILE).read_bytes(), type=_Stamp)
+        expected = _make_stamp(path, status, stamp.tree_size, is_complete=stamp.is_complete)
+        if stamp == expected and stamp.tree_size <= status.tree_size:
+            return stamp
+    return None
+
+
+def _write_stamp(path: Path, status: MirrorStatus, *, is_complete: bool) -> None:
+    stamp = _make_stamp(path, status, status.tree_size, is_complete=is_complete)
+    replace_file(path / STAMP_FILE, msgspec.json.encode(stamp))
+
+
+def _make_stamp(path: Path, status: MirrorStatus, tree_size: int, *, is_complete: bool) -> _Stamp:
+    facts: list[object] = [SCHEMA, status.ledger_id, tree_size]
+    if is_complete:
+        file = (path / DATABASE_FILE).stat()
+        facts += [file.st_size, file.st_mtime_ns]
+    return _Stamp(tree_size, is_complete, sha256(repr(facts).encode()).hexdigest())
 
 
 def _read_records(ledger: KeyValueReader, first: int) -> Iterator[tuple[BlockHeader, int, Record]]:

@@ -109,6 +109,7 @@ class LedgerChecker:
         tree_size, height = self._resume(mirror)
         if tree_size >= mirror.status.tree_size:
             return True
+        mirror.report_progress("Checking records", tree_size, mirror.status.tree_size)
         usage = alerts.AlertEvaluator(self._db, self._grants, get_working_days(_State(mirror)))
         for block, records in _iter_batch(mirror, tree_size):
             for index, record in records:

@@ -16,7 +16,7 @@ from audit.mirror import Mirror
 from audit.monitor.store import FindingStore, MonitorFinding, derive_id
 from audit.sources.live_source import create_client
 from audit.verify.certificates import VoterHistory
-from audit.verify.resume import PROGRESS_KEY, Progress, contains_checkpoint
+from audit.verify.resume import contains_checkpoint, read_progress
 from audit.verify.verifier import SourceUnreadable
 from common.files import replace_file
 from ledger.checkpoints import (
@@ -130,7 +130,8 @@ def _has_quorum(certificate: Certificate, mirror: Mirror) -> bool:
 
     Other signers are ignored, because the voters of another history may have changed.
     """
-    progress = msgspec.msgpack.decode(mirror.ledger.get(PROGRESS_KEY) or b"", type=Progress)
+    progress = read_progress(mirror.ledger.get)
+    assert progress is not None, "a mirror results from an audit without findings"
     history = VoterHistory(progress.voter_sets, progress.voter_heights)
     checkpoint, byzantine_voters = certificate.checkpoint, mirror.genesis.genesis.byzantine_voters
     signers = {each.node_id for each in certificate.signers if check_cosignature(checkpoint, each)}

@@ -104,18 +104,23 @@ class Database:
         self._db.execute(f"SET VARIABLE now_ms = {time_ms}")
 
     def insert(self, rows: Mapping[str, Sequence[Row]]) -> None:
-        """Bulk-load rows by table name. Raises QueryError if they do not fit."""
-        with tempfile.TemporaryDirectory(prefix="concordat-audit-") as directory:
+        """Bulk-load rows by table name, atomically. Raises QueryError if they do not fit."""
+        self.query("BEGIN")
+        try:
             for name in SCHEMA:
-                if not rows.get(name):
-                    continue
-                path = Path(directory) / f"{name}.csv"
-                with path.open("w", newline="", encoding="utf-8") as file:
-                    file.writelines(map(_to_csv_line, rows[name]))
-                try:
-                    self._db.execute(f"COPY {name} FROM {_quote_sql(str(path))} ({_CSV_OPTIONS})")
-                except duckdb.Error as error:
-                    raise QueryError(str(error)) from None
+                if rows.get(name):
+                    self._load(name, rows[name])
+        except QueryError:
+            self.query("ROLLBACK")
+            raise
+        self.query("COMMIT")
+
+    def _load(self, table: str, rows: Sequence[Row]) -> None:
+        with tempfile.TemporaryDirectory(prefix="concordat-audit-") as directory:
+            path = Path(directory) / f"{table}.csv"
+            with path.open("w", newline="", encoding="utf-8") as file:
+                file.writelines(map(_to_csv_line, rows))
+            self.query(f"COPY {table} FROM {_quote_sql(str(path))} ({_CSV_OPTIONS})")
 
     def query(self, sql: str, parameters: Mapping[str, str | int] | None = None) -> QueryResult:
         """Run a query. Raises QueryError with DuckDB's message."""

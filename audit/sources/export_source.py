@@ -97,7 +97,7 @@ class ExportSource:
         if prefix == store_keys.ATTACHED:
             directory = self._directory / "attached"
             return chain.from_iterable(
-                _list_indexes(directory, depth) for depth in range(INDEX_GROUPS_MAX)
+                _list_indexes(directory, depth, first) for depth in range(INDEX_GROUPS_MAX)
             )
         directory = self._directory / "certificates"
         names = [path.name for path in directory.iterdir()] if directory.is_dir() else []
@@ -138,12 +138,13 @@ class ExportSource:
             raise SourceUnreadable(f"{self._directory / name}: {error.strerror}") from None
 
 
-def _list_indexes(directory: Path, depth: int, parent_index: int = 0) -> Iterator[int]:
+def _list_indexes(directory: Path, depth: int, first: int, parent_index: int = 0) -> Iterator[int]:
     """Yield, in order, the indexes encoded by file paths `depth` levels down (see `index_path`).
 
     Symbolic links to directories are not followed.
 
     Args:
+        first: The lowest index to yield. Directories of lower ones are not read.
         parent_index: The leading digits of the index, which the path of `directory` encodes.
     """
     try:
@@ -157,7 +158,9 @@ def _list_indexes(directory: Path, depth: int, parent_index: int = 0) -> Iterato
         if re.fullmatch("x[0-9]{3}" if depth else "[0-9]{3}", entry.name) is None:
             continue
         index = 1_000 * parent_index + int(entry.name[-3:])
+        if index < first // 1_000**depth:
+            continue
         if depth and entry.is_dir(follow_symlinks=False):
-            yield from _list_indexes(directory / entry.name, depth - 1, index)
+            yield from _list_indexes(directory / entry.name, depth - 1, first, index)
         elif not depth:
             yield index

@@ -6,7 +6,7 @@ The data goes into a temporary store, so memory use is bounded. The node is not 
 import re
 import shutil
 import tempfile
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -19,15 +19,21 @@ from common import leveldb
 from common.ca_bundle import InvalidCaBundle, get_tls_remedy, load_ca_bundle
 from common.proxy import InvalidProxy, select_proxy
 from ledger import store_keys
+from ledger.types import LeafIndex
 
 PAGE_LEAVES = 5_000
 TIMEOUT_S = 60.0
+
+KEEPALIVE_S = 1.0
+"""Idle time after which a connection is not reused, as the node may be about to close it."""
 
 PAGE_BYTES_MAX = 64 * 1024 * 1024
 """Maximum size of a response. This much disk space must be free before each request."""
 
 PAIRS_MAX = 200_000
 """Maximum number of key-value pairs in a response."""
+
+_LEAVES_MAX = 1 << 63
 
 _TRY_ANOTHER_NODE = "Try another department's node, or use a copy of this node's data directory."
 
@@ -46,42 +52,28 @@ class LiveSource:
     is_full_store = False
 
     def __init__(
-        self,
-        url: str,
-        token: str,
-        *,
-        statements: bool = False,
-        first: int = 0,
-        earlier: Iterable[int] = (),
-        progress: Callable[[int], None] = lambda leaves: None,
+        self, url: str, token: str, *, statements: bool = False, on_demand: bool = False
     ) -> None:
         """Download the certificates and leaves.
 
         Args:
             statements: Whether to also download signed statements other than certificates.
-            first: The index of the first leaf to download.
-            earlier: The indexes of single leaves before `first` to download as well.
-            progress: Called with the number of leaves downloaded so far.
+            on_demand: Whether to download only the first leaf. `fetch` then adds others.
 
         Raises:
             SourceUnreadable: The download failed.
         """
         self.proposals: list[bytes] = []
-        self._earlier = earlier
-        self._report_progress = progress
+        self._http = create_client(url, token)
         self._directory = Path(tempfile.mkdtemp(prefix="concordat-audit-"))
         self._db: Any = leveldb.DB(str(self._directory), create_if_missing=True)
         try:
-            self._download(url, token, first=first, statements=statements)
+            self.fetch(0, 1 if on_demand else _LEAVES_MAX)
+            if statements:
+                self._fetch_statements(self._http)
         except BaseException:
             self.close()
             raise
-
-    def _download(self, url: str, token: str, *, first: int, statements: bool) -> None:
-        with create_client(url, token) as http:
-            self._fetch_leaves(http, first)
-            if statements:
-                self._fetch_statements(http)
 
     def __enter__(self) -> "LiveSource":
         return self
@@ -91,6 +83,7 @@ class LiveSource:
 
     def close(self) -> None:
         """Close and delete the temporary store."""
+        self._http.close()
         self._db.close()
         shutil.rmtree(self._directory, ignore_errors=True)
 
@@ -108,6 +101,31 @@ class LiveSource:
         """Return nothing, because a running node does not expose its files."""
         return ()
 
+    def fetch(self, start: int, stop: int) -> None:
+        """Download the leaves with start ≤ index < stop, as far as the node has them.
+
+        Raises:
+            SourceUnreadable: The download failed.
+        """
+        while start < stop and self._has_leaf(start):
+            start += 1
+        while start < stop and self._has_leaf(stop - 1):
+            stop -= 1
+        while start < stop:
+            count = min(PAGE_LEAVES, stop - start)
+            next_start = self._fetch_page(self._http, start=start, count=count)
+            if next_start == start:
+                return
+            start = next_start
+
+    def discard(self, start: int, stop: int) -> None:
+        """Free the disk space of the leaves with start ≤ index < stop."""
+        for to_key in (store_keys.leaf_key, store_keys.attached_key):
+            with self._db.write_batch() as batch:
+                for index in range(start, stop):
+                    batch.delete(to_key(LeafIndex(index)))
+            self._db.compact_range(start=to_key(LeafIndex(start)), stop=to_key(LeafIndex(stop)))
+
     def _fetch_statements(self, http: httpx2.Client) -> None:
         """Download the node's own signatures and evidence into the store, and collect proposals."""
         after = ""
@@ -122,15 +140,8 @@ class LiveSource:
                 return
             after = cursor
 
-    def _fetch_leaves(self, http: httpx2.Client, first: int) -> None:
-        if first:  # only the page that starts at 0 has the certificates
-            self._fetch_page(http, start=0, count=1)
-        start = first
-        while (next_start := self._fetch_page(http, start=start, count=PAGE_LEAVES)) > start:
-            start = next_start
-            self._report_progress(start - first)
-        for index in filter(None, self._earlier):  # leaf 0 came with the certificates
-            self._fetch_page(http, start=index, count=1)
+    def _has_leaf(self, index: int) -> bool:
+        return self.get(store_keys.leaf_key(LeafIndex(index))) is not None
 
     def _fetch_page(self, http: httpx2.Client, *, start: int, count: int) -> int:
         """Store a page of leaves, and return the start of the next page.
@@ -192,6 +203,7 @@ def create_client(url: str, token: str) -> httpx2.Client:
             base_url=url.rstrip("/").removesuffix("/v1"),
             headers={"Authorization": f"Bearer {token}", "Accept-Encoding": "identity"},
             timeout=TIMEOUT_S,
+            limits=httpx2.Limits(keepalive_expiry=KEEPALIVE_S),
             trust_env=False,
             proxy=select_proxy(url),
             verify=load_ca_bundle(url),

@@ -5,7 +5,7 @@ or a file from an auditor's `TrustedCheckpointStore`.
 """
 
 import json
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -52,10 +52,8 @@ def open_ledger(
     *,
     genesis: GenesisFile | None = None,
     statements: bool = False,
-    first: int = 0,
-    earlier: Iterable[int] = (),
+    on_demand: bool = False,
     check_files: bool = True,
-    progress: Callable[[int], None] = lambda leaves: None,
 ) -> Iterator[LedgerSource]:
     """Open the ledger in a data directory, a ledger export, a mirror or a running node.
 
@@ -64,10 +62,8 @@ def open_ledger(
         genesis: If given, reject any ledger that does not belong to it.
         statements: Whether to also download signed statements from a running node. A data directory
             always has them.
-        first: The first leaf that the caller will read. Earlier ones are not downloaded.
-        earlier: The indexes of earlier leaves to download nevertheless.
+        on_demand: Whether the caller downloads a node's leaves itself (`LiveSource.fetch`).
         check_files: Whether to verify a data directory's files against their checksums.
-        progress: Called with the number of leaves downloaded so far.
 
     Raises:
         SourceUnreadable: The target cannot be read, or contains a different ledger.
@@ -75,9 +71,7 @@ def open_ledger(
     opened: AbstractContextManager[LedgerSource]
     if is_live(target):
         secret = _read_secret(target, token)
-        opened = LiveSource(
-            target, secret, statements=statements, first=first, earlier=earlier, progress=progress
-        )
+        opened = LiveSource(target, secret, statements=statements, on_demand=on_demand)
     else:
         opened = _open_directory(target, check_files=check_files)
     with opened as source:

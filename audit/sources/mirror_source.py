@@ -2,7 +2,7 @@
 
 import fcntl
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from hashlib import sha256
 from pathlib import Path
@@ -17,6 +17,9 @@ STATUS_FILE = "mirror.json"
 
 GENERATION_KEY = b"#"
 """The last key that a sync writes. It reveals a store whose log has lost its end."""
+
+ProgressCallback = Callable[[str, int, int], None]
+"""Receives the name of a phase, the number of leaves done, and their total."""
 
 _held_locks: set[tuple[int, Path]] = set()
 
@@ -85,6 +88,12 @@ def read_status(path: Path) -> MirrorStatus:
         data = (path / STATUS_FILE).read_bytes()
         status = msgspec.convert(msgspec.json.decode(data)["status"], MirrorStatus)
     except (FileNotFoundError, NotADirectoryError):
+        if (path / "ledger-1").is_dir():
+            raise MirrorError(
+                f"there is no mirror in {path} yet: its first sync has not finished",
+                "If it was interrupted, run `concordat audit sync SOURCE --genesis FILE` again. It "
+                "continues where it stopped.",
+            ) from None
         raise MirrorError(
             f"there is no mirror in {path}",
             "Create one with `concordat audit sync SOURCE --genesis FILE`, or specify --mirror.",

@@ -47,6 +47,11 @@ class VoterHistory:
         return tuple(self._sets)
 
     @property
+    def heights(self) -> tuple[int, ...]:
+        """The height at which each of `sets` took effect."""
+        return tuple(self._heights)
+
+    @property
     def change_heights(self) -> tuple[int, ...]:
         """The heights of the blocks that changed the voters, in ascending order."""
         return tuple(self._heights[1:])

@@ -3,7 +3,7 @@
 The store holds the keys that a node derives from the same blocks (`ledger.store_keys`), and:
 
     key                value
-    "!"                `Progress`
+    "!"                `Progress`, or empty after a finding
     "H" height         tree size (8 bytes) and root after that block
     "M" leaf index     empty; the source withheld the attachment of that record
 
@@ -36,15 +36,25 @@ class ReplayState(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True):
-    """The state of an audit that has reached a certified block without a finding.
+    """The state of an audit after a block, up to which it had no finding.
+
+    Certificates are verified last, so this does not show that the block is certified.
 
     Attributes:
         voter_heights: The height at which each of `voter_sets` took effect.
+        predecessors: The voter sets and their heights in each earlier ledger of the lineage.
     """
 
     replay: ReplayState
     voter_heights: tuple[int, ...]
     voter_sets: tuple[VoterSets, ...]
+    predecessors: tuple[tuple[tuple[VoterSets, ...], tuple[int, ...]], ...]
+
+
+def read_progress(store: Get) -> Progress | None:
+    """Return the saved progress, or None if no audit can resume from the store."""
+    saved = store(PROGRESS_KEY)
+    return msgspec.msgpack.decode(saved, type=Progress) if saved else None
 
 
 def contains_checkpoint(store: Get, checkpoint: Checkpoint) -> bool:

@@ -41,6 +41,7 @@ def verify_segments(
     submit: SegmentSubmitter,
     *,
     first: int = 0,
+    stop: int | None = None,
     signatures: bool = True,
     attachments: bool = True,
     ahead: int = SEGMENTS_AHEAD,
@@ -49,6 +50,7 @@ def verify_segments(
 
     Args:
         first: The index of the first leaf to read.
+        stop: The index after the last leaf to read, or None to read all.
         signatures: Whether to verify the authors' signatures.
         attachments: Whether to read and verify attachments.
 
@@ -56,7 +58,8 @@ def verify_segments(
         SourceUnreadable: The source failed.
     """
     in_flight: deque[tuple[Segment, Callable[[], SegmentResult]]] = deque()
-    for segment in _read_segments(source, first, signatures=signatures, attachments=attachments):
+    segments = _read_segments(source, first, stop, signatures=signatures, attachments=attachments)
+    for segment in segments:
         in_flight.append((segment, submit(segment)))
         if len(in_flight) > ahead:
             oldest, wait_for_result = in_flight.popleft()
@@ -79,7 +82,7 @@ def read_leaves(source: KeyValueReader) -> Iterator[Leaf]:
 
 
 def _read_segments(
-    source: KeyValueReader, first: int, *, signatures: bool, attachments: bool
+    source: KeyValueReader, first: int, stop: int | None, *, signatures: bool, attachments: bool
 ) -> Iterator[Segment]:
     stored_attachments: Iterator[tuple[bytes, bytes]] = iter(())
     if attachments:
@@ -89,8 +92,9 @@ def _read_segments(
     attached: list[bytes | None] = []
     size_bytes = 0
     start = first
+    stop_key = _LEAVES_END if stop is None else store_keys.leaf_key(LeafIndex(stop))
     for index, (key, data) in enumerate(
-        source.scan(store_keys.leaf_key(LeafIndex(first)), _LEAVES_END), start=first
+        source.scan(store_keys.leaf_key(LeafIndex(first)), stop_key), start=first
     ):
         encoded_index = index.to_bytes(8, "big")
         if key != store_keys.LEAF + encoded_index:

@@ -16,6 +16,7 @@ genesis. The audit continues after a finding unless later results would be meani
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import chain, pairwise
 from types import MappingProxyType
@@ -29,7 +30,7 @@ from audit.verify.findings import Finding
 from audit.verify.key_names import KEY_KINDS, describe_key
 from audit.verify.raft_log import RaftLogVerifier
 from audit.verify.replay import Replay
-from audit.verify.resume import MISSING_ATTACHMENT, PROGRESS_KEY, TREE_HEAD, Progress
+from audit.verify.resume import MISSING_ATTACHMENT, PROGRESS_KEY, TREE_HEAD, Progress, read_progress
 from audit.verify.segment_reader import verify_segments
 from audit.verify.segments import Leaf, SegmentSubmitter, parse_verified_leaves, verify_inline
 from audit.verify.spill import ScratchStore, ScratchTable
@@ -188,6 +189,7 @@ class Verifier:
         trusted_checkpoint: Checkpoint | None = None,
         scratch: ScratchStore | None = None,
         incremental: bool = False,
+        certified_height: int = 0,
         progress: Callable[[str, int], None] = lambda step, done: None,
     ) -> None:
         """Prepare an audit.
@@ -200,6 +202,8 @@ class Verifier:
                 ledger there (`audit.verify.resume`). The source must then end with a certified
                 block, and missing attachments are not a finding. After a finding, the caller must
                 discard `scratch`. Otherwise `scratch` must be empty.
+            certified_height: The height up to which an earlier incremental audit has also
+                verified the certificates.
             progress: Called with the name of the current phase and the number of leaves processed.
         """
         self._genesis = genesis
@@ -219,18 +223,33 @@ class Verifier:
         self._tip = self._replay.tip
         self._tree_heads = ScratchTable(scratch, TREE_HEAD)
         self._missing = ScratchTable(scratch, MISSING_ATTACHMENT)
-        self._resumed_height = 0
+        self._certified_height = certified_height
+        self._has_started = False
         self._voters = VoterHistory([self._replay.tip.voters])
         self._expected_config_changes: dict[int, ConfigChange] = {}
         self._attachments = 0
         self._last_missing_attachment: int | None = None
         self.report = Report(genesis.ledger_id, genesis.fingerprint)
 
+    def advance(self, stop: int) -> int:
+        """Do a part of an incremental audit: verify and save the blocks before the leaf `stop`.
+
+        The source needs no later leaves yet. Unless `report` has a finding afterwards, continue
+        with another call or with `run`, which alone verifies certificates.
+
+        Returns:
+            The tree size after the last complete block. Earlier leaves are not read again.
+        """
+        with suppress(_Abort):
+            self._start()
+            self._verify_blocks(stop)
+            self._flush()
+        return self._tip.tree_size
+
     def run(self) -> Report:
         """Run all steps in order."""
         try:
-            self._verify_genesis()
-            self._verify_files()
+            self._start()
             self._verify_ledger()
             if self._source.is_full_store and self._level == "full":
                 self._verify_store()
@@ -238,7 +257,7 @@ class Verifier:
             self._verify_certificates()
             self._verify_consistency()
             if self._is_incremental and self.report.is_valid:
-                self._save_progress()
+                self._flush()
         except _Abort:
             pass
         except SourceUnreadable as error:
@@ -251,6 +270,13 @@ class Verifier:
         self.report.findings.append(Finding(code, location, detail))
         if len(self.report.findings) >= FINDINGS_MAX:
             raise _Abort
+
+    def _start(self) -> None:
+        if not self._has_started:
+            self._has_started = True
+            self._verify_genesis()
+            self._verify_files()
+            self._resume()
 
     # Steps 1 and 2.
 
@@ -304,13 +330,14 @@ class Verifier:
 
     # Steps 3 to 5.
 
-    def _verify_ledger(self) -> None:
-        self._resume()
+    def _verify_blocks(self, stop: int | None) -> list[Leaf]:
+        """Verify the next blocks, and return the leaves that follow the last complete one."""
         check_records = self._level != "structure"
         segments = verify_segments(
             self._source,
             self._submit,
             first=self._tip.tree_size,
+            stop=stop,
             signatures=check_records,
             attachments=check_records,
         )
@@ -331,9 +358,12 @@ class Verifier:
                     block = []
                     tables = (self._replay, self._tree_heads, self._missing)
                     if any(table.is_full for table in tables):
-                        self._flush({})
+                        self._flush()
             self._report_progress("ledger", segment.first + len(segment.leaves))
-        if block:
+        return block
+
+    def _verify_ledger(self) -> None:
+        if block := self._verify_blocks(None):
             self.report.records += len(block)
             location = f"leaf {self._tip.tree_size}"
             self._add_finding(
@@ -346,32 +376,38 @@ class Verifier:
 
     def _resume(self) -> None:
         """Resume from the progress in the scratch store, if there is any."""
-        saved = self._scratch and self._is_incremental and self._scratch.get(PROGRESS_KEY)
-        if not saved:
+        if self._scratch is None or not self._is_incremental:
             return
-        progress = msgspec.msgpack.decode(saved, type=Progress)
+        progress = read_progress(self._scratch.get)
+        if progress is None:
+            return
         self._replay.restore(progress.replay)
         self._tip = self._replay.tip
-        self._resumed_height = self._tip.height
         self._voters = VoterHistory(progress.voter_sets, progress.voter_heights)
-        for file in self._genesis.lineage:
-            if file.genesis.height <= self._tip.height:
-                self._current_genesis = file
+        lineage = pairwise(self._genesis.lineage)
+        for voters, (file, successor) in zip(progress.predecessors, lineage, strict=False):
+            self._predecessors.append((file, VoterHistory(*voters), successor.genesis.height))
+            self._current_genesis = successor
 
-    def _save_progress(self) -> None:
-        heights = (self._current_genesis.genesis.height, *self._voters.change_heights)
-        progress = Progress(self._replay.snapshot(), heights, self._voters.sets)
-        self._flush(
-            {
-                PROGRESS_KEY: msgspec.msgpack.encode(progress),
-                store_keys.GENESIS_MARK: self._genesis.genesis_bytes,
-                store_keys.TIP_MARK: self._tip.to_bytes(),
-            }
+    def _encode_progress(self) -> dict[bytes, bytes]:
+        if not self.report.is_valid:  # an audit that resumed here would miss the finding
+            return {PROGRESS_KEY: b""}
+        progress = Progress(
+            self._replay.snapshot(),
+            self._voters.heights,
+            self._voters.sets,
+            tuple((voters.sets, voters.heights) for _, voters, _ in self._predecessors),
         )
+        return {
+            PROGRESS_KEY: msgspec.msgpack.encode(progress),
+            store_keys.GENESIS_MARK: self._genesis.genesis_bytes,
+            store_keys.TIP_MARK: self._tip.to_bytes(),
+        }
 
-    def _flush(self, puts: dict[bytes, bytes]) -> None:
-        """Between blocks, write `puts` and the values in memory to the scratch store."""
+    def _flush(self) -> None:
+        """Between blocks, write the values in memory and the progress in one atomic batch."""
         assert self._scratch is not None, "without a store, no table is ever full"
+        puts = self._encode_progress() if self._is_incremental else {}
         for table in (self._replay, self._tree_heads, self._missing):
             puts |= table.take_unsaved()
         self._scratch.write(puts)
@@ -620,7 +656,9 @@ class Verifier:
             *self._predecessors,
             (self._current_genesis, self._voters, _HEIGHT_MAX),
         ):
-            verified_height = max(genesis.genesis.height, self._resumed_height)
+            verified_height = max(genesis.genesis.height, self._certified_height)
+            if last_height <= self._certified_height:
+                continue
             result = verify_certificates(
                 self._source.scan(
                     store_keys.certificate_key(Height(verified_height + 1)),

@@ -7,12 +7,12 @@ from pathlib import Path
 import click
 
 from audit.id_prefix import normalize_id
-from audit.mirror import Mirror, MirrorStatus
+from audit.mirror import MirrorStatus
 from audit.monitor.checks import LedgerChecker
 from audit.monitor.store import FindingStore, MonitorFinding
 from audit.reports.clock_skew import SKEW_TOLERANCE_MS
 from audit.reports.reconciliation import GRACE_MS
-from cli.audit.mirror_options import describe_status, mirror_option, status_json
+from cli.audit.mirror_options import describe_status, mirror_option, open_mirror, status_json
 from cli.output import CommandError, ExitCode, Output, output_options, print_summary
 from ledger.timestamps import format_time
 
@@ -62,7 +62,7 @@ def findings_command(
     """
     if bool(ids) != bool(note and note.strip()):
         raise click.UsageError("--acknowledge and a --note that is not empty need each other")
-    with Mirror.open(mirror_path) as mirror, FindingStore.open(mirror.path) as store:
+    with open_mirror(mirror_path) as mirror, FindingStore.open(mirror.path) as store:
         checker, status = LedgerChecker(store), mirror.status
         limits = {"grace_ms": 60_000 * grace_minutes, "skew_ms": 1_000 * skew_seconds}
         findings = checker.check(mirror, **limits)
@@ -71,8 +71,9 @@ def findings_command(
             for finding_id in chosen:
                 store.acknowledge(finding_id, note, time.time_ns() // 1_000_000)
             closed = [each for each in checker.check(mirror, **limits) if each.id in chosen]
-            print_findings(output, closed, status)
-            return
+    if note:
+        print_findings(output, closed, status)
+        return
     print_findings(output, [each for each in findings if show_all or each.note is None], status)
     if any(finding.note is None for finding in findings):
         raise SystemExit(ExitCode.FINDING)

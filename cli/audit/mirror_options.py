@@ -1,11 +1,14 @@
 """The `--mirror` option, and the statement of how far a mirror is verified."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import click
 
-from audit.mirror import MirrorStatus
+from audit.mirror import Mirror, MirrorStatus
+from cli.output import progress_bar
 from ledger.timestamps import format_time
 
 mirror_option = click.option(
@@ -18,6 +21,16 @@ mirror_option = click.option(
     show_envvar=True,
     help="Directory of the mirror that `concordat audit sync` maintains.",
 )
+
+
+@contextmanager
+def open_mirror(path: Path) -> Iterator[Mirror]:
+    """Open a mirror, and show the progress if its tables or findings have to catch up."""
+    with (
+        progress_bar("Reading the mirror") as update,
+        Mirror.open(path, lambda phase, done, total: update(done, total, phase)) as mirror,
+    ):
+        yield mirror
 
 
 def describe_status(status: MirrorStatus) -> str:

@@ -14,7 +14,7 @@ from audit.mirror import Mirror
 from audit.reports.database import Database, QueryError, QueryResult
 from audit.reports.queries import ALL_TIME, NAMED_QUERIES, NamedQuery
 from audit.reports.tables import SCHEMA
-from cli.audit.mirror_options import describe_status, mirror_option, status_json
+from cli.audit.mirror_options import describe_status, mirror_option, open_mirror, status_json
 from cli.output import CommandError, Output, TimestampType, output_options
 from ledger.timestamps import format_time
 
@@ -106,7 +106,7 @@ def query(name: str, last_month: bool, mirror_path: Path, output: Output, **opti
             )
         options["from_ms"], options["to_ms"] = previous_month(datetime.now(UTC))
     parameters = _resolve_parameters(name, named_query, options)
-    with Mirror.open(mirror_path) as mirror:
+    with open_mirror(mirror_path) as mirror:
         parameters = resolve_names(mirror, parameters)
         result = _run(mirror, named_query.sql, parameters)
         notes = [
@@ -178,7 +178,7 @@ def sql(statement: str, mirror_path: Path, output: Output) -> None:
     concordat audit sql "SELECT consumer, sum(exchanges) FROM grants GROUP BY ALL"
     concordat audit sql "SELECT * FROM receipts" --format csv -o receipts.csv
     """
-    with Mirror.open(mirror_path) as mirror:
+    with open_mirror(mirror_path) as mirror:
         mirror.database.restrict_file_access()
         result = _run(mirror, statement, {})
         needs_openings = "requested_fields" in statement.lower()

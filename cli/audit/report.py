@@ -4,9 +4,8 @@ from pathlib import Path
 
 import click
 
-from audit.mirror import Mirror
 from audit.reports.council_files import CouncilReport
-from cli.audit.mirror_options import describe_status, mirror_option, status_json
+from cli.audit.mirror_options import describe_status, mirror_option, open_mirror, status_json
 from cli.files import open_output_file
 from cli.output import Output, TimestampType, console, format_option
 from common.i18n import LOCALES
@@ -61,7 +60,7 @@ def report(
         raise click.UsageError("--to must be later than --from, and both between 1970 and 9998")
     if path.suffix.lower() not in (".html", ".htm"):
         raise click.UsageError(f"{path}: give --output a name that ends in .html")
-    with Mirror.open(mirror_path) as mirror:
+    with open_mirror(mirror_path) as mirror:
         status = mirror.status
         content = CouncilReport(mirror, from_ms=from_ms, to_ms=to_ms, language=language)
     workbook_path = path.with_suffix(".xlsx")

@@ -44,8 +44,8 @@ def sync(
 
     A forked or invalid source is a finding (exit code 1): the mirror is unchanged, and keeps what
     the source served in `evidence/`. A source that is behind the mirror is reported as older. An
-    interrupted sync loses nothing that an earlier one verified. A successor ledger needs a new
-    mirror.
+    interrupted sync continues where it stopped when you repeat the command; until then, other
+    commands see none of its blocks. A successor ledger needs a new mirror.
 
     The first sync trusts only the genesis and the checkpoint of any earlier audit, so use a node
     that you trust: the keys of former voters can forge a whole ledger.

@@ -13,6 +13,7 @@ from support.factories import START_MS, Consortium, signer
 from support.forged_ledgers import Branch, make_successor_genesis, write_store
 
 from audit.sources.directory import DirectorySource
+from audit.sources.spill_store import LevelDbScratchStore
 from audit.verify.findings import FINDINGS
 from audit.verify.verifier import Report, Verifier
 from contracts.governance import Ballot, Propose
@@ -171,6 +172,20 @@ def test_predecessor_ledger_needs_certificate_for_each_change(height: int, found
     report = Verifier(make_successor_genesis(branch, last), branch).run()
     places = [each.location for each in report.findings if each.code == "voter-change-uncertified"]
     assert places == ([f"block {height}"] if found else [])
+
+
+@pytest.mark.parametrize("height", [ENTERED, LEFT, END])
+def test_resumed_audit_remembers_the_voter_changes_of_a_predecessor(height: int) -> None:
+    branch = certified(**{f"h{each}": None for each in range(height, END)})
+    branch.is_full_store = False
+    last = parse_certificate(branch.values.pop(store_keys.certificate_key(Height(END))))
+    genesis = make_successor_genesis(branch, last)
+    with LevelDbScratchStore() as store:
+        for stop in range(last.tree_size + 1):
+            Verifier(genesis, branch, scratch=store, incremental=True).advance(stop)
+        resumed = Verifier(genesis, branch, scratch=store, incremental=True).run()
+    assert resumed.records == 0
+    assert resumed.findings == Verifier(genesis, branch).run().findings
 
 
 def test_self_certified_takeover_by_outsiders_is_rejected() -> None:

@@ -9,14 +9,13 @@ from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from threading import Thread
-from urllib.parse import parse_qs, urlparse
 
 import pytest
 from click.testing import CliRunner, Result
 from support.factories import Consortium
 from support.forged_ledgers import Branch, make_successor_genesis, write_store
 from support.leveldb_ledger import dataset
-from support.mirrors import write_export
+from support.mirrors import serve_branch, write_export
 
 from audit.sources import live_source
 from audit.sources.directory import DirectorySource
@@ -30,7 +29,6 @@ from ledger import store_keys
 from ledger.anchors import Anchor
 from ledger.blocks import VoterSets
 from ledger.checkpoints import Checkpoint, Cosignature, to_note
-from ledger.codec import encode
 from ledger.tree import index_path
 from ledger.types import LeafIndex
 
@@ -127,43 +125,8 @@ def test_steps_skipped_by_level_are_not_reported_missing(branch: Branch, tmp_pat
 
 @pytest.fixture
 def node(branch: Branch) -> Iterator[tuple[str, list[int]]]:
-    """Run a fake node with three leaves per page. Yields its URL and the requested leaves."""
-    asked: list[int] = []
-
-    class Answers(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            query = parse_qs(urlparse(self.path).query)
-            start, count = int(query["start"][0]), int(query["count"][0])
-            pairs, index = [], start
-            while index < start + min(count, 3):
-                leaf = store_keys.leaf_key(LeafIndex(index))
-                if leaf not in branch.values:
-                    break
-                asked.append(index)
-                attached = store_keys.attached_key(LeafIndex(index))
-                for key in (leaf, attached):
-                    if key in branch.values:
-                        pairs.append((key, branch.values[key]))
-                index += 1
-            if start == 0:
-                pairs += branch.scan(store_keys.CERTIFICATE, b"d")
-            body = encode(pairs)
-            self.send_response(200)
-            self.send_header("Concordat-Next", str(index))
-            self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body)
-
-        def log_message(self, *_: object) -> None:
-            pass
-
-    server = HTTPServer(("127.0.0.1", 0), Answers)
-    thread = Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
-    thread.start()
-    yield f"http://127.0.0.1:{server.server_port}", asked
-    server.shutdown()
-    thread.join()
-    server.server_close()
+    with serve_branch(branch) as served:
+        yield served
 
 
 def test_verified_leaves_are_not_fetched_again(
@@ -181,11 +144,11 @@ def test_verified_leaves_are_not_fetched_again(
         result = json.loads(done.stdout)
         return result["new_blocks"], result["verified"]["height"]
 
-    assert sync(url, "--genesis", str(genesis)) == (7, 7) and asked == list(range(14))
-    assert sync() == (0, 7) and asked == [0, 13]
+    assert sync(url, "--genesis", str(genesis)) == (7, 7) and sorted(asked) == list(range(14))
+    assert sync() == (0, 7) and asked == [0]
     branch.block(dataset(branch.consortium, "housing", "later"))
     branch.certify(("health",))
-    assert sync() == (1, 8) and asked == [0, 13, 14, 15]
+    assert sync() == (1, 8) and sorted(asked) == [0, 13, 14, 15]
     assert not any(b"cct_secret" in path.read_bytes() for path in mirror.glob("*.json"))
 
 
