@@ -4,6 +4,7 @@ Items are stored in attachments, which a source may withhold. Any report that re
 therefore state how many were missing.
 """
 
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
@@ -21,10 +22,11 @@ from contracts.exchanges import (
     Void,
     parse_item,
 )
-from contracts.grants import GrantRequest, intersect_approval
+from contracts.grants import Grant, GrantRequest, intersect_approval
 from contracts.limits import Limits
 from contracts.registry import CONTRACTS
 from contracts.retention import RetentionExpire
+from contracts.state import receipts_list
 from contracts.subjects import SubjectsKey
 from ledger import store_keys
 from ledger.attachments import attachment_error, parse_items
@@ -177,6 +179,51 @@ def iter_blocks(source: KeyValueReader) -> Iterator[tuple[BlockHeader, list[tupl
             records = []
         else:
             records.append((index, parse_leaf(data)))
+
+
+def read_header(source: KeyValueReader, height: int) -> BlockHeader:
+    """Return the header of a block that a node's or a mirror's store has."""
+    index = store_keys.find_header(source.get, height)
+    assert index is not None, "the store has the block"
+    header = parse_any_leaf(store_keys.read_leaf(source.get, index))
+    assert isinstance(header, BlockHeader)
+    return header
+
+
+def iter_grant_receipts(
+    source: KeyValueReader, grant: Grant, *, from_ms: int, to_ms: int
+) -> Iterator[Receipt]:
+    """Yield a grant's receipts in the blocks of the period [from_ms, to_ms), in ledger order.
+
+    The period is found by binary search in the grant's list of receipt lines.
+
+    Args:
+        source: A node's store that has all blocks. Its attachments are not verified again.
+    """
+    list_hash = store_keys.hash_key(receipts_list(grant.grant_id))
+
+    def locate(number: int) -> tuple[store_keys.RecordLocation, int]:
+        item = source.get(store_keys.list_item_key(list_hash, number=number))
+        assert item is not None, "the store has every item of a list"
+        location = store_keys.find_record(source.get, item[:32])
+        assert location is not None, "the store has all blocks"
+        return location, int.from_bytes(item[32:], "big")
+
+    def read_time_ms(number: int) -> int:
+        location, _ = locate(number)
+        return read_header(source, location.height).time_ms
+
+    numbers = range(grant.receipts.count)
+    first = bisect_left(numbers, from_ms, key=read_time_ms)
+    stop = bisect_left(numbers, to_ms, first, key=read_time_ms)
+    for location, line_index in map(locate, range(first, stop)):
+        lines = get_lines(parse_leaf(store_keys.read_leaf(source.get, location.leaf_index)))
+        attached = source.get(store_keys.attached_key(location.leaf_index))
+        items = () if attached is None else parse_items(attached)
+        start = sum(line.count for line in lines[:line_index])
+        for item in map(read_item, items[start : start + lines[line_index].count]):
+            if isinstance(item, Receipt):
+                yield item
 
 
 def read_item(data: bytes) -> Item | None:

@@ -82,13 +82,17 @@ class Opening(JsonObject, frozen=True):
 
     def opens(self, ledger_id: bytes, root: bytes) -> bool:
         """Return True if a receipt's `subjects_root` commits to the tags and their fields."""
-        groups = [group.to_group() for group in self.subjects]
-        count = len(list_tags(groups))
         if root == bytes(32):
-            return not count
-        return self.blinding is not None and root == subjects_root(
-            ledger_id, bytes.fromhex(self.blinding), groups, count=round_up_count(count)
-        )
+            return not any(group.tags for group in self.subjects)
+        return root == self.compute_root(ledger_id)
+
+    def compute_root(self, ledger_id: bytes) -> bytes | None:
+        """Return the 32-byte root of the tags and their fields, or None if they are undisclosed."""
+        if self.blinding is None:
+            return None
+        groups = [group.to_group() for group in self.subjects]
+        count = round_up_count(len(list_tags(groups)))
+        return subjects_root(ledger_id, bytes.fromhex(self.blinding), groups, count=count)
 
     def to_line(self) -> bytes:
         """Encode the opening as one JSON line, including the newline."""

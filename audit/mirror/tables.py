@@ -15,14 +15,16 @@ import duckdb
 import msgspec
 
 from audit.evidence.forks import KeyValueReader
+from audit.ledger_reader import read_header
 from audit.reports.database import Database, QueryError
+from audit.reports.derived_tables import UPDATE_STATEMENTS
 from audit.reports.tables import BUFFERED_ROWS_MAX, SCHEMA, STATE_PREFIXES, Tables, TableWriter
 from audit.sources.mirror_source import MirrorSource, MirrorStatus, ProgressCallback
 from audit.verify.segment_reader import verify_segments, with_attachment
 from audit.verify.segments import parse_verified_leaves, verify_inline
 from common.files import replace_file
 from ledger import store_keys
-from ledger.blocks import BlockHeader, parse_any_leaf
+from ledger.blocks import BlockHeader
 from ledger.records import Record, parse_leaf
 from ledger.types import LeafIndex
 
@@ -33,7 +35,7 @@ _WRITE_LIMITS = {"memory_limit": "256MB", "threads": "1"}
 _READ_LIMITS = {"memory_limit": "1GB"}
 
 _EARLIER_RECORDS = """
-    SELECT leaf_index, height FROM records
+    SELECT leaf_index, height FROM definitions
     WHERE split_part(kind, '.', 1) IN ('dataset', 'grant', 'emergency') ORDER BY leaf_index
 """
 """The records that a `TableWriter` must have seen to describe the current state."""
@@ -95,7 +97,7 @@ def _add_rows(
     tables = Tables(status.ledger_id, status.height, status.tree_size, status.time_ms, status.root)
     writer = TableWriter(tables)
     for index, height in database.query(_EARLIER_RECORDS).rows:
-        writer.add_record(_read_header(ledger, height), index, _read_record(ledger, index))
+        writer.add_record(read_header(ledger, height), index, _read_record(ledger, index))
         tables.flush(lambda rows: None)
     progress("Updating tables", first, status.tree_size)
     for header, index, record in _read_records(ledger, first):
@@ -144,7 +146,7 @@ def _write_stamp(path: Path, status: MirrorStatus, *, is_complete: bool) -> None
 
 
 def _make_stamp(path: Path, status: MirrorStatus, tree_size: int, *, is_complete: bool) -> _Stamp:
-    facts: list[object] = [SCHEMA, status.ledger_id, tree_size]
+    facts: list[object] = [SCHEMA, UPDATE_STATEMENTS, status.ledger_id, tree_size]
     if is_complete:
         file = (path / DATABASE_FILE).stat()
         facts += [file.st_size, file.st_mtime_ns]
@@ -163,14 +165,6 @@ def _read_records(ledger: KeyValueReader, first: int) -> Iterator[tuple[BlockHea
             else:
                 yield from ((leaf.parsed, index, record) for index, record in records)
                 records = []
-
-
-def _read_header(ledger: KeyValueReader, height: int) -> BlockHeader:
-    index = store_keys.find_header(ledger.get, height)
-    assert index is not None, "the tables cover only the mirror's blocks"
-    header = parse_any_leaf(store_keys.read_leaf(ledger.get, index))
-    assert isinstance(header, BlockHeader)
-    return header
 
 
 def _read_record(ledger: KeyValueReader, index: int) -> Record:

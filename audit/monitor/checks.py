@@ -38,6 +38,9 @@ CREATE TABLE IF NOT EXISTS definitions (leaf_index INTEGER PRIMARY KEY);
 CREATE TABLE IF NOT EXISTS clock_skews (day INTEGER PRIMARY KEY, skew_ms INTEGER, finding BLOB);
 """
 
+_DEFINING_KINDS = {*TRACKED_KINDS, *DEFINITION_KINDS} - {"subjects.key", "retention.expire"}
+"""The records that each run reads again. No check needs those that every period adds."""
+
 _DERIVED_TABLES = ("progress", "definitions", "clock_skews", "items", "incomplete_grants", "usage")
 
 
@@ -132,7 +135,7 @@ class LedgerChecker:
 
     def _check_record(self, block: BlockHeader, index: int, record: Record) -> None:
         kind = record.header.kind
-        if kind in TRACKED_KINDS or kind in DEFINITION_KINDS:
+        if kind in _DEFINING_KINDS:
             self._db.execute("INSERT INTO definitions VALUES (?)", (index,))
             self._define(index, record)
         elif kind in DECISION_KINDS:

@@ -26,10 +26,11 @@ HEATMAP_SIDE_MAX = 20
 """Providers, and consumers, in the heatmap. More would be illegible on A4."""
 
 _OPENINGS_SQL = """
-SELECT (SELECT count(*) FROM requested_fields), coalesce(sum(exchanges), 0) FROM receipt_lines"""
+SELECT (SELECT coalesce(sum(opened), 0) FROM requested_field_counts), coalesce(sum(exchanges), 0)
+FROM grants"""
 
 _UNCHECKED_SQL = """
-SELECT count(*) FILTER (grant_id NOT IN (SELECT grant_id FROM requested_fields)), count(*)
+SELECT count(*) FILTER (grant_id NOT IN (SELECT grant_id FROM requested_field_counts)), count(*)
 FROM grants WHERE exchanges > 0 AND status IN ('approved', 'suspended')
   AND valid_until_ms > getvariable('now_ms') AND dataset NOT LIKE '%/access-log'"""
 """Of the grants that the query `over-broad` considers: those without any opening, and all."""

@@ -11,6 +11,7 @@ from typing import Any
 
 import duckdb
 
+from audit.reports.derived_tables import CREATE_STATEMENTS, UPDATE_STATEMENTS
 from audit.reports.queries import ACTOR_HINT, ALL_TIME
 from audit.reports.tables import SCHEMA, Row, Tables
 
@@ -20,6 +21,12 @@ NO_LIMITS: Mapping[str, str] = {}
 class QueryError(Exception):
     """A query is invalid or DuckDB failed to run it."""
 
+
+_OPENINGS_TABLES = ("requested_fields", "requested_field_counts")
+
+_CREATE_FIELD_COUNTS = """
+CREATE VIEW IF NOT EXISTS requested_field_counts AS
+SELECT grant_id, fields, verified, count(*) AS opened FROM requested_fields GROUP BY ALL"""
 
 _OPENINGS_COVERAGE = """
 SELECT coalesce(sum(exchanges), 0), coalesce(sum(opened), 0)
@@ -37,7 +44,7 @@ _EXISTENCE_CHECKS: dict[str, str] = {
     "grant": """SELECT grant_id FROM grants
                 WHERE starts_with(grant_id, $grant) AND length($grant) >= 8 LIMIT 2""",
     "department": "SELECT 1 FROM departments WHERE department = $department",
-    "actor": "SELECT 1 FROM records WHERE actor = $actor",
+    "actor": "SELECT 1 FROM records WHERE actor = $actor LIMIT 1",
 }
 """Existence checks by parameter. An empty result for a mistyped value would be misleading."""
 
@@ -78,12 +85,18 @@ class Database:
         )
         self._is_sandboxed = False
         self._db.execute("SET TimeZone = 'UTC'")
-        for name, columns in () if read_only else SCHEMA.items():
-            definitions = ", ".join(f'"{column}" {sql_type}' for column, sql_type, _ in columns)
-            self._db.execute(f"CREATE TABLE IF NOT EXISTS {name} ({definitions})")
+        if not read_only:
+            self._create_tables()
         if tables is not None:
             self.insert(tables.rows)
             self.set_time(tables.time_ms)
+
+    def _create_tables(self) -> None:
+        for name, columns in SCHEMA.items():
+            definitions = ", ".join(f'"{column}" {sql_type}' for column, sql_type, _ in columns)
+            self._db.execute(f"CREATE TABLE IF NOT EXISTS {name} ({definitions})")
+        for statement in (*CREATE_STATEMENTS, _CREATE_FIELD_COUNTS):
+            self._db.execute(statement)
 
     def __enter__(self) -> "Database":
         return self
@@ -110,6 +123,11 @@ class Database:
             for name in SCHEMA:
                 if rows.get(name):
                     self._load(name, rows[name])
+            if rows.get("records"):
+                _, leaf_index, _, time_ms, *_ = rows["records"][0]
+                first = {"leaf_index": leaf_index, "time_ms": time_ms}
+                for sql in UPDATE_STATEMENTS:
+                    self.query(sql, _select_parameters(sql, first))
         except QueryError:
             self.query("ROLLBACK")
             raise
@@ -139,8 +157,7 @@ class Database:
         """
         for name, sql in _EXISTENCE_CHECKS.items():
             if name in parameters:
-                arguments = {key: value for key, value in parameters.items() if f"${key}" in sql}
-                rows = self.query(sql, arguments).rows
+                rows = self.query(sql, _select_parameters(sql, parameters)).rows
                 if name == "grant" and len(str(parameters[name])) < 8:
                     raise QueryError(f"{parameters[name]} is too short: a grant id needs 8 digits")
                 if not rows:
@@ -152,10 +169,18 @@ class Database:
                         raise QueryError(f"{parameters[name]} matches more than one grant")
                     parameters[name] = rows[0][0]
 
-    def attach_requested_fields(self, path: Path) -> None:
-        """Read the table `requested_fields` from a Parquet file. Raises QueryError."""
-        source = f"read_parquet({_quote_sql(str(path))})"
-        self.query(f"CREATE TEMP VIEW requested_fields AS FROM {source}")
+    def attach_requested_fields(self, path: Path, *, read_only: bool = True) -> None:
+        """Use the file of `audit.reports.requested_fields` as `openings`. Raises QueryError.
+
+        Unless `read_only`, the file and its tables are created if necessary.
+        """
+        self.query("DETACH DATABASE IF EXISTS openings")
+        mode = "READ_ONLY" if read_only else "READ_WRITE"
+        self.query(f"ATTACH {_quote_sql(str(path))} AS openings (TYPE duckdb, {mode})")
+        for name in _OPENINGS_TABLES:
+            if not read_only:
+                self.query(f"CREATE TABLE IF NOT EXISTS openings.{name} AS FROM {name} LIMIT 0")
+            self.query(f"CREATE OR REPLACE TEMP VIEW {name} AS FROM openings.{name}")
 
     def describe_openings(self, parameters: Mapping[str, str | int]) -> str:
         """Say how many exchanges have no opening, within the parameters' dataset and period."""
@@ -171,8 +196,6 @@ class Database:
 
     def restrict_file_access(self) -> None:
         """Sandbox the database: from now on it runs only SELECT, and cannot access any file."""
-        self.query("CREATE TEMP TABLE loaded AS FROM requested_fields")
-        self.query("CREATE OR REPLACE TEMP VIEW requested_fields AS FROM loaded")
         self.query("SET enable_external_access = false")
         self._is_sandboxed = True
 
@@ -197,6 +220,10 @@ _CSV_OPTIONS = (
     "NULLSTR '', ALLOW_QUOTED_NULLS false, PARALLEL false"
 )
 """DuckDB's options for reading the output of `_to_csv_line`, with auto-detection disabled."""
+
+
+def _select_parameters(sql: str, values: Mapping[str, str | int]) -> dict[str, str | int]:
+    return {name: value for name, value in values.items() if f"${name}" in sql}
 
 
 def _to_csv_line(row: Row) -> str:

@@ -4,6 +4,7 @@
 
 from dataclasses import dataclass
 
+from audit.reports.derived_tables import IN_PERIOD, PERIOD_OUTCOMES
 from audit.reports.request_counter import INTERRUPTIONS
 from audit.reports.usage_stats import NUMBER_MAX
 from contracts.refusals import REFUSALS
@@ -57,7 +58,8 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
         "Who used a dataset, when, for which purpose and under which law.",
         f"""WITH voids AS (
               SELECT r.record_id, grant_id, count(DISTINCT exchange_id) AS voided
-              FROM outcomes o JOIN receipts r USING (grant_id, exchange_id)
+              FROM {PERIOD_OUTCOMES} o
+              JOIN (FROM receipts WHERE {IN_PERIOD}) r USING (grant_id, exchange_id)
               WHERE o.kind = 'void' GROUP BY ALL)
             SELECT g.consumer, l.grant_id, l.version, {_WHY},
                    v.fields AS granted_fields, sum(l.exchanges)::BIGINT AS exchanges,
@@ -106,12 +108,11 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
     "over-broad": NamedQuery(
         "Grants in use that allow fields, operations or access modes that were never requested.",
         f"""WITH used AS (
-              SELECT grant_id, list(DISTINCT mode) AS used FROM receipt_lines GROUP BY ALL),
+              SELECT grant_id, list(DISTINCT mode) AS used FROM used_versions GROUP BY ALL),
             openings AS (
               SELECT grant_id, sum(opened)::BIGINT AS opened, bool_and(verified) AS verified,
                      flatten(list(string_split(fields, ','))) AS requested
-              FROM (SELECT grant_id, fields, verified, count(*) AS opened FROM requested_fields
-                    GROUP BY ALL) GROUP BY grant_id)
+              FROM requested_field_counts GROUP BY grant_id)
             SELECT grant_id, consumer, dataset, {_WHY},
                    CASE WHEN opened > 0 THEN array_to_string(list_filter(string_split(fields, ','),
                      lambda name: NOT list_contains(requested, name)), ',')
@@ -129,7 +130,7 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
     ),
     "after-revocation": NamedQuery(
         "What happened under grants after a revocation, withdrawal, suspension or expiry.",
-        """WITH stops AS (
+        f"""WITH all_stops AS (
              SELECT grant_id, decision AS event, time_ms, leaf_index, NULL::BIGINT AS until_leaf
              FROM decisions WHERE decision IN ('revoked', 'withdrawn')
              UNION ALL -- A review can revoke an emergency grant.
@@ -148,18 +149,22 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
              LEFT JOIN decisions d ON d.grant_id = v.grant_id AND d.decision = 'approved'
                AND d.version > v.version AND d.version <= g.version
              WHERE v.valid_until_ms <= getvariable('now_ms')
-               AND (v.grant_id, v.version) IN (SELECT (grant_id, version) FROM receipt_lines)
+               AND (v.grant_id, v.version) IN (SELECT (grant_id, version) FROM used_versions)
                AND (g.status IN ('approved', 'suspended') OR g.decided_ms >= v.valid_until_ms)
              GROUP BY v.grant_id, v.version, v.valid_until_ms
              HAVING coalesce(min(d.time_ms) >= v.valid_until_ms, true)),
+           stops AS (FROM all_stops WHERE {IN_PERIOD}),
            events AS (
              SELECT grant_id, record_id, 'receipt' AS what, exchanges AS number FROM receipt_lines
+             WHERE time_ms >= $from_ms
              UNION ALL SELECT grant_id, record_id, kind, count FROM outcomes
-             UNION ALL SELECT grant_id, record_id, 'write', 1 FROM writes WHERE outcome NOT NULL),
+             WHERE time_ms >= $from_ms
+             UNION ALL SELECT grant_id, record_id, 'write', 1 FROM writes
+             WHERE outcome NOT NULL AND time_ms >= $from_ms),
            later AS (
              SELECT s.*, what, number FROM stops s JOIN events e USING (grant_id)
              JOIN grants g USING (grant_id) JOIN records r USING (record_id)
-             WHERE (r.time_ms, r.leaf_index) > (s.time_ms, s.leaf_index)
+             WHERE (r.time_ms, r.leaf_index) > (s.time_ms, s.leaf_index) AND r.time_ms >= $from_ms
                AND r.leaf_index < coalesce(until_leaf, r.leaf_index + 1)
                AND (what <> 'denial' OR r.department = g.provider))
            SELECT grant_id, consumer, dataset, event, time_ms,
@@ -173,7 +178,7 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
                        WHEN in_flight_received + in_flight_voided + in_flight_writes > 0
                        THEN 'lawful: receipted before' ELSE 'no access' END AS verdict, reported
            FROM stops LEFT JOIN later USING (grant_id, event, time_ms, leaf_index)
-           JOIN grants USING (grant_id) WHERE time_ms >= $from_ms AND time_ms < $to_ms
+           JOIN grants USING (grant_id)
            GROUP BY grant_id, consumer, dataset, event, time_ms, leaf_index, reported
            ORDER BY time_ms, leaf_index, grant_id""",
         has_period=True,
@@ -204,10 +209,11 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
     ),
     "writes": NamedQuery(
         "Each attempt to change something through a service, and its outcome.",
-        """SELECT min(time_ms) AS time_ms, consumer, dataset, operation, application,
+        f"""SELECT min(time_ms) AS time_ms, consumer, dataset, operation, application,
                   coalesce(max(outcome), 'open') AS outcome, max(w.status) AS status, grant_id,
                   write_id, exchange_id
-           FROM writes w JOIN grants USING (grant_id) GROUP BY ALL
+           FROM writes w JOIN grants USING (grant_id)
+           WHERE exchange_id IN (SELECT exchange_id FROM writes WHERE {IN_PERIOD}) GROUP BY ALL
            HAVING min(w.time_ms) >= $from_ms AND min(w.time_ms) < $to_ms
            ORDER BY time_ms, exchange_id""",
         has_period=True,
@@ -215,7 +221,7 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
     "timeline": NamedQuery(
         "Every record about one grant, in ledger order.",
         """SELECT r.height, r.time_ms, r.kind, r.department, r.actor, r.record_id
-           FROM records r JOIN record_grants USING (record_id)
+           FROM records r JOIN record_grants USING (record_id, time_ms)
            WHERE grant_id = $grant AND r.time_ms >= $from_ms AND r.time_ms < $to_ms
            ORDER BY r.leaf_index""",
         ("grant",),
@@ -223,7 +229,7 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
     ),
     "exchanges": NamedQuery(
         "Each exchange under one grant: receipt, acknowledgement, void and outcome.",
-        """SELECT *, CASE WHEN void_ms IS NOT NULL THEN 'voided'
+        f"""SELECT *, CASE WHEN void_ms IS NOT NULL THEN 'voided'
                          WHEN acknowledged_ms IS NULL THEN 'not acknowledged'
                          ELSE 'complete' END AS outcome
            FROM (SELECT exchange_id, r.application, r.rows_at_most, r.size_bytes_at_most,
@@ -232,7 +238,7 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
                    min(o.time_ms) FILTER (WHERE kind = 'void') AS void_ms,
                    min(o.delivered_bytes) AS delivered_bytes,
                    min(o.code) FILTER (WHERE kind = 'void') AS void_reason
-                 FROM receipts r LEFT JOIN outcomes o USING (grant_id, exchange_id)
+                 FROM receipts r LEFT JOIN {PERIOD_OUTCOMES} o USING (grant_id, exchange_id)
                    JOIN grants g USING (grant_id)
                  WHERE r.grant_id = $grant AND r.time_ms >= $from_ms AND r.time_ms < $to_ms
                  GROUP BY ALL) ORDER BY receipt_ms, exchange_id""",
@@ -300,20 +306,22 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
         f"""WITH settled AS (
               SELECT grant_id, exchange_id, arg_min(o.kind, leaf_index) AS settled_by,
                      arg_min(code, leaf_index) AS reason, min(o.time_ms) AS settled_ms
-              FROM outcomes o JOIN records USING (record_id) WHERE o.kind <> 'denial' GROUP BY ALL),
+              FROM {PERIOD_OUTCOMES} o GROUP BY ALL),
+            receipted AS NOT MATERIALIZED (FROM receipts WHERE {IN_PERIOD}),
             written AS (
-              SELECT grant_id, exchange_id, coalesce(max(outcome), 'completed') AS outcome,
-                     sha256('concordat/write/response/v1\\x00'::BLOB || unhex(exchange_id))
-                     AS second -- see `derive_second_exchange_id`
-              FROM writes GROUP BY grant_id, exchange_id),
+              SELECT grant_id, exchange_id, coalesce(max(outcome), 'completed') AS outcome
+              FROM writes SEMI JOIN receipted USING (grant_id, exchange_id) GROUP BY ALL),
+            responses AS ( -- see `derive_second_exchange_id`
+              SELECT grant_id, sha256('concordat/write/response/v1\\x00'::BLOB
+                                      || unhex(w.exchange_id)) AS exchange_id FROM writes w),
             requests AS (
               SELECT *, settled_by IS NOT DISTINCT FROM 'void' AS voided,
                      NOT voided AND coalesce(outcome, 'completed') = 'completed' AS served,
                      served AND settled_by IS NOT NULL AS delivered
-              FROM receipts JOIN records USING (record_id, time_ms)
+              FROM receipted JOIN (FROM records WHERE {IN_PERIOD}) USING (record_id, time_ms)
               LEFT JOIN settled USING (grant_id, exchange_id)
               LEFT JOIN written USING (grant_id, exchange_id)
-              WHERE (grant_id, exchange_id) NOT IN (SELECT (grant_id, second) FROM written)),
+              ANTI JOIN responses USING (grant_id, exchange_id)),
             events AS (
               SELECT grant_id, time_ms, coalesce(application, '') AS named, served::INT AS served,
                      (NOT voided AND outcome = 'rejected')::INT AS denied,
@@ -324,7 +332,8 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
               SELECT grant_id, o.time_ms,
                      if(code IN {tuple(REFUSALS)}, least(count, {NUMBER_MAX}), 0) AS denied,
                      least(count, {NUMBER_MAX}) - denied AS failed
-              FROM outcomes o JOIN records r USING (record_id)
+              FROM (FROM outcomes WHERE {IN_PERIOD}) o
+              JOIN (FROM records WHERE {IN_PERIOD}) r USING (record_id)
               JOIN (SELECT grant_id, provider FROM grants) USING (grant_id)
               WHERE o.kind = 'denial' AND r.department = provider
               UNION ALL BY NAME
@@ -352,20 +361,20 @@ NAMED_QUERIES: dict[str, NamedQuery] = {
     ),
     "volumes": NamedQuery(
         "Exchanges per minute, hour, day or month, depending on the length of the period.",
-        """WITH span AS ( -- Only where the ledger has blocks: elsewhere, zero would be a guess.
+        f"""WITH span AS ( -- Only where the ledger has blocks: elsewhere, zero would be a guess.
              SELECT greatest($from_ms, min(time_ms)) AS first_ms,
                     least($to_ms - 1, getvariable('now_ms')) AS last_ms,
                     CASE WHEN last_ms - first_ms < 3600000 THEN 'minute'
                          WHEN last_ms - first_ms < 3 * 86400000 THEN 'hour'
                          WHEN last_ms - first_ms < 93::BIGINT * 86400000 THEN 'day'
                          ELSE 'month' END AS unit
-             FROM records HAVING count(*) > 0 AND first_ms <= last_ms),
+             FROM (FROM records LIMIT 1) HAVING count(*) > 0 AND first_ms <= last_ms),
            intervals AS (
              SELECT unit, unnest(generate_series(date_trunc(unit, epoch_ms(first_ms)),
                       epoch_ms(last_ms), ('1 ' || unit)::INTERVAL)) AS start FROM span),
            used AS (
              SELECT date_trunc(unit, epoch_ms(time_ms)) AS start, sum(exchanges) AS exchanges
-             FROM receipt_lines, span WHERE time_ms BETWEEN first_ms AND last_ms GROUP BY ALL)
+             FROM receipt_lines, span WHERE {IN_PERIOD} GROUP BY ALL)
            SELECT epoch_ms(start) AS start_ms, unit, coalesce(exchanges, 0)::BIGINT AS exchanges
            FROM intervals LEFT JOIN used USING (start) ORDER BY start""",
         has_period=True,

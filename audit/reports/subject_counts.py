@@ -9,7 +9,7 @@ ledger commits to it. Receipts without an opening are reported, unless they have
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -18,12 +18,15 @@ from audit.ledger_reader import (
     GrantTracker,
     ItemLocation,
     get_lines,
-    iter_blocks,
     read_attachment,
+    read_header,
     read_item,
     read_items_by_line,
 )
 from audit.openings import Opening, RequestOpening
+from audit.reports.database import Database
+from audit.reports.derived_tables import IN_PERIOD, PERIOD_OUTCOMES
+from audit.reports.requested_fields import Selection
 from contracts.access_modes import (
     accessed_fields,
     classify_call,
@@ -49,9 +52,10 @@ from contracts.registry import CONTRACTS
 from contracts.reports import classify_report, list_subjects, parse_report
 from contracts.services import parse_call
 from contracts.subjects import verify_tag_proof
+from ledger import store_keys
 from ledger.codec import encode
 from ledger.errors import Malformed
-from ledger.records import Record
+from ledger.records import Record, parse_leaf
 
 SUBJECT_VIOLATIONS: dict[str, Explanation] = {
     "subjects-over-limit": Explanation(
@@ -101,6 +105,12 @@ SUBJECT_VIOLATIONS: dict[str, Explanation] = {
 """The violation codes, with explanations."""
 
 _EMPTY_ROOT = bytes(32)
+
+_RECORDS_SQL = f"""
+SELECT leaf_index FROM definitions
+UNION SELECT leaf_index FROM receipt_lines WHERE {IN_PERIOD} AND $grant IN (grant_id, '')
+UNION SELECT leaf_index FROM {PERIOD_OUTCOMES} WHERE kind = 'void' AND $grant IN (grant_id, '')
+ORDER BY leaf_index"""  # noqa: S608
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,25 +214,31 @@ class _DescriptionTracker:
         return self._latest.get((terms.provider, terms.dataset))
 
 
-def recount(source: KeyValueReader, openings: Iterable[Opening]) -> Recount:
+def select_records(database: Database, selection: Selection) -> list[int]:
+    """Return the leaf indexes of the records that a recount of the selected receipts needs."""
+    return [index for (index,) in database.query(_RECORDS_SQL, selection._asdict()).rows]
+
+
+def recount(source: KeyValueReader, openings: Iterable[Opening], indexes: Sequence[int]) -> Recount:
     """Recount the data subjects of every grant that limits them.
 
     Args:
         openings: The providers' openings, in any order. Iterated once.
+        indexes: The leaf indexes of the records to read, ascending (`select_records`). If they
+            omit receipts of a retention period, its count is a lower bound.
 
     Raises:
         Malformed: An opening is invalid.
     """
     result = Recount()
     grants = GrantTracker()
-    for _, records in iter_blocks(source):
-        for _, record in records:
-            grants.apply(record)
+    for _, record in _read_records(source, indexes):
+        grants.apply(record)
     receipts = {
         (tracked.location.grant_id, tracked.receipt.exchange_id): tracked
-        for tracked in _iter_limited_receipts(source, grants, result)
+        for tracked in _iter_limited_receipts(source, indexes, grants, result)
     }
-    for key in _iter_unreleased(source):
+    for key in _iter_unreleased(source, indexes):
         if key in receipts:
             receipts[key].is_unreleased = True
     counts: dict[bytes, GrantCounts] = {}
@@ -265,59 +281,65 @@ def recount(source: KeyValueReader, openings: Iterable[Opening]) -> Recount:
     return result
 
 
+def _read_records(source: KeyValueReader, indexes: Sequence[int]) -> Iterator[tuple[int, Record]]:
+    for index in indexes:
+        yield index, parse_leaf(store_keys.read_leaf(source.get, index))
+
+
 def _iter_limited_receipts(
-    source: KeyValueReader, grants: GrantTracker, result: Recount
+    source: KeyValueReader, indexes: Sequence[int], grants: GrantTracker, result: Recount
 ) -> Iterator[_TrackedReceipt]:
     """Yield the receipts under grants that limit data subjects in any version, in order."""
     descriptions = _DescriptionTracker(source)
     sequence = 0
-    for header, records in iter_blocks(source):
-        for index, record in records:
-            descriptions.apply(index, record)
-            if record.header.kind != "exchange.receipts":
+    for index, record in _read_records(source, indexes):
+        descriptions.apply(index, record)
+        if record.header.kind != "exchange.receipts":
+            continue
+        if not any(grants.limits_subjects(line.grant_id) for line in get_lines(record)):
+            continue
+        found = store_keys.find_record(source.get, record.record_id)
+        assert found is not None, "the store indexes its records"
+        header = read_header(source, found.height)
+        items_by_line = read_items_by_line(source, index, record)
+        result.incomplete_records += items_by_line is None
+        for line, items in items_by_line or ():
+            assert isinstance(line, ReceiptLine), "a receipts record has receipt lines"
+            terms = grants.get_version(line.grant_id, line.version)
+            if terms is None or not grants.limits_subjects(line.grant_id):
                 continue
-            if not any(grants.limits_subjects(line.grant_id) for line in get_lines(record)):
+            if grants.is_expired(line, header.time_ms):
+                result.expired += line.count
                 continue
-            items_by_line = read_items_by_line(source, index, record)
-            result.incomplete_records += items_by_line is None
-            for line, items in items_by_line or ():
-                assert isinstance(line, ReceiptLine), "a receipts record has receipt lines"
-                terms = grants.get_version(line.grant_id, line.version)
-                if terms is None or not grants.limits_subjects(line.grant_id):
-                    continue
-                if grants.is_expired(line, header.time_ms):
-                    result.expired += line.count
-                    continue
-                location = ItemLocation(
-                    record.record_id, line.grant_id, header.height, header.time_ms
-                )
-                for item in items:
-                    receipt = read_item(item)
-                    if isinstance(receipt, Receipt):
-                        sequence += 1
-                        yield _TrackedReceipt(
-                            receipt,
-                            record.header.ledger_id,
-                            location,
-                            line,
-                            grants.get_subject_tag_key(line),
-                            terms,
-                            descriptions.get(terms),
-                            sequence,
-                            grants.has_external_delivery(terms),
-                        )
+            location = ItemLocation(record.record_id, line.grant_id, header.height, header.time_ms)
+            for item in items:
+                receipt = read_item(item)
+                if isinstance(receipt, Receipt):
+                    sequence += 1
+                    yield _TrackedReceipt(
+                        receipt,
+                        record.header.ledger_id,
+                        location,
+                        line,
+                        grants.get_subject_tag_key(line),
+                        terms,
+                        descriptions.get(terms),
+                        sequence,
+                        grants.has_external_delivery(terms),
+                    )
 
 
-def _iter_unreleased(source: KeyValueReader) -> Iterator[tuple[bytes, bytes]]:
+def _iter_unreleased(
+    source: KeyValueReader, indexes: Sequence[int]
+) -> Iterator[tuple[bytes, bytes]]:
     """Yield the grant id and exchange id of each receipt voided before any data was sent."""
-    for _, records in iter_blocks(source):
-        for index, record in records:
-            if record.header.kind != "exchange.voids":
-                continue
-            for line, items in read_items_by_line(source, index, record) or ():
-                for void in map(read_item, items):
-                    if isinstance(void, Void) and not void.delivered_bytes:
-                        yield line.grant_id, void.exchange_id
+    for index, record in _read_records(source, indexes):
+        if record.header.kind != "exchange.voids":
+            continue
+        for line, items in read_items_by_line(source, index, record) or ():
+            for void in map(read_item, items):
+                if isinstance(void, Void) and not void.delivered_bytes:
+                    yield line.grant_id, void.exchange_id
 
 
 def _check_opening(

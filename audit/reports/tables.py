@@ -79,6 +79,7 @@ SCHEMA: dict[str, tuple[tuple[str, str, str], ...]] = {
     "record_grants": (
         ("record_id", _ID, "record id"),
         ("grant_id", _ID, "a grant that the record concerns; a batch can concern several"),
+        ("time_ms", _INT, "block time"),
     ),
     "grants": (
         ("grant_id", _ID, "grant id"),
@@ -380,9 +381,9 @@ class TableWriter:
             row_filter = tuple(dict.fromkeys(terms.row_filter))
             version.terms = msgspec.structs.replace(terms, row_filter=row_filter)
         if header.kind in ("grant.request", "emergency.start"):
-            self._rows["record_grants"].append((record_id, record_id))
+            self._rows["record_grants"].append((record_id, record_id, block.time_ms))
         elif isinstance(getattr(body, "grant_id", None), bytes):
-            self._rows["record_grants"].append((record_id, body.grant_id.hex()))
+            self._rows["record_grants"].append((record_id, body.grant_id.hex(), block.time_ms))
         if isinstance(body, AdminEvent):
             common = (record_id, block.height, block.time_ms, header.department, header.actor)
             self._rows["admin_events"].append(
@@ -393,7 +394,9 @@ class TableWriter:
         if isinstance(body, WriteRequest | WriteOutcome):
             self._rows["writes"].append(_write_row(record_id, body, block.time_ms))
         if isinstance(body, WriteOutcome):
-            self._rows["record_grants"].append((record_id, body.request.grant_id.hex()))
+            self._rows["record_grants"].append(
+                (record_id, body.request.grant_id.hex(), block.time_ms)
+            )
         if isinstance(body, Receipts):
             self._add_receipt_lines(block, index, record_id, body)
         if header.kind.startswith("exchange."):
@@ -468,7 +471,7 @@ class TableWriter:
         start = 0
         for line in lines:
             grant_id = line.grant_id.hex()
-            self._rows["record_grants"].append((record_id, grant_id))
+            self._rows["record_grants"].append((record_id, grant_id, block.time_ms))
             for data in items[start : start + line.count]:
                 item = read_item(data)
                 if isinstance(item, ITEM_TYPES[kind]):

@@ -11,8 +11,18 @@ import click
 from audit.mirror import Mirror
 from audit.openings import OPENING_BYTES_MAX, Opening, parse_openings
 from audit.reports.database import QueryError
-from audit.reports.requested_fields import REQUESTED_FIELDS_FILE, ImportSummary, import_openings
-from audit.reports.subject_counts import SUBJECT_VIOLATIONS, SubjectViolation, recount
+from audit.reports.requested_fields import (
+    REQUESTED_FIELDS_FILE,
+    ImportSummary,
+    Selection,
+    import_openings,
+)
+from audit.reports.subject_counts import (
+    SUBJECT_VIOLATIONS,
+    SubjectViolation,
+    recount,
+    select_records,
+)
 from audit.sources.loader import is_live
 from cli.audit.mirror_options import describe_status, mirror_option, status_json
 from cli.audit.query import resolve_names
@@ -21,6 +31,7 @@ from cli.output import (
     CommandError,
     ExitCode,
     Output,
+    TimestampType,
     console,
     output_options,
     print_table,
@@ -28,12 +39,14 @@ from cli.output import (
 )
 from common.text_files import read_text_lines
 from ledger.errors import Malformed
+from ledger.timestamps import LATEST_MS
 
 _RESULTS = {
     "verified": "their receipts commit to the requested fields",
     "stated": "the requested fields are only the provider's statement",
     "without_fields": "the provider does not state the requested fields",
-    "without_receipt": "ignored, as the mirror has no such receipt; run `audit sync` and repeat",
+    "without_receipt": "ignored, as the mirror has no such receipt for this grant and period; run "
+    "`audit sync` and repeat",
     "mismatched": "rejected, as the tags do not match the receipt; ask the provider",
 }
 """The meaning of each count in an `ImportSummary`."""
@@ -44,6 +57,13 @@ _RECOUNT_COLUMNS = ("grant_id", "consumer", "receipts", "opened", "subjects", "s
 @click.command()
 @click.argument("sources", nargs=-1, required=True, metavar="PROVIDER_URL...")
 @click.option("--grant", help="Fetch only this grant's exchanges.")
+@click.option(
+    "--from",
+    "from_ms",
+    type=TimestampType(),
+    help="Fetch only exchanges receipted from this time on, in UTC: 2026-10-01.",
+)
+@click.option("--to", "to_ms", type=TimestampType(), help="End of that period, exclusive.")
 @click.option("--tags", is_flag=True, help="Fetch the subject tags too, to verify and recount.")
 @click.option(
     "--queries",
@@ -57,6 +77,8 @@ _RECOUNT_COLUMNS = ("grant_id", "consumer", "receipts", "opened", "subjects", "s
 def openings(
     sources: tuple[str, ...],
     grant: str | None,
+    from_ms: int | None,
+    to_ms: int | None,
     tags: bool,
     queries: bool,
     reason: str,
@@ -74,7 +96,8 @@ def openings(
     By default, the node sends nothing about persons, and the fields are only its statement. With
     --tags it also sends the pseudonyms of the data subjects. The command then verifies the fields
     against the receipts, and recounts the data subjects of the grants that limit them. The mirror
-    stores neither tags nor queries.
+    stores neither tags nor queries. A recount covers only the receipts between --from and --to, so
+    choose whole retention periods.
 
     Exits with 1 if an opening contradicts its receipt or the recount finds a violation.
 
@@ -82,9 +105,14 @@ def openings(
     concordat audit openings http://127.0.0.1:8400 --reason "yearly audit"
     concordat audit openings $URL --grant $GRANT --queries --reason "complaint 7"
     """
+    from_ms, to_ms = from_ms or 0, LATEST_MS if to_ms is None else to_ms
+    if not 0 <= from_ms < to_ms <= LATEST_MS:
+        raise click.UsageError("--to must be later than --from, and both between 1970 and 9998")
     with Mirror.open(mirror_path) as mirror:
         grant = grant and resolve_names(mirror, {"grant": grant})["grant"]
-    request = {"grant_id": grant, "tags": tags or queries, "queries": queries, "reason": reason}
+    selection = Selection(grant or "", from_ms, to_ms)
+    request = {"grant_id": grant, "from_ms": from_ms, "to_ms": to_ms, "reason": reason}
+    request |= {"tags": tags or queries, "queries": queries}
     with ExitStack() as stack:
         files = [(each, stack.enter_context(_fetch(each, token, request))) for each in sources]
         mirror = stack.enter_context(Mirror.open(mirror_path))
@@ -94,6 +122,7 @@ def openings(
                 mirror.genesis.ledger_id,
                 _parse(files),
                 mirror.path / REQUESTED_FIELDS_FILE,
+                selection,
             )
         except QueryError as error:
             remedy = "Fetch from one provider at a time, and check the free disk space."
@@ -101,7 +130,7 @@ def openings(
         result = {
             "provider": summary.provider,
             "openings": {name: summary.counts[name] for name in _RESULTS},
-            **(_recount(mirror, files, summary, grant) if tags or queries else {}),
+            **(_recount(mirror, files, summary, selection) if tags or queries else {}),
             "verified": status_json(mirror.status),
         }
     output.result(result, lambda: _print_result(result))
@@ -141,14 +170,15 @@ def _recount(
     mirror: Mirror,
     files: Sequence[tuple[str, IO[bytes]]],
     summary: ImportSummary,
-    grant: str | None,
+    selection: Selection,
 ) -> dict[str, Any]:
     """Recount the limited grants whose openings were asked for."""
-    report = recount(mirror.ledger, _parse(files))
+    report = recount(mirror.ledger, _parse(files), select_records(mirror.database, selection))
     grants = {
         counts.grant_id: counts
         for counts in report.grants
-        if summary.provider in (None, counts.provider) and grant in (None, counts.grant_id.hex())
+        if summary.provider in (None, counts.provider)
+        and selection.grant in ("", counts.grant_id.hex())
     }
     return {
         "incomplete_records": report.incomplete_records,

@@ -1,12 +1,14 @@
 """Exports the openings with which an auditor verifies this node's commitments (`audit.openings`).
 
-Each export scans the whole vault. Exports are rare, so there is no index for them.
+The ledger lists each grant's receipts in order, so an export reads only the vault entries of the
+grants and the period that it covers.
 """
 
 import json
 from collections.abc import Iterator
 from contextlib import suppress
 
+from audit.ledger_reader import iter_grant_receipts
 from audit.openings import OpenedGroup, Opening, RequestOpening
 from audit.proofs.format import BundleOpenings, OpenedRequest, OpenedResponse, OpenedText
 from contracts.access_modes import named_subjects
@@ -18,54 +20,79 @@ from contracts.catalogue import (
     parse_query,
     source_fields,
 )
+from contracts.consortium import get_setting
 from contracts.exchanges import FILE_MEDIA_TYPES, ROWS_MEDIA_TYPE
-from contracts.grants import get_grant, get_subject_tag_key
+from contracts.grants import Grant, get_grant, get_subject_tag_key, parse_grant
 from contracts.reports import list_subjects, parse_report
+from contracts.retention import period_end_ms
 from contracts.services import CALL_MEDIA_TYPE, parse_call
-from contracts.state import View
+from contracts.state import View, grant_key
+from ledger import store_keys
 from ledger.errors import Malformed
+from ledger.timestamps import LATEST_MS
 from node.exchange.vault import ConsumerEntry, Entry, ProviderEntry, Vault
+from node.storage.leveldb import StateView
 
 
 def export_openings(
     vault: Vault,
-    view: View,
+    view: StateView,
     *,
+    provider: str,
     grant_id: bytes | None,
     queries: bool,
     tags: bool = True,
     datasets: tuple[str, ...] = (),
+    from_ms: int = 0,
+    to_ms: int = LATEST_MS,
 ) -> Iterator[Opening | None]:
     """Yield the openings of the exchanges that this node served as provider. Blocking.
 
     Args:
+        view: The state of a store that has all blocks.
+        provider: The department that owns the vault.
         grant_id: Only exchanges under this grant, or None for all.
         queries: Include each request and the tag proofs of the data subjects that it names. This
             reveals personal identifiers.
         tags: Include the subject tags and their blinding.
         datasets: Only exchanges of these datasets ("publisher/name"). Empty for all.
+        from_ms: Only receipts in blocks from this Unix time on.
+        to_ms: Only receipts in blocks before this Unix time.
 
     Yields:
-        An opening, or None for each skipped exchange, so that the caller can pause there.
+        An opening, or None for each grant and skipped exchange, so that the caller can pause there.
     """
-    for exchange_id, entry in vault.exchanges():
-        if not isinstance(entry, ProviderEntry) or grant_id not in (None, entry.grant_id):
-            yield None
+    prefix = store_keys.state_key(grant_key(grant_id or b""))
+    for _, value in view.reader.scan(prefix, store_keys.prefix_end(prefix)):
+        yield None
+        grant = parse_grant(value)
+        terms = grant.request
+        if terms.provider != provider or (datasets and terms.dataset_name not in datasets):
             continue
-        grant = get_grant(view, entry.grant_id)
-        if grant is None or (datasets and grant.request.dataset_name not in datasets):
-            yield None
-            continue
-        dataset = get_dataset(view, grant.request.provider, grant.request.dataset)
+        dataset = get_dataset(view, provider, terms.dataset)
         assert dataset is not None, "datasets are never deleted"
-        yield Opening(
-            exchange_id=exchange_id.hex(),
-            grant_id=entry.grant_id.hex(),
-            subjects=[OpenedGroup.from_group(group) for group in entry.subjects if tags],
-            blinding=entry.subjects_blinding.hex() if tags else None,
-            request=_open_request(vault, view, entry) if queries else None,
-            fields=requested_fields(dataset, entry),
-        )
+        start_ms = max(from_ms, _get_retained_from_ms(view, grant))
+        for receipt in iter_grant_receipts(view.reader, grant, from_ms=start_ms, to_ms=to_ms):
+            entry = vault.get(receipt.exchange_id)
+            if not isinstance(entry, ProviderEntry) or entry.grant_id != grant.grant_id:
+                yield None
+                continue
+            yield Opening(
+                exchange_id=receipt.exchange_id.hex(),
+                grant_id=entry.grant_id.hex(),
+                subjects=[OpenedGroup.from_group(group) for group in entry.subjects if tags],
+                blinding=entry.subjects_blinding.hex() if tags else None,
+                request=_open_request(vault, view, entry) if queries else None,
+                fields=requested_fields(dataset, entry),
+            )
+
+
+def _get_retained_from_ms(view: View, grant: Grant) -> int:
+    """Return a Unix time before which all of a grant's receipts have expired."""
+    if grant.expiry is None:
+        return 0
+    # A node whose clock is ahead starts the next period early.
+    return period_end_ms(view, grant.expiry.period) - get_setting(view, "record-skew-ms")
 
 
 def requested_fields(dataset: Dataset, entry: ProviderEntry) -> list[str] | None:

@@ -1,15 +1,17 @@
 """Runs reconciliation and policy replay over a whole store, which need not be certified."""
 
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 
 import msgspec
 
 from audit.evidence.forks import KeyValueReader
 from audit.ledger_reader import GrantTracker, iter_blocks, read_attachment
+from audit.openings import Opening
 from audit.reports.policy_replay import DECISION_KINDS, PolicyReplayer, ReplayedDecision
 from audit.reports.reconciliation import GRACE_MS, SCHEMA, Discrepancy, Reconciler
+from audit.reports.subject_counts import Recount, recount
 from ledger.blocks import BlockHeader
 from ledger.records import Record
 
@@ -45,3 +47,9 @@ def replay_decisions(source: KeyValueReader) -> list[ReplayedDecision]:
         if record.header.kind in DECISION_KINDS:
             decisions.append(policies.replay(record))
     return decisions
+
+
+def recount_all(source: KeyValueReader, openings: Iterable[Opening]) -> Recount:
+    """Recount the data subjects from every record of a ledger, without a mirror."""
+    indexes = [index for _, records in iter_blocks(source) for index, _ in records]
+    return recount(source, openings, indexes)

@@ -8,6 +8,7 @@ from fastapi import APIRouter, Query
 from starlette.concurrency import iterate_in_threadpool
 from starlette.responses import StreamingResponse
 
+from ledger.timestamps import LATEST_MS
 from node.credentials.tokens import Token
 from node.exchange.openings import export_openings
 from node.handlers.access_logging import log_data_access
@@ -35,6 +36,12 @@ async def stream_openings(
     department: DepartmentDep,
     token: Auditor,
     grant_id: Annotated[ShortId | None, Query(description="only receipts under this grant")] = None,
+    from_ms: Annotated[
+        int, Query(ge=0, le=LATEST_MS, description="only receipts from this block time on")
+    ] = 0,
+    to_ms: Annotated[
+        int, Query(ge=0, le=LATEST_MS, description="only receipts before this block time")
+    ] = LATEST_MS,
     tags: Annotated[bool, Query(description="include the tags of the data subjects")] = True,
     queries: Annotated[
         bool, Query(description="include the queries, which contain personal identifiers")
@@ -54,7 +61,9 @@ async def stream_openings(
     await department.vault.ready()
     act = "queries-shown" if queries else "openings-shown"
     await log_data_access(department, token, reason, act=act, about=grant_filter)
-    chunks = _iter_chunks(department, token, grant_filter, tags=tags, queries=queries)
+    chunks = _iter_chunks(
+        department, token, grant_filter, from_ms=from_ms, to_ms=to_ms, tags=tags, queries=queries
+    )
     return StreamingResponse(
         _stream_while_authorized(department, token, chunks), media_type=NDJSON, headers=UNBUFFERED
     )
@@ -80,6 +89,8 @@ def _iter_chunks(
     token: Token,
     grant_id: bytes | None,
     *,
+    from_ms: int,
+    to_ms: int,
     tags: bool,
     queries: bool,
 ) -> Iterator[bytes]:
@@ -90,7 +101,10 @@ def _iter_chunks(
         for opening in export_openings(
             department.vault,
             view,
+            provider=department.name,
             grant_id=grant_id,
+            from_ms=from_ms,
+            to_ms=to_ms,
             datasets=token.datasets,
             tags=tags,
             queries=queries,

@@ -6,9 +6,10 @@ import msgspec
 import pytest
 from support.audit_tables import query_ledger
 from support.grant_harness import ONE, TWO, Harness, Row, run
+from support.ledger_checks import recount_all
 
 from audit.openings import Opening, parse_openings
-from audit.reports.subject_counts import Recount, recount
+from audit.reports.subject_counts import Recount
 from contracts.grants import GrantAmend, GrantApprove, get_grant, get_subject_tag_key
 from contracts.limits import Limits
 from integration.auditing.auditor_client import get_as_auditor
@@ -33,7 +34,7 @@ async def recount_subjects(harness: Harness, grant_id: bytes) -> tuple[Recount, 
     )
     assert answer.status_code == 200
     openings = list(parse_openings(answer.content.splitlines()))
-    return recount(harness.provider.node.store, openings), openings
+    return recount_all(harness.provider.node.store, openings), openings
 
 
 async def wait_until_recorded(harness: Harness, grant_id: bytes) -> None:
@@ -62,6 +63,10 @@ def test_openings_match_receipts_and_expose_lost_subject_count(tmp_path: Path) -
         assert (group.opened, group.queries, group.subjects, group.subjects_max) == (3, 3, 2, 2)
         plain = await get_as_auditor(harness, f"/v1/openings?{WHY}")
         assert b"SYN-" not in plain.content and plain.content.count(b"\n") == 3
+        [(last_ms,)] = query_ledger(harness.provider.node, "SELECT max(time_ms) FROM receipts")
+        before = await get_as_auditor(harness, f"/v1/openings?{WHY}&to_ms={last_ms}")
+        after = await get_as_auditor(harness, f"/v1/openings?{WHY}&from_ms={last_ms}")
+        assert before.content and after.content and before.content + after.content == plain.content
         untagged = await get_as_auditor(harness, f"/v1/openings?{WHY}&tags=false")
         for opening in parse_openings(untagged.content.splitlines()):
             assert (opening.subjects, opening.blinding, opening.request) == ([], None, None)

@@ -22,6 +22,7 @@ from demo.cluster import free_ports
 from faults.load import wait_for
 from support import id_tokens
 from support.bulk_pair import BulkPair
+from support.ledger_checks import recount_all
 from support.node_pair import Pair, create_grant, run
 from support.pair_servers import serve_node
 from support.requirements import needs_tool
@@ -30,7 +31,6 @@ from support.reverse_proxy import write_main_config
 from support.subject_portal import enable_portal, fetch_access_log
 from support.usage_indexes import EVERY_SECOND, publish_index, wait_for_recount
 
-from audit.reports.subject_counts import recount
 from contracts.calendars import DAY_MS
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.grants import GrantDecision, get_grant
@@ -319,9 +319,13 @@ def test_reports_are_tagged_recounted_and_enforced_beforehand(tmp_path: Path) ->
         assert [(each.grant_id, each.searches) for each in log.notices] == [(grant_id, 1)]
         node, vault = pair.provider.node, pair.provider.vault
         openings = export_openings(
-            vault, node.view(), grant_id=bytes.fromhex(grant_id), queries=True
+            vault,
+            node.view(),
+            provider=pair.provider.name,
+            grant_id=bytes.fromhex(grant_id),
+            queries=True,
         )
-        result = recount(node.store, filter(None, openings))
+        result = recount_all(node.store, filter(None, openings))
         [counts] = [each for each in result.grants if each.grant_id.hex() == grant_id]
         assert (counts.opened, counts.queries, counts.subjects) == (2, 2, 1)
         assert [

@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 from support.exchange_ledger import TAG_KEY, ExchangeLedger, number, request_grant
+from support.ledger_checks import recount_all
 from support.leveldb_ledger import GRANT_TERMS
 
 from audit.openings import (
@@ -13,7 +14,7 @@ from audit.openings import (
     Opening,
     RequestOpening,
 )
-from audit.reports.subject_counts import Recount, recount
+from audit.reports.subject_counts import Recount
 from contracts import exchanges as forms
 from contracts.exchanges import TagGroup, commitment, subjects_root
 from contracts.grants import GrantAmend, GrantApprove
@@ -95,7 +96,7 @@ class Provider:
 
     def counted(self) -> Recount:
         """Run the auditor's recount."""
-        return recount(self.book.branch, self.shown.values())
+        return recount_all(self.book.branch, self.shown.values())
 
 
 def people(*places: int) -> list[str]:

@@ -80,6 +80,27 @@ def test_tags_expose_omitted_field_and_forged_opening(auditor: Auditor) -> None:
     assert auditor.count_name() == (3, 3, 0, "receipts")
 
 
+def test_periods_are_imported_and_recounted_separately(auditor: Auditor) -> None:
+    path = auditor.mirror.with_name("all.ndjson")
+    stated = (msgspec.structs.replace(each, fields=["name"]) for each in auditor.openings)
+    path.write_bytes(b"".join(each.to_line() for each in stated))
+    [row] = json.loads(auditor.run("sql", "SELECT max(time_ms) AS n FROM receipts").stdout)["rows"]
+    for option, count in (("--to", 2), ("--from", 1), ("--from", 1)):
+        done = auditor.run("openings", str(path), "--tags", option, str(row["n"]))
+        result = json.loads(done.stdout)
+        assert (done.exit_code, result["openings"]["verified"]) == (0, count)
+        assert [(each["receipts"], each["subjects"]) for each in result["grants"]] == [(count,) * 2]
+    assert auditor.count_name() == (3, 3, 0, "receipts")
+
+
+def test_counts_follow_replaced_openings(auditor: Auditor) -> None:
+    auditor.fetch(*auditor.openings, fields=["name"], subjects=[], blinding=None)
+    auditor.fetch(auditor.openings[0], fields=["name"])
+    sql = "SELECT fields, verified, opened FROM requested_field_counts ORDER BY opened"
+    rows = [tuple(row.values()) for row in json.loads(auditor.run("sql", sql).stdout)["rows"]]
+    assert rows == [("id_number,name", True, 1), ("name", False, 2)]
+
+
 def test_damaged_file_is_reported(auditor: Auditor) -> None:
     auditor.fetch(*auditor.openings, fields=["name"])
     assert json.loads(auditor.run("sql", "FROM requested_fields").stdout)["rows"]

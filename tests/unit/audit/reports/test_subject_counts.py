@@ -9,6 +9,7 @@ import pytest
 from click.testing import CliRunner
 from support.exchange_ledger import TAG_KEY, number, request_grant
 from support.factories import START_MS
+from support.ledger_checks import recount_all
 from support.mirrors import mirror_branch
 from support.mutations import find_misleading_mutations
 from support.service_operations import FIND, GET, GET_FIELDS, MOVE, describe
@@ -18,7 +19,7 @@ from audit.openings import (
     parse_opening,
     parse_openings,
 )
-from audit.reports.subject_counts import Recount, recount
+from audit.reports.subject_counts import Recount
 from cli.main import main
 from contracts.catalogue import RETENTION_DEFAULT_MS
 from contracts.periods import period_end_ms, period_of
@@ -54,7 +55,9 @@ def test_changed_opening_is_refused_or_counted_unchanged() -> None:
 
     def show(document: Any) -> object:
         try:
-            found = recount(provider.book.branch, [parse_opening(json.dumps(document).encode())])
+            found = recount_all(
+                provider.book.branch, [parse_opening(json.dumps(document).encode())]
+            )
         except Malformed:
             return None
         (grant,) = found.grants
@@ -69,7 +72,7 @@ def test_first_exchange_over_limit_is_reported_in_any_opening_order() -> None:
     for value in range(7):
         provider.answer(value, people(value))
     for order in (list(provider.shown), list(reversed(provider.shown))):
-        found = recount(provider.book.branch, [provider.shown[value] for value in order])
+        found = recount_all(provider.book.branch, [provider.shown[value] for value in order])
         assert reported(found) == [("subjects-over-limit", number(5))]
         assert found.violations[0].detail == "6 by this exchange, 5 allowed by version 1"
         assert found.grants[0].subjects == 7
@@ -233,7 +236,7 @@ def test_unlimited_grants_and_unrelated_openings_are_ignored() -> None:
     limited = Provider(subjects_max=3)
     limited.answer(1, people(1))
     twice = [limited.shown[1], limited.shown[1]]
-    found = recount(limited.book.branch, twice)
+    found = recount_all(limited.book.branch, twice)
     assert (reported(found), found.ignored, found.grants[0].opened) == ([], 1, 1)
 
 

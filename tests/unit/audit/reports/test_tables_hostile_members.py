@@ -3,13 +3,12 @@
 import msgspec
 import pytest
 from support.audit_tables import build_tables
-from support.ledger_checks import reconcile
+from support.ledger_checks import reconcile, recount_all
 from support.leveldb_ledger import GRANT_TERMS
 from support.sample_ledger import SampleLedger
 
 from audit.reports.database import Database
 from audit.reports.queries import ALL_TIME, NAMED_QUERIES
-from audit.reports.subject_counts import recount
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.exchanges import (
     Acknowledgement,
@@ -154,5 +153,5 @@ def test_receipt_with_foreign_exchange_id_does_not_hide_subject() -> None:
         amounts = (1, 2, 20, items_root([item]))
         line = ReceiptLine(network.grants[name], *GRANT_TERMS, *amounts, subjects_epoch=1)
         network.send(provider, "exchange.receipts", Receipts((line,)), items=(item,))
-    counted = {each.provider: each.receipts for each in recount(network.branch, ()).grants}
+    counted = {each.provider: each.receipts for each in recount_all(network.branch, ()).grants}
     assert counted == {"civil-affairs": 1, "tourism": 1}

@@ -172,7 +172,7 @@ def test_openings_stream_ends_when_token_is_revoked(
     assert token is not None
     clock = SimpleNamespace(now_ms=lambda: 0)
     service: Any = SimpleNamespace(
-        tokens=tokens, vault=AsyncMock(), node=SimpleNamespace(clock=clock)
+        name="health", tokens=tokens, vault=AsyncMock(), node=SimpleNamespace(clock=clock)
     )
     opening = SimpleNamespace(to_line=lambda: bytes(openings.FLUSH_BYTES))
     monkeypatch.setattr(openings, "export_openings", lambda *_, **__: [opening] * 3)
