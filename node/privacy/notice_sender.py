@@ -47,7 +47,7 @@ from node.errors import Unavailable
 from node.exchange.batcher import TIMEOUT_S
 from node.exchange.errors import SignInRefused
 from node.exchange.openings import queried_subjects
-from node.exchange.vault import ProviderEntry, Scope, Vault
+from node.exchange.vault import Progress, ProviderEntry, Scope, Vault
 from node.peers.rpc import ResponsePart, RpcError
 from node.privacy.access_log import AccessLogService
 from node.privacy.department_rpc import RESPONSE_BYTES_MAX, call_department
@@ -114,8 +114,9 @@ class NoticeSender:
         self._requests = requests
         self._access_log = access_log
         self._issuer_keys = issuer_keys
-        self._seen_count = 0
-        self._unfinished: dict[bytes, _Progress] = {}
+        self._job = b"notices" + node.ledger_id
+        self._seen_count, unfinished = vault.get_progress(self._job)
+        self._unfinished = {request_id: _Progress() for request_id in unfinished}
         self._outbox_lock = asyncio.Lock()
 
     async def run(self) -> None:
@@ -125,8 +126,7 @@ class NoticeSender:
 
     async def poll(self) -> None:
         """Advance each decided request whose next attempt is due."""
-        unseen = self._requests.store.iter_states(self._seen_count)
-        for new in await in_thread(lambda: list(unseen)):
+        for new in await in_thread(self._requests.store.list_page, self._seen_count):
             self._seen_count += 1
             if new.body.addressee == self._author.department:
                 self._unfinished[new.request_id] = _Progress()
@@ -138,6 +138,8 @@ class NoticeSender:
                     del self._unfinished[request.request_id]
             except (LedgerError, SourceUnavailable, Unavailable) as error:
                 log.warning("notices are delayed", id=request.request_id.hex(), error=str(error))
+        position = Progress(self._seen_count, tuple(self._unfinished))
+        await in_thread(self._vault.put_progress, self._job, position)
 
     def _list_due(self, unfinished: dict[bytes, _Progress]) -> list[SubjectRequestState]:
         view, now_ms = self._node.view(), self._node.clock.now_ms()
@@ -149,7 +151,7 @@ class NoticeSender:
         request_id = request.request_id
         documents = await in_thread(self._requests.store.load, request)
         if documents.submission is None or documents.reply is None:
-            return self._vault.is_destroyed(Scope(request_id, 0))
+            return self._requests.store.is_past_retention(request)
         if not self._requests.is_own_reply(request_id, documents.reply):
             return True
         outbox = await self._load(request_id) or _Outbox()

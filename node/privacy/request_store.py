@@ -12,11 +12,12 @@ import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing, suppress
 from functools import partial
+from itertools import islice
 
 from msgspec.structs import replace
 
 from contracts.calendars import DAY_MS
-from contracts.consortium import is_retired, may_act_for
+from contracts.consortium import get_setting, is_retired, may_act_for
 from contracts.grants import get_grant
 from contracts.periods import period_of
 from contracts.state import subject_requests_list
@@ -32,7 +33,7 @@ from ledger.errors import Malformed
 from ledger.types import NodeId
 from node.errors import Unavailable, describe_unavailable
 from node.exchange.errors import SignInRefused
-from node.exchange.vault import Scope, Vault
+from node.exchange.vault import Progress, Scope, Vault
 from node.peers.rpc import ResponsePart, RpcError
 from node.privacy.department_rpc import RPC_TIMEOUT_S, call_department
 from node.privacy.id_token import verify_id_token
@@ -57,6 +58,9 @@ SYNC_INTERVAL_S = 30.0
 
 UNRECORDED_MS = 2 * DAY_MS
 """How long a request or consent is kept that never reached the ledger, such as during an outage."""
+
+PAGE_REQUESTS = 1_000
+"""Number of new requests that a background job reads from the ledger at a time."""
 
 DOCUMENTS_BYTES_MAX = 128 * 1024
 
@@ -92,8 +96,9 @@ class RequestStore:
         self._department = department
         self._vault = vault
         self._issuer_keys = issuer_keys
-        self._seen_count = 0
-        self._unsettled: dict[bytes, None] = {}  # ids of the seen requests that need more work
+        self._job = b"requests" + node.ledger_id
+        self._seen_count, unsettled = vault.get_progress(self._job)
+        self._unsettled = dict.fromkeys(unsettled)  # ids of the seen requests that need more work
 
     def get_own_id(self, content: RequestContent) -> bytes:
         """Return the id that a request has if this department is its author."""
@@ -116,9 +121,24 @@ class RequestStore:
     def list_unsettled(self) -> list[SubjectRequestState]:
         """List the requests that may be undecided or lack parts, oldest first. Blocking."""
         start = self._seen_count  # read first: `_catch_up` adds an id before it counts it
-        request_ids = tuple(self._unsettled)
-        seen = filter(None, map(partial(get_subject_request, self._node.view()), request_ids))
+        seen = self._list_seen_unsettled()
         return list({each.request_id: each for each in (*seen, *self.iter_states(start))}.values())
+
+    def _list_seen_unsettled(self) -> list[SubjectRequestState]:
+        states = map(partial(get_subject_request, self._node.view()), tuple(self._unsettled))
+        return list(filter(None, states))
+
+    def list_page(self, start: int) -> list[SubjectRequestState]:
+        """List up to `PAGE_REQUESTS` requests from an index on, oldest first. Blocking."""
+        return list(islice(self.iter_states(start), PAGE_REQUESTS))
+
+    def is_past_retention(self, state: SubjectRequestState) -> bool:
+        """Return True if a request is destroyed or due for it, even if this node never had it."""
+        if self._vault.is_destroyed(Scope(state.request_id, 0)):
+            return True
+        retention_ms = get_setting(self._node.view(), "request-retention-ms")
+        ended_ms = state.ended_ms
+        return ended_ms is not None and ended_ms + retention_ms <= self._node.clock.now_ms()
 
     def find(self, index_value: str) -> list[RequestContent]:
         """Return the requests with an index value, including unrecorded ones. Blocking."""
@@ -174,13 +194,18 @@ class RequestStore:
         """Fetch missing parts periodically, until cancelled."""
         await run_periodically(self._catch_up, interval_s=SYNC_INTERVAL_S)
 
-    async def _catch_up(self) -> None:
-        for state in await in_thread(lambda: list(self.iter_states(self._seen_count))):
+    async def _catch_up(self) -> float | None:
+        page = await in_thread(self.list_page, self._seen_count)
+        for state in page:
             self._unsettled[state.request_id] = None
             self._seen_count += 1
-        for state in await in_thread(self.list_unsettled):
-            if self._is_complete(state, await self.fetch(state)) and state.decision is not None:
+        for state in await in_thread(self._list_seen_unsettled):
+            is_complete = self._is_complete(state, await self.fetch(state))
+            if is_complete and state.decision is not None:
                 self._unsettled.pop(state.request_id, None)
+        progress = Progress(self._seen_count, tuple(self._unsettled))
+        await in_thread(self._vault.put_progress, self._job, progress)
+        return 0.0 if len(page) == PAGE_REQUESTS else None
 
     async def fetch(self, state: SubjectRequestState) -> RequestDocuments:
         """Return the parts of a request, after asking the other nodes for any that are missing."""
@@ -189,7 +214,7 @@ class RequestStore:
 
     def _is_complete(self, state: SubjectRequestState, documents: RequestDocuments) -> bool:
         """Return True if the other nodes have nothing to add. The access comes with the content."""
-        if self._vault.is_destroyed(Scope(state.request_id, 0)):
+        if self.is_past_retention(state):
             return True
         submission = documents.submission
         if submission is None:
