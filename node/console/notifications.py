@@ -182,7 +182,7 @@ def _data_protection_notifications(
             due_ms=state.deadline_ms + 1,
             path=f"{PATH}/{request_id}",
         )
-    for notice, role in product(department.notices.list_received(unconfirmed=True), ROLES):
+    for notice, role in product(department.notices.iter_received(unconfirmed=True), ROLES):
         key, path = f"{notice.notice_id[:32]} {role}", f"{NOTICES_PATH}/{notice.notice_id}"
         title = dataset_title(
             department.node.view(), f"{notice.provider}/{notice.dataset}", translator

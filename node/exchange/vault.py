@@ -75,6 +75,14 @@ class Progress(NamedTuple):
     unfinished: tuple[bytes, ...] = ()
 
 
+class Listing(NamedTuple):
+    """A document's position in a list that is ordered by Unix time. It is stored as plaintext."""
+
+    name: str
+    time_ms: int
+    is_listed: bool = True
+
+
 UNLOCK_TIMEOUT_S = 10.0
 """How long `Vault.ready` waits for a restored vault to be unlocked."""
 
@@ -612,17 +620,25 @@ class Vault:
         *,
         scope: Scope,
         index: Sequence[str] = (),
+        listings: Sequence[Listing] = (),
     ) -> asyncio.Future[None]:
-        """Store or replace a document. A new document costs a few syncs of its own.
+        """Store or replace a document. It costs a few syncs of its own.
 
         Args:
             document_id: Unique within the kind. A document never changes its scope.
             index: Values by which `find_documents` finds it, such as a person's identifiers.
+            listings: The lists of `iter_documents` to add it to, or to remove it from.
         """
         terms = [_term(kind, document_id)]
         terms.extend(_term(kind, value) for value in index)
         stored = {document_id: msgspec.msgpack.encode(_Document(content, index))}
-        return self._writer.write(self._scoped.prepare(scope, kind, stored, terms=terms))
+        changes: dict[bytes, bytes | None] = {}
+        changes |= self._scoped.prepare(scope, kind, stored, terms=terms)
+        if store_key := self._scoped.store_key(scope, kind, document_id):
+            for name, time_ms, is_listed in listings:
+                puts = self._scoped.prepare_list_entry(name, time_ms, store_key)
+                changes |= {key: value if is_listed else None for key, value in puts.items()}
+        return self._writer.write(changes)
 
     def get_document(self, kind: str, document_id: bytes) -> bytes | None:
         """Return a document's content, or None if it is unknown or has expired."""
@@ -638,11 +654,10 @@ class Vault:
                 if index_value in document.index:
                     yield document.content
 
-    def iter_documents(self, kind: str) -> Iterator[bytes]:
-        """Yield the content of each document of a kind, in no particular order. Blocking."""
-        for scope in self._scoped.scopes(kind):
-            for stored in self._scoped.values(scope, kind):
-                yield _DOCUMENT.decode(stored).content
+    def iter_documents(self, list_name: str, *, from_ms: int = 0) -> Iterator[bytes]:
+        """Yield the content of the documents in a list from a time on, oldest first. Blocking."""
+        for stored in self._scoped.iter_list(list_name, from_ms=from_ms):
+            yield _DOCUMENT.decode(stored).content
 
     def is_used(self, scope: Scope) -> bool:
         """Return True if the scope has been written to, and is not yet completely destroyed."""
@@ -695,6 +710,10 @@ class Vault:
 
     def _field_usage_key(self, grant_id: bytes) -> bytes:
         return b"f" + self._identity.derive("fields", grant_id)
+
+    def wait_for_writes(self) -> asyncio.Future[None]:
+        """Return a future that is done once the writes that are queued now have ended."""
+        return self._writer.write({})
 
     async def flush(self) -> None:
         """Write all queued changes, as far as the disk allows."""

@@ -8,11 +8,11 @@ from node.credentials.tokens import Token
 from node.handlers.access_logging import log_data_access
 from node.handlers.context import DepartmentContext
 from node.handlers.my_data import authenticate_person, fetch_provider_log
-from node.handlers.pagination import decode_cursor, encode_cursor
+from node.handlers.pagination import PAGE_ROWS_MAX, decode_cursor, encode_cursor
 from node.handlers.problems import Problem
 from node.handlers.proofs import wait_until_certified
 from node.handlers.schemas.subject_requests import ConfirmedNotice, NoticePage
-from node.handlers.scope import check_unscoped, list_visible_notices, may_see_grant_id
+from node.handlers.scope import check_unscoped, may_see_grant_id
 from node.privacy.notices import NoticeStatus, ReceivedNotice
 from node.runtime.prover import CertifiedSnapshot, NotCertified, create_prover
 
@@ -27,18 +27,28 @@ async def list_notices(
 ) -> NoticePage:
     """List the notices that data which this department received was corrected, oldest first."""
     after = decode_cursor(cursor, prefix=b"notice/") or b""
-    notices = await run_sync(list_visible_notices, department, token, unconfirmed)
-    rest = [
-        each
-        for each in notices
-        if _get_sort_key(each) > after and grant_id in (None, each.grant_id)
-    ]
-    items = rest[: min(limit, department.node.config.http.page_max)]
-    await log_notice_access(department, token, items)
-    has_more = len(items) < len(rest)
-    return NoticePage(
-        items=items, next=encode_cursor(_get_sort_key(items[-1])) if has_more else None
-    )
+    from_ms = int.from_bytes(after.removeprefix(b"notice/")[:8], "big")
+    limit = min(limit, department.node.config.http.page_max)
+
+    def read_page() -> NoticePage:
+        """The scan is bounded, so a page may be short or even empty and still have a cursor."""
+        received = department.notices.iter_received(unconfirmed=unconfirmed, from_ms=from_ms)
+        view, last = department.node.view(), after
+        items: list[ReceivedNotice] = []
+        for scanned, notice in enumerate(each for each in received if _get_sort_key(each) > after):
+            is_match = grant_id in (None, notice.grant_id) and may_see_grant_id(
+                token, department.name, view, bytes.fromhex(notice.grant_id)
+            )
+            if scanned >= PAGE_ROWS_MAX or (is_match and len(items) >= limit):
+                return NoticePage(items=items, next=encode_cursor(last))
+            if is_match:
+                items.append(notice)
+            last = _get_sort_key(notice)
+        return NoticePage(items=items, next=None)
+
+    page = await run_sync(read_page)
+    await log_notice_access(department, token, page.items)
+    return page
 
 
 def _get_sort_key(notice: ReceivedNotice) -> bytes:

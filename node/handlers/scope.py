@@ -6,6 +6,8 @@
 - An application's token is limited to the grants of its department that name its application.
 """
 
+from collections.abc import Iterator
+
 from contracts.catalogue import Dataset, DatasetOffer, DatasetWithdraw, get_dataset
 from contracts.emergencies import EmergencyStart
 from contracts.grants import Grant, GrantRequest, get_grant
@@ -131,16 +133,14 @@ def may_see_grant_id(token: Token, department: str, view: View, grant_id: bytes)
     return grant is not None and may_see_grant(token, department, grant)
 
 
-def list_visible_notices(
-    department: DepartmentContext, token: Token, unconfirmed: bool
-) -> list[ReceivedNotice]:
-    """Return the received notices of the grants that a token may see, oldest first. Blocks."""
+def iter_unconfirmed_notices(
+    department: DepartmentContext, token: Token
+) -> Iterator[ReceivedNotice]:
+    """Yield the unconfirmed notices of the grants that a token may see, oldest first. Blocks."""
     view = department.node.view()
-    return [
-        notice
-        for notice in department.notices.list_received(unconfirmed=unconfirmed)
-        if may_see_grant_id(token, department.name, view, bytes.fromhex(notice.grant_id))
-    ]
+    for notice in department.notices.iter_received(unconfirmed=True):
+        if may_see_grant_id(token, department.name, view, bytes.fromhex(notice.grant_id)):
+            yield notice
 
 
 def check_write_scope(department: DepartmentContext, token: Token, record: Record) -> None:

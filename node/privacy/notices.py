@@ -10,9 +10,11 @@
 number ties the person to a receipt, so it is stored in that receipt's scope and expires with it.
 """
 
+import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import groupby
 from typing import Annotated
 
 from msgspec import Meta
@@ -36,7 +38,7 @@ from ledger.statements import notice_confirmation_statement
 from ledger.types import Hash, Identifier, Natural, NodeId
 from node.credentials.record_signer import RecordSigner
 from node.errors import Unavailable, describe_unavailable
-from node.exchange.vault import ConsumerEntry, Scope, Vault
+from node.exchange.vault import ConsumerEntry, Listing, Scope, Vault
 from node.peers.rpc import ResponsePart, RpcError
 from node.privacy.department_rpc import RESPONSE_BYTES_MAX, call_department
 from node.privacy.usage_index import UsageIndexer
@@ -132,6 +134,8 @@ class NoticeStatus:
     is_late: bool
 
 
+_RECEIVED_LIST, _UNCONFIRMED_LIST = "notices", "unconfirmed-notices"
+
 _DELIVERY: Decoder[NoticeDelivery] = Decoder(NoticeDelivery, what="notice", bytes_max=128 * 1024)
 _STORED: Decoder[_StoredNotice] = Decoder(_StoredNotice, what="notice", bytes_max=128 * 1024)
 _REPORT: Decoder[NoticeReport] = Decoder(NoticeReport, what="notices", bytes_max=RESPONSE_BYTES_MAX)
@@ -152,32 +156,18 @@ class NoticeService:
         self._vault = vault
         self._indexer = indexer
         self.received_count = 0
-        # Ids of all unconfirmed notices once `_is_scanned` is set, and possibly of others.
-        self._unconfirmed: set[bytes] = set()
-        self._is_scanned = False
+        self._store_lock = asyncio.Lock()  # a notice must be listed under one time only
 
     # The recipient's side.
 
-    def list_received(self, *, unconfirmed: bool = False) -> list[ReceivedNotice]:
-        """Return all notices, or only the unconfirmed ones, oldest first. Blocking."""
-        stored = self._iter_unconfirmed() if unconfirmed else self._iter_stored()
-        return sorted(map(self._describe, stored), key=lambda n: (n.received_ms, n.notice_id))
-
-    def _iter_stored(self) -> Iterator[_StoredNotice]:
-        return map(_STORED.decode, self._vault.iter_documents("notice"))
-
-    def _iter_unconfirmed(self) -> Iterator[_StoredNotice]:
-        """Yield the unconfirmed notices. Only the first call reads the confirmed ones too."""
-        if not self._is_scanned:
-            found = [x.notice.notice_id for x in self._iter_stored() if x.confirmed_ms is None]
-            self._unconfirmed.update(found)
-            self._is_scanned = True
-        for notice_id in self._unconfirmed.copy():
-            stored = self._get_stored(notice_id)
-            if stored is None or stored.confirmed_ms is not None:
-                self._unconfirmed.discard(notice_id)
-            else:
-                yield stored
+    def iter_received(
+        self, *, unconfirmed: bool = False, from_ms: int = 0
+    ) -> Iterator[ReceivedNotice]:
+        """Yield the notices received from a Unix time on, ordered by that time and id. Blocking."""
+        name = _UNCONFIRMED_LIST if unconfirmed else _RECEIVED_LIST
+        stored = map(_STORED.decode, self._vault.iter_documents(name, from_ms=from_ms))
+        for _, simultaneous in groupby(stored, key=lambda each: each.received_ms):
+            yield from sorted(map(self._describe, simultaneous), key=lambda each: each.notice_id)
 
     def get_received(self, notice_id: bytes) -> ReceivedNotice | None:
         """Return a notice, or None if this node does not have it. Blocking."""
@@ -226,12 +216,10 @@ class NoticeService:
         if stored is None:
             try:
                 await self._store_cases(delivery)
-                await self._put(_StoredNotice(notice, self._node.clock.now_ms(), None))
+                await self._put_new(notice)
             except Unavailable as error:
                 raise RpcError(*describe_unavailable(error)) from None
             self.received_count += 1
-        if stored is None or stored.confirmed_ms is None:
-            self._unconfirmed.add(notice.notice_id)  # also on a retry of a cancelled delivery
         yield encode(NoticeOpening(notice, None if stored is None else self._sign(stored)))
 
     async def serve_confirmed(self, sender: bytes, notice_id: bytes) -> AsyncIterator[ResponsePart]:
@@ -261,9 +249,21 @@ class NoticeService:
         await self._put(replace(stored, confirmed_ms=confirmed_ms))
         return confirmed_ms
 
+    async def _put_new(self, notice: Notice) -> None:
+        async with self._store_lock:
+            await self._vault.wait_for_writes()  # a cancelled delivery may still be written
+            if await in_thread(self._get_stored, notice.notice_id) is None:
+                await self._put(_StoredNotice(notice, self._node.clock.now_ms(), None))
+
     async def _put(self, stored: _StoredNotice) -> None:
         notice_id, scope = stored.notice.notice_id, Scope(stored.notice.request_id, 0)
-        await self._vault.put_document("notice", notice_id, encode(stored), scope=scope)
+        listings = (
+            Listing(_RECEIVED_LIST, stored.received_ms),
+            Listing(_UNCONFIRMED_LIST, stored.received_ms, is_listed=stored.confirmed_ms is None),
+        )
+        await self._vault.put_document(
+            "notice", notice_id, encode(stored), scope=scope, listings=listings
+        )
 
     def _get_stored(self, notice_id: bytes) -> _StoredNotice | None:
         content = self._vault.get_document("notice", notice_id)

@@ -11,6 +11,7 @@ guess.
 | `d` scope, H(table), H(name)    | the encrypted value                     |
 | `t` table, zero byte, scope     | empty: the scope has values in a table  |
 | `s` scope, table                | empty: the same, ordered by scope       |
+| the same two, for a list entry  | the LevelDB key of the listed value     |
 | `z` scope                       | empty: tombstone of a destroyed scope   |
 
 | a keyring row starts with | then  | and ends with                                      |
@@ -183,6 +184,27 @@ class ScopedStore:
         if cipher is not None:
             prefix = b"d" + scope.to_bytes() + cipher.hash(table.encode())
             for store_key, stored in self._store.scan(prefix):
+                yield cipher.decrypt(store_key, stored)
+
+    def prepare_list_entry(self, name: str, time_ms: int, store_key: bytes) -> dict[bytes, bytes]:
+        """Return the puts that add a value to a list across scopes. Deleting them removes it.
+
+        The list's name and the time are not encrypted. An entry is stored like the marker of a
+        table of its own, so it is deleted with its scope.
+        """
+        table = f"{name}/{time_ms:016x}{store_key[-_HASH_BYTES:].hex()}"
+        by_scope, by_table, _ = _markers(Scope.from_bytes(store_key[1:]), table)
+        return {by_scope: store_key, by_table: store_key}
+
+    def iter_list(self, name: str, *, from_ms: int) -> Iterator[bytes]:
+        """Yield the values in a list in the order of their times, from `from_ms` on. Blocking."""
+        prefix = f"t{name}/".encode()
+        for marker in self._store.keys(prefix, after=b"%s%016x" % (prefix, from_ms), page_keys=128):
+            if (store_key := self._store.get(marker)) is None:
+                continue
+            cipher = self.get_cipher(Scope.from_bytes(store_key[1:]))
+            stored = self._store.get(store_key)
+            if cipher is not None and stored is not None:
                 yield cipher.decrypt(store_key, stored)
 
     def locate(self, term: bytes) -> list[Scope]:

@@ -1,5 +1,7 @@
 """The page on which a recipient reads and confirms a notice that its data was corrected."""
 
+from itertools import islice
+
 from anyio.to_thread import run_sync
 
 from node.console.confirmation import require_confirmation
@@ -7,7 +9,7 @@ from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.views.grant_history import dataset_title
 from node.handlers.notices import confirm_notice, log_notice_access
 from node.handlers.problems import Problem
-from node.handlers.scope import list_visible_notices
+from node.handlers.scope import iter_unconfirmed_notices
 from node.privacy.notices import ReceivedNotice
 
 NOTICES_PATH = "/console/data-protection/notices"
@@ -18,8 +20,8 @@ SHOWN_MAX = 50
 
 def list_unconfirmed(ctx: PageContext) -> list[tuple[ReceivedNotice, str]]:
     """Return the oldest unconfirmed notices, each with its dataset's title. Blocks."""
-    notices = list_visible_notices(ctx.department, ctx.token, True)
-    return [(notice, _get_title(ctx, notice)) for notice in notices[:SHOWN_MAX]]
+    notices = iter_unconfirmed_notices(ctx.department, ctx.token)
+    return [(notice, _get_title(ctx, notice)) for notice in islice(notices, SHOWN_MAX)]
 
 
 def _get_title(ctx: PageContext, notice: ReceivedNotice) -> str:

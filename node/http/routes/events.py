@@ -27,7 +27,7 @@ from node.credentials.tokens import Token
 from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem, blocks_missing
 from node.handlers.schemas.sharing import RecordView
-from node.handlers.scope import list_visible_notices, may_see_grant_id, may_see_record
+from node.handlers.scope import iter_unconfirmed_notices, may_see_grant_id, may_see_record
 from node.handlers.serializers import record_view
 from node.http.authorization import DepartmentDep, ReaderOrApp
 from node.http.openapi_bodies import UNBUFFERED, produces
@@ -166,7 +166,9 @@ async def _stream(
     while department.tokens.is_still_valid(token, node.clock.now_ms()):
         if token.role == "app" and not kind and notice_count != department.notices.received_count:
             notice_count = department.notices.received_count
-            notices = await anyio.to_thread.run_sync(list_visible_notices, department, token, True)
+            notices = await anyio.to_thread.run_sync(
+                lambda: list(iter_unconfirmed_notices(department, token))
+            )
             for notice in notices:
                 if notice.notice_id not in announced:
                     yield _encode_notice(notice, position)

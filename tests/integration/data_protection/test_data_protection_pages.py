@@ -94,7 +94,7 @@ async def check_notice(pair: Pair, visit: ConsoleClient, request_path: str) -> N
     """The recipient confirms from its inbox, and the holder's page shows it."""
     await pair.provider.notice_sender.poll()
     assert 'data-notice-state="pending"' in (await visit(request_path)).text
-    notices = pair.consumer.notices.list_received()
+    notices = list(pair.consumer.notices.iter_received())
     [notice] = (each for each in notices if each.grant_id == pair.grant_id.hex())
     path = f"{HOME}/notices/{notice.notice_id}"
     async with console_session(pair.consumer, "steward") as recipient:

@@ -111,9 +111,15 @@ async def check_delivery(pair: Pair, request_id: str, grants: dict[str, str]) ->
         await holder.poll()
     undelivered = (await fetch_status(pair, request_id)).recipients or []
     assert [each.is_delivered for each in undelivered] == [False] * 3
-    holder._seen_count = 0  # as after a restart
+    parts = holder._author, holder._vault, holder._requests, holder._access_log, holder._issuer_keys
+    restarted = notice_sender.NoticeSender(holder._node, *parts)
+    assert restarted._seen_count == holder._seen_count > 0
+    holder._unfinished = restarted._unfinished
     await holder.poll()
     received = {each.grant_id: each for each in (await notices.list_notices(desk, STEWARD)).items}
+    first = await notices.list_notices(desk, STEWARD, limit=1)
+    rest = await notices.list_notices(desk, STEWARD, cursor=first.next)
+    assert first.items + rest.items == list(received.values()) and rest.next is None
     for grant_id, notice in received.items():
         assert (await notices.list_notices(desk, STEWARD, grant_id=grant_id)).items == [notice]
     assert {grant: (x.kind, x.identifiers, x.fields, x.cases) for grant, x in received.items()} == {
@@ -310,7 +316,7 @@ def test_lateness_suspension_and_retirement_are_visible(
 
         await change_desk(pair, SuspendDepartment("service-desk"), "suspended")
         await pair.provider.notice_sender.poll()
-        first, _ = pair.consumer.notices.list_received(unconfirmed=True)
+        first, _ = pair.consumer.notices.iter_received(unconfirmed=True)
         await notices.confirm_notice(pair.consumer, STEWARD, first.notice_id)
         sent = await notices.get_sent_notices(pair.provider, STEWARD, request_id)
         assert sorted(each.state for each in sent.recipients or ()) == ["confirmed", "pending"]

@@ -130,3 +130,15 @@ def test_rows_that_were_added_during_a_backup_do_not_survive_its_restoration(pat
         store.erase_orphans()
         assert store.locate(b"late") == [] and store.locate(b"shared") == [OLD, NEW]
         assert store.get(OLD, "case", b"A-17") == b"about A-17"
+
+
+def test_list_is_ordered_across_scopes_and_loses_destroyed_entries(path: Path) -> None:
+    with open_store(path) as store:
+        for scope, name, time_ms in ((OLD, b"A-17", 256), (NEW, b"B-18", 9)):
+            store_key = store.store_key(scope, "case", name)
+            assert store_key is not None
+            store.write(store.prepare_list_entry("inbox", time_ms, store_key))
+        assert list(store.iter_list("inbox", from_ms=9)) == [b"about B-18", b"about A-17"]
+        assert list(store.iter_list("inbox", from_ms=10)) == [b"about A-17"]
+        store.destroy(OLD)
+        assert [key[:1] for key in store._store.keys(b"") if OLD.to_bytes() in key] == [b"z"]
