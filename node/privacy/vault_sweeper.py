@@ -19,13 +19,13 @@ from contracts.catalogue import RETENTION_DEFAULT_MS
 from contracts.consents import Consent, get_consent
 from contracts.consortium import get_setting, is_retired
 from contracts.grants import Grant, get_grant
+from contracts.periods import period_end_ms
 from contracts.retention import (
     RetentionExpire,
     get_due_ms,
     get_expiry,
     get_holds,
     is_expired,
-    period_end_ms,
 )
 from contracts.state import WITHDRAWALS_LIST, View
 from contracts.subject_requests import get_subject_request

@@ -3,8 +3,8 @@
 LevelDB and SQLite can both leave copies of deleted rows in their files (decision 0049).
 
 Rows have a fixed size, and start with a hash. They are stored in bucket files that are named after
-a prefix of it: a row whose hash starts with `3fa9` takes the first free slot in `3.bucket`,
-`3f.bucket`, `3fa.bucket` and so on. A free slot is all zeros. Buckets are never removed, so a
+a prefix of it: a row whose hash starts with `3fa91` takes the first free slot in `3fa.bucket`,
+`3fa9.bucket` or `3fa91.bucket`. A free slot is all zeros. Buckets are never removed, so a
 search ends at the first one that is not at full size. No row crosses a disk sector, so a crash
 leaves each row either written or not, and the table needs no journal.
 """
@@ -15,15 +15,16 @@ import threading
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from node.system.files import make_private_directory, sync_directory, unavailable
+from common.files import sync_directory
+from node.system.files import make_private_directory, unavailable
 
 ROW_BYTES = 128
 
 BUCKET_BYTES = 128 * ROW_BYTES
 """Full size of a bucket. Those of the last level have no limit."""
 
-LEVELS = 5
-"""Maximum number of buckets that a search reads. Together they have 143 million slots."""
+PREFIX_LENGTHS = (3, 4, 5)
+"""Hex digits in the bucket names of each level. The levels have 0.5, 8 and 134 million slots."""
 
 _FREE = bytes(ROW_BYTES)
 
@@ -90,8 +91,8 @@ class ErasableTable:
         return name, len(content)
 
     def _iter_buckets(self, digest: bytes) -> Iterator[tuple[str, bytes]]:
-        for level in range(1, LEVELS + 1):
-            name = f"{digest.hex()[:level]}.bucket"
+        for length in PREFIX_LENGTHS:
+            name = f"{digest.hex()[:length]}.bucket"
             content = self._read(name)
             yield name, content
             if len(content) < BUCKET_BYTES:
@@ -130,7 +131,7 @@ class ErasableTable:
 
 def is_bucket(path: Path) -> bool:
     """Return True if a file is named like a bucket."""
-    return re.fullmatch(rf"[0-9a-f]{{1,{LEVELS}}}\.bucket", path.name) is not None
+    return re.fullmatch(r"[0-9a-f]{1,5}\.bucket", path.name) is not None
 
 
 def copy_buckets(directory: Path) -> Iterator[tuple[str, bytes]]:

@@ -7,12 +7,13 @@ from unittest.mock import patch
 import pytest
 
 from node.storage import erasable_table
-from node.storage.erasable_table import LEVELS, ROW_BYTES, ErasableTable, copy_buckets
+from node.storage.erasable_table import ROW_BYTES, ErasableTable, copy_buckets
 
 
 @pytest.fixture
 def table(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ErasableTable:
     monkeypatch.setattr(erasable_table, "BUCKET_BYTES", 4 * ROW_BYTES)
+    monkeypatch.setattr(erasable_table, "PREFIX_LENGTHS", (1, 2, 3))
     monkeypatch.setattr("os.fsync", lambda _: None)
     return ErasableTable(tmp_path)
 
@@ -40,7 +41,7 @@ def test_operations_read_a_bounded_number_of_bounded_files(table: ErasableTable)
     with patch.object(table, "_read", wraps=table._read) as read:
         table.erase(table.find(rows[-1][:16]))
         table.add(rows[-1:])
-    assert read.call_count <= 3 * LEVELS
+    assert read.call_count <= 3 * len(erasable_table.PREFIX_LENGTHS)
     assert max(path.stat().st_size for path in table.directory.iterdir()) == 4 * ROW_BYTES
 
 
