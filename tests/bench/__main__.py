@@ -10,7 +10,7 @@ import sys
 import tempfile
 import time
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from pathlib import Path
 
@@ -29,11 +29,12 @@ from bench import (
     records,
     services,
 )
+from bench.ageing.workload import ROWS, ageing
 from bench.machine import Primitives, measure_primitives
-from bench.report import Report, Result
+from bench.report import Comparison, Report, Result
 from bench.settings import QUICK, Settings
 
-Workload = Callable[[Path, Settings, Primitives], list[Result]]
+Workload = Callable[[Path, Settings, Primitives], Iterable[Result | Comparison]]
 
 WORKLOADS: dict[str, Workload] = {
     "latency": records.latency,
@@ -54,6 +55,7 @@ WORKLOADS: dict[str, Workload] = {
     "services": services.services,
     "audit": audit_mirror.audit_mirror,
     "exports": exports.exports,
+    "ageing": ageing,
 }
 
 
@@ -61,6 +63,13 @@ WORKLOADS: dict[str, Workload] = {
 @click.option("--quick", is_flag=True, help="Shorter and fewer runs.")
 @click.option("--workload", type=click.Choice(sorted(WORKLOADS)), help="Run only this workload.")
 @click.option("--rows", type=click.IntRange(1), help="Rows to export in the exports workload.")
+@click.option(
+    "--ageing-row",
+    "ageing_rows",
+    type=click.Choice(list(ROWS)),
+    multiple=True,
+    help="Measure only this row of the ageing workload. Repeatable.",
+)
 @click.option("--json", "json_path", type=click.Path(path_type=Path), help="Also write JSON here.")
 @click.option("--profile", type=click.Path(path_type=Path), help="Directory for node profiles.")
 @click.option("--flames", type=click.Path(path_type=Path), help="Directory for flame graphs.")
@@ -68,6 +77,7 @@ def main(
     quick: bool,
     workload: str | None,
     rows: int | None,
+    ageing_rows: tuple[str, ...],
     json_path: Path | None,
     profile: Path | None,
     flames: Path | None,
@@ -75,7 +85,7 @@ def main(
     """Run the workloads, print a table and optionally write JSON."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by a signal"))
     settings = replace(QUICK if quick else Settings(), profile=profile, flames=flames)
-    settings = replace(settings, export_rows=rows or settings.export_rows)
+    settings = replace(settings, export_rows=rows or settings.export_rows, ageing_rows=ageing_rows)
     names = list(WORKLOADS) if workload is None else [workload]
     with tempfile.TemporaryDirectory(prefix="concordat-bench-") as directory:
         base = Path(directory)
@@ -93,7 +103,8 @@ def _run(name: str, directory: Path, settings: Settings, report: Report) -> None
     click.echo(f"workload {name}: {(WORKLOADS[name].__doc__ or '').strip()}")
     started = time.monotonic()
     try:
-        report.results += WORKLOADS[name](directory, settings, report.primitives)
+        for result in WORKLOADS[name](directory, settings, report.primitives):
+            report.add(result)
     except Exception as error:  # noqa: BLE001 - the remaining workloads should still run
         traceback.print_exc()
         cause = error

@@ -1,5 +1,6 @@
 """Measures the resource usage of processes and the cost of primitives on this machine."""
 
+import ctypes
 import os
 import statistics
 import time
@@ -47,6 +48,14 @@ def usage(pids: Iterable[int]) -> Usage:
             if line.startswith("write_bytes:"):
                 written += int(line.split()[1])
     return Usage(cpu_s, written, rss, own)
+
+
+def process_cpu_s(pid: int) -> float:
+    """Read a process's CPU time more precisely than `usage` does (clock_getcpuclockid(3))."""
+    clock_id = ctypes.c_int()
+    if error := ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock_id)):
+        raise OSError(error, os.strerror(error))
+    return time.clock_gettime(clock_id.value)
 
 
 @dataclass(frozen=True, slots=True)

@@ -52,6 +52,22 @@ class Result:
         return statistics.median(self.rates)
 
 
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """One figure of workload `ageing`, measured at the two ages in `quarters`."""
+
+    row: str
+    figure: str
+    quarters: tuple[int, int]
+    young: float
+    old: float
+
+    @property
+    def ratio(self) -> float | None:
+        """The old consortium's figure divided by the young one's, or None if that is zero."""
+        return self.old / self.young if self.young else None
+
+
 @dataclass(slots=True)
 class Report:
     """All results of one benchmark invocation, and the measured primitives.
@@ -62,7 +78,15 @@ class Report:
 
     primitives: Primitives
     results: list[Result] = field(default_factory=list)
+    comparisons: list[Comparison] = field(default_factory=list)
     failures: dict[str, str] = field(default_factory=dict)
+
+    def add(self, result: Result | Comparison) -> None:
+        """Add a row to the table that it belongs to."""
+        if isinstance(result, Comparison):
+            self.comparisons.append(result)
+        else:
+            self.results.append(result)
 
     def show(self) -> None:
         """Print the table."""
@@ -99,7 +123,10 @@ class Report:
                 _format_cell(limit, ".0%"),
             )
         console = Console(width=180)
-        console.print(table)
+        if self.results:
+            console.print(table)
+        if self.comparisons:
+            console.print(_tabulate_comparisons(self.comparisons))
         for result in self.results:
             if result.notes:
                 console.print(f"{result.workload}, {result.setting}: {result.notes}")
@@ -119,6 +146,7 @@ class Report:
             "machine": {"python": platform.python_version(), "system": platform.platform()},
             "primitives": asdict(self.primitives),
             "results": [asdict(result) for result in self.results],
+            "comparisons": [asdict(each) | {"ratio": each.ratio} for each in self.comparisons],
             "failures": self.failures,
         }
         path.write_text(json.dumps(content, indent=2) + "\n", encoding="utf-8")
@@ -152,6 +180,18 @@ def merge_results(results: Sequence[Result]) -> Result:
         max_ms=max(result.max_ms for result in results),
         **medians,
     )
+
+
+def _tabulate_comparisons(comparisons: Sequence[Comparison]) -> Table:
+    table = Table("row", "figure", title="ageing")
+    for name in ("quarters", "young", "old", "ratio"):
+        table.add_column(name, justify="right")
+    for each in comparisons:
+        ages = " and ".join(map(str, each.quarters))
+        spec = ",.0f" if each.young >= 100 else ",.3f"
+        values = (format(each.young, spec), format(each.old, spec))
+        table.add_row(each.row, each.figure, ages, *values, _format_cell(each.ratio, ".2f"))
+    return table
 
 
 def _format_cell(value: float | None, spec: str) -> str:

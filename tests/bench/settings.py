@@ -1,8 +1,26 @@
 """Durations, sizes and repetitions of the benchmarks."""
 
 import os
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
+from typing import NamedTuple
+
+
+class AgeingSizes(NamedTuple):
+    """Sizes of the consortia in workload `ageing` (`bench.ageing.fixtures`).
+
+    Attributes:
+        grants: Grants of the wide consortium.
+        lookups, consents: Their numbers per quarter in the deep consortium.
+        daily_lookups: Lookups on the day that the nodes index and recount.
+        backlog: Unindexed receipts per quarter of age.
+    """
+
+    grants: int = 1_500
+    lookups: int = 1_800
+    consents: int = 500
+    daily_lookups: int = 2_000
+    backlog: int = 500
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +43,7 @@ class Settings:
         members: Cluster sizes in workload `members`, each with five voters.
         export_rows: Rows of the table in workload `exports`.
         audited_exchanges: Ledger sizes in workload `audit`, in exchanges.
+        ageing_rows: The rows that workload `ageing` measures. Empty means all.
         profile: Directory for node profiles. Profiling makes nodes several times slower.
         flames: Directory for flame graphs, with a subdirectory per workload (`bench.flames`).
     """
@@ -40,6 +59,8 @@ class Settings:
     members: tuple[int, ...] = (5, 15, 30, 50)
     export_rows: int = 10_000_000
     audited_exchanges: tuple[int, ...] = (10_000, 1_000_000)
+    ageing: AgeingSizes = field(default_factory=AgeingSizes)
+    ageing_rows: tuple[str, ...] = ()
     profile: Path | None = None
     flames: Path | None = None
 
@@ -60,4 +81,5 @@ QUICK = Settings(
     members=(5, 15),
     export_rows=1_000_000,
     audited_exchanges=(10_000, 50_000),
+    ageing=AgeingSizes(grants=40, lookups=60, consents=20, daily_lookups=200, backlog=30),
 )

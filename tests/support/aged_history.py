@@ -316,9 +316,8 @@ class HistoryWriter:
         history.retained.difference_update(expired)
         return expired
 
-    def close_day(self, midnight_ms: int) -> None:
-        """Expire what is due, publish and recount the indexes, and destroy what has expired."""
-        expired = self.expire(midnight_ms - 1)
+    def publish_indexes(self, midnight_ms: int) -> None:
+        """Build, publish and recount the indexes that are due at a midnight."""
         self._history.time_ms = self._history.indexed_until_ms = midnight_ms
         for index, recount in build_indexes(
             self._ledger.store,
@@ -331,6 +330,11 @@ class HistoryWriter:
             self._commit()
             self._add_record(RECOUNTER, "subjects.recount", recount)
             self._commit()
+
+    def close_day(self, midnight_ms: int) -> None:
+        """Expire what is due, publish and recount the indexes, and destroy what has expired."""
+        expired = self.expire(midnight_ms - 1)
+        self.publish_indexes(midnight_ms)
         if not expired:
             return
         for vault in self._vaults.values():

@@ -1,0 +1,103 @@
+"""Measures from outside what an action costs the nodes of an aged consortium."""
+
+import statistics
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor, wait
+from itertools import count
+from typing import NamedTuple
+
+from demo.cluster import Department
+from support.aged_consortium import SOURCE_RESIDENTS, AgedConsortium
+from support.aged_history import format_resident
+
+from bench.machine import process_cpu_s, usage
+
+Figures = dict[str, float]
+"""Measured values by label. A label ends with its unit."""
+
+IDLE_SAMPLE_S = 0.2
+MEMORY_SAMPLE_S = 0.02
+
+
+class Cost(NamedTuple):
+    """The cost of one action.
+
+    Attributes:
+        cpu_ms: CPU time by department, less what its node uses when idle.
+        peak_mb: Peak resident memory without mapped files, by department.
+    """
+
+    wall_ms: float
+    cpu_ms: dict[str, float]
+    peak_mb: dict[str, float]
+
+    @property
+    def total_cpu_ms(self) -> float:
+        """The CPU time of all nodes."""
+        return sum(self.cpu_ms.values())
+
+
+def get_pid(node: Department) -> int:
+    """Return the process id of a running node."""
+    assert node.process is not None
+    return node.process.pid
+
+
+class Meter:
+    """Measures actions on running nodes, which must be idle when it is created."""
+
+    def __init__(self, aged: AgedConsortium) -> None:
+        self._pids = {name: get_pid(node) for name, node in aged.cluster.departments.items()}
+        self._idle_load = dict.fromkeys(self._pids, 0.0)
+        samples = [self.measure(lambda: time.sleep(IDLE_SAMPLE_S)) for _ in range(3)]
+        for name in self._pids:
+            self._idle_load[name] = min(each.cpu_ms[name] / each.wall_ms for each in samples)
+
+    def measure(self, action: Callable[[], object]) -> Cost:
+        """Perform an action once."""
+        before_s = {name: process_cpu_s(pid) for name, pid in self._pids.items()}
+        peak_mb = dict.fromkeys(self._pids, 0.0)
+        with ThreadPoolExecutor(1) as pool:
+            running = pool.submit(time_ms, action)
+            is_done = False
+            while not is_done:
+                is_done = bool(wait([running], MEMORY_SAMPLE_S).done)
+                for name, pid in self._pids.items():
+                    peak_mb[name] = max(peak_mb[name], usage([pid]).own_max_bytes / 1e6)
+        wall_ms = running.result()
+        cpu_ms = {}
+        for name, pid in self._pids.items():
+            used_ms = 1e3 * (process_cpu_s(pid) - before_s[name])
+            cpu_ms[name] = max(0.0, used_ms - self._idle_load[name] * wall_ms)
+        return Cost(wall_ms, cpu_ms, peak_mb)
+
+    def measure_median(self, action: Callable[[], object], runs: int = 5) -> Cost:
+        """Perform an action several times, and return the run with the median CPU time."""
+        costs = [self.measure(action) for _ in range(runs)]
+        return sorted(costs, key=lambda cost: cost.total_cpu_ms)[runs // 2]
+
+
+def time_ms(action: Callable[[], object]) -> float:
+    """Return the wall time of an action."""
+    started_s = time.perf_counter()
+    action()
+    return 1e3 * (time.perf_counter() - started_s)
+
+
+class LookupClient:
+    """Looks up one resident after another. Creating it warms up the nodes."""
+
+    def __init__(self, aged: AgedConsortium) -> None:
+        self._aged = aged
+        self._numbers = count()
+        self.measure_median_ms(3)
+
+    def look_up(self) -> None:
+        """Look up the next resident."""
+        person = format_resident(next(self._numbers) % SOURCE_RESIDENTS)
+        self._aged.look_up(self._aged.history.grants[0], person)
+
+    def measure_median_ms(self, lookups: int) -> float:
+        """Return the median latency of a number of lookups."""
+        return statistics.median(time_ms(self.look_up) for _ in range(lookups))
