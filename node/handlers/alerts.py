@@ -10,6 +10,7 @@ from node.errors import StatsNotReady
 from node.handlers.context import DepartmentContext
 from node.handlers.ledger_reads import iter_latest_items
 from node.storage.leveldb import StateView
+from node.system.disconnects import watch_client
 
 ALERT_DAYS = 7
 """How many days back alerts are reported, because an auditor may be away for a few."""
@@ -26,7 +27,8 @@ def find_alerts(department: DepartmentContext, view: StateView) -> list[Alert]:
     Raises:
         StatsNotReady: Usage statistics are disabled or not ready.
     """
-    return department.shared.alerts.get(lambda: _compute_alerts(department, view))
+    with watch_client(None):  # other clients wait for the same result
+        return department.shared.alerts.get(lambda: _compute_alerts(department, view))
 
 
 def _compute_alerts(department: DepartmentContext, view: StateView) -> list[Alert]:

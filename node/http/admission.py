@@ -28,6 +28,7 @@ from node.handlers.context import DepartmentContext
 from node.handlers.problems import Problem
 from node.http.availability import check_backfilled, check_in_service
 from node.http.json_limits import check_json
+from node.system.disconnects import watch_client
 from node.system.listener import ConnectionSlot
 from node.system.rlimits import descriptors_max
 
@@ -288,6 +289,7 @@ class AdmissionMiddleware:
         with limiter.slot(principal), ExitStack() as stack:
             if connection is not None:
                 stack.enter_context(connection.serving())
+                stack.enter_context(watch_client(connection.transport))
             yield principal
 
     async def _read_body(

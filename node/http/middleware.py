@@ -216,6 +216,7 @@ class RequestMiddleware:
         try:
             await self._app(scope, receive, send_with_headers)
         except ClientDisconnect:
+            status = None  # nobody received the error response, so it is not counted
             return
         except Exception:
             log.error("a request failed", request_id=request_id)  # Uvicorn logs the traceback

@@ -9,6 +9,8 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Literal, NamedTuple
 
+from starlette.requests import ClientDisconnect
+
 from audit.reports.anomalies import (
     BASELINE_WEEKS,
     DAY_HOURS,
@@ -36,6 +38,7 @@ from audit.reports.usage_stats import (
 from contracts.calendars import DAY_MS, MINUTE_MS
 from ledger.quotas import select_fairly
 from node.errors import StatsNotReady
+from node.system.disconnects import has_client_disconnected
 from node.usage.database import (
     ANY,
     DAYS,
@@ -58,6 +61,9 @@ cannot crowd out the others.
 
 ALERT_CANDIDATES_MAX = 1_000
 """Maximum grants per day that are evaluated for alerts, divided fairly among providers."""
+
+DISCONNECT_CHECK_STEPS = 500_000
+"""SQLite instructions between two checks whether the client still waits: some tens of ms."""
 
 _RETENTION_MS = {
     HOURS: HOURLY_RETENTION_MINUTES * MINUTE_MS,
@@ -253,6 +259,8 @@ class UsageStatsReader:
     Queries raise `StatsNotReady` until the database exists. Times are Unix milliseconds. A period
     `[since_ms, until_ms)` is rounded outwards to whole minutes if it lies within the last two days,
     and to whole local days otherwise. `provider` and `consumer` are optional filters.
+
+    A query for an HTTP client that has disconnected stops with `ClientDisconnect`.
     """
 
     def __init__(self, path: Path) -> None:
@@ -475,11 +483,16 @@ class UsageStatsReader:
 
     @contextmanager
     def _read_transaction(self) -> Iterator[sqlite3.Connection]:
+        if has_client_disconnected():
+            raise ClientDisconnect
         try:
             with closing(sqlite3.connect(f"{self._path.as_uri()}?mode=ro", uri=True)) as db:
+                db.set_progress_handler(has_client_disconnected, DISCONNECT_CHECK_STEPS)
                 db.execute("BEGIN")
                 yield db
         except sqlite3.DatabaseError as error:
+            if has_client_disconnected():
+                raise ClientDisconnect from None
             raise StatsNotReady(f"the usage statistics are not available yet: {error}") from None
 
 

@@ -67,3 +67,10 @@ def test_open_page_updates_its_status_or_says_that_it_cannot(page: "Page") -> No
 def test_page_reloads_without_javascript_only_on_request(page: "Page") -> None:
     assert "refresh" not in page.request.get("/console/overview").headers
     assert page.request.get("/console/overview?reload=on").headers["refresh"] == "15"
+
+
+def test_open_page_sends_no_request_while_one_is_pending(page: "Page") -> None:
+    expect(page.get_by_label("Update automatically")).to_be_visible()  # the script has started
+    page.evaluate("() => { window.sent = 0; window.fetch = () => new Promise(() => sent++); }")
+    page.clock.run_for(30_000)
+    assert page.evaluate("sent") == 1

@@ -6,6 +6,7 @@
 const INTERVAL_MS = 10_000;
 
 const checkbox = document.getElementById("live");
+let isFetching = false;
 
 async function fetchPage() {
   const response = await fetch(location.href, { signal: AbortSignal.timeout(2 * INTERVAL_MS) });
@@ -21,8 +22,10 @@ function update(element, fresh) {
 }
 
 async function refresh() {
-  if (document.hidden || !checkbox.checked) return;
+  if (document.hidden || !checkbox.checked || isFetching) return;
+  isFetching = true;
   const page = await fetchPage().catch(() => null);
+  isFetching = false;
   const isStale = !page?.getElementById("live");
   document.getElementById("stale").hidden = !isStale;
   if (isStale) return;

@@ -1,5 +1,7 @@
 """`node.http.routes.usage_stats`: statistics are computed lazily, from the first query on."""
 
+import asyncio
+import sqlite3
 from pathlib import Path
 
 import httpx2
@@ -10,6 +12,8 @@ from support.in_process_cluster import bootstrap_single_node
 from node.config import load_config
 from node.credentials.tokens import TokenStore
 from node.server.app import make_app
+from node.server.http_server import HttpServer
+from node.server.main import bind_http_socket
 from node.server.wiring import run_node
 from node.usage import updater
 from node.usage.reader import UsageStatsReader
@@ -61,5 +65,56 @@ def test_first_query_starts_counting(tmp_path: Path, monkeypatch: pytest.MonkeyP
                 assert response.status_code == 200
                 assert response.json()["grants"] == []
             assert file.exists()
+
+    event_loop.run(scenario())
+
+
+SLOW_QUERY = """
+    WITH RECURSIVE numbers(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < 1e8)
+    SELECT count(*) FROM numbers"""
+
+
+@pytest.mark.parametrize("path", ["/v1/usage/summary", "/console/overview"])
+def test_query_stops_when_its_client_disconnects(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str
+) -> None:
+    monkeypatch.setattr(updater, "FIRST_QUERY_WAIT_S", 100.0)
+    folder = bootstrap_single_node(tmp_path)
+    secret = TokenStore(folder / "tokens.json").add(name="ann", role="steward", expires_at_ms=2**62)
+    config = load_config(folder / "node.toml")
+    headers = {"Authorization": f"Bearer {secret}", "Sec-Fetch-Site": "same-origin"}
+
+    async def scenario() -> None:
+        loop, events = asyncio.get_running_loop(), asyncio.Queue[str]()
+
+        def query_slowly(db: sqlite3.Connection, _: object) -> None:
+            loop.call_soon_threadsafe(events.put_nowait, "started")
+            try:
+                db.execute(SLOW_QUERY)
+            except sqlite3.OperationalError as error:
+                loop.call_soon_threadsafe(events.put_nowait, str(error))
+                raise
+            loop.call_soon_threadsafe(events.put_nowait, "completed")
+
+        monkeypatch.setattr("node.usage.reader._cover_parameters", query_slowly)
+        url = f"http://{config.http.listen}"
+        client = httpx2.AsyncClient(base_url=url, headers=headers, trust_env=False, timeout=60)
+        async with run_node(config) as department, client:
+            async for _ in department.node.events.heights(0, certified=True):
+                break
+            with bind_http_socket(config.http.listen) as listener:
+                listener.listen()
+                server = HttpServer(department, listener)
+                serving = asyncio.create_task(server.serve())
+                await client.post("/console", data={"secret": secret})
+                request = asyncio.create_task(client.get(path))
+                request.add_done_callback(
+                    lambda task: task.cancelled() or events.put_nowait("done")
+                )
+                assert await events.get() == "started"
+                request.cancel()
+                assert await events.get() == "interrupted"
+                server.stop()
+                await serving
 
     event_loop.run(scenario())
