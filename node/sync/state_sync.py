@@ -2,6 +2,13 @@
 
 `node.replica.state_sync` verifies each row. If no member provides a snapshot, the new node executes
 every block from genesis instead.
+
+A snapshot pins old data in the member's store, so each joining node has a lease on it:
+
+1. Only a request for the next page renews the lease. A copy may therefore take any time, but a node
+   that stalls or repeats itself loses its lease after `LEASE_S`.
+2. A new offer replaces the node's lease, and is always for a recent snapshot.
+3. A snapshot is released with its last lease.
 """
 
 import asyncio
@@ -9,6 +16,7 @@ import random
 import time
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import structlog
@@ -70,12 +78,18 @@ BLOCKS_MIN = 20
 POLL_INTERVAL_S = 0.5
 """Seconds between two checks whether this node is far behind."""
 
-SNAPSHOT_IDLE_TIMEOUT_S = 60.0
-"""Seconds for which a snapshot is retained after its last request."""
+OFFER_INTERVAL_S = 60.0
+"""Seconds for which a member offers the same snapshot, and between two searches for an offer."""
 
-SNAPSHOT_LIFETIME_MAX_S = 3_600.0
-"""Maximum lifetime of a snapshot in seconds, even if it is in use. It pins old data in the store.
-"""
+LEASE_S = 300.0
+"""Seconds for which a snapshot is retained for a node that makes no progress."""
+
+ROWS_ATTEMPTS_MAX = 6
+RETRY_DELAY_S = 15.0
+"""How often and after which pause a page is requested. All attempts fit into `LEASE_S`."""
+
+SNAPSHOT_EXPIRED = "snapshot-expired"
+"""The RPC error code for a request without a lease, which is not worth retrying."""
 
 CERTIFICATION_TIMEOUT_S = 10.0
 """How long to wait for the newest block's certificate, in seconds."""
@@ -89,33 +103,34 @@ WRITE_BATCH_BYTES = 8 * 1024 * 1024
 log = structlog.get_logger("concordat")
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class _ServedSnapshot:
-    """The snapshot being served, with the monotonic times of its creation and last use."""
+    """A snapshot being served, with the monotonic time of its creation."""
 
     snapshot: Snapshot
     source: SnapshotSource
     offer: bytes
     opened_s: float
-    used_s: float
 
-    def is_expired(self, now_s: float) -> bool:
-        """Return True if the snapshot has been idle or open for too long."""
-        return (
-            now_s - self.used_s > SNAPSHOT_IDLE_TIMEOUT_S
-            or now_s - self.opened_s > SNAPSHOT_LIFETIME_MAX_S
-        )
+
+@dataclass(slots=True)
+class _Lease:
+    """A node's progress through a snapshot: the end of its last page, and when it got that page."""
+
+    served: _ServedSnapshot
+    renewed_s: float
+    last_key: bytes = b""
 
 
 class SnapshotServer:
-    """Serves state snapshots to joining nodes. All share one snapshot, one request at a time."""
+    """Serves state snapshots, one request at a time. Each member node has at most one lease."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._lock = asyncio.Lock()
         self._rate_limiter = RateLimiter(0.0)
         self._senders: set[bytes] = set()
-        self._served: _ServedSnapshot | None = None
+        self._leases: dict[bytes, _Lease] = {}
         self._stopped = False
 
     @property
@@ -124,23 +139,31 @@ class SnapshotServer:
         return {OFFER_METHOD: self._serve_offer, ROWS_METHOD: self._serve_rows}
 
     async def run(self) -> None:
-        """Release the snapshot when it expires, or immediately on cancellation."""
+        """Release each lease when it expires, or immediately on cancellation."""
         try:
-            await run_periodically(self._release_if_unused, interval_s=SNAPSHOT_IDLE_TIMEOUT_S / 2)
+            await run_periodically(self._release_expired, interval_s=LEASE_S / 10)
         finally:
             self._stopped = True
             async with self._lock:
-                self._release()
+                for sender in list(self._leases):
+                    self._close_if_unused(self._leases.pop(sender).served)
 
-    async def _release_if_unused(self) -> None:
+    async def _release_expired(self) -> None:
         async with self._lock:
-            if self._served and self._served.is_expired(time.monotonic()):
-                self._release()
+            for sender, lease in list(self._leases.items()):
+                if time.monotonic() - lease.renewed_s > LEASE_S:
+                    del self._leases[sender]
+                    self._close_if_unused(lease.served)
 
-    def _release(self) -> None:
-        if self._served is not None:
-            self._served.snapshot.close()
-            self._served = None
+    def _close_if_unused(self, served: _ServedSnapshot) -> None:
+        if all(lease.served is not served for lease in self._leases.values()):
+            served.snapshot.close()
+
+    def _find_recent_snapshot(self) -> _ServedSnapshot | None:
+        for lease in self._leases.values():
+            if time.monotonic() - lease.served.opened_s < OFFER_INTERVAL_S:
+                return lease.served
+        return None
 
     async def _serve_offer(self, sender: bytes, _: bytes) -> AsyncGenerator[bytes, None]:
         async with SingleRequestGuard(self._senders, sender), self._lock:
@@ -149,11 +172,12 @@ class SnapshotServer:
                 raise RpcError(
                     "busy", "no snapshot is available, or the ledger is too short to need one"
                 )
-            if self._served is None:
-                self._served = await self._open_snapshot()
-            self._served.used_s = time.monotonic()
-            offer = self._served.offer
-        yield offer
+            served = self._find_recent_snapshot() or await self._open_snapshot()
+            replaced = self._leases.get(sender)
+            self._leases[sender] = _Lease(served, time.monotonic())
+            if replaced is not None:
+                self._close_if_unused(replaced.served)
+        yield served.offer
 
     async def _serve_rows(self, sender: bytes, body: bytes) -> AsyncGenerator[bytes, None]:
         try:
@@ -161,18 +185,21 @@ class SnapshotServer:
         except Malformed as error:
             raise RpcError("malformed-request", str(error)) from None
         async with SingleRequestGuard(self._senders, sender), self._lock:
-            served = self._served
-            if served is None or served.source.tip.height != request.height:
-                raise RpcError("busy", "that snapshot is no longer available; request a new offer")
+            lease = self._leases.get(sender)
+            if lease is None or lease.served.source.tip.height != request.height:
+                raise RpcError(SNAPSHOT_EXPIRED, "request a new offer")
             await asyncio.sleep(self._rate_limiter.wait_s(time.monotonic()))
             started_s = time.monotonic()
             try:
-                rows = await in_thread(lambda: encode(served.source.rows(request.after)))
+                rows = await in_thread(lease.served.source.rows, request.after)
+                response = await in_thread(encode, rows)
             # Charge cancelled requests too, so that members get at most half of the node's time.
             finally:
-                served.used_s = time.monotonic()
-                self._rate_limiter.spend(started_s, 2 * (served.used_s - started_s))
-        yield rows
+                self._rate_limiter.spend(started_s, 2 * (time.monotonic() - started_s))
+            if rows and request.after == lease.last_key:
+                lease.last_key, _ = rows[-1]
+                lease.renewed_s = time.monotonic()
+        yield response
 
     async def _open_snapshot(self) -> _ServedSnapshot:
         """Take a snapshot, and wait until its last block is certified. Raises `RpcError`."""
@@ -192,8 +219,7 @@ class SnapshotServer:
                 offer = await in_thread(lambda: encode(source.offer(newer_snapshot, certificate)))
             finally:
                 newer_snapshot.close()
-            now_s = time.monotonic()
-            return _ServedSnapshot(snapshot, source, offer, now_s, now_s)
+            return _ServedSnapshot(snapshot, source, offer, time.monotonic())
         except TimeoutError:
             snapshot.close()
             raise RpcError("busy", "the newest block is not certified yet") from None
@@ -240,7 +266,7 @@ async def wait_for_snapshot_source(node: Node, *, tried: bool) -> str:
         The member's address.
     """
     while True:
-        await asyncio.sleep(SNAPSHOT_IDLE_TIMEOUT_S if tried else POLL_INTERVAL_S)
+        await asyncio.sleep(OFFER_INTERVAL_S if tried else POLL_INTERVAL_S)
         if (
             tried
             or node.genesis.predecessor
@@ -250,7 +276,7 @@ async def wait_for_snapshot_source(node: Node, *, tried: bool) -> str:
         address = await find_offer(node)
         if address is not None:
             return address
-        await asyncio.sleep(SNAPSHOT_IDLE_TIMEOUT_S)
+        await asyncio.sleep(OFFER_INTERVAL_S)
 
 
 def _is_far_behind(node: Node, blocks_behind: int) -> bool:
@@ -378,26 +404,44 @@ class _SnapshotClient:
             RpcError: The member refused, or this node's log is longer than the snapshot.
         """
         started_s = time.monotonic()
-        offer = OFFER.decode(await self._request(address, OFFER_METHOD, b""))
-        header = parse_block_header(offer.block.header)
-        if header.height <= self._last_entry_index():
-            raise RpcError("busy", "this node has a longer log")
+        last_index = self._last_entry_index()
         buffer = WriteBuffer(self._store, last_batch_number=self._store.batch_number)
-        anchor = load_anchor(self._config, self._genesis)
-        state_sync = StateSync(self._genesis, buffer, offer, verify, anchor)
+        # Nothing is deleted without a valid offer. But clearing a large store outlasts its lease.
+        await self._accept_offer(address, buffer, last_index)
         await in_thread(self._clear, buffer, True)
-
-        async def fetch_rows(after: bytes) -> tuple[Row, ...]:
-            request = encode(RowsRequest(header.height, after))
-            return ROWS.decode(await self._request(address, ROWS_METHOD, request))
-
-        await _fetch_pipelined(fetch_rows, lambda page: self._apply_rows(state_sync, buffer, page))
+        state_sync = await self._accept_offer(address, buffer, last_index)
+        height = state_sync.header.height
+        await _fetch_pipelined(
+            partial(self._fetch_rows, address, height),
+            partial(self._apply_rows, state_sync, buffer),
+        )
         log.info(
             "state sync completed",
             address=address,
-            height=header.height,
+            height=height,
             seconds=round(time.monotonic() - started_s, 1),
         )
+
+    async def _accept_offer(self, address: str, buffer: WriteBuffer, last_index: int) -> StateSync:
+        """Request and verify an offer, which must be for a block after `last_index`."""
+        offer = OFFER.decode(await self._request(address, OFFER_METHOD, b""))
+        if parse_block_header(offer.block.header).height <= last_index:
+            raise RpcError("busy", "this node has a longer log")
+        anchor = load_anchor(self._config, self._genesis)
+        return StateSync(self._genesis, buffer, offer, verify, anchor)
+
+    async def _fetch_rows(self, address: str, height: int, after: bytes) -> tuple[Row, ...]:
+        """Fetch a page, with retries, because giving up discards everything copied so far."""
+        request = encode(RowsRequest(height, after))
+        for _ in range(ROWS_ATTEMPTS_MAX - 1):
+            try:
+                return ROWS.decode(await self._request(address, ROWS_METHOD, request))
+            except (PeerUnavailable, RpcError) as error:
+                if isinstance(error, RpcError) and error.code == SNAPSHOT_EXPIRED:
+                    raise
+                log.info("retrying a state sync request", address=address, error=str(error))
+            await asyncio.sleep(RETRY_DELAY_S)
+        return ROWS.decode(await self._request(address, ROWS_METHOD, request))
 
     def _last_entry_index(self) -> int:
         """Return the index of the last stored Raft entry, or 0. A snapshot replaces all entries."""

@@ -3,6 +3,8 @@
 import asyncio
 from contextlib import AsyncExitStack
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import httpx2
 import pytest
@@ -10,10 +12,12 @@ from support import event_loop
 from support.minimal_consortium import create_configs, write_records
 
 from ledger.records import parse_leaf
-from ledger.store_keys import find_header, read_leaf
+from ledger.store_keys import BACKFILL_MARK, find_header, read_leaf
 from node.config import Config, load_config
 from node.credentials.tokens import TokenStore
 from node.handlers.context import DepartmentContext
+from node.peers import PeerUnavailable
+from node.replica.state_sync import ROWS_REQUEST
 from node.roles import Role
 from node.server.http_server import HttpServer
 from node.server.main import bind_http_socket
@@ -185,3 +189,67 @@ def test_node_far_behind_finds_snapshot_source(
     monkeypatch.setattr(state_sync, "POLL_INTERVAL_S", 0.05)
     monkeypatch.setattr("node.replica.block_sync.RESPONSES_PER_TICK_MAX", 0)  # keeps it behind
     event_loop.run(_find_snapshot_source(tmp_path))
+
+
+async def _join_slowly(folder: Path, monkeypatch: pytest.MonkeyPatch, obstacle: str) -> None:
+    """Join while the ledger moves on, with a clock that only the joining node's work advances."""
+    files = create_configs(folder, "health", "housing", "tourism")
+    for each in files:
+        with each.open("a", encoding="utf-8") as file:
+            file.write("\n[limits]\nlog_entries_retained = 10\n")
+    health, housing, tourism = map(load_config, files)
+    clock = SimpleNamespace(now_s=0.0)
+    monkeypatch.setattr(state_sync, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
+    servers: list[state_sync.SnapshotServer] = []
+    requests: list[bytes] = []
+    run = state_sync.SnapshotServer.run
+    request, clear = state_sync._SnapshotClient._request, state_sync._SnapshotClient._clear
+
+    async def register(server: state_sync.SnapshotServer) -> None:
+        servers.append(server)
+        await run(server)
+
+    def clear_slowly(*arguments: Any) -> None:
+        clock.now_s += 7_200 if obstacle == "large-store" else 0
+        clear(*arguments)
+
+    async def request_slowly(client: Any, address: str, method: str, body: bytes) -> bytes:
+        clock.now_s += 50 if obstacle == "slow-link" else 0
+        for server in servers:
+            await server._release_expired()
+        response = await request(client, address, method, body)
+        if method == state_sync.ROWS_METHOD:
+            requests.append(body)
+            if len(requests) == 1:
+                await write_records(other, 25)
+            if obstacle == "lost-responses" and len(requests) % 10 == 0:
+                raise PeerUnavailable("the connection was reset")
+        return response
+
+    monkeypatch.setattr(state_sync.SnapshotServer, "run", register)
+    monkeypatch.setattr(state_sync._SnapshotClient, "_request", request_slowly)
+    monkeypatch.setattr(state_sync._SnapshotClient, "_clear", clear_slowly)
+    async with AsyncExitStack() as stack:
+        first, other = [
+            await stack.enter_async_context(run_node(each)) for each in (health, housing)
+        ]
+        height = await write_records(first, 12)
+        store = await state_sync.open_store(tourism, health.rpc.listen)
+        has_snapshot = store.get(BACKFILL_MARK) is not None
+        new = await stack.enter_async_context(run_node(tourism, store))
+        assert has_snapshot
+        assert len({ROWS_REQUEST.decode(body).height for body in requests}) == 1, "it started over"
+        assert clock.now_s > 3_600 or obstacle == "lost-responses"
+        await _wait_for_backfill(new)
+        assert await write_records(new, 1) > height + 25
+
+
+@pytest.mark.parametrize("obstacle", ["slow-link", "large-store", "lost-responses"])
+def test_state_sync_completes_as_long_as_it_makes_progress(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, obstacle: str
+) -> None:
+    monkeypatch.setattr(state_sync, "LEAVES_MIN", 10)
+    monkeypatch.setattr(state_sync, "RETRY_DELAY_S", 0.0)
+    monkeypatch.setattr("node.replica.state_sync.ROWS_MAX", 1)
+    monkeypatch.setattr("node.runtime.node.BACKFILL_POLL_INTERVAL_S", 0.05)
+    event_loop.run(_join_slowly(tmp_path, monkeypatch, obstacle))

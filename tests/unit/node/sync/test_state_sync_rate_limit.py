@@ -34,7 +34,8 @@ def test_each_response_is_followed_by_equally_long_cooldown(
         unused: Any = None
         source: Any = SimpleNamespace(tip=SimpleNamespace(height=7), rows=rows)
         states = state_sync.SnapshotServer(unused)
-        states._served = state_sync._ServedSnapshot(unused, source, b"", 0.0, 0.0)
+        served = state_sync._ServedSnapshot(unused, source, b"", 0.0)
+        states._leases = {sender: state_sync._Lease(served, 0.0) for sender in (b"a", b"b", b"c")}
         asked = (ask(states, sender) for sender in (b"a", b"b", b"c"))
         answers = await asyncio.gather(*asked, return_exceptions=True)
         assert [isinstance(each, OSError) for each in answers] == 3 * [fails]
