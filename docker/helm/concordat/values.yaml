@@ -86,8 +86,6 @@ backup:
     accessMode: ReadWriteOnce
     existingClaim: ""
 
-# Time allowed for a start, which includes completing an interrupted state sync.
-startupTimeoutSeconds: 3600
 # Time allowed for exchanges in progress to finish before the node is stopped.
 drainTimeoutSeconds: 60
 

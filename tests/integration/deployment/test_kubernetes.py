@@ -176,14 +176,14 @@ class Operator:
             assert setup.poll() == 0, self.log.read_text()
         return tomllib.loads((self.volume / "node.toml").read_text())
 
-    def probe(self, name: str) -> bool:
+    def probe(self, name: str, *, path: str = "") -> bool:
         container = self.pod.containers["node"]
         probe = container[f"{name}Probe"]
         if "exec" in probe:
             return self.pod.exec("node", *probe["exec"]["command"]).returncode == 0
         request = probe["httpGet"]
         port = {each["name"]: each["containerPort"] for each in container["ports"]}[request["port"]]
-        url = f"{request['scheme']}://127.0.0.1:{port}{request['path']}"
+        url = f"{request['scheme']}://127.0.0.1:{port}{path or request['path']}"
         try:
             return self.http.get(url).status_code == 200
         except httpx2.HTTPError:
@@ -278,9 +278,9 @@ def change_configuration(operator: Operator) -> None:
 
 def run_node(operator: Operator) -> None:
     pod, directory = operator.pod, operator.shell.directory
-    assert operator.probe("liveness") and not operator.probe("startup"), "as in a state sync"
+    assert operator.probe("liveness") and not operator.probe("readiness"), "as in a state sync"
     node = operator.stack.enter_context(running(pod.build_command("node"), operator.log))
-    wait_for(lambda: operator.probe("startup"), "the startup probe")
+    wait_for(lambda: operator.probe("readiness", path="/healthz"), "the node to start")
     assert operator.probe("liveness") and not operator.probe("readiness"), "there is no quorum"
     node.send_signal(signal.SIGSTOP)
     assert not operator.probe("liveness")

@@ -46,14 +46,6 @@ spec:
               containerPort: {{ include "concordat.port" .Values.config.rpc.listen }}
             - name: http
               containerPort: {{ include "concordat.port" .Values.config.http.listen }}
-          startupProbe:
-            httpGet:
-              path: /healthz
-              port: http
-              scheme: {{ include "concordat.scheme" . }}
-            periodSeconds: 5
-            timeoutSeconds: 5
-            failureThreshold: {{ div .Values.startupTimeoutSeconds 5 }}
           livenessProbe:
             exec:
               command:
