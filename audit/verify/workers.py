@@ -10,14 +10,17 @@ import multiprocessing
 import os
 import re
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import (
     BrokenExecutor,
-    CancelledError,
     Executor,
     Future,
     ProcessPoolExecutor,
 )
+from contextlib import contextmanager
+from importlib.metadata import version
+from pkgutil import resolve_name
+from ssl import SSLError
 from threading import Thread
 from typing import Any
 
@@ -46,6 +49,8 @@ CLUSTER_TIMEOUT_S = 20.0
 CLUSTER_POLL_INTERVAL_S = 10.0
 """How long to wait for a result before checking that the cluster still has a worker."""
 
+_DISTRIBUTION = "concordat-ledger"
+
 _CLUSTER_REMEDY = (
     "Start the scheduler and workers with this release, or omit --dask to use all cores of this "
     "machine."
@@ -67,8 +72,11 @@ def _count_cores() -> int:
     return os.cpu_count() or 1
 
 
-def _submit(executor: Executor, segment: Segment) -> Future[bytes]:
-    return executor.submit(verify_encoded_segment, encode_segment(segment))
+def _verify_with_release(release: str, segment: bytes) -> bytes:
+    """Verify a segment on a Dask worker. Workers can join at any time, so each task checks."""
+    if (own := version(_DISTRIBUTION)) != release:
+        raise RuntimeError(f"a worker runs Concordat {own} instead of {release}")
+    return verify_encoded_segment(segment)
 
 
 def _initialize_worker() -> None:
@@ -135,7 +143,7 @@ class LocalWorkerPool:
                 # Not "fork": this process has threads and an open LevelDB.
                 context = multiprocessing.get_context("spawn")
                 self._executor = ProcessPoolExecutor(self._processes, context, _initialize_worker)
-            future = _submit(self._executor, segment)
+            future = self._executor.submit(verify_encoded_segment, encode_segment(segment))
         except (BrokenExecutor, OSError) as error:
             raise _pool_error(error) from None
         return lambda: decode_result(self._wait(future))
@@ -150,11 +158,12 @@ class LocalWorkerPool:
 class DaskCluster:
     """Verifies segments on a running Dask cluster. Use as a context manager.
 
-    The workers must run exactly this release, and are trusted as much as this machine.
+    The scheduler and the workers must run exactly this release, and are trusted as much as this
+    machine. The scheduler reassigns the segments of a worker that dies.
     """
 
     def __init__(self, address: str) -> None:
-        """Connect to the scheduler at `tcp://host:port`.
+        """Connect to the scheduler at `tcp://host:port` or `tls://host:port`.
 
         Raises:
             WorkersUnavailable: Dask is not installed, or the cluster is unreachable or has no
@@ -168,32 +177,49 @@ class DaskCluster:
             ) from None
         if not re.fullmatch(r"(tcp|tls)://\S+:[0-9]{1,5}", address):
             raise WorkersUnavailable(
-                f"{address} is not a valid scheduler address", "Use the format tcp://HOST:PORT."
+                f"{address} is not a valid scheduler address",
+                "Use the format tcp://HOST:PORT or tls://HOST:PORT.",
             )
         self._address = address
         logging.getLogger("distributed.client").setLevel(logging.CRITICAL)
-        self._cluster_errors: tuple[type[BaseException], ...] = (
-            OSError,
-            CancelledError,
-            ImportError,
-            AttributeError,
-            distributed.scheduler.KilledWorker,
-        )
+        self._release = version(_DISTRIBUTION)
         try:
             client: Any = distributed.Client
             self._client: Any = client(address, timeout=CLUSTER_TIMEOUT_S, set_as_default=False)
+        except (TypeError, RuntimeError, FileNotFoundError, PermissionError, SSLError) as error:
+            raise WorkersUnavailable(
+                f"Dask's TLS configuration does not suit {address}: {error}",
+                "Use a tls:// address, and set the certificates under `distributed.comm.tls` as in "
+                "docs/guides/auditing.md.",
+            ) from None
         except (OSError, TimeoutError, ValueError) as error:
             raise WorkersUnavailable(
                 f"no Dask scheduler responds at {address}: {error}", _CLUSTER_REMEDY
             ) from None
         try:
+            with self._reporting_failure():
+                self._check_cluster()
+        except WorkersUnavailable:
+            self._client.close()
+            raise
+        self._executor: Executor = self._client.get_executor(pure=False)
+
+    def _check_cluster(self) -> None:
+        try:
             self._client.wait_for_workers(1, timeout=CLUSTER_TIMEOUT_S)
         except TimeoutError:
-            self._client.close()
             raise WorkersUnavailable(
-                f"the Dask scheduler at {address} has no worker", _CLUSTER_REMEDY
+                f"the Dask scheduler at {self._address} has no worker", _CLUSTER_REMEDY
             ) from None
-        self._executor: Executor = self._client.get_executor(pure=False)
+        try:  # Dask would only report a task that cannot be deserialized
+            self._client.run_on_scheduler(resolve_name, f"{__name__}:INLINE_SEGMENTS")
+            self._client.run(resolve_name, f"{__name__}:INLINE_SEGMENTS")
+        except ImportError as error:
+            raise WorkersUnavailable(
+                f"the Dask scheduler or a worker cannot import Concordat: {error}", _CLUSTER_REMEDY
+            ) from None
+        except OSError:
+            pass  # a worker has just died, and the others can do its work
 
     def __enter__(self) -> "DaskCluster":
         return self
@@ -203,12 +229,14 @@ class DaskCluster:
 
     def __call__(self, segment: Segment) -> Callable[[], SegmentResult]:
         """Start verifying a segment, and return a function that waits for the result."""
-        future = _submit(self._executor, segment)
+        data = encode_segment(segment)
+        with self._reporting_failure():
+            future = self._executor.submit(_verify_with_release, self._release, data)
         return lambda: decode_result(self._wait(future))
 
     def _wait(self, future: Future[bytes]) -> bytes:
         """Wait for a worker's result. Raises WorkersUnavailable if no worker is left."""
-        try:
+        with self._reporting_failure():
             while True:
                 try:
                     return future.result(timeout=CLUSTER_POLL_INTERVAL_S)
@@ -218,7 +246,14 @@ class DaskCluster:
                             f"the Dask cluster at {self._address} has no workers left",
                             _CLUSTER_REMEDY,
                         ) from None
-        except self._cluster_errors as error:
+
+    @contextmanager
+    def _reporting_failure(self) -> Iterator[None]:
+        try:
+            yield
+        except WorkersUnavailable:
+            raise
+        except Exception as error:  # noqa: BLE001 (Dask passes on any remote exception)
             raise WorkersUnavailable(
                 f"the Dask cluster at {self._address} failed: {str(error) or type(error).__name__}",
                 _CLUSTER_REMEDY,

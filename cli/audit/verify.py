@@ -53,8 +53,8 @@ LEVELS = ("structure", "signatures", "full")
     metavar="ADDRESS",
     default=None,
     help=(
-        "Verify on the Dask cluster whose scheduler is at tcp://HOST:PORT. Requires "
-        "`concordat-ledger[dask]` locally and this release on the workers, which must be trusted."
+        "Verify on the Dask cluster whose scheduler is at tls://HOST:PORT or tcp://HOST:PORT. "
+        "Every machine needs this release of `concordat-ledger[dask]`, and must be trusted."
     ),
 )
 @target_options

@@ -156,6 +156,8 @@ def test_unresponsive_cluster_is_reported(monkeypatch: pytest.MonkeyPatch) -> No
         DaskCluster("host")
     with pytest.raises(WorkersUnavailable, match="no Dask scheduler responds at tcp://127.0.0.1:9"):
         DaskCluster("tcp://127.0.0.1:9")
+    with pytest.raises(WorkersUnavailable, match="TLS configuration"):
+        DaskCluster("tls://127.0.0.1:9")
 
 
 def test_missing_dask_package_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
