@@ -23,8 +23,8 @@ from contracts.catalogue import (
 from contracts.consortium import get_setting
 from contracts.exchanges import FILE_MEDIA_TYPES, ROWS_MEDIA_TYPE
 from contracts.grants import Grant, get_grant, get_subject_tag_key, parse_grant
+from contracts.periods import period_end_ms
 from contracts.reports import list_subjects, parse_report
-from contracts.retention import period_end_ms
 from contracts.services import CALL_MEDIA_TYPE, parse_call
 from contracts.state import View, grant_key
 from ledger import store_keys
