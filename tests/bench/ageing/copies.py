@@ -37,7 +37,7 @@ def measure_audit(aged: AgedConsortium, _sizes: AgeingSizes) -> Figures:
         _kill_audit(*sync, *interrupted, after_s=KILLED_AFTER * sync_wall_ms / 1e3)
         resumed_ms, _ = _run_audit(*sync, *interrupted)
         arguments = ("openings", *source, *mirror, *quarter, "--tags", "--reason", "a benchmark")
-        openings = Meter(aged).measure(partial(_run_audit, *arguments))
+        openings = Meter(aged).measure_median(partial(_run_audit, *arguments), runs=3)
     findings_ms, _ = _run_audit("report", *mirror, *quarter, "-o", str(folder / "first.html"))
     report_ms, _ = _run_audit("report", *mirror, *quarter, "-o", str(folder / "report.html"))
     return {
