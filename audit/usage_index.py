@@ -1,4 +1,4 @@
-"""Builds a provider's usage index from the ledger and the opened subject tags. Performs no I/O.
+"""Builds a provider's usage index of a period from the ledger and opened tags. Performs no I/O.
 
 The index is a Merkle tree that maps a grant id and subject tag to the list of accesses to that
 person's data. An access is identified by a record id and a receipt's position in the record.
@@ -9,22 +9,20 @@ extends it incrementally with new receipts:
 
 | key             | value                                                              |
 |-----------------|--------------------------------------------------------------------|
-| `g` grant id    | progress: number of the grant's receipt lines indexed, 8 bytes ‖   |
-|                 | number of receipts of the next line indexed, 8 bytes ‖             |
-|                 | newest tag epoch, 8 bytes                                          |
+| `g` grant id    | the grant's `GrantProgress`                                        |
 | `i` key, number | one item of the access list at a key                               |
 | `p` path        | a page of the tree (`ledger.state_tree`)                           |
 | `t` digest      | the `AccessTerms` with that digest                                 |
 | `u` key hash    | the key's `IndexEntry`                                             |
 | `n`             | number of receipts whose tags could not be opened, 8 bytes         |
 
-Nothing is ever deleted from a store. After an expiry (`contracts.retention`), the index is built
-again in an empty one, of the next *generation* (`get_generation`).
+Nothing is ever deleted from a store. If some of a period's receipts expire (`contracts.retention`),
+its index is built again in an empty one.
 
 Throughout this module, `ledger` reads the ledger's store and `store` reads the index's store.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import chain
@@ -35,13 +33,13 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from audit.ledger_reader import read_item
-from contracts.catalogue import get_dataset, normalize_identifier
+from contracts.catalogue import normalize_identifier
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, TagGroup, list_tags, subjects_root
 from contracts.grants import Grant, get_grant, get_subject_tag_key
 from contracts.limits import round_up_count
+from contracts.periods import GrantPeriod, Period, get_grant_period
 from contracts.registry import CONTRACTS
-from contracts.retention import get_expiry
-from contracts.state import View, datasets_list, grants_list, receipts_list
+from contracts.state import View, period_grants_list, receipts_list
 from contracts.subjects import tag_from_proof, tag_proof, verify_tag_proof
 from contracts.usage_index import (
     ACCESS_ID_BYTES,
@@ -88,17 +86,14 @@ from ledger.tree import EMPTY_LIST
 from ledger.types import HASH_BYTES, DataText, Hash, Identifier, Natural
 from ledger.vrf import PROOF_BYTES, VrfKey
 
-SUBJECTS_MAX = 1_000_000
-"""Maximum number of data subjects in one receipt."""
+SUBJECTS_MAX = 50_000
+"""A batch ends once its receipts may concern this many data subjects."""
 
 RECEIPTS_MAX = 1_000
-"""Maximum number of receipts in one batch."""
+"""Maximum number of receipts, and of receipt lines, in one batch."""
 
 ACCESSES_MAX = 1_000_000
 """Maximum number of accesses in one proof."""
-
-EXPIRED_LINES_PER_BATCH = 1_000
-"""Number of expired receipt lines after which a store records its progress."""
 
 RESPONSE_ITEMS_MAX = 10_000
 """Maximum number of list items in one response."""
@@ -133,35 +128,53 @@ class OpenedTags(Format, frozen=True):
         return list_tags(self.groups)
 
 
-@dataclass(frozen=True, slots=True)
-class ReceiptBatch:
-    """The next receipts of one receipt line that have yet to be indexed.
+class PendingReceipt(NamedTuple):
+    """A receipt that has yet to be indexed.
 
     Attributes:
-        line_number: Zero-based position of the line among its grant's lines.
-        time_ms: The Unix time of the line's block.
-        terms: The line's terms, without fields.
-        receipts: (access id, receipt) pairs, none for an expired line or a line of exports. Unless
-            there is only one, they concern at most SUBJECTS_MAX data subjects in total.
-        next_offset: Number of the line's receipts that are indexed after this batch, or 0 if the
-            batch completes the line.
-        epoch: The epoch of the receipts' tags.
+        ledger_id: The ledger for which its record was signed.
+        access: Its id (`encode_access_id`).
+        time_ms: The Unix time of its block.
+        terms: The terms of its line, without fields.
     """
 
     ledger_id: bytes
     grant_id: bytes
-    line_number: int
+    access: bytes
     time_ms: int
     terms: AccessTerms
-    receipts: Sequence[tuple[bytes, Receipt]]
-    next_offset: int = 0
-    epoch: int = 0
+    receipt: Receipt
+
+
+class GrantProgress(Format, frozen=True):
+    """How far a grant's receipts are indexed.
+
+    Attributes:
+        line: Zero-based position of the next line in the grant's list of receipt lines.
+        offset: Number of that line's receipts that are indexed.
+        epochs: The tag epochs of the indexed lines, sorted.
+    """
+
+    line: Natural
+    offset: Natural = 0
+    epochs: tuple[Natural, ...] = ()
+
+
+_PROGRESS = Decoder[GrantProgress](GrantProgress, what="index progress", bytes_max=64 * 1024)
+
+
+@dataclass(frozen=True, slots=True)
+class ReceiptBatch:
+    """Receipts that are indexed in one write, and the progress of their grants afterwards."""
+
+    receipts: Sequence[PendingReceipt]
+    progress: Mapping[bytes, GrantProgress]
 
 
 def iter_pending_batches(
-    ledger: Get, view: View, store: Get, *, provider: str, until_ms: int
+    ledger: Get, view: View, store: Get, *, provider: str, period: Period, until_ms: int
 ) -> Iterator[ReceiptBatch]:
-    """Yield the provider's receipts from before `until_ms` that are not yet in the index.
+    """Yield a period's unexpired receipts that an index lacks as of the cutoff `until_ms`.
 
     Args:
         view: The state as of a block after `until_ms`.
@@ -169,46 +182,70 @@ def iter_pending_batches(
     Raises:
         Malformed: A record's items are missing from the ledger.
     """
-    for grant in _iter_personal_data_grants(ledger, view, provider):
+    receipts: list[PendingReceipt] = []
+    progress: dict[bytes, GrantProgress] = {}
+    steps = subjects = 0
+    end_ms = min(until_ms, period.end_ms)
+    for grant, used in iter_period_grants(ledger, view, provider, period.number):
         if not is_disclosed(grant, until_ms):
             continue
-        grant_id, expiry = grant.grant_id, get_expiry(view, grant, before_ms=until_ms)
-        lines_indexed, offset, _ = _read_progress(store, grant_id)
-        for number in range(lines_indexed, grant.receipts.count):
-            key = list_item_key(hash_key(receipts_list(grant_id)), number=number)
-            item = ledger(key)
-            assert item is not None, "a list has as many items as its head counts"
-            found = _read_line(ledger, item, until_ms)
-            if found is None:
-                break
-            ledger_id, time_ms, line, receipts = found
-            if expiry is not None and expiry.covers(epoch=line.subjects_epoch, time_ms=time_ms):
-                receipts, offset = [], 0
-                if number % EXPIRED_LINES_PER_BATCH and number + 1 < grant.receipts.count:
-                    continue
-            terms = get_line_terms(line)
-            for start, stop in _split_batches(receipts, offset):
-                yield ReceiptBatch(
-                    ledger_id,
-                    grant_id,
-                    number,
-                    time_ms,
-                    terms,
-                    receipts[start:stop],
-                    next_offset=stop if stop < len(receipts) else 0,
-                    epoch=line.subjects_epoch,
-                )
-            offset = 0
+        for pending, reached in _iter_pending_receipts(ledger, store, grant, used, end_ms):
+            progress[grant.grant_id] = reached
+            steps += 1
+            if pending is not None:
+                receipts.append(pending)
+                subjects += pending.receipt.subjects
+            if steps == RECEIPTS_MAX or subjects >= SUBJECTS_MAX:
+                yield ReceiptBatch(receipts, progress)
+                receipts, progress = [], {}
+                steps = subjects = 0
+    if progress:
+        yield ReceiptBatch(receipts, progress)
 
 
-def get_generation(ledger: Get, view: View, provider: str, until_ms: int) -> int:
-    """Return the Unix time of the latest expiry that an index up to `until_ms` reflects, or 0.
+def iter_period_grants(
+    ledger: Get, view: View, provider: str, period: int
+) -> Iterator[tuple[Grant, GrantPeriod]]:
+    """Yield the grants with unexpired receipts in one of a provider's periods, sorted by id."""
+    for grant_id in sorted(set(iter_state_list(ledger, period_grants_list(provider, period)))):
+        used = get_grant_period(view, grant_id, period)
+        if used is not None:
+            grant = get_grant(view, grant_id)
+            assert grant is not None, "a listed grant is in the state"
+            yield grant, used
 
-    A store can be extended to another cutoff only if both have the same generation.
+
+def get_progress(store: Get, grant_id: bytes, used: GrantPeriod) -> GrantProgress:
+    """Return how far a grant's receipts of a period are in that period's index."""
+    value = store(_PROGRESS_PREFIX + grant_id)
+    return GrantProgress(used.first_line) if value is None else _PROGRESS.decode(value)
+
+
+def _iter_pending_receipts(
+    ledger: Get, store: Get, grant: Grant, used: GrantPeriod, end_ms: int
+) -> Iterator[tuple[PendingReceipt | None, GrantProgress]]:
+    """Yield a grant's pending receipts before `end_ms`, each with the progress after it.
+
+    A line without receipts to index, because it is an export or has expired, yields None.
     """
-    grants = _iter_personal_data_grants(ledger, view, provider)
-    expiries = (get_expiry(view, grant, before_ms=until_ms) for grant in grants)
-    return max((expiry.event.time_ms for expiry in expiries if expiry is not None), default=0)
+    start = get_progress(store, grant.grant_id, used)
+    offset, epochs = start.offset, start.epochs
+    list_hash = hash_key(receipts_list(grant.grant_id))
+    for number in range(start.line, grant.receipts.count):
+        item = ledger(list_item_key(list_hash, number=number))
+        assert item is not None, "a list has as many items as its head counts"
+        found = _read_line(ledger, item, end_ms)
+        if found is None:
+            return
+        line, receipts = found
+        if line.subjects_epoch not in used.epochs:
+            receipts = []
+        elif line.subjects_epoch not in epochs:
+            epochs = tuple(sorted((*epochs, line.subjects_epoch)))
+        for position in range(offset, len(receipts) - 1):
+            yield receipts[position], GrantProgress(number, position + 1, epochs)
+        yield receipts[-1] if receipts else None, GrantProgress(number + 1, 0, epochs)
+        offset = 0
 
 
 def get_line_terms(line: ReceiptLine, fields: tuple[str, ...] = ()) -> AccessTerms:
@@ -216,69 +253,37 @@ def get_line_terms(line: ReceiptLine, fields: tuple[str, ...] = ()) -> AccessTer
     return AccessTerms(line.version, line.purpose, line.legal_basis, line.mode, fields)
 
 
-def _iter_personal_data_grants(ledger: Get, view: View, provider: str) -> Iterator[Grant]:
-    """Yield the grants on those of a provider's datasets that have a subject field."""
-    for item in iter_state_list(ledger, datasets_list(provider)):
-        name = item.decode("ascii")
-        dataset = get_dataset(view, provider, name)
-        if dataset is None or dataset.subject_field is None:
-            continue
-        for grant_id in iter_state_list(ledger, grants_list(provider, name)):
-            grant = get_grant(view, grant_id)
-            assert grant is not None, "a listed grant is in the state"
-            yield grant
-
-
-def _split_batches(
-    receipts: Sequence[tuple[bytes, Receipt]], start: int
-) -> Iterator[tuple[int, int]]:
-    """Split `receipts[start:]` into (start, stop) ranges whose tags fit in memory."""
-    subjects = 0
-    for stop in range(start, len(receipts)):
-        _, receipt = receipts[stop]
-        subjects += receipt.subjects
-        if stop > start and (subjects > SUBJECTS_MAX or stop - start == RECEIPTS_MAX):
-            yield start, stop
-            start, subjects = stop, receipt.subjects
-    yield start, len(receipts)
-
-
 def _read_line(
-    ledger: Get, item: bytes, until_ms: int
-) -> tuple[bytes, int, ReceiptLine, list[tuple[bytes, Receipt]]] | None:
-    """Return the ledger id, the block time, the line and those of its receipts that are indexed.
-
-    Returns None if the line's block time is `until_ms` or later.
-    """
-    location = find_record(ledger, item[:32])
+    ledger: Get, item: bytes, end_ms: int
+) -> tuple[ReceiptLine, list[PendingReceipt]] | None:
+    """Return a line and its receipts to index, or None if its block time is `end_ms` or later."""
+    record_id, line_index = item[:HASH_BYTES], int.from_bytes(item[HASH_BYTES:], "big")
+    location = find_record(ledger, record_id)
     assert location is not None, "a listed record is on the ledger"
     header_index = find_header(ledger, location.height)
     assert header_index is not None, "every record belongs to a block"
     time_ms = parse_block_header(read_leaf(ledger, header_index)).time_ms
-    if time_ms >= until_ms:
+    if time_ms >= end_ms:
         return None
-    record = parse_leaf(read_leaf(ledger, location.leaf_index))
-    body = CONTRACTS["exchange.receipts"].body.decode(bytes(record.header.body))
+    header = parse_leaf(read_leaf(ledger, location.leaf_index)).header
+    body = CONTRACTS["exchange.receipts"].body.reread(bytes(header.body))
     assert isinstance(body, Receipts)
-    line_index = int.from_bytes(item[32:], "big")
     line = body.lines[line_index]
     if line.mode == "export":
-        return record.header.ledger_id, time_ms, line, []
+        return line, []
     attached = ledger(attached_key(location.leaf_index))
     if attached is None:
-        raise Malformed("ledger", f"the items of record {record.record_id.hex()} are missing")
+        raise Malformed("ledger", f"the items of record {record_id.hex()} are missing")
     first = sum(earlier.count for earlier in body.lines[:line_index])
     items = parse_items(attached)[first : first + line.count]
-    return (
-        record.header.ledger_id,
-        time_ms,
-        line,
-        [
-            (encode_access_id(record.record_id, first + offset), receipt)
-            for offset, receipt in enumerate(map(read_item, items))
-            if isinstance(receipt, Receipt)
-        ],
-    )
+    terms, receipts = get_line_terms(line), []
+    for number, receipt in enumerate(map(read_item, items), first):
+        if isinstance(receipt, Receipt):
+            access = encode_access_id(record_id, number)
+            receipts.append(
+                PendingReceipt(header.ledger_id, line.grant_id, access, time_ms, terms, receipt)
+            )
+    return line, receipts
 
 
 def read_receipt(ledger: Get, access: bytes) -> tuple[bytes, Receipt]:
@@ -311,28 +316,28 @@ def index_batch(
     """Return the store writes that add a batch to the index. They must be applied atomically.
 
     Args:
-        openings: One per receipt, or None where the provider cannot open the tags.
+        openings: One per receipt, verified with `verify_opened_tags`, or None if there is none.
     """
     added: dict[bytes, list[bytes]] = {}
-    writes: dict[bytes, bytes] = {}
+    writes = {
+        _PROGRESS_PREFIX + grant_id: encode(progress)
+        for grant_id, progress in batch.progress.items()
+    }
     unopened = 0
-    for (access, receipt), opening in zip(batch.receipts, openings, strict=True):
-        groups = verify_opened_tags(batch.ledger_id, receipt, opening)
-        unopened += groups is None
-        if groups is None and receipt.subjects:
-            item = AccessItem(access, batch.time_ms, batch.terms.digest).to_bytes()
-            added.setdefault(untagged_key(batch.grant_id, access), []).append(item)
-        for group in groups or ():
-            terms = replace(batch.terms, fields=group.fields)
-            writes[_TERMS_PREFIX + terms.digest] = encode(terms)
-            item = AccessItem(access, batch.time_ms, terms.digest).to_bytes()
+    for pending, opening in zip(batch.receipts, openings, strict=True):
+        if opening is None:
+            unopened += 1
+            if pending.receipt.subjects:
+                item = AccessItem(pending.access, pending.time_ms, pending.terms.digest).to_bytes()
+                added[untagged_key(pending.grant_id, pending.access)] = [item]
+            continue
+        for group in opening.groups:
+            terms = replace(pending.terms, fields=group.fields)
+            digest = terms.digest
+            writes[_TERMS_PREFIX + digest] = encode(terms)
+            item = AccessItem(pending.access, pending.time_ms, digest).to_bytes()
             for tag in group.tags:
-                added.setdefault(batch.grant_id + tag, []).append(item)
-    number = batch.line_number if batch.next_offset else batch.line_number + 1
-    _, _, newest_epoch = _read_progress(store, batch.grant_id)
-    writes[_PROGRESS_PREFIX + batch.grant_id] = b"".join(
-        map(_encode_u64, (number, batch.next_offset, max(newest_epoch, batch.epoch)))
-    )
+                added.setdefault(pending.grant_id + tag, []).append(item)
     if unopened:
         writes[_UNOPENED_KEY] = _encode_u64(_read_counter(store, _UNOPENED_KEY) + unopened)
     values: dict[bytes, bytes] = {}
@@ -347,23 +352,15 @@ def index_batch(
 
 
 def finalize_index(
-    ledger: Get, view: View, store: Get, provider: str, until_ms: int
+    ledger: Get, view: View, store: Get, provider: str, period: int
 ) -> dict[bytes, bytes]:
     """Return the store writes that record the list of covered grants, after the last batch."""
     items = []
-    expiries = {
-        grant.grant_id: get_expiry(view, grant, before_ms=until_ms)
-        for grant in _iter_personal_data_grants(ledger, view, provider)
-    }
-    for grant_id, expiry in sorted(expiries.items()):
-        lines_indexed, _, newest_epoch = _read_progress(store, grant_id)
-        epochs = range(1 if expiry is None else expiry.epoch + 1, newest_epoch + 1)
-        if lines_indexed and not epochs:
-            items.append(grant_id.ljust(COVERED_GRANT_BYTES, b"\x00"))
-        for epoch in epochs:
-            key = get_subject_tag_key(view, grant_id, epoch)
+    for grant, used in iter_period_grants(ledger, view, provider, period):
+        for epoch in get_progress(store, grant.grant_id, used).epochs:
+            key = get_subject_tag_key(view, grant.grant_id, epoch) if epoch else bytes(HASH_BYTES)
             assert key is not None, "a receipt's epoch has a key"
-            items.append(grant_id + _encode_u64(epoch) + key)
+            items.append(grant.grant_id + _encode_u64(epoch) + key)
     value = IndexEntry(COVERED_GRANTS_KEY, EMPTY_LIST.append(items))
     if value == get_index_entry(store, COVERED_GRANTS_KEY):
         return {}
@@ -469,7 +466,8 @@ class VerifiableAccessLog(Format, frozen=True):
     """All accesses to a person's data in one provider's index, in a form the person can verify.
 
     Attributes:
-        until_ms: The end of the period that the index covers.
+        period: The number of the index's period.
+        until_ms: The index's cutoff.
         covered: The index's list of covered grants.
         identifiers: The person's identifiers, the current one first.
         accesses: For each identifier, the accesses under each covered grant and epoch, except for
@@ -477,6 +475,7 @@ class VerifiableAccessLog(Format, frozen=True):
         terms: The encoded `AccessTerms` that these accesses refer to, sorted by digest.
     """
 
+    period: Natural
     until_ms: Natural
     covered: AccessListProof
     identifiers: Annotated[tuple[DataText, ...], Meta(min_length=1)]
@@ -500,7 +499,7 @@ class VerifiableAccessLog(Format, frozen=True):
 
         Args:
             view: The state, of which only the covered grants are read.
-            published: The index up to `until_ms`, as recorded on the ledger.
+            published: The index with this period and cutoff, as recorded on the ledger.
 
         Returns:
             False if accesses may be missing because the provider did not use an earlier tag key
@@ -795,12 +794,6 @@ def iter_state_list(ledger: Get, list_key: bytes) -> Iterator[bytes]:
     while (item := ledger(list_item_key(key_hash, number=number))) is not None:
         yield item
         number += 1
-
-
-def _read_progress(store: Get, grant_id: bytes) -> tuple[int, int, int]:
-    """Return a grant's indexed lines, the indexed receipts of its next line, and its tag epoch."""
-    progress = store(_PROGRESS_PREFIX + grant_id) or bytes(24)
-    return read_number(progress[:8]), read_number(progress[8:16]), read_number(progress[16:])
 
 
 def _read_counter(store: Get, key: bytes) -> int:

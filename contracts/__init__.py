@@ -36,6 +36,7 @@ computes the same result. Start reading at `contracts.state_machine`.
     reports            exchanges that a provider's own gateway carries out
     writes             requests and outcomes of service calls that change something
     subjects           subject tags and their keys
+    periods            retention periods, and those in which a provider's data was accessed
     usage_index        the index from subject tags to receipts, and its recounts
     subject_requests   data subjects' requests, their deadlines and outcomes
     consents           data subjects' consents and their withdrawal

@@ -38,6 +38,7 @@ from contracts.grants import (
     put_grant,
 )
 from contracts.limits import EXCHANGE_USAGE_MIN, Counts
+from contracts.periods import record_access
 from contracts.refusals import Refusal
 from contracts.state import Context, View, receipts_list
 from contracts.vocabularies import TermName
@@ -445,6 +446,7 @@ def record_receipts(context: Context, body: Receipts) -> Refusal | None:
             return Refusal(
                 "invalid-lines", f"the grant's total rows or bytes would exceed {TOTAL_MAX}"
             )
+        record_access(context, grant, line.subjects_epoch)
         updated = _extend_epoch(updated, line.subjects_epoch, time_ms=context.time_ms)
         put_grant(context, _count_mode(updated, line, time_ms=context.time_ms))
     return None

@@ -38,6 +38,7 @@ from contracts.grants import (
     put_grant,
 )
 from contracts.limits import Limits
+from contracts.periods import record_deferral
 from contracts.refusals import Refusal
 from contracts.row_filters import InvalidRowFilter, find_row_filter_error, normalize_row_filter
 from contracts.services import get_operation_name
@@ -418,6 +419,7 @@ def defer(context: Context, body: GrantDefer) -> Refusal | None:
     refusal = _check_deferral(context, from_ms, body.until_ms, before_ms=ends_ms)
     if refusal is not None:
         return refusal
+    record_deferral(context, grant, body.until_ms)
     deferral = Deferral(body.until_ms, body.reason, current_event(context))
     update_grant(context, msgspec.structs.replace(grant, deferral=deferral))
     return None

@@ -329,9 +329,9 @@ class Expiry(Format, frozen=True):
     until_ms: Natural
     event: GrantEvent
 
-    def covers(self, *, epoch: int, time_ms: int) -> bool:
-        """Return True if a receipt with this tag epoch and block time has expired."""
-        return epoch <= self.epoch if epoch else time_ms < self.until_ms
+    def covers(self, *, epoch: int, period: int) -> bool:
+        """Return True if a receipt with this tag epoch, in a block of this period, has expired."""
+        return epoch <= self.epoch if epoch else period <= self.period
 
 
 class Grant(Format, frozen=True):

@@ -489,12 +489,13 @@ REFUSALS: dict[str, Explanation] = {
     ),
     "invalid-index": Explanation(
         "The usage index's cutoff is not a multiple of index-interval-ms, is in the future, is "
-        "too old, or is not after the previous cutoff.",
+        "too old, or is not after the previous cutoff or the latest expiry. Or its period has no "
+        "unexpired receipts, or needs no new index.",
         "No action is needed: the provider's node will publish the next index on schedule.",
     ),
     "unknown-index": Explanation(
-        "The provider has no usage index with this cutoff time.",
-        "Specify the cutoff of an index that is on the ledger.",
+        "The provider has no usage index with this period and cutoff time.",
+        "Specify the period and cutoff of an index that is on the ledger.",
     ),
     "self-recount": Explanation(
         "A usage index cannot be recounted by its provider or by a department with the same host.",

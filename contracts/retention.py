@@ -4,14 +4,13 @@
        │ ↑      (provider or consumer)          (each node that had a copy)
       retention.hold, retention.release
 
-Time is divided into *periods*: calendar quarters in UTC, unless genesis sets `retention-period-ms`.
-Nodes store openings and tag keys per grant and period, and each period has its own tag epoch
-(`contracts.subjects`). A period is due once the dataset's retention has passed since the latest of
-its end, its last tagged receipt, and the end of the grant's deferral. A grant's periods expire in
-order, and expiry is final. The receipts stay valid, but nobody can open them any more.
+Nodes store openings and tag keys per grant and period (`contracts.periods`), and each period has
+its own tag epoch (`contracts.subjects`). A period is due once the dataset's retention has passed
+since the latest of its end, its last tagged receipt, and the end of the grant's deferral. A grant's
+periods expire in order, and expiry is final. The receipts stay valid, but nobody can open them.
 
-A usage index omits exactly the receipts that expired before its cutoff (`get_expiry`). Only the
-contract can expire a receipt, so a provider cannot hide an access by claiming that it has expired.
+A usage index omits exactly the receipts that expired before its cutoff. Only the contract can
+expire a receipt, so a provider cannot hide an access by claiming that it has expired.
 """
 
 from typing import NamedTuple
@@ -28,7 +27,7 @@ from contracts.consortium import (
 )
 from contracts.grant_lifecycle import current_event, update_grant
 from contracts.grants import Expiry, Grant, GrantDecision, LegalHold, get_grant
-from contracts.periods import period_end_ms, period_of
+from contracts.periods import period_end_ms, period_of, record_expiry
 from contracts.refusals import Refusal
 from contracts.state import (
     Context,
@@ -200,6 +199,7 @@ def expire(context: Context, body: RetentionExpire) -> Refusal | None:
         view.put_value(expiry_key(grant.grant_id, period), grant.expiry)
     for name in (grant.request.provider, grant.consumer):
         view.put(latest_expiry_key(name), context.time_ms.to_bytes(8, "big"))
+    record_expiry(context, grant, expiry)
     update_grant(context, replace(grant, expiry=expiry, tag_epochs=retained))
     return None
 

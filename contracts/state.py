@@ -24,8 +24,9 @@ length or cannot contain a slash, so keys are unambiguous. Values are `ledger.co
 | `grant/` grant id                               | Grant                                   |
 | `subjects/` grant id, epoch, 8 bytes            | public key of the grant's subject tags  |
 | `consent/` consent id                           | Consent                                 |
-| `index/` provider `/` until_ms, 8 bytes         | IndexState                              |
-| `newest-index/` provider                        | until_ms of its latest index, 8 bytes   |
+| `periods/` provider                             | ProviderPeriods                         |
+| `grant-periods/` grant id                       | GrantPeriods                            |
+| `index/` provider `/` period, cutoff, 16 bytes  | IndexState                              |
 | `recounter/` provider `/` department            | 01, once it has recounted an index      |
 | `expiry/` grant id, period, 8 bytes             | the Expiry before that of the period    |
 | `newest-expiry/` department                     | time of its latest expiry, 8 bytes      |
@@ -79,7 +80,7 @@ DEPARTING_NODES = b"roster/departing"
 TARGET_VOTERS = b"roster/target"
 ISSUERS = b"roster/issuers"
 PROPOSALS_LIST = b"list/proposals"
-INDEXES_LIST = b"list/indexes"
+PROVIDERS_LIST = b"list/providers"
 WITHDRAWALS_LIST = b"list/withdrawals"
 NEXT_RULES = b"rules/next"
 
@@ -362,14 +363,24 @@ def subjects_key(grant_id: bytes, epoch: int) -> bytes:
     return b"subjects/" + grant_id + epoch.to_bytes(8, "big")
 
 
-def index_key(provider: str, until_ms: int) -> bytes:
-    """Return the key of a provider's usage index with the cutoff `until_ms`."""
-    return f"index/{provider}/".encode() + until_ms.to_bytes(8, "big")
+def provider_periods_key(provider: str) -> bytes:
+    """Return the key of the periods in which a provider's personal data was accessed."""
+    return b"periods/" + provider.encode()
 
 
-def latest_index_key(provider: str) -> bytes:
-    """Return the key of the cutoff time (8 bytes) of a provider's latest usage index."""
-    return b"newest-index/" + provider.encode()
+def grant_periods_key(grant_id: bytes) -> bytes:
+    """Return the key of the periods in which personal data was accessed under a grant."""
+    return b"grant-periods/" + grant_id
+
+
+def period_grants_list(provider: str, period: int) -> bytes:
+    """Return the key of the list of grants on a provider's personal data used in a period."""
+    return f"list/period/{provider}/".encode() + period.to_bytes(8, "big")
+
+
+def index_key(provider: str, period: int, until_ms: int) -> bytes:
+    """Return the key of a provider's usage index for a period, with the cutoff `until_ms`."""
+    return f"index/{provider}/".encode() + period.to_bytes(8, "big") + until_ms.to_bytes(8, "big")
 
 
 def recounter_key(provider: str, department: str) -> bytes:

@@ -17,9 +17,9 @@ from msgspec import Meta
 from contracts.consortium import check_department_active, get_member, get_setting
 from contracts.grant_lifecycle import current_event
 from contracts.grants import GrantEvent
+from contracts.periods import get_provider_periods
 from contracts.refusals import Refusal
 from contracts.state import Context, View, read, subject_request_key, subject_requests_list
-from contracts.usage_index import get_index
 from ledger.codec import Decoder, Format
 from ledger.types import DataText, Hash, Identifier, Natural
 
@@ -267,15 +267,17 @@ def decide_request(context: Context, body: SubjectRequestDecide) -> Refusal | No
 
 
 def record_notices(context: Context, body: SubjectRequestNotify) -> Refusal | None:
-    """Record the notices of a fulfilled request, once, from an index that follows the decision."""
+    """Record the notices of a fulfilled request, once, from indexes that follow the decision."""
     request = _get_own_request(context, body.request_id)
     if isinstance(request, Refusal):
         return request
     if request.decision is None or not request.requires_notices or request.notices is not None:
         return Refusal("notices-not-due", "the request requires no notices, or already has them")
-    index = get_index(context.state, context.department, body.until_ms)
-    if index is None or body.until_ms < request.decision.event.time_ms:
-        return Refusal("notices-not-due", "no usage index with this cutoff follows the decision")
+    if not request.decision.event.time_ms <= body.until_ms <= context.time_ms:
+        return Refusal("notices-not-due", "the cutoff is not between the decision and now")
+    periods = get_provider_periods(context.state, context.department).retained.values()
+    if any(period.is_index_due(body.until_ms) for period in periods):
+        return Refusal("notices-not-due", "a usage index is still due at this cutoff")
     notices = NoticesState(context.record_id, body.until_ms, body.root, current_event(context))
     updated = msgspec.structs.replace(request, notices=notices)
     context.state.put_value(subject_request_key(body.request_id), updated)

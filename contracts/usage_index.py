@@ -8,20 +8,25 @@ root is published. Its keys are grant id ‖ subject tag (`contracts.subjects`) 
 `IndexEntry`. A single path proves either the head of a tag's access list or that the tag has none.
 Each list belongs to one grant, so its order does not depend on when grants entered the index.
 
-An index covers one provider's receipts for datasets with a subject field, in blocks before a cutoff
-time, except for grants whose disclosure is still deferred at the cutoff. The cutoff is a multiple
-of the setting `index-interval-ms` in Unix time. A receipt whose tags the provider cannot open gets
-its own key (`untagged_key`). A receipt without data subjects is not indexed, and neither is an
-export: access logs prove searches and exports from the state of the grants that the index lists.
+An index covers one provider's receipts for datasets with a subject field, in one period
+(`contracts.periods`), as of a *cutoff* time: it leaves out later receipts, those that expired
+earlier (`contracts.retention`), and grants whose disclosure is still deferred. The cutoff is a
+multiple of the setting `index-interval-ms` in Unix time. An open period gets a new root at each
+cutoff. The first cutoff at or after its end *closes* it, and it then needs a new root only when a
+deferral ends or some of its receipts expire.
+
+A receipt whose tags the provider cannot open gets its own key (`untagged_key`). A receipt without
+data subjects is not indexed, and neither is an export: access logs prove searches and exports from
+the state of the grants that the index lists.
 
 Each list item states when the access took place, under which terms, and which fields about the
 person were requested, so that an access log needs no other source for what it shows.
 
-Receipts and tag keys that expired before the cutoff are left out (`contracts.retention`).
-
 A data subject cannot detect an omitted access. Another department therefore *recounts* the index:
 it receives the tags of all receipts, without identities, rebuilds the tree and records its own
 result. `get_recounters` gives the order in which departments are assigned. Others may recount too.
+The order stays the same while a period is open, so that one department follows it day by day. It is
+drawn again for each closing or rebuilt root, which is recounted from scratch (`RecountDraw`).
 
 The key of 32 zero bytes holds the list of all indexed grants with their tag keys, so a data subject
 can check that there is a path for every grant.
@@ -31,8 +36,8 @@ from collections.abc import Sequence
 from hashlib import sha256
 from typing import Annotated, NamedTuple
 
-import msgspec
 from msgspec import Meta
+from msgspec.structs import replace
 
 from contracts.catalogue import ACCESS_LOG_DATASET, FIELDS_MAX, AccessMode, FieldName
 from contracts.consortium import (
@@ -43,14 +48,13 @@ from contracts.consortium import (
 )
 from contracts.grant_lifecycle import current_event
 from contracts.grants import Grant, GrantEvent
+from contracts.periods import Period, get_period, update_periods
 from contracts.refusals import Refusal
 from contracts.state import (
-    INDEXES_LIST,
     Context,
     View,
     consumer_grants_list,
     index_key,
-    latest_index_key,
     read,
     recounter_key,
 )
@@ -65,14 +69,21 @@ class SubjectsIndex(Format, frozen=True):
     """Body of `subjects.index`. The author is the provider.
 
     Attributes:
-        until_ms: The cutoff in Unix time. The index covers the receipts in earlier blocks.
+        period: The number of the period (`contracts.periods.period_of`).
+        until_ms: The cutoff in Unix time. It may be long after the end of the period.
         root: The root of the index tree.
         unopened: Number of receipts whose tags the provider cannot open.
     """
 
+    period: Natural
     until_ms: Natural
     root: Hash
     unopened: Natural
+
+    @property
+    def summary(self) -> tuple[bytes, int]:
+        """The root and the number of unopened receipts, which a recount must reproduce."""
+        return self.root, self.unopened
 
 
 class SubjectsRecount(Format, frozen=True):
@@ -85,9 +96,26 @@ class SubjectsRecount(Format, frozen=True):
     """
 
     provider: Identifier
+    period: Natural
     until_ms: Natural
     root: Hash
     unopened: Natural
+
+
+class RecountDraw(Format, frozen=True):
+    """The random order of recounters, which consecutive indexes of an open period share.
+
+    Attributes:
+        until_ms: The cutoff of the first of these indexes.
+        height: The height of its block. The hash of the next block seeds the order.
+        previous: The departments that recounted under the period's previous draw, sorted.
+        recounters: The departments that have recounted under this draw, sorted.
+    """
+
+    until_ms: Natural
+    height: Natural
+    previous: tuple[Identifier, ...] = ()
+    recounters: tuple[Identifier, ...] = ()
 
 
 class IndexState(Format, frozen=True):
@@ -95,7 +123,9 @@ class IndexState(Format, frozen=True):
 
     Attributes:
         record_id: Id of the `subjects.index` record.
-        before_ms: The cutoff of the provider's previous index, or 0 if there is none.
+        start_ms: The start of the index's period in Unix time.
+        end_ms: Its end.
+        before_ms: The cutoff of the period's previous index, or 0 if there is none.
         confirmed: The departments whose recount matched, sorted.
         differing: The departments whose recount did not match, sorted.
     """
@@ -103,9 +133,17 @@ class IndexState(Format, frozen=True):
     index: SubjectsIndex
     record_id: Hash
     event: GrantEvent
+    start_ms: Natural
+    end_ms: Natural
     before_ms: Natural
+    draw: RecountDraw
     confirmed: tuple[Identifier, ...] = ()
     differing: tuple[Identifier, ...] = ()
+
+    @property
+    def is_closed(self) -> bool:
+        """True if the index covers its period to the end."""
+        return self.index.until_ms >= self.end_ms
 
 
 IndexKey = Annotated[bytes, Meta(min_length=HASH_BYTES, max_length=2 * HASH_BYTES)]
@@ -114,8 +152,8 @@ IndexKey = Annotated[bytes, Meta(min_length=HASH_BYTES, max_length=2 * HASH_BYTE
 COVERED_GRANTS_KEY = bytes(HASH_BYTES)
 """The key of the sorted list of all indexed grants.
 
-Each item is grant id ‖ tag epoch (8 bytes) ‖ that epoch's public key. A grant whose receipts have
-no unexpired tag key has one item, in which epoch and key are zero.
+Each item is grant id ‖ tag epoch (8 bytes) ‖ that epoch's public key. There is one for each epoch
+of the grant's indexed receipts. For receipts without a tag key, epoch and key are zero.
 """
 
 COVERED_GRANT_BYTES = 2 * HASH_BYTES + 8
@@ -208,15 +246,17 @@ def untagged_key(grant_id: bytes, access: bytes) -> bytes:
     return grant_id + sha256(access).digest()
 
 
-def get_index(view: View, provider: str, until_ms: int) -> IndexState | None:
-    """Return a provider's index with the cutoff `until_ms`, or None if there is none."""
-    return read(view, index_key(provider, until_ms), _STATE)
+def get_index(view: View, provider: str, period: int, until_ms: int) -> IndexState | None:
+    """Return a provider's index of a period with the cutoff `until_ms`, or None."""
+    return read(view, index_key(provider, period, until_ms), _STATE)
 
 
-def get_latest_index(view: View, provider: str) -> IndexState | None:
-    """Return a provider's latest index, or None if there is none."""
-    value = view.get(latest_index_key(provider))
-    return None if value is None else get_index(view, provider, int.from_bytes(value, "big"))
+def get_latest_index(view: View, provider: str, period: int) -> IndexState | None:
+    """Return a provider's latest index of a period, or None if it has none or has expired."""
+    retained = get_period(view, provider, period)
+    if retained is None:
+        return None
+    return get_index(view, provider, period, retained.indexed_until_ms)
 
 
 def is_disclosed(grant: Grant, until_ms: int) -> bool:
@@ -227,15 +267,18 @@ def is_disclosed(grant: Grant, until_ms: int) -> bool:
     return grant.disclosed_from_ms <= until_ms
 
 
-def get_recounters(view: View, provider: str, block_hash: bytes) -> Sequence[str]:
+def get_recounters(
+    view: View, provider: str, block_hash: bytes, previous: Sequence[str] = ()
+) -> Sequence[str]:
     """Return the departments eligible to recount a provider's index, in order of assignment.
 
     They are active, have a node, and have no signer in common with the provider. Portal operators
     come last: they have seen people's tags, so they could tell whom a receipt is about.
 
     Args:
-        block_hash: Hash of the block after the one that contains the index. It seeds the order, so
-            that the provider cannot choose its recounters.
+        block_hash: Hash of the block after that of the draw. It seeds the order, so that the
+            provider cannot choose its recounters.
+        previous: See `RecountDraw`. They come after all others, except for portal operators.
     """
     names = get_active_departments(view)
     portals = {
@@ -244,8 +287,9 @@ def get_recounters(view: View, provider: str, block_hash: bytes) -> Sequence[str
         if view.get(consumer_grants_list(name, provider, ACCESS_LOG_DATASET)) is not None
     }
 
-    def sort_key(name: str) -> tuple[bool, bytes]:
-        return name in portals, sha256(block_hash + name.encode("ascii")).digest()
+    def sort_key(name: str) -> tuple[bool, bool, bytes]:
+        rank = sha256(block_hash + name.encode("ascii")).digest()
+        return name in portals, name in previous, rank
 
     eligible = [
         name
@@ -296,32 +340,64 @@ def _has_nodes(view: View, name: str) -> bool:
 
 
 def publish(context: Context, body: SubjectsIndex) -> Refusal | None:
-    """Record a provider's index. A suspended provider must keep publishing it."""
-    interval_ms = context.setting("index-interval-ms")
-    latest = get_latest_index(context.state, context.department)
-    before_ms = 0 if latest is None else latest.index.until_ms
-    if body.until_ms % interval_ms:
-        return Refusal("invalid-index", f"{body.until_ms} is not a multiple of {interval_ms} ms")
-    if not before_ms < body.until_ms <= context.time_ms:
-        detail = (
-            f"its cutoff is {format_time(body.until_ms)}, and the previous cutoff is "
-            f"{format_time(before_ms)}"
-        )
-        return Refusal("invalid-index", detail)
-    if body.until_ms < context.time_ms - interval_ms - context.setting("record-window-ms"):
-        return Refusal("invalid-index", f"its cutoff {format_time(body.until_ms)} is too old")
-    name, until_ms = context.department, body.until_ms
-    value = IndexState(body, context.record_id, current_event(context), before_ms)
-    context.state.put_value(index_key(name, until_ms), value)
-    context.state.put(latest_index_key(name), until_ms.to_bytes(8, "big"))
-    if latest is None:
-        context.state.append(INDEXES_LIST, [name.encode("ascii")])
+    """Record a provider's index of a period. A suspended provider must keep publishing them.
+
+    An index that is not due is accepted only if it differs from the previous one. A provider that
+    has lost a closed index and some of its openings could otherwise never serve that period again.
+    """
+    provider = context.department
+    period = get_period(context.state, provider, body.period)
+    if period is None:
+        return Refusal("invalid-index", f"period {body.period} has no unexpired receipts")
+    if (error := _find_cutoff_error(context, period, body.until_ms)) is not None:
+        return Refusal("invalid-index", f"its cutoff {format_time(body.until_ms)} {error}")
+    previous = get_latest_index(context.state, provider, body.period)
+    is_changed = previous is not None and previous.index.summary != body.summary
+    if not is_changed and not period.is_index_due(body.until_ms):
+        return Refusal("invalid-index", f"period {body.period} needs no new index")
+    state = IndexState(
+        index=body,
+        record_id=context.record_id,
+        event=current_event(context),
+        start_ms=period.start_ms,
+        end_ms=period.end_ms,
+        before_ms=period.indexed_until_ms,
+        draw=_get_draw(context, period, previous, body.until_ms),
+    )
+    context.state.put_value(index_key(provider, body.period, body.until_ms), state)
+    update_periods(context, provider, [replace(period, indexed_until_ms=body.until_ms)])
     return None
+
+
+def _find_cutoff_error(context: Context, period: Period, until_ms: int) -> str | None:
+    interval_ms = context.setting("index-interval-ms")
+    if until_ms % interval_ms:
+        return f"is not a multiple of {interval_ms} ms"
+    if until_ms > context.time_ms:
+        return "is in the future"
+    if until_ms < context.time_ms - interval_ms - context.setting("record-window-ms"):
+        return "is too old"
+    if until_ms <= period.indexed_until_ms:
+        return f"is not after the previous one, {format_time(period.indexed_until_ms)}"
+    if period.has_expiry_since(until_ms):
+        return f"is not after the expiry at {format_time(period.expired_ms)}"
+    return None
+
+
+def _get_draw(
+    context: Context, period: Period, previous: IndexState | None, until_ms: int
+) -> RecountDraw:
+    """Return the previous index's draw if an open period has only grown, otherwise a new one."""
+    if previous is None:
+        return RecountDraw(until_ms, context.height)
+    if until_ms < period.end_ms and not period.has_expiry_since(previous.index.until_ms):
+        return previous.draw
+    return RecountDraw(until_ms, context.height, previous=previous.draw.recounters)
 
 
 def recount(context: Context, body: SubjectsRecount) -> Refusal | None:
     """Record another department's recount of a provider's index."""
-    index = get_index(context.state, body.provider, body.until_ms)
+    index = get_index(context.state, body.provider, body.period, body.until_ms)
     name = context.department
     if index is None:
         return Refusal("unknown-index", f"of {body.provider} up to {format_time(body.until_ms)}")
@@ -333,10 +409,13 @@ def recount(context: Context, body: SubjectsRecount) -> Refusal | None:
         return Refusal("no-own-node", f"{name} has no node of its own")
     if name in (*index.confirmed, *index.differing):
         return Refusal("already-recounted", f"{name} has already recounted this index")
-    result = (body.root, body.unopened)
-    verdict = "confirmed" if result == (index.index.root, index.index.unopened) else "differing"
+    period = get_period(context.state, body.provider, body.period)
+    if period is None or period.has_expiry_since(body.until_ms):
+        return Refusal("invalid-index", "receipts in it have expired, so it cannot be recounted")
+    verdict = "confirmed" if (body.root, body.unopened) == index.index.summary else "differing"
     names = tuple(sorted((*getattr(index, verdict), name)))
-    updated = msgspec.structs.replace(index, **{verdict: names})
-    context.state.put_value(index_key(body.provider, body.until_ms), updated)
+    draw = replace(index.draw, recounters=tuple(sorted({*index.draw.recounters, name})))
+    updated = replace(index, draw=draw, **{verdict: names})
+    context.state.put_value(index_key(body.provider, body.period, body.until_ms), updated)
     context.state.put(recounter_key(body.provider, name), b"\x01")
     return None

@@ -21,7 +21,7 @@ from contracts.calendars import DAY_MS
 from contracts.catalogue import ACCESS_LOG_DATASET
 from contracts.grants import Grant, get_grant
 from contracts.row_filters import RowCondition, format_row_filter
-from contracts.state import View, latest_index_key
+from contracts.state import View, provider_periods_key
 from contracts.usage_index import get_index
 from ledger.timestamps import format_time
 from ledger.types import HASH_BYTES
@@ -96,7 +96,7 @@ def _verify_provider(
     view: View, entry: ListedIndex, log: VerifiableAccessLog | None, identifiers: Sequence[str]
 ) -> _Facts:
     state = get_index(view, entry.provider, entry.until_ms)
-    newest = view.get(latest_index_key(entry.provider))
+    newest = view.get(provider_periods_key(entry.provider))
     if state is None or newest is None or (log is not None and log.until_ms != entry.until_ms):
         raise InvalidProof("access log", f"{entry.provider} has no such usage index")
     return {

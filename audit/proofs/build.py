@@ -75,7 +75,7 @@ from contracts.exchanges import (
 from contracts.grants import Grant, find_grant_usability_refusal, get_grant
 from contracts.registry import CONTRACTS
 from contracts.state import (
-    INDEXES_LIST,
+    PROVIDERS_LIST,
     consent_key,
     consumer_grants_list,
     dataset_key,
@@ -86,8 +86,8 @@ from contracts.state import (
     grant_key,
     grants_list,
     index_key,
-    latest_index_key,
     node_key,
+    provider_periods_key,
     receipts_list,
     record_key_key,
     subject_request_key,
@@ -845,24 +845,24 @@ class Prover:
 
     def _access_log_statement(self, logs: Mapping[str, VerifiableAccessLog]) -> AccessLogStatement:
         indexes, grant_ids = [], set[bytes]()
-        for provider in (item.decode("ascii") for item in self._read_list(INDEXES_LIST)):
+        for provider in (item.decode("ascii") for item in self._read_list(PROVIDERS_LIST)):
             newest, log = get_latest_index(self._get_state(), provider), logs.get(provider)
             assert newest is not None, "every listed department has published an index"
             at_ms = newest.index.until_ms if log is None else log.until_ms
             state = self._state_part(index_key(provider, at_ms))
-            part = self._state_part(latest_index_key(provider))
+            part = self._state_part(provider_periods_key(provider))
             encoded = None if log is None else encode(log)
             indexes.append(ListedIndex(provider, at_ms, state, part, encoded))
             grant_ids.update(() if log is None else log.grant_ids)
         return AccessLogStatement(
-            self._state_part(INDEXES_LIST),
+            self._state_part(PROVIDERS_LIST),
             tuple(indexes),
             tuple(ListedGrant(each.hex(), self._grant_part(each)) for each in sorted(grant_ids)),
         )
 
     @_as_proof
     def omission(
-        self, provider: str, until_ms: int, missing: OmittedAccess, opened: OpenedTags
+        self, provider: str, period: int, until_ms: int, missing: OmittedAccess, opened: OpenedTags
     ) -> OmissionStatement:
         """Prove that a provider's usage index omits an exchange.
 
@@ -890,8 +890,9 @@ class Prover:
         )
         return OmissionStatement(
             provider=provider,
+            period=period,
             until_ms=until_ms,
-            index=self._state_part(index_key(provider, until_ms)),
+            index=self._state_part(index_key(provider, period, until_ms)),
             grant=self._grant_part(receipt_lines(record)[receipt_statement.line].grant_id),
             receipt=receipt_statement,
             block=self._containing_block_part(record.record_id),

@@ -433,6 +433,7 @@ class OmissionStatement(JsonObject, frozen=True, tag_field="kind", tag="omission
     """
 
     provider: Identifier
+    period: Natural
     until_ms: Natural
     index: StatePart
     grant: StatePart

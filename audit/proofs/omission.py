@@ -3,8 +3,8 @@
 `audit.proofs.verify` has already verified each part of the statement against the certificate. This
 module, which performs no I/O, checks that the parts add up to an omission:
 
-1. The receipt is in a block before the end of the index, under a grant that the index covers,
-   and has not expired.
+1. The receipt is in a block of the index's period and before its cutoff, under a grant that the
+   index covers, and has not expired.
 2. The receipt is about a subject tag, but the index does not list it under that tag with its
    time, its terms and the fields about that subject.
 3. The index does not list it under the receipt's fallback key either.
@@ -45,6 +45,7 @@ def check_covered(
     line: ReceiptLine,
     grant: Grant,
     header: BlockHeader,
+    index_state: IndexState,
 ) -> None:
     """Raise InvalidProof unless the index is required to cover the receipt.
 
@@ -58,6 +59,8 @@ def check_covered(
         raise InvalidProof("omission", "the receipt is in a different block")
     if header.time_ms >= statement.until_ms:
         raise InvalidProof("omission", "the receipt is later than the index")
+    if not index_state.start_ms <= header.time_ms < index_state.end_ms:
+        raise InvalidProof("omission", "the receipt belongs to another period")
     if record.header.department != statement.provider:
         raise InvalidProof("omission", "a different department signed the receipt")
     if not line.subjects_epoch:
@@ -66,7 +69,7 @@ def check_covered(
         )
     if line.mode == "export":
         raise InvalidProof("omission", "the receipt is for an export, which no index lists")
-    if grant.expiry and grant.expiry.covers(epoch=line.subjects_epoch, time_ms=header.time_ms):
+    if grant.expiry and grant.expiry.covers(epoch=line.subjects_epoch, period=statement.period):
         raise InvalidProof("omission", "the receipt has expired, so no index needs to list it")
     if not is_disclosed(grant, statement.until_ms):
         raise InvalidProof(

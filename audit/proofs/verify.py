@@ -62,7 +62,7 @@ from contracts.grants import Grant, find_grant_usability_refusal
 from contracts.refusals import format_count
 from contracts.row_filters import format_row_filter
 from contracts.state import (
-    INDEXES_LIST,
+    PROVIDERS_LIST,
     consumer_grants_list,
     dataset_key,
     datasets_list,
@@ -70,7 +70,7 @@ from contracts.state import (
     emergencies_list,
     grants_list,
     index_key,
-    latest_index_key,
+    provider_periods_key,
 )
 from contracts.usage_index import parse_index
 from ledger.anchors import Anchor
@@ -551,12 +551,12 @@ def _verify_emergencies(statement: EmergenciesStatement, certified: CertifiedVie
 
 
 def _verify_access_log(statement: AccessLogStatement, certified: CertifiedView) -> Description:
-    head = certified.verify_list_head(INDEXES_LIST, statement.head)
+    head = certified.verify_list_head(PROVIDERS_LIST, statement.head)
     if not matches_head(head, [entry.provider.encode("ascii") for entry in statement.indexes]):
         raise InvalidProof("access log", "its list of departments with a usage index is incomplete")
     for entry in statement.indexes:
         certified.verify_state(index_key(entry.provider, entry.until_ms), entry.state)
-        certified.verify_state(latest_index_key(entry.provider), entry.newest)
+        certified.verify_state(provider_periods_key(entry.provider), entry.newest)
     for listed in statement.grants:
         certified.verify_grant(bytes.fromhex(listed.grant_id), listed.state)
     return describe_access_log(statement, certified)
@@ -575,19 +575,20 @@ def _verify_omission(statement: OmissionStatement, certified: CertifiedView) -> 
     line = lines[statement.receipt.line]
     header = certified.verify_header(statement.block)
     provider, until = statement.provider, format_time(statement.until_ms)
-    value = certified.verify_state(index_key(provider, statement.until_ms), statement.index)
+    key = index_key(provider, statement.period, statement.until_ms)
+    value = certified.verify_state(key, statement.index)
     if value is None:
         raise InvalidProof("omission", f"{provider} has no usage index up to {until}")
-    check_covered(
-        statement, record, line, certified.verify_grant(line.grant_id, statement.grant), header
-    )
-    check_omitted(statement, record, lines, receipt, header, parse_index(value))
+    index = parse_index(value)
+    grant = certified.verify_grant(line.grant_id, statement.grant)
+    check_covered(statement, record, line, grant, header, index)
+    check_omitted(statement, record, lines, receipt, header, index)
     return (
         f"{provider} published an incorrect usage index up to {until}.",
         f"It omits exchange {facts['exchange_id']}, whose receipt {provider} signed, in "
         f"record {facts['record_id']}.",
         "The data subject could not have found this exchange with its true time, terms and fields.",
-    ), facts | {"until_ms": statement.until_ms}
+    ), facts | {"period": statement.period, "until_ms": statement.until_ms}
 
 
 def _find_grant_line(grant_id: bytes, lines: Sequence[ReceiptLine]) -> tuple[int, ReceiptLine]:

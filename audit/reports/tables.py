@@ -258,7 +258,9 @@ SCHEMA: dict[str, tuple[tuple[str, str, str], ...]] = {
     ),
     "indexes": (
         ("provider", _TEXT, "the department that published the usage index"),
-        ("until_ms", _INT, "end of the covered period"),
+        ("start_ms", _INT, "start of the retention period that it covers"),
+        ("end_ms", _INT, "end of that period"),
+        ("until_ms", _INT, "its cutoff: it reflects earlier receipts, disclosures and expiries"),
         ("recorded_ms", _INT, "time of publication"),
         ("unopened", _INT, "receipts whose tags the provider cannot open"),
         ("confirmed", _TEXT, "departments whose recount matches, comma-separated"),
@@ -606,7 +608,8 @@ def _dataset_row(dataset: Dataset, published_ms: int) -> Row:
 def _index_row(state: IndexState) -> Row:
     index, event = state.index, state.event
     recounts = (",".join(state.confirmed), ",".join(state.differing))
-    return (event.department, index.until_ms, event.time_ms, index.unopened, *recounts)
+    times = (state.start_ms, state.end_ms, index.until_ms, event.time_ms)
+    return (event.department, *times, index.unopened, *recounts)
 
 
 def _request_row(request: SubjectRequestState) -> Row:

@@ -18,7 +18,7 @@ from contracts.retention import (
     get_latest_expiry_ms,
     has_recounted,
 )
-from contracts.state import INDEXES_LIST
+from contracts.state import PROVIDERS_LIST
 from ledger.codec import Format
 from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.exchange.batcher import ACTOR, TIMEOUT_S
@@ -99,9 +99,8 @@ class RetentionEnforcer:
         if not settled_ms:
             return RETRY_S
         statement = await in_thread(self._prepare_statement, settled_ms)
-        horizon_ms = self._indexer.get_horizon_ms(self._author.department)
         async with self._sweep_lock:
-            expiries = await self._sweeper.sweep_periods(settled_ms, lambda _period: horizon_ms)
+            expiries = await self._sweeper.sweep_periods(settled_ms, lambda _period: settled_ms)
             await self._sweeper.sweep_documents(settled_ms)
             if self._vault.is_locked:
                 self._vault.unlock()
@@ -111,7 +110,8 @@ class RetentionEnforcer:
             self._are_caches_stale = False
             for clear in self._clear_caches:
                 clear()
-        await self._indexer.remove_expired_stores()
+        if not await in_thread(self._indexer.remove_expired_stores):
+            statement = None
         view = self._node.view()
         interval_s = min(INTERVAL_S, get_setting(view, "index-interval-ms") / 1_000)
         if is_retired(view, self._author.department):
@@ -132,13 +132,12 @@ class RetentionEnforcer:
         view, department = self._node.view(), self._author.department
         custodian = Custodian(department, self._node.identity.node_id)
         stated_ms = max(1, get_destroyed_until_ms(view, custodian))
-        providers = map(bytes.decode, iter_state_list(self._node.store.get, INDEXES_LIST))
+        providers = map(bytes.decode, iter_state_list(self._node.store.get, PROVIDERS_LIST))
         names = [department, *(name for name in providers if has_recounted(view, department, name))]
         expired_ms = {name: get_latest_expiry_ms(view, name) for name in names}
         pending = [name for name in names if expired_ms[name] >= stated_ms]
-        until_ms = min([settled_ms, *map(self._indexer.get_horizon_ms, pending)])
-        is_new = any(expired_ms[name] < until_ms for name in pending)
-        return RetentionDestroyed(custodian.node_id, until_ms) if is_new else None
+        is_new = any(expired_ms[name] < settled_ms for name in pending)
+        return RetentionDestroyed(custodian.node_id, settled_ms) if is_new else None
 
     def _mark_caches_stale(self) -> None:
         self._are_caches_stale = True

@@ -38,6 +38,7 @@ from node.privacy.consent_lookup import ConsentLookup
 from node.privacy.consent_portal import ConsentPortal
 from node.privacy.consent_store import ConsentStore
 from node.privacy.consents import CONSENT_FIND_METHOD, CONSENT_STORE_METHOD
+from node.privacy.index_builder import INDEX_ENTRY_METHOD, OPEN_TAGS_METHOD
 from node.privacy.issuer_keys import POLL_INTERVAL_S as ISSUER_POLL_INTERVAL_S
 from node.privacy.issuer_keys import IssuerKeys, list_issuer_urls
 from node.privacy.notice_sender import NoticeSender
@@ -52,7 +53,7 @@ from node.privacy.portal_grants import PortalGrantManager
 from node.privacy.request_store import SYNC_METHOD, RequestStore
 from node.privacy.retention import RetentionEnforcer
 from node.privacy.subject_requests import SubjectRequestService
-from node.privacy.usage_index import INDEX_ENTRY_METHOD, OPEN_TAGS_METHOD, UsageIndexer
+from node.privacy.usage_index import UsageIndexer
 from node.runtime.node import SUCCESSOR_GENESIS_METHOD, Node
 from node.server import drain
 from node.server.audit_log import AuditLog

@@ -65,6 +65,7 @@ class KeyValueStore:
         self._condition = Condition()
         self._shared_count = 0
         self._is_exclusive = False
+        self._is_retired = False
         self._failed = False
 
     @property
@@ -153,9 +154,11 @@ class KeyValueStore:
                 self._db.close()
 
     def retire(self) -> None:
-        """Close the store while it may still have snapshots. They then raise `Unavailable`."""
-        with self._exclusive_access():
+        """Close the store while it may be in use. Reads and writes then raise `Unavailable`."""
+        with self._write_lock, self._exclusive_access():
             self._generation += 1
+            self._failed = False
+            self._is_retired = True
         self.close()
 
     # A readers-writer lock on the database handle.
@@ -166,6 +169,8 @@ class KeyValueStore:
         with self._condition:
             while self._is_exclusive:
                 self._condition.wait()
+            if self._is_retired:
+                raise Unavailable(f"{self.path} was closed")
             if self._db is None:
                 self._db = self._open()
             self._shared_count += 1

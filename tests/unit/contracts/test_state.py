@@ -151,7 +151,7 @@ def test_state_keys_do_not_collide(
         *(state.emergencies_key(name) for name in names),
         state.emergencies_list(),
         state.inquiries_list(),
-        state.INDEXES_LIST,
+        state.PROVIDERS_LIST,
         state.WITHDRAWALS_LIST,
         *(state.opened_inquiries_list(name) for name in names),
         *(state.write_key(name, digest) for name in names for digest in digests),

@@ -1,0 +1,182 @@
+"""Publishes a department's usage index of each period, and reads the published ones.
+
+Every node of the department builds every index, and the first to finish records its root.
+"""
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from typing import NamedTuple
+
+from audit.usage_index import get_index_summary
+from contracts.consortium import is_retired
+from contracts.periods import Period, get_period, get_provider_periods
+from contracts.usage_index import SubjectsIndex, get_index, get_latest_index
+from ledger.codec import Format
+from ledger.store_keys import Get
+from node.errors import Unavailable
+from node.privacy.index_builder import IndexBuilder
+from node.privacy.index_stores import IndexStores, StoreId
+from node.runtime.node import Node
+from node.system.threads import in_thread
+
+RECENT_INDEXES_MAX = 3
+"""Number of a period's recently published indexes with which a node compares its own store."""
+
+
+class PublishedIndex(NamedTuple):
+    """A published index that this node can prove: its cutoff, and a snapshot of its store."""
+
+    until_ms: int
+    get: Get
+
+
+class _Snapshot(NamedTuple):
+    """A store as it was before its current update. `context` keeps the store open."""
+
+    get: Get
+    context: ExitStack
+
+
+class IndexPublisher:
+    """Keeps one department's own usage indexes up to date.
+
+    Args:
+        submit: Submits a record of a kind, unless another node of the department was first.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        department: str,
+        stores: IndexStores,
+        builder: IndexBuilder,
+        submit: Callable[[str, Format], Awaitable[None]],
+    ) -> None:
+        self._node = node
+        self._department = department
+        self._stores = stores
+        self._builder = builder
+        self._submit = submit
+        self._matched: set[tuple[int, int]] = (
+            set()
+        )  # period and cutoff of the indexes in the stores
+        self._snapshots: dict[StoreId, _Snapshot] = {}
+
+    def list_due(self, until_ms: int) -> list[Period]:
+        """Return the periods to update at the cutoff `until_ms`, newest first.
+
+        They need a new index, or have one with which this node has not compared its store.
+        """
+        periods = get_provider_periods(self._node.view(), self._department).retained.values()
+        published = {(each.number, each.indexed_until_ms) for each in periods}
+        self._matched &= published
+        unmatched = {number for number, cutoff_ms in published - self._matched if cutoff_ms}
+        return [
+            period
+            for period in reversed(periods)
+            if period.indexed_until_ms <= until_ms and not period.has_expiry_since(until_ms)
+            if period.is_index_due(until_ms) or period.number in unmatched
+        ]
+
+    async def update(self, period: Period, until_ms: int) -> bool:
+        """Extend a period's index for one time slice, and publish it if it is finished.
+
+        A store can differ from the published index if openings were lost. It is then built again
+        from the remaining openings, and the result is published if it still differs.
+
+        Returns:
+            False if there is work left. Raises the same as `IndexBuilder`.
+        """
+        store_id = await in_thread(self._begin_update, period, until_ms)
+        summary = await self._builder.run(self._builder.extend, store_id, until_ms)
+        if summary is None:
+            return False
+        latest = get_latest_index(self._node.view(), self._department, period.number)
+        if latest is None or latest.index.until_ms < until_ms:
+            differs = latest is None or latest.index.summary != summary
+            is_rebuilt = store_id.generation > period.indexed_until_ms
+            if period.is_index_due(until_ms) or (differs and is_rebuilt):
+                body = SubjectsIndex(period.number, until_ms, *summary)
+                await self._submit("subjects.index", body)
+        await in_thread(self._finish_update, store_id, until_ms, summary)
+        return True
+
+    def _begin_update(self, period: Period, until_ms: int) -> StoreId:
+        """Return the store to extend, after taking a snapshot of it for readers. Blocking."""
+        existing = self._stores.list_ids(self._department, period.number)
+        if not existing or period.has_expiry_since(existing[0].generation):
+            return StoreId(self._department, period.number, until_ms)
+        store_id = existing[0]
+        if store_id not in self._snapshots:
+            with ExitStack() as context:
+                store = context.enter_context(self._stores.open(store_id))
+                self._snapshots[store_id] = _Snapshot(store.snapshot_getter(), context.pop_all())
+        return store_id
+
+    def _finish_update(self, store_id: StoreId, until_ms: int, summary: tuple[bytes, int]) -> None:
+        """Compare a finished store with the ledger, and remove the stores it replaces. Blocking."""
+        view = self._node.view()
+        period = get_period(view, self._department, store_id.period)
+        latest = get_latest_index(view, self._department, store_id.period)
+        if period is None or latest is None:
+            return
+        if period.is_index_due(until_ms) or latest.index.until_ms > until_ms:
+            return  # the ledger has moved on, so the next poll starts again
+        self._release_snapshot(store_id)
+        for older in self._stores.list_ids(self._department, store_id.period)[1:]:
+            self._remove(older)
+        if latest.index.summary != summary:
+            with self._stores.open(store_id._replace(generation=until_ms)):  # creates it
+                raise Unavailable(
+                    "this node's usage index differs from the published one",
+                    remedy="No action is needed: the node rebuilds the index.",
+                )
+        self._matched.add((period.number, latest.index.until_ms))
+
+    @contextmanager
+    def open_published(self, period: int) -> Iterator[PublishedIndex]:
+        """Open the latest index of a period that this node can prove. Blocking.
+
+        Raises:
+            Unavailable: No store matches one of the period's recently published indexes.
+        """
+        for store_id in self._stores.list_ids(self._department, period):
+            with self._stores.open(store_id) as store:
+                published = self._match_published(period, store.snapshot_getter())
+                if published is None and (snapshot := self._snapshots.get(store_id)):
+                    published = self._match_published(period, snapshot.get)
+                if published is not None:
+                    yield published
+                    return
+        raise Unavailable("this node is building its usage index", remedy="Try again later.")
+
+    def _match_published(self, period: int, get: Get) -> PublishedIndex | None:
+        view, summary = self._node.view(), get_index_summary(get)
+        state = get_latest_index(view, self._department, period)
+        for _ in range(RECENT_INDEXES_MAX):
+            if state is None:
+                break
+            if state.index.summary == summary:
+                return PublishedIndex(state.index.until_ms, get)
+            state = get_index(view, self._department, period, state.before_ms)
+        return None
+
+    def remove_expired(self) -> None:
+        """Remove the stores with expired tags that no rebuilt index will replace. Blocking.
+
+        The others serve access logs until `update` has published their replacement.
+        """
+        store_ids, view = self._stores.list_ids(self._department), self._node.view()
+        retained = get_provider_periods(view, self._department).retained
+        has_left = is_retired(view, self._department)
+        for store_id in store_ids:
+            if store_id.period not in retained or (has_left and store_id.is_expired(view)):
+                self._remove(store_id)
+
+    def _remove(self, store_id: StoreId) -> None:
+        self._release_snapshot(store_id)
+        self._stores.remove(store_id)
+
+    def _release_snapshot(self, store_id: StoreId) -> None:
+        if (snapshot := self._snapshots.pop(store_id, None)) is not None:
+            snapshot.context.close()
