@@ -46,7 +46,8 @@ length or cannot contain a slash, so keys are unambiguous. Values are `ledger.co
 | `list/held/` consumer `/` publisher `/` dataset | ListHead of grant ids                   |
 | `list/emergencies`                              | ListHead of grant ids                   |
 | `list/withdrawals`                              | ListHead of withdrawn consents' ids     |
-| `list/indexes`                                  | ListHead of providers with an index     |
+| `list/providers`                                | ListHead of providers that had a period |
+| `list/period/` provider `/` period, 8 bytes     | ListHead of the grants used in it       |
 | `list/questions`                                | ListHead of inquiry ids                 |
 | `list/questions/` department                    | ListHead of the inquiries it opened     |
 | `list/subject-requests/` department             | ListHead of requests from or to it      |

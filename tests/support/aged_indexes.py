@@ -5,10 +5,13 @@ from contextlib import closing
 from pathlib import Path
 
 from audit import usage_index
+from contracts.periods import Period, get_provider_periods
 from contracts.usage_index import SubjectsIndex, SubjectsRecount
 from node.exchange.vault import ProviderEntry, Vault
+from node.privacy.index_stores import IndexStores, StoreId
 from node.storage.kv_store import KeyValueStore
 from node.storage.leveldb import LedgerStore, StateView
+from node.system.alarms import Alarms
 
 INDEX_DIRECTORY = Path("spool", "uses")
 """Location of the index stores in a node's directory."""
@@ -23,23 +26,47 @@ def build_indexes(
         vault: The provider's vault.
         provider, recounter: Node directories, named after their departments.
     """
-    name, view, directory = provider.name, StateView(ledger), provider / INDEX_DIRECTORY
-    path = directory / f"{name}@{usage_index.get_generation(ledger.get, view, name, until_ms)}"
-    if not path.exists():
-        shutil.rmtree(directory, ignore_errors=True)
-        directory.mkdir(mode=0o700)
-    with closing(KeyValueStore(path, corruption_remedy="")) as store:
-        for batch in usage_index.iter_pending_batches(
-            ledger.get, view, store.get, provider=name, until_ms=until_ms
-        ):
-            openings = [_open_tags(vault, receipt.exchange_id) for _, receipt in batch.receipts]
-            store.write(usage_index.index_batch(store.get, batch, openings))
-        store.write(usage_index.finalize_index(ledger.get, view, store.get, name, until_ms))
-        summary = usage_index.get_index_summary(store.get)
+    name, view = provider.name, StateView(ledger)
+    records = []
     shutil.rmtree(recounter / INDEX_DIRECTORY, ignore_errors=True)
     (recounter / INDEX_DIRECTORY).parent.mkdir(mode=0o700, exist_ok=True)
-    shutil.copytree(directory, recounter / INDEX_DIRECTORY)
-    return [(SubjectsIndex(until_ms, *summary), SubjectsRecount(name, until_ms, *summary))]
+    (recounter / INDEX_DIRECTORY).mkdir(mode=0o700)
+    with closing(IndexStores(provider / INDEX_DIRECTORY, lambda: view, Alarms())) as stores:
+        for store_id in stores.list_ids():
+            if store_id.is_expired(view):
+                stores.remove(store_id)
+        for period in get_provider_periods(view, name).retained.values():
+            if not period.is_index_due(until_ms):
+                continue
+            existing = stores.list_ids(name, period.number)
+            store_id = existing[0] if existing else StoreId(name, period.number, until_ms)
+            with stores.open(store_id) as store:
+                summary = _extend_index(ledger, vault, store, name, period, until_ms=until_ms)
+            if until_ms < period.end_ms:  # a recounter keeps only the period that it follows
+                stores.close()
+                shutil.copytree(store.path, recounter / INDEX_DIRECTORY / store.path.name)
+            index = (period.number, until_ms, *summary)
+            records.append((SubjectsIndex(*index), SubjectsRecount(name, *index)))
+    return records
+
+
+def _extend_index(
+    ledger: LedgerStore,
+    vault: Vault,
+    store: KeyValueStore,
+    name: str,
+    period: Period,
+    *,
+    until_ms: int,
+) -> tuple[bytes, int]:
+    view = StateView(ledger)
+    for batch in usage_index.iter_pending_batches(
+        ledger.get, view, store.get, provider=name, period=period, until_ms=until_ms
+    ):
+        openings = [_open_tags(vault, each.receipt.exchange_id) for each in batch.receipts]
+        store.write(usage_index.index_batch(store.get, batch, openings))
+    store.write(usage_index.finalize_index(ledger.get, view, store.get, name, period.number))
+    return usage_index.get_index_summary(store.get)
 
 
 def _open_tags(vault: Vault, exchange_id: bytes) -> usage_index.OpenedTags:

@@ -1,5 +1,10 @@
 """Has the provider of a pair of nodes publish its usage index, and the consumer recount it."""
 
+from collections.abc import Sequence
+
+from audit.usage_index import OpenedTags
+from contracts.exchanges import Receipt
+from contracts.periods import get_provider_periods
 from contracts.usage_index import IndexState, get_latest_index
 from ledger.genesis import Setting
 from node.handlers.context import DepartmentContext
@@ -10,8 +15,10 @@ EVERY_SECOND = (Setting("index-interval-ms", 1_000),)
 
 
 def get_index(department: DepartmentContext) -> IndexState | None:
-    """Return the provider's latest index as this node sees it."""
-    return get_latest_index(department.node.view(), "registry")
+    """Return the latest index of the provider's newest indexed period, as this node sees it."""
+    view = department.node.view()
+    periods = reversed(get_provider_periods(view, "registry").retained)
+    return next(filter(None, (get_latest_index(view, "registry", each) for each in periods)), None)
 
 
 async def exchange_about(pair: Pair, person: str) -> None:
@@ -34,3 +41,12 @@ async def wait_for_recount(pair: Pair) -> IndexState:
         await exchange_about(pair, EVE)
         await pair.consumer.usage_indexer.poll()
     return known
+
+
+async def collect_openings(
+    department: DepartmentContext, period: int, receipts: Sequence[Receipt]
+) -> list[OpenedTags | None]:
+    """Have a node ask for the tags of the provider's receipts, as it does to build an index."""
+    builder = department.usage_indexer._builder
+    pairs = [(department.node.ledger_id, receipt) for receipt in receipts]
+    return await builder.run(builder.collect_openings, "registry", period, pairs)

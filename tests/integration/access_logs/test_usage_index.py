@@ -1,10 +1,11 @@
 """The usage index between real nodes: a provider publishes it and another member recounts it."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
+from threading import get_ident
 from typing import Any
 
 import pytest
@@ -16,6 +17,7 @@ from support.node_pair import Pair, run
 from support.residents import ADA, EVE
 from support.usage_indexes import (
     EVERY_SECOND,
+    collect_openings,
     exchange_about,
     publish_index,
     wait_for_recount,
@@ -24,8 +26,8 @@ from support.usage_indexes import (
 from audit.proofs.verify import check_proof
 from audit.usage_index import (
     OpenedTags,
+    ReceiptBatch,
     get_index_entry,
-    get_index_summary,
     index_batch,
     iter_pending_batches,
 )
@@ -36,7 +38,7 @@ from contracts.subjects import subject_tag
 from node.config import load_config
 from node.exchange.vault import ProviderEntry
 from node.peers.rpc import PeerUnavailable, ResponsePart, RpcError
-from node.privacy import usage_index
+from node.privacy import index_builder, usage_index
 from node.privacy.usage_index import UsageIndexer
 from node.server.wiring import run_node
 
@@ -47,24 +49,17 @@ def disable_polling(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 3_600.0)
 
 
-def omit_exchange(
-    provider: UsageIndexer, hidden: Callable[[], bytes]
-) -> Callable[[str, int], tuple[bytes, int]]:
-    """Make a dishonest provider's index builder that omits one exchange."""
+def omit_first_exchange(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the provider's indexing thread, but not the recounter's, leave out one exchange."""
+    provider_thread = pair.provider.usage_indexer._builder._executor.submit(get_ident).result()
 
-    def made(name: str, until_ms: int) -> tuple[bytes, int]:
-        store, node = provider._open_store(name), provider._node
-        for line in iter_pending_batches(
-            node.store.get, node.view(), store.get, provider=name, until_ms=until_ms
-        ):
-            kept = [each for each in line.receipts if each[1].exchange_id != hidden()]
-            shown = provider._collect_openings(
-                name, line.ledger_id, [receipt for _, receipt in kept]
-            )
-            store.write(index_batch(store.get, replace(line, receipts=kept), shown))
-        return get_index_summary(store.get)
+    def iter_batches(*arguments: Any, **options: Any) -> Iterator[ReceiptBatch]:
+        hidden = pair.receipts()[0] if get_ident() == provider_thread else None
+        for batch in iter_pending_batches(*arguments, **options):
+            kept = [each for each in batch.receipts if each.receipt != hidden]
+            yield replace(batch, receipts=kept)
 
-    return made
+    monkeypatch.setattr(index_builder, "iter_pending_batches", iter_batches)
 
 
 def test_recount_confirms_correct_index(tmp_path: Path) -> None:
@@ -74,12 +69,12 @@ def test_recount_confirms_correct_index(tmp_path: Path) -> None:
         known = await wait_for_recount(pair)
         assert (known.confirmed, known.differing) == (("service-desk",), ())
         assert known.index.unopened == 0
-        own = pair.provider.usage_indexer._open_store("registry")
         key = await pair.provider.provider.tag_keys.get_or_create(
             grant_seen_by(pair.provider, pair.grant_id)
         )
         tag = subject_tag(key.prover, pair.grant_id, ADA)
-        assert get_index_entry(own.get, pair.grant_id + tag).accesses.count == 1
+        with pair.provider.usage_indexer.publisher.open_published(known.index.period) as own:
+            assert get_index_entry(own.get, pair.grant_id + tag).accesses.count == 1
         assert not pair.consumer.node.alarms.get_details("usage-index-mismatch")
 
     run(tmp_path, scenario, settings=EVERY_SECOND)
@@ -105,11 +100,12 @@ def test_shutdown_does_not_wait_for_throttled_indexer(
         loop, begun = asyncio.get_running_loop(), asyncio.Event()
 
         def noted(*found: Any) -> dict[bytes, bytes]:
+            monkeypatch.setattr(index_builder, "THROTTLE_STEP_S", 0)
+            monkeypatch.setattr(index_builder, "THROTTLE_FACTOR", 1_000_000_000)
             loop.call_soon_threadsafe(begun.set)
             return index_batch(*found)
 
-        monkeypatch.setattr(usage_index, "index_batch", noted)
-        monkeypatch.setattr(usage_index, "THROTTLE_FACTOR", 1_000_000)
+        monkeypatch.setattr(index_builder, "index_batch", noted)
         publishing = asyncio.create_task(publish_index(pair))
         await begun.wait()
         publishing.cancel()
@@ -121,12 +117,7 @@ def test_recount_exposes_provider_that_omits_access(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario(pair: Pair) -> None:
-        provider = pair.provider.usage_indexer
-        monkeypatch.setattr(
-            provider,
-            "_extend_index",
-            omit_exchange(provider, lambda: pair.receipts()[0].exchange_id),
-        )
+        omit_first_exchange(pair, monkeypatch)
         await exchange_about(pair, ADA)
         await exchange_about(pair, ADA)
         await publish_index(pair)
@@ -140,8 +131,9 @@ def test_recount_exposes_provider_that_omits_access(
         assert proved.facts["exchange_id"] == pair.receipts()[0].exchange_id.hex()
 
         consumer = pair.consumer
-        consumer.node.alarms.clear("usage-index-mismatch", about="registry")
-        folder = consumer.usage_indexer._directory
+        consumer.node.alarms.clear("usage-index-mismatch", about=f"registry-{known.index.period}")
+        consumer.usage_indexer._stores.close()
+        folder = consumer.usage_indexer._stores.directory
         begun_again = UsageIndexer(
             node=consumer.node, author=consumer.signer, vault=consumer.vault, directory=folder
         )
@@ -150,11 +142,12 @@ def test_recount_exposes_provider_that_omits_access(
             "a new start forgets nothing"
         )
 
-        await begun_again.remove_expired_stores()
+        begun_again.remove_expired_stores()
         assert [*folder.glob("registry-*.json")]
         monkeypatch.setattr(Grant, "expired_until_ms", known.index.until_ms)
-        await begun_again.remove_expired_stores()
+        begun_again.remove_expired_stores()
         assert not [*folder.glob("registry-*")], "the proof expires with its receipt"
+        begun_again.close()
 
     run(tmp_path, scenario, settings=EVERY_SECOND)
 
@@ -178,7 +171,7 @@ def test_endless_provider_response_is_cut_off_by_recount_budget(
         async for part in (honest if asked_for.is_set() else endless)(self, sender, body):
             yield part
 
-    monkeypatch.setattr(usage_index, "RECOUNT_BUDGET_S", 0.2)
+    monkeypatch.setattr(index_builder, "RPC_BUDGET_S", 0.2)
     monkeypatch.setattr(UsageIndexer, "serve_tags", served)
 
     async def scenario(pair: Pair) -> None:
@@ -208,7 +201,7 @@ def test_node_stops_during_endless_provider_response(
             await asyncio.sleep(0.01)
 
     monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 0.1)
-    monkeypatch.setattr(usage_index, "RECOUNT_BUDGET_S", 3_600.0)
+    monkeypatch.setattr(index_builder, "RPC_BUDGET_S", 3_600.0)
     monkeypatch.setattr(UsageIndexer, "serve_tags", endless)
 
     async def scenario(pair: Pair) -> None:
@@ -253,24 +246,18 @@ def test_only_nodes_of_same_department_can_open_each_others_receipts(
                     about_tags = (opened.groups, opened.blinding, 1)
                     kept = ProviderEntry(grant_id, bytes(32), bytes(32), b"{}", (), *about_tags)
                     await department.vault.put_entry(exchange_id, kept, period=period)
-                for each in (one, desk):
-                    await each.usage_indexer.poll()
                 ledger_id = one.node.genesis.ledger_id
                 receipts = [
                     receipt_about(ledger_id, *each)
                     for each in ((exchange_id, first), (exchange_id, second), (unknown, first))
                 ]
-                asked_for_all = ("registry", ledger_id, receipts)
-                found = await asyncio.to_thread(one.usage_indexer._collect_openings, *asked_for_all)
-                assert found == [first, second, None]
+                assert await collect_openings(one, period, receipts) == [first, second, None]
                 with pytest.raises(RpcError, match="not-the-recounter"):
-                    await asyncio.to_thread(desk.usage_indexer._collect_openings, *asked_for_all)
+                    await collect_openings(desk, period, receipts)
             with pytest.raises(PeerUnavailable):
-                await asyncio.to_thread(one.usage_indexer._collect_openings, *asked_for_all)
+                await collect_openings(one, period, receipts)
             in_bulk = [Receipt(*4 * [unknown], 10, 10_000, 0, bytes(32))]
-            found = await asyncio.to_thread(
-                one.usage_indexer._collect_openings, "registry", ledger_id, in_bulk
-            )
+            found = await collect_openings(one, period, in_bulk)
             assert found == [None], "no node could open it, so none is asked"
 
     event_loop.run(play())

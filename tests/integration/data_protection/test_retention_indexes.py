@@ -13,6 +13,7 @@ from support.usage_indexes import exchange_about, get_index
 from audit.usage_index import parse_tag_keys, prove_access_list
 from contracts.catalogue import DatasetOffer
 from contracts.grants import Grant, GrantDecision
+from contracts.periods import get_provider_periods
 from contracts.retention import get_due_ms, list_unconfirmed_custodians
 from contracts.subjects import subject_tag
 from contracts.usage_index import COVERED_GRANTS_KEY
@@ -53,14 +54,14 @@ def test_expired_tags_leave_both_indexes_once_the_hold_is_released(
         tag = subject_tag(key.prover, pair.grant_id, ADA)
         scope = Scope(pair.grant_id, grant.tag_epochs[-1].period)
         await provider.vault.put_document("note", b"1", b"about Ada", scope=scope)
-        directories = [each.usage_indexer._directory for each in both]
+        directories = [each.usage_indexer._stores.directory for each in both]
 
         view = provider.node.view()
         while provider.usage_indexer.settled_ms() < get_due_ms(view, grant, scope.period):
             grant = await advance(pair)
         await provider.retention.poll()
         assert (await advance(pair)).expiry is None and grant.subjects_epoch > key.epoch
-        while not all(has_file_with(each, tag) for each in directories):
+        while not has_file_with(directories[0], tag):
             await advance(pair)
 
         await _submit(provider, "retention.release", hold, None)
@@ -75,11 +76,12 @@ def test_expired_tags_leave_both_indexes_once_the_hold_is_released(
             await advance(pair)
 
         assert (index.confirmed, index.index.unopened) == (("service-desk",), 0)
-        assert index.index.until_ms > grant.expiry.event.time_ms
         assert not any(has_file_with(each, tag) for each in directories)
         assert provider.vault.get_document("note", b"1") is None
-        _, store = await asyncio.to_thread(provider.usage_indexer.published)
-        epochs = [each for _, each in parse_tag_keys(prove_access_list(store, COVERED_GRANTS_KEY))]
+        oldest = min(get_provider_periods(view, "registry").retained)
+        with provider.usage_indexer.publisher.open_published(oldest) as published:
+            covered = prove_access_list(published.get, COVERED_GRANTS_KEY)
+        epochs = [each for _, each in parse_tag_keys(covered)]
         assert min(epochs) == grant.expiry.epoch + 1 > key.epoch
         assert not pair.consumer.node.alarms.get_details("usage-index-mismatch")
 

@@ -13,7 +13,6 @@ from support.leveldb_ledger import GRANT_TERMS, TAG_KEY, LedgerBuilder, dataset,
 
 from audit import usage_index
 from audit.proofs.build import Prover, Unprovable
-from audit.proofs.format import AccessLogStatement, InvalidProof, parse_proof
 from audit.proofs.verify import check_proof
 from audit.usage_index import (
     OmittedAccess,
@@ -26,15 +25,19 @@ from audit.usage_index import (
     get_index_summary,
     index_batch,
     iter_pending_batches,
+    parse_tag_keys,
     prove_access_list,
     prove_subject_accesses,
     read_access,
     read_for_peer,
+    read_receipt,
     read_terms,
+    verify_opened_tags,
 )
 from contracts import exchanges
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.grants import GrantApprove, GrantDefer
+from contracts.periods import get_period
 from contracts.registry import CONTRACTS
 from contracts.subjects import SubjectsKey, subject_tag
 from contracts.usage_index import (
@@ -52,7 +55,11 @@ from ledger.vrf import VrfKey
 from node.replica import ports
 from node.storage.leveldb import StateView
 
-CITY = Consortium(("health", "housing"), voter_count=1, settings=(("index-interval-ms", 1_000),))
+PERIOD_MS = 20_000
+PERIOD, END_MS = START_MS // PERIOD_MS, START_MS + PERIOD_MS
+
+SETTINGS = (("index-interval-ms", 1_000), ("retention-period-ms", PERIOD_MS))
+CITY = Consortium(("health", "housing"), voter_count=1, settings=SETTINGS)
 
 UNTIL_MS = START_MS + 12_000
 """The index's cutoff. All receipts from `Registry.answer` are earlier."""
@@ -123,19 +130,34 @@ class Registry:
         self.recorder.tick(3)
         return Prover(CITY.genesis_file, self.recorder.store)
 
-    def due(self, store: Store, until_ms: int = UNTIL_MS) -> Iterator[ReceiptBatch]:
-        """Return the receipt lines that the stored index does not cover yet."""
-        ledger = self.recorder.store
+    def due(
+        self, store: Store, until_ms: int = UNTIL_MS, period: int = PERIOD
+    ) -> Iterator[ReceiptBatch]:
+        """Return the receipts that the stored index does not cover yet."""
+        ledger, view = self.recorder.store, StateView(self.recorder.store)
+        retained = get_period(view, "health", period)
+        assert retained is not None
         return iter_pending_batches(
-            ledger.get, StateView(ledger), store.get, provider="health", until_ms=until_ms
+            ledger.get, view, store.get, provider="health", period=retained, until_ms=until_ms
         )
 
-    def index(self, store: Store, *, without: bytes = b"", until_ms: int = UNTIL_MS) -> Store:
+    def open_tags(self, batch: ReceiptBatch) -> list[OpenedTags | None]:
+        """Return the openings of a batch, or None where they do not match the receipt."""
+        openings = []
+        for pending in batch.receipts:
+            opened = self.opened.get(pending.receipt.exchange_id)
+            is_valid = verify_opened_tags(CITY.ledger_id, pending.receipt, opened) is not None
+            openings.append(opened if is_valid else None)
+        return openings
+
+    def index(
+        self, store: Store, *, without: bytes = b"", until_ms: int = UNTIL_MS, period: int = PERIOD
+    ) -> Store:
         """Build the index in a store, optionally omitting one exchange."""
-        for line in self.due(store, until_ms):
-            kept = [each for each in line.receipts if each[1].exchange_id != without]
-            shown = [self.opened.get(receipt.exchange_id) for _, receipt in kept]
-            store.update(index_batch(store.get, replace(line, receipts=kept), shown))
+        for batch in self.due(store, until_ms, period):
+            kept = [each for each in batch.receipts if each.receipt.exchange_id != without]
+            indexed = replace(batch, receipts=kept)
+            store.update(index_batch(store.get, indexed, self.open_tags(indexed)))
         return store
 
 
@@ -161,13 +183,15 @@ def test_recount_finds_one_omitted_access_among_10000(
     theirs = registry.index({}, without=hidden)
     root, unopened = get_index_summary(theirs.get)
     registry.recorder.clock.time_ms = UNTIL_MS
-    registry.write("health", ("subjects.index", SubjectsIndex(UNTIL_MS, root, unopened)))
+    registry.write("health", ("subjects.index", SubjectsIndex(PERIOD, UNTIL_MS, root, unopened)))
 
     own = registry.index({})
     counted = get_index_summary(own.get)
     assert counted != (root, unopened)
-    registry.write("housing", ("subjects.recount", SubjectsRecount("health", UNTIL_MS, *counted)))
-    known = get_index(StateView(registry.recorder.store), "health", UNTIL_MS)
+    registry.write(
+        "housing", ("subjects.recount", SubjectsRecount("health", PERIOD, UNTIL_MS, *counted))
+    )
+    known = get_index(StateView(registry.recorder.store), "health", PERIOD, UNTIL_MS)
     assert known is not None
     assert (known.confirmed, known.differing) == ((), ("housing",))
 
@@ -187,14 +211,14 @@ def test_recount_finds_one_omitted_access_among_10000(
     with pytest.raises(ProofMismatch):
         shown.check(counted[0])
     opened = registry.opened[hidden]
-    file = registry.prover().omission("health", UNTIL_MS, found, opened)
+    file = registry.prover().omission("health", PERIOD, UNTIL_MS, found, opened)
     assert (
         "health published an incorrect usage index"
         in check_proof(file, CITY.genesis_file).sentences[0]
     )
     with pytest.raises(Unprovable):
         kept = found._replace(access=shown.accesses[0][:34])
-        registry.prover().omission("health", UNTIL_MS, kept, opened)
+        registry.prover().omission("health", PERIOD, UNTIL_MS, kept, opened)
 
 
 class ServedIndex:
@@ -265,8 +289,8 @@ def test_fabricated_accesses_do_not_mask_omission(registry: Registry) -> None:
     registry.answer(grant_id, range(30), people=7)
     theirs = registry.index({}, without=(10).to_bytes(32, "big"))
     [line] = registry.due({})
-    shown = [registry.opened[receipt.exchange_id] for _, receipt in line.receipts]
-    invented = replace(line, receipts=[(bytes(34), receipt) for _, receipt in line.receipts])
+    shown = registry.open_tags(line)
+    invented = replace(line, receipts=[each._replace(access=bytes(34)) for each in line.receipts])
     theirs.update(index_batch(theirs.get, invented, shown))
     found = find_omitted_access(
         registry.index({}).get, theirs.get, get_index_summary(theirs.get)[0]
@@ -280,24 +304,20 @@ def test_recount_proves_that_index_misstates_an_access(registry: Registry, chang
     grant_id = registry.grant()
     registry.answer(grant_id, range(1), people=1)
     [line], opened = registry.due({}), registry.opened[bytes(32)]
-    shown = opened
+    shown, [pending] = opened, line.receipts
     if change == "fields":
         shown = OpenedTags(opened.blinding, exchanges.group_tags({opened.tags[0]: ()}))
-        root = exchanges.subjects_root(CITY.ledger_id, shown.blinding, shown.groups, count=10)
-        [(access, receipt)] = line.receipts
-        forged = msgspec.structs.replace(receipt, subjects_root=root)
-        line = replace(line, receipts=[(access, forged)])
     elif change == "time":
-        line = replace(line, time_ms=line.time_ms - 1)
+        pending = pending._replace(time_ms=pending.time_ms - 1)
     else:
-        line = replace(line, terms=msgspec.structs.replace(line.terms, mode="search"))
-    theirs = index_batch({}.get, line, [shown])
+        pending = pending._replace(terms=msgspec.structs.replace(pending.terms, mode="search"))
+    theirs = index_batch({}.get, replace(line, receipts=[pending]), [shown])
     root, unopened = get_index_summary(theirs.get)
     registry.recorder.clock.time_ms = UNTIL_MS
-    registry.write("health", ("subjects.index", SubjectsIndex(UNTIL_MS, root, unopened)))
+    registry.write("health", ("subjects.index", SubjectsIndex(PERIOD, UNTIL_MS, root, unopened)))
     found = find_omitted_access(registry.index({}).get, theirs.get, root)
     assert found is not None
-    file = registry.prover().omission("health", UNTIL_MS, found, opened)
+    file = registry.prover().omission("health", PERIOD, UNTIL_MS, found, opened)
     assert check_proof(file, CITY.genesis_file).kind == "omission"
 
 
@@ -372,7 +392,7 @@ def test_receipts_with_many_subjects_are_indexed_in_batches(
     parts = [len(line.receipts) for line in registry.due(store)]
     assert parts == [4, 4, 4, 4, 4, 4, 1]
     line = next(registry.due(store))
-    shown = [registry.opened[receipt.exchange_id] for _, receipt in line.receipts]
+    shown = registry.open_tags(line)
     store.update(index_batch(store.get, line, shown))
     assert len(list(registry.due(store))) == 6, "it goes on where it stopped"
     assert get_index_summary(registry.index(store).get) == whole
@@ -416,13 +436,13 @@ def test_provider_with_unavailable_tags_cannot_be_accused(registry: Registry) ->
     root, unopened = get_index_summary(theirs.get)
     assert unopened == 1
     registry.recorder.clock.time_ms = UNTIL_MS
-    registry.write("health", ("subjects.index", SubjectsIndex(UNTIL_MS, root, unopened)))
+    registry.write("health", ("subjects.index", SubjectsIndex(PERIOD, UNTIL_MS, root, unopened)))
 
     registry.opened[number] = opened
     own = registry.index({})
     assert get_index_summary(own.get) != (root, unopened)
     assert find_omitted_access(own.get, theirs.get, root) is None
-    use, _ = next(registry.due({})).receipts[0]
+    use = next(registry.due({})).receipts[0].access
     key = untagged_key(grant_id, use)
     assert [item[:34] for item in prove_access_list(theirs.get, key).accesses] == [use]
     tagged = prove_access_list(theirs.get, grant_id + opened.tags[0])
@@ -434,7 +454,7 @@ def test_provider_with_unavailable_tags_cannot_be_accused(registry: Registry) ->
     ):
         accusation = OmittedAccess(use, tagged, untagged)
         with pytest.raises(Unprovable, match=why):
-            registry.prover().omission("health", UNTIL_MS, accusation, opened)
+            registry.prover().omission("health", PERIOD, UNTIL_MS, accusation, opened)
 
 
 def test_receipt_with_unopened_tags_is_counted_under_own_key(
@@ -450,7 +470,7 @@ def test_receipt_with_unopened_tags_is_counted_under_own_key(
     store = registry.index({})
     assert get_index_summary(store.get)[1] == 2
     [line] = registry.due({})
-    keys = [untagged_key(grant_id, use) for use, _ in line.receipts]
+    keys = [untagged_key(grant_id, each.access) for each in line.receipts]
     assert [get_index_entry(store.get, key).accesses.count for key in keys] == [0, 1, 1, 0, 0]
 
 
@@ -488,8 +508,8 @@ def test_receipts_after_cutoff_belong_to_next_index(registry: Registry) -> None:
     registry.answer(grant_id, range(5), people=5)
     registry.recorder.clock.time_ms = UNTIL_MS
     registry.answer(grant_id, range(5, 9), people=5)
-    assert len(list(registry.due({}))) == 1
-    assert len(list(registry.due({}, UNTIL_MS + 1_000))) == 2
+    assert [len(batch.receipts) for batch in registry.due({})] == [5]
+    assert [len(batch.receipts) for batch in registry.due({}, UNTIL_MS + 1_000)] == [9]
 
 
 def test_subject_access_list_is_checked_against_indexed_grants(
@@ -503,17 +523,19 @@ def test_subject_access_list_is_checked_against_indexed_grants(
         registry.answer(grant_id, range(number, number + 1), people=1, tag=tag)
     store = registry.index({})
     ledger = registry.recorder.store
-    store.update(finalize_index(ledger.get, StateView(ledger), store.get, "health", UNTIL_MS))
-    assert finalize_index(ledger.get, StateView(ledger), store.get, "health", UNTIL_MS) == {}, (
+    store.update(finalize_index(ledger.get, StateView(ledger), store.get, "health", PERIOD))
+    assert finalize_index(ledger.get, StateView(ledger), store.get, "health", PERIOD) == {}, (
         "nothing is new"
     )
     root, _ = get_index_summary(store.get)
     registry.recorder.clock.time_ms = UNTIL_MS
-    registry.write("health", ("subjects.index", SubjectsIndex(UNTIL_MS, root, 0)))
-    known = get_index(StateView(ledger), "health", UNTIL_MS)
+    registry.write("health", ("subjects.index", SubjectsIndex(PERIOD, UNTIL_MS, root, 0)))
+    known = get_index(StateView(ledger), "health", PERIOD, UNTIL_MS)
     found = tuple(prove_subject_accesses(store.get, key, each, 1, "ada") for each in grants)
     covered, view = prove_access_list(store.get, COVERED_GRANTS_KEY), StateView(ledger)
-    whole = VerifiableAccessLog(UNTIL_MS, covered, ("ada",), (found,), read_terms(store.get, found))
+    whole = VerifiableAccessLog(
+        PERIOD, UNTIL_MS, covered, ("ada",), (found,), read_terms(store.get, found)
+    )
     assert whole.check(view, "health", ["ada"], known)
     less = msgspec.structs.replace(whole, accesses=(found[:1],))
     shorter = msgspec.structs.replace(covered, accesses=covered.accesses[:1])
@@ -544,19 +566,35 @@ def test_subject_access_list_is_checked_against_indexed_grants(
             read_access(ledger.get, grant_id, invented)
 
 
-def test_indexes_of_all_departments_are_proved_together(registry: Registry) -> None:
-    registry.recorder.clock.time_ms = UNTIL_MS
-    registry.write("health", ("subjects.index", SubjectsIndex(UNTIL_MS - 1_000, bytes(32), 0)))
-    registry.write("housing", ("subjects.index", SubjectsIndex(UNTIL_MS, token("root"), 2)))
-    registry.write("health", ("subjects.index", SubjectsIndex(UNTIL_MS, token("newest"), 0)))
-    proof = registry.prover().access_log({})
-    shown = check_proof(proof, CITY.genesis_file).facts["providers"]
-    assert [(each["provider"], each["until_ms"], each["is_whole"]) for each in shown] == [
-        ("health", UNTIL_MS, False),
-        ("housing", UNTIL_MS, False),
-    ]
-    content = parse_proof(proof)
-    assert isinstance(content.statement, AccessLogStatement)
-    fewer = msgspec.structs.replace(content.statement, indexes=content.statement.indexes[:1])
-    with pytest.raises(InvalidProof, match="departments with a usage index is incomplete"):
-        check_proof(msgspec.structs.replace(content, statement=fewer).to_json(), CITY.genesis_file)
+def test_batches_span_records_and_grants(registry: Registry) -> None:
+    grants = [registry.grant(), registry.grant(description="another task")]
+    for number in range(10):
+        registry.answer(grants[number % 2], range(number, number + 1), people=3)
+    assert [len(batch.receipts) for batch in registry.due({})] == [10]
+
+
+def test_receipt_belongs_to_the_period_of_its_block(registry: Registry) -> None:
+    grant_id = registry.grant()
+    registry.answer(grant_id, range(2), people=1)
+    registry.recorder.clock.time_ms = END_MS
+    registry.write("health", ("subjects.key", SubjectsKey(grant_id, 2, TAG_KEY, PERIOD + 1)))
+    registry.answer(grant_id, range(2, 3), people=1, epoch=1)
+    registry.answer(grant_id, range(3, 5), people=1, epoch=2)
+    ledger, until_ms = registry.recorder.store, END_MS + 5_000
+    stores = {}
+    for period, accesses, epochs in ((PERIOD, 2, [1]), (PERIOD + 1, 3, [1, 2])):
+        store = stores[period] = registry.index({}, until_ms=until_ms, period=period)
+        store.update(finalize_index(ledger.get, StateView(ledger), store.get, "health", period))
+        assert get_index_entry(store.get, grant_id + tag_of(grant_id, 0)).accesses.count == accesses
+        keys = parse_tag_keys(prove_access_list(store.get, COVERED_GRANTS_KEY))
+        assert [epoch for _, epoch in keys] == epochs
+
+    registry.recorder.clock.time_ms = until_ms
+    for period, other in ((PERIOD, PERIOD + 1), (PERIOD + 1, PERIOD)):
+        root, _ = get_index_summary(stores[period].get)
+        registry.write("health", ("subjects.index", SubjectsIndex(period, until_ms, root, 0)))
+        found = find_omitted_access(stores[other].get, stores[period].get, root)
+        assert found is not None
+        opened = registry.opened[read_receipt(ledger.get, found.access)[1].exchange_id]
+        with pytest.raises(Unprovable, match="another period"):
+            registry.prover().omission("health", period, until_ms, found, opened)

@@ -2,11 +2,14 @@
 
 from hashlib import sha256
 
+from support.factories import START_MS
+
 from contracts.calendars import Calendar
 from contracts.emergencies import EmergencyConfirm, EmergencyReview, EmergencyStart
 from contracts.grants import GrantAmend, GrantDefer
 from contracts.inquiries import InquiryOpen
 from contracts.membership import AdoptDocument
+from contracts.periods import period_of
 from contracts.policies import (
     GrantForbid,
     GrantPermit,
@@ -127,10 +130,18 @@ def deferral(
     return scenario.sign(department, "grant.defer", body)
 
 
+def add_access(scenario: Scenario) -> int:
+    """Append a receipt and a block on the next day, when an index is due. Return the period."""
+    scenario.accept(scenario.receipts())
+    scenario.execute(time_ms=scenario.time_ms + DAY_MS)
+    return period_of(scenario.state, START_MS)
+
+
 def index_record(scenario: Scenario, *, day: int = 0, root: bytes = bytes(32)) -> Record:
-    """Build PROVIDER's usage index up to the start of the day `day` days from today."""
+    """Build PROVIDER's index of the first period, as of midnight `day` days from today."""
     until_ms = scenario.time_ms - scenario.time_ms % DAY_MS + day * DAY_MS
-    return scenario.sign(PROVIDER, "subjects.index", SubjectsIndex(until_ms, root, 0))
+    body = SubjectsIndex(period_of(scenario.state, START_MS), until_ms, root, 0)
+    return scenario.sign(PROVIDER, "subjects.index", body)
 
 
 def recount_record(
@@ -138,7 +149,7 @@ def recount_record(
 ) -> Record:
     """Build a recount of PROVIDER's usage index for today."""
     until_ms = scenario.time_ms - scenario.time_ms % DAY_MS
-    body = SubjectsRecount(PROVIDER, until_ms, root, unopened)
+    body = SubjectsRecount(PROVIDER, period_of(scenario.state, START_MS), until_ms, root, unopened)
     return scenario.sign(department, "subjects.recount", body)
 
 

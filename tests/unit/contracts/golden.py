@@ -13,15 +13,16 @@ from contracts.membership import SuspendDepartment, UpgradeRules
 from contracts.periods import period_end_ms
 from contracts.policies import PolicyWithdraw
 from contracts.retention import RetentionExpire
-from contracts.usage_index import SubjectsIndex, SubjectsRecount
 from unit.contracts.builders import (
     add_confirmed_emergency,
     amendment,
     calendar_adoption,
+    index_record,
     open_inquiry,
     policy_decision,
     policy_record,
     publish_co_approved,
+    recount_record,
     review,
 )
 from unit.contracts.governance_harness import GovernanceScenario
@@ -87,12 +88,8 @@ def golden_ledger(scenario: GovernanceScenario | None = None) -> GovernanceScena
     scenario.accept(scenario.sign(PROVIDER, "dataset.withdraw", withdrawal))
     scenario.accept(request_record(scenario), decision_record(scenario))
     scenario.execute(time_ms=scenario.time_ms + DAY_MS)
-    until_ms = scenario.time_ms - scenario.time_ms % DAY_MS
-    scenario.accept(
-        scenario.sign(PROVIDER, "subjects.index", SubjectsIndex(until_ms, bytes(32), 0))
-    )
-    recount_body = SubjectsRecount(PROVIDER, until_ms, bytes(32), 0)
-    scenario.accept(scenario.sign(CONSUMER, "subjects.recount", recount_body))
+    scenario.accept(index_record(scenario))
+    scenario.accept(recount_record(scenario))
     scenario.accept(notices_record(scenario))
     _append_retention(scenario, refused_id)
     _append_governance(scenario)

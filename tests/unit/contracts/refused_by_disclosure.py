@@ -3,9 +3,11 @@
 from support.factories import START_MS
 
 from contracts.grants import GrantApprove, GrantDefer
+from contracts.periods import period_end_ms
 from contracts.usage_index import SubjectsIndex
 from ledger.records import Record
 from unit.contracts.builders import (
+    add_access,
     add_deferred_grant,
     amendment,
     deferral,
@@ -146,24 +148,42 @@ def extension_by_consumers_host(scenario: Scenario) -> Submission:
 
 @refused("invalid-index")
 def index_not_ending_at_midnight(scenario: Scenario) -> Submission:
+    period = add_access(scenario)
     until_ms = scenario.time_ms - scenario.time_ms % DAY_MS - 1
-    return scenario.sign(PROVIDER, "subjects.index", SubjectsIndex(until_ms, bytes(32), 0))
+    return scenario.sign(PROVIDER, "subjects.index", SubjectsIndex(period, until_ms, bytes(32), 0))
 
 
 @refused("invalid-index")
 def future_index(scenario: Scenario) -> Submission:
+    add_access(scenario)
     return index_record(scenario, day=1)
 
 
 @refused("invalid-index")
 def outdated_index(scenario: Scenario) -> Submission:
+    add_access(scenario)
+    scenario.execute(time_ms=scenario.time_ms + 2 * DAY_MS)
     return index_record(scenario, day=-2)
 
 
 @refused("invalid-index")
 def second_index_for_same_day(scenario: Scenario) -> Submission:
+    add_access(scenario)
     scenario.accept(index_record(scenario))
     return index_record(scenario, root=fake_id("other"))
+
+
+@refused("invalid-index")
+def index_of_period_without_receipts(scenario: Scenario) -> Submission:
+    return index_record(scenario)
+
+
+@refused("invalid-index")
+def unchanged_index_of_closed_period(scenario: Scenario) -> Submission:
+    scenario.execute(time_ms=period_end_ms(scenario.state, add_access(scenario)))
+    scenario.accept(index_record(scenario))
+    scenario.execute(time_ms=scenario.time_ms + DAY_MS)
+    return index_record(scenario)
 
 
 @refused("unknown-index")
@@ -173,11 +193,13 @@ def recount_of_unknown_index(scenario: Scenario) -> Submission:
 
 @refused("self-recount")
 def recount_of_own_index(scenario: Scenario) -> Submission:
+    add_access(scenario)
     scenario.accept(index_record(scenario))
     return recount_record(scenario, department=PROVIDER)
 
 
 @refused("already-recounted")
 def second_recount(scenario: Scenario) -> Submission:
+    add_access(scenario)
     scenario.accept(index_record(scenario), recount_record(scenario))
     return recount_record(scenario, root=fake_id("other"))

@@ -41,7 +41,7 @@ from unit.contracts import (
     refused_by_subject_requests,
     refused_by_writes,
 )
-from unit.contracts.builders import index_record, recount_record
+from unit.contracts.builders import add_access, index_record, recount_record
 from unit.contracts.governance_harness import NEWCOMER, GovernanceScenario
 from unit.contracts.harness import (
     CONSUMER,
@@ -474,6 +474,7 @@ def revocation_of_last_key(governance: GovernanceScenario) -> Submission:
 @refused("no-own-node")
 def recount_by_department_without_node(governance: GovernanceScenario) -> Submission:
     governance.pass_proposal(RetireNode(governance.node_of(THIRD_PARTY)))
+    add_access(governance)
     governance.accept(index_record(governance))
     return recount_record(governance, department=THIRD_PARTY)
 

@@ -8,7 +8,7 @@ from contracts.subject_requests import (
     derive_request_id,
 )
 from ledger.records import Record
-from unit.contracts.builders import index_record
+from unit.contracts.builders import add_access, index_record
 from unit.contracts.harness import CONSUMER, DAY_MS, PROVIDER, Scenario, Submission, fake_id
 from unit.contracts.refused_by_state_machine import refused
 
@@ -75,5 +75,13 @@ def notices_of_undecided_request(scenario: Scenario) -> Submission:
 
 @refused("notices-not-due")
 def notices_from_index_before_decision(scenario: Scenario) -> Submission:
+    add_access(scenario)
     scenario.accept(index_record(scenario), request_record(scenario), decision_record(scenario))
+    return notices_record(scenario)
+
+
+@refused("notices-not-due")
+def notices_while_index_is_due(scenario: Scenario) -> Submission:
+    scenario.accept(request_record(scenario), decision_record(scenario))
+    add_access(scenario)
     return notices_record(scenario)

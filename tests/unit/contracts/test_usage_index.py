@@ -1,20 +1,24 @@
 """Tests for publishing usage indexes and selecting the departments that recount them."""
 
 from contracts.catalogue import ACCESS_LOG_DATASET
+from contracts.periods import period_end_ms
 from contracts.usage_index import (
+    RecountDraw,
     get_index,
     get_latest_index,
     get_recounters,
     is_recount_settled,
     must_recount,
 )
-from unit.contracts.builders import index_record, recount_record
+from unit.contracts.builders import add_access, index_record, recount_record
 from unit.contracts.governance_harness import GovernanceScenario
 from unit.contracts.harness import CONSUMER, DAY_MS, PROVIDER, THIRD_PARTY, Scenario, fake_id
 from unit.contracts.refused_by_governance import with_suspended
+from unit.contracts.refused_by_retention import expiry_record, wait_until_due
 
 
 def test_index_is_stored_with_recount_results(scenario: Scenario) -> None:
+    period = add_access(scenario)
     first = index_record(scenario)
     until_ms = scenario.time_ms - scenario.time_ms % DAY_MS
     scenario.accept(
@@ -22,21 +26,23 @@ def test_index_is_stored_with_recount_results(scenario: Scenario) -> None:
         recount_record(scenario),
         recount_record(scenario, department=THIRD_PARTY, unopened=1),
     )
-    known = get_index(scenario.state, PROVIDER, until_ms)
+    known = get_index(scenario.state, PROVIDER, period, until_ms)
     assert known is not None
     assert (known.record_id, known.before_ms) == (first.record_id, 0)
     assert (known.confirmed, known.differing) == ((CONSUMER,), (THIRD_PARTY,))
     scenario.execute(time_ms=until_ms + DAY_MS)
     scenario.accept(index_record(scenario, root=fake_id("tree")))
-    newest = get_latest_index(scenario.state, PROVIDER)
+    newest = get_latest_index(scenario.state, PROVIDER, period)
     assert newest is not None
     assert (newest.index.until_ms, newest.before_ms) == (until_ms + DAY_MS, until_ms)
-    assert get_index(scenario.state, PROVIDER, until_ms) == known
-    assert get_latest_index(scenario.state, CONSUMER) is None
+    assert get_index(scenario.state, PROVIDER, period, until_ms) == known
+    assert get_latest_index(scenario.state, CONSUMER, period) is None
 
 
 def test_suspended_provider_publishes_but_does_not_recount() -> None:
-    governance = with_suspended(GovernanceScenario(), PROVIDER)
+    governance = GovernanceScenario()
+    add_access(governance)
+    with_suspended(governance, PROVIDER)
     governance.accept(index_record(governance), recount_record(governance))
     assert PROVIDER not in get_recounters(governance.state, CONSUMER, bytes(32))
 
@@ -62,11 +68,12 @@ def test_portal_department_is_last_recounter() -> None:
 
 def test_confirmed_index_needs_no_further_recount() -> None:
     governance = GovernanceScenario()
+    period = add_access(governance)
     until_ms = governance.time_ms - governance.time_ms % DAY_MS
     first, second, third = get_recounters(governance.state, PROVIDER, bytes(32))[:3]
 
     def needing() -> list[str]:
-        known = get_index(governance.state, PROVIDER, until_ms)
+        known = get_index(governance.state, PROVIDER, period, until_ms)
         assert known is not None
         return [each for each in governance.names if must_recount(known, each, (first, second))]
 
@@ -82,23 +89,25 @@ def test_confirmed_index_needs_no_further_recount() -> None:
 
 def test_false_dispute_reveals_no_tags() -> None:
     governance = GovernanceScenario()
+    period = add_access(governance)
     until_ms = governance.time_ms - governance.time_ms % DAY_MS
     turns = get_recounters(governance.state, PROVIDER, bytes(32))
     governance.accept(index_record(governance), recount_record(governance, department=turns[0]))
     governance.accept(recount_record(governance, department=turns[1], unopened=1))
-    known = get_index(governance.state, PROVIDER, until_ms)
+    known = get_index(governance.state, PROVIDER, period, until_ms)
     assert known is not None and known.differing == (turns[1],)
     assert not any(must_recount(known, each, turns) for each in turns)
 
 
 def test_out_of_order_confirmation_does_not_replace_drawn_recounters() -> None:
     governance = GovernanceScenario()
+    period = add_access(governance)
     until_ms = governance.time_ms - governance.time_ms % DAY_MS
     drawn = get_recounters(governance.state, PROVIDER, bytes(32))
     first, second, third, friend = drawn[:4]
 
     def needed(department: str) -> bool:
-        known = get_index(governance.state, PROVIDER, until_ms)
+        known = get_index(governance.state, PROVIDER, period, until_ms)
         assert known is not None
         return not is_recount_settled(known, department, drawn[: drawn.index(department)])
 
@@ -109,3 +118,45 @@ def test_out_of_order_confirmation_does_not_replace_drawn_recounters() -> None:
     assert needed(second), "one dispute does not settle the recount"
     governance.accept(recount_record(governance, department=second))
     assert not needed(third)
+
+
+def publish_at(scenario: Scenario, period: int, time_ms: int, root: bytes) -> RecountDraw:
+    scenario.execute(time_ms=time_ms)
+    scenario.accept(index_record(scenario, root=root))
+    index = get_latest_index(scenario.state, PROVIDER, period)
+    assert index is not None
+    return index.draw
+
+
+def test_one_draw_follows_a_period_and_another_closes_it() -> None:
+    governance = GovernanceScenario()
+    period = add_access(governance)
+    end_ms = period_end_ms(governance.state, period)
+    first = publish_at(governance, period, governance.time_ms, bytes(32))
+    governance.accept(recount_record(governance))
+    last_day = publish_at(governance, period, end_ms - 1, fake_id("grown"))
+    assert (last_day.until_ms, last_day.height) == (first.until_ms, first.height)
+
+    closing = publish_at(governance, period, end_ms + 400 * DAY_MS, fake_id("grown"))
+    assert closing.height > first.height and closing.previous == (CONSUMER,)
+    for number in range(20):
+        order = get_recounters(governance.state, PROVIDER, fake_id(number), closing.previous)
+        assert order[-1] == CONSUMER
+
+    changed = publish_at(governance, period, governance.time_ms + DAY_MS, fake_id("after a loss"))
+    assert changed.height > closing.height
+
+
+def test_index_from_before_an_expiry_is_neither_published_nor_recounted(scenario: Scenario) -> None:
+    scenario.accept(scenario.receipts(grant_id=scenario.add_grant()))
+    add_access(scenario)
+    period = wait_until_due(scenario)
+    unpublished = scenario.fork()
+    scenario.accept(index_record(scenario), expiry_record(scenario, period))
+    assert scenario.codes(recount_record(scenario, unopened=1)) == ["invalid-index"]
+    unpublished.accept(expiry_record(unpublished, period))
+    assert unpublished.codes(index_record(unpublished)) == ["invalid-index"]
+
+    rebuilt = publish_at(scenario, period, scenario.time_ms + DAY_MS, bytes(32))
+    assert rebuilt.height == scenario.tip.height
+    scenario.accept(recount_record(scenario))
