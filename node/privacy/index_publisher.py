@@ -3,17 +3,19 @@
 Every node of the department builds every index, and the first to finish records its root.
 """
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import NamedTuple
 
-from audit.usage_index import get_index_summary
+from audit.usage_index import get_index_summary, iter_period_grants
 from contracts.consortium import is_retired
 from contracts.periods import Period, get_period, get_provider_periods
 from contracts.usage_index import SubjectsIndex, get_index, get_latest_index
 from ledger.codec import Format
 from ledger.store_keys import Get
 from node.errors import Unavailable
+from node.exchange.vault import Scope, Vault
 from node.privacy.index_builder import IndexBuilder
 from node.privacy.index_stores import IndexStores, StoreId
 from node.runtime.node import Node
@@ -48,12 +50,14 @@ class IndexPublisher:
         self,
         node: Node,
         department: str,
+        vault: Vault,
         stores: IndexStores,
         builder: IndexBuilder,
         submit: Callable[[str, Format], Awaitable[None]],
     ) -> None:
         self._node = node
         self._department = department
+        self._vault = vault
         self._stores = stores
         self._builder = builder
         self._submit = submit
@@ -91,6 +95,9 @@ class IndexPublisher:
         summary = await self._builder.run(self._builder.extend, store_id, until_ms)
         if summary is None:
             return False
+        if until_ms >= period.end_ms:
+            scopes = await in_thread(self._list_missing_scopes, period)
+            await asyncio.gather(*map(self._vault.create_scope, scopes))
         latest = get_latest_index(self._node.view(), self._department, period.number)
         if latest is None or latest.index.until_ms < until_ms:
             differs = latest is None or latest.index.summary != summary
@@ -100,6 +107,17 @@ class IndexPublisher:
                 await self._submit("subjects.index", body)
         await in_thread(self._finish_update, store_id, until_ms, summary)
         return True
+
+    def _list_missing_scopes(self, period: Period) -> list[Scope]:
+        """Return the scopes that the vault lacks for a period's grants. Blocking.
+
+        The retention sweep expires only what is in the vault. Without these, receipts that were
+        reported in bulk, or whose openings are lost, would stay in the index for ever.
+        """
+        ledger, view = self._node.store.get, self._node.view()
+        grants = iter_period_grants(ledger, view, self._department, period.number)
+        scopes = (Scope(grant.grant_id, period.number) for grant, _ in grants)
+        return [scope for scope in scopes if not self._vault.is_used(scope)]
 
     def _begin_update(self, period: Period, until_ms: int) -> StoreId:
         """Return the store to extend, after taking a snapshot of it for readers. Blocking."""

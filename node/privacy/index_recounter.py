@@ -30,7 +30,7 @@ from contracts.usage_index import (
     is_recount_settled,
     must_recount,
 )
-from ledger.blocks import block_hash
+from ledger.blocks import block_hash, parse_block_header
 from ledger.codec import Format
 from ledger.store_keys import find_header, read_leaf
 from ledger.timestamps import format_time
@@ -56,11 +56,13 @@ def list_due_recounters(node: Node, state: IndexState) -> Sequence[str]:
     leaf_index = find_header(node.store.get, state.draw.height + 1)
     if leaf_index is None:
         return ()
-    seed = block_hash(read_leaf(node.store.get, leaf_index))
+    header = read_leaf(node.store.get, leaf_index)
+    seed = block_hash(header)
     recounters = get_recounters(view, state.event.department, seed, state.draw.previous)
     turns = CLOSED_PERIOD_TURNS if state.is_closed else OPEN_PERIOD_TURNS
     turn_ms = get_setting(view, "index-interval-ms") // turns
-    waited_ms = max(0, node.clock.now_ms() - state.event.time_ms)
+    since_ms = max(state.event.time_ms, parse_block_header(header).time_ms)
+    waited_ms = max(0, node.clock.now_ms() - since_ms)
     return recounters[: 1 + waited_ms // turn_ms]
 
 

@@ -72,7 +72,9 @@ class UsageIndexer:
         self._stores = IndexStores(directory, node.view, node.alarms)
         self._builder = IndexBuilder(node, name, vault, self._stores)
         self._recounter = IndexRecounter(node, name, self._stores, self._builder, self._submit)
-        self.publisher = IndexPublisher(node, name, self._stores, self._builder, self._submit)
+        self.publisher = IndexPublisher(
+            node, name, vault, self._stores, self._builder, self._submit
+        )
         self._poll_lock = asyncio.Lock()
         self._active_senders: set[bytes] = set()
         self._last_errors: dict[tuple[str, int], str] = {}

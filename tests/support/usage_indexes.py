@@ -3,10 +3,12 @@
 from collections.abc import Sequence
 
 from audit.usage_index import OpenedTags
+from contracts.admin_events import AdminEvent
 from contracts.exchanges import Receipt
 from contracts.periods import get_provider_periods
 from contracts.usage_index import IndexState, get_latest_index
 from ledger.genesis import Setting
+from node.admin.dev import _submit
 from node.handlers.context import DepartmentContext
 from support.node_pair import Pair
 from support.residents import EVE
@@ -50,3 +52,8 @@ async def collect_openings(
     builder = department.usage_indexer._builder
     pairs = [(department.node.ledger_id, receipt) for receipt in receipts]
     return await builder.run(builder.collect_openings, "registry", period, pairs)
+
+
+async def add_block(department: DepartmentContext) -> None:
+    """Add a certified block without an access, so that the ledger's time advances."""
+    await _submit(department, "node.admin-event", AdminEvent("signed-in", ("steward",), ""), None)

@@ -22,13 +22,18 @@ from support.canaries import find_needles, iter_stored_data, make_needles
 from support.node_pair import PURPOSE, Pair, create_grant, exchange_for_case, run
 from support.residents import ADA, CLEO, EVE
 from support.subject_portal import enable_portal, fetch_access_log, get_portal_grant
-from support.usage_indexes import EVERY_SECOND, exchange_about, publish_index
+from support.usage_indexes import (
+    EVERY_SECOND,
+    collect_openings,
+    exchange_about,
+    get_index,
+    publish_index,
+)
 
 from audit.usage_index import OpenedTags
-from contracts.exchanges import Receipt, Role, commitment
+from contracts.exchanges import Role, commitment
 from contracts.grants import get_subject_tag_key
 from contracts.subjects import verify_tag_proof
-from contracts.usage_index import get_latest_index
 from ledger.codec import encode
 from ledger.vrf import PROOF_BYTES, VrfKey
 from node.exchange.consumer.client import DataRequest, encode_query
@@ -37,7 +42,7 @@ from node.exchange.vault import ConsumerEntry, ProviderEntry
 from node.handlers import my_data
 from node.handlers.context import DepartmentContext
 from node.peers.rpc import RpcError
-from node.privacy.usage_index import UsageIndexer
+from node.privacy.index_builder import IndexBuilder
 from node.server.source_monitor import find_source_errors, published_fields
 from node.storage.leveldb import LedgerStore
 from node.system.threads import in_thread
@@ -145,15 +150,6 @@ def test_member_with_all_identifiers_cannot_reidentify_anyone(
     )
 
 
-def tags_opened_to(
-    department: DepartmentContext, receipts: list[Receipt]
-) -> list[OpenedTags | None]:
-    """Return the tags that a provider opens to a department recounting its index. Blocking."""
-    return department.usage_indexer._collect_openings(
-        "registry", department.node.ledger_id, receipts
-    )
-
-
 def tags_known_to(department: DepartmentContext, grant_id: bytes) -> set[bytes]:
     """Return the tags that a consumer can link to the people it queried."""
     key, found = get_subject_tag_key(department.node.view(), grant_id, 1), set()
@@ -185,21 +181,21 @@ def test_recounting_department_recognizes_only_subjects_it_queried(
             await exchange_for_case(pair, person, case="desk")
         receipts = pair.receipts()
         kept: dict[bytes, OpenedTags | None] = {}
-        honest = UsageIndexer._collect_openings
+        honest = IndexBuilder.collect_openings
 
-        def keeping(self: UsageIndexer, provider: str, *about: Any) -> list[OpenedTags | None]:
+        def keeping(self: IndexBuilder, provider: str, *about: Any) -> list[OpenedTags | None]:
             shown = honest(self, provider, *about)
-            if self is office.usage_indexer:
-                kept.update(zip([each.exchange_id for each in about[1]], shown, strict=True))
+            if self is office.usage_indexer._builder:
+                kept.update(zip([each.exchange_id for _, each in about[1]], shown, strict=True))
             return shown
 
-        monkeypatch.setattr(UsageIndexer, "_collect_openings", keeping)
+        monkeypatch.setattr(IndexBuilder, "collect_openings", keeping)
         await publish_index(pair)
         while not kept:
             # Creates the block that selects the recounting department.
             await exchange_about(pair, EVE)
             await office.usage_indexer.poll()
-        known = get_latest_index(office.node.view(), "registry")
+        known = get_index(office)
         assert known is not None and known.confirmed == ("tax-office",)
         own = tags_known_to(office, taxed.grant_id)
         assert len(own) == 1
@@ -208,11 +204,11 @@ def test_recounting_department_recognizes_only_subjects_it_queried(
         recognized = [bool(own & set(each.tags)) for each in shown if each is not None]
         assert recognized == [True, False, False], "under another grant she has another tag"
         async for _ in pair.provider.node.events.heights(-1, certified=True):
-            newest = get_latest_index(pair.provider.node.view(), "registry")
+            newest = get_index(pair.provider)
             if newest is not None and newest.confirmed:
                 break
         with pytest.raises(RpcError, match="not-the-recounter"):
-            await in_thread(tags_opened_to, pair.consumer, receipts)
+            await collect_openings(pair.consumer, known.index.period, receipts)
 
     run(tmp_path, scenario, settings=EVERY_SECOND, others=("tax-office",))
 
@@ -270,12 +266,13 @@ def test_deferred_accesses_are_hidden_from_index_and_recount(
         assert isinstance(entry, ProviderEntry) and [len(each.tags) for each in entry.subjects] == [
             1
         ]
-        store = pair.provider.usage_indexer._open_store("registry")
-        content = b"".join(b"".join(each) for each in store.scan(b""))
+        stores = pair.provider.usage_indexer._stores
+        with stores.open(stores.list_ids()[0]) as store:
+            content = b"".join(b"".join(each) for each in store.scan(b""))
         assert pair.grant_id in content
         assert deferred not in content and entry.subjects[0].tags[0] not in content
         await exchange_about(pair, EVE)  # creates the block that selects the recounting department
-        shown = await in_thread(tags_opened_to, pair.consumer, [secret, known])
+        shown = await collect_openings(pair.consumer, index.index.period, [secret, known])
         assert [each is None for each in shown] == [True, False]
 
     run(tmp_path, scenario, settings=EVERY_SECOND)

@@ -577,6 +577,7 @@ def test_receipt_belongs_to_the_period_of_its_block(registry: Registry) -> None:
     grant_id = registry.grant()
     registry.answer(grant_id, range(2), people=1)
     registry.recorder.clock.time_ms = END_MS
+    registry.recorder.tick(60)
     registry.write("health", ("subjects.key", SubjectsKey(grant_id, 2, TAG_KEY, PERIOD + 1)))
     registry.answer(grant_id, range(2, 3), people=1, epoch=1)
     registry.answer(grant_id, range(3, 5), people=1, epoch=2)
@@ -590,6 +591,7 @@ def test_receipt_belongs_to_the_period_of_its_block(registry: Registry) -> None:
         assert [epoch for _, epoch in keys] == epochs
 
     registry.recorder.clock.time_ms = until_ms
+    registry.recorder.tick(60)
     for period, other in ((PERIOD, PERIOD + 1), (PERIOD + 1, PERIOD)):
         root, _ = get_index_summary(stores[period].get)
         registry.write("health", ("subjects.index", SubjectsIndex(period, until_ms, root, 0)))
