@@ -9,15 +9,13 @@ person's access log next time.
        └───── ID token ──> consumers   report the case, and whether an official acted
 
 Accesses under deferred grants are in no index, so nothing is computed about them for the person.
-An auditor gets the same log, and also the accesses that no index covers yet (`audit_subject`).
+An auditor gets the same log, and also the accesses that no index covers yet (`access_history`).
 """
 
 import asyncio
 import base64
-import time
 from collections.abc import AsyncIterator, Generator, Iterable, Sequence
 from contextlib import closing
-from functools import cache
 from itertools import chain
 from typing import Annotated, Any, cast
 
@@ -26,8 +24,6 @@ from msgspec import Meta
 
 from audit.usage_index import (
     ACCESS_LOG_BYTES_MAX,
-    SubjectAccesses,
-    UnindexedAccess,
     VerifiableAccessLog,
     parse_tag_keys,
     prove_access_list,
@@ -48,8 +44,7 @@ from contracts.exchanges import ID_TOKEN_LENGTH_MAX, ExchangeRequest
 from contracts.grants import Grant, get_grant, get_subject_tag_key
 from contracts.reports import REPORTED_ID_SUFFIX
 from contracts.state import View
-from contracts.subjects import subject_tag
-from contracts.usage_index import COVERED_GRANTS_KEY, get_latest_index, is_disclosed
+from contracts.usage_index import COVERED_GRANTS_KEY, is_disclosed
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
 from ledger.store_keys import Get
@@ -60,7 +55,7 @@ from node.exchange.errors import SignInRefused
 from node.exchange.openings import queried_subjects
 from node.exchange.subject_tags import TagKeys
 from node.exchange.vault import ConsumerEntry, Entry, ProviderEntry, Vault
-from node.peers.rpc import PeerUnavailable, ResponsePart, RpcError
+from node.peers.rpc import ResponsePart, RpcError
 from node.privacy.id_token import VerifiedSubject, check_portal_node, verify_id_token
 from node.privacy.issuer_keys import IssuerKeys
 from node.privacy.lookup_rate_limiter import LookupRateLimiter
@@ -110,9 +105,6 @@ DETAILS_BYTES_MAX = 1024 * 1024
 
 DETAILED_ACCESSES_MAX = 2_000
 """Number of accesses per response that can be marked as `named`: the newest of each grant."""
-
-UNINDEXED_BUDGET_S = 30.0
-"""Time budget for searching the receipts that no index covers yet, per auditor's request."""
 
 PART_CHARACTERS = 48 * 1024
 """Characters of the encoded access log per row.
@@ -177,7 +169,6 @@ class AccessLogService:
     Attributes:
         portal_rate_limiter: Limits lookups through this department's own portal.
         proofs: Lets its portal build only one proof at a time.
-        audits: Lets auditors run only one `audit_subject` at a time.
     """
 
     def __init__(
@@ -198,7 +189,6 @@ class AccessLogService:
         self._details_rate_limiter = LookupRateLimiter()
         self.portal_rate_limiter = LookupRateLimiter()
         self.proofs = CapacityLimiter(1)
-        self.audits = CapacityLimiter(1)
 
     async def source(self, request: ExchangeRequest, named: frozenset[str]) -> Source:
         """Return a source that serves only this request.
@@ -302,57 +292,6 @@ class AccessLogService:
         except (RpcError, Unavailable) as error:
             raise SourceUnavailable(str(error)) from None
         return VerifiableAccessLog(until_ms, covered, tuple(identifiers), accesses, terms)
-
-    def audit_subject(
-        self, provider: str, identifier: str, loop: asyncio.AbstractEventLoop
-    ) -> SubjectAccesses:
-        """Return a person's access log, and her accesses that it does not cover. Blocking.
-
-        Raises:
-            SourceUnavailable: The index or a tag key is not available at the moment.
-        """
-        if get_latest_index(self._node.view(), provider) is None:
-            return SubjectAccesses(
-                provider, None, *self._find_unindexed(lambda _: None, identifier, loop)
-            )
-        try:
-            # Read before the log is built, so that a new index causes an overlap and not a gap.
-            _, index = self._indexer.published()
-        except Unavailable as error:
-            raise SourceUnavailable(str(error)) from None
-        log = encode(self.build_access_log([identifier], loop))
-        return SubjectAccesses(provider, log, *self._find_unindexed(index, identifier, loop))
-
-    def _find_unindexed(
-        self, index: Get, identifier: str, loop: asyncio.AbstractEventLoop
-    ) -> tuple[list[UnindexedAccess], bool]:
-        """Return a person's accesses that an index lacks, and whether all receipts were opened."""
-
-        @cache
-        def compute_tag(grant_id: bytes, epoch: int) -> bytes | None:
-            key = self._load_tag_key(grant_id, epoch, loop)
-            normalized = normalize_identifier(identifier, self._get_grant(grant_id).normalization)
-            return None if key is None else subject_tag(key, grant_id, normalized)
-
-        found: list[UnindexedAccess] = []
-        is_complete, deadline_s = True, time.monotonic() + UNINDEXED_BUDGET_S
-        try:
-            for batch, openings in self._indexer.iter_unindexed(index):
-                if time.monotonic() > deadline_s:
-                    return found, False
-                tag = compute_tag(batch.grant_id, batch.epoch)
-                for (access, receipt), opening in zip(batch.receipts, openings, strict=True):
-                    if tag is None or opening is None:
-                        is_complete = is_complete and not receipt.subjects
-                        continue
-                    found += (
-                        UnindexedAccess(batch.grant_id.hex(), access.hex(), group.fields)
-                        for group in opening.groups
-                        if tag in group.tags
-                    )
-        except (Malformed, PeerUnavailable, RpcError, Unavailable):
-            return found, False
-        return found, is_complete
 
     def _load_tag_key(
         self, grant_id: bytes, epoch: int, loop: asyncio.AbstractEventLoop
